@@ -7,7 +7,10 @@
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags};
 use socket2::{SockRef, TcpKeepalive};
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, ShutdownHandle, Transport,
@@ -15,6 +18,10 @@ use ureq::unversioned::transport::{
 use ureq::{Error, Timeout};
 
 use super::limits::{CONNECT_MAX, KEEPALIVE_EVERY, UNACKNOWLEDGED_MAX};
+
+/// Most bytes that wait for the rest of their request. Beyond this, copying costs more than a
+/// second packet.
+const UNSENT_BYTES_MAX: usize = 16 << 10;
 
 /// Opens the connections.
 #[derive(Debug)]
@@ -32,8 +39,7 @@ impl Connector for Dial {
         let address = details.addrs.first().ok_or(Error::HostNotFound)?;
         let stream = open(address, details.timeout)?;
         let sizes = (details.config.input_buffer_size(), details.config.output_buffer_size());
-        let socket =
-            Socket { stream: Arc::new(stream), buffers: LazyBuffers::new(sizes.0, sizes.1) };
+        let socket = Socket::new(stream, LazyBuffers::new(sizes.0, sizes.1));
         let stream = Arc::downgrade(&socket.stream);
         (details.register_shutdown)(stream as Weak<dyn ShutdownHandle>)?;
         Ok(Some(socket))
@@ -60,6 +66,35 @@ fn open(address: &SocketAddr, timeout: NextTimeout) -> Result<TcpStream, Error> 
 pub(super) struct Socket {
     stream: Arc<TcpStream>,
     buffers: LazyBuffers,
+    /// Output that leaves before the next read. ureq writes head and body separately, and each
+    /// write would wake the peer.
+    unsent: Vec<u8>,
+    /// The timeouts that are set on the socket. Setting one is a system call.
+    read_timeout: Option<Duration>,
+    write_timeout: Option<Duration>,
+}
+
+impl Socket {
+    fn new(stream: TcpStream, buffers: LazyBuffers) -> Self {
+        let stream = Arc::new(stream);
+        Self { stream, buffers, unsent: Vec::new(), read_timeout: None, write_timeout: None }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let sent = (&*self.stream).write_all(&self.unsent);
+        self.unsent.clear();
+        sent
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        // No read follows a TLS alert, and the alert tells the peer why the handshake failed.
+        if !self.unsent.is_empty() {
+            let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+            rustix::net::send(&*self.stream, &self.unsent, flags).ok();
+        }
+    }
 }
 
 impl Transport for Socket {
@@ -69,14 +104,28 @@ impl Transport for Socket {
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let timeout = timeout.for_write();
-        self.stream.set_write_timeout(timeout.not_zero().map(|time| *time))?;
+        let time = timeout.not_zero().map(|time| *time);
+        if time != self.write_timeout {
+            self.stream.set_write_timeout(time)?;
+            self.write_timeout = time;
+        }
+        if self.unsent.len() + amount <= UNSENT_BYTES_MAX {
+            self.unsent.extend_from_slice(&self.buffers.output()[..amount]);
+            return Ok(());
+        }
+        self.flush().map_err(|error| failure(error, timeout))?;
         let sent = (&*self.stream).write_all(&self.buffers.output()[..amount]);
         sent.map_err(|error| failure(error, timeout))
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         let timeout = timeout.for_read();
-        self.stream.set_read_timeout(timeout.not_zero().map(|time| *time))?;
+        self.flush().map_err(|error| failure(error, timeout))?;
+        let time = timeout.not_zero().map(|time| *time);
+        if time != self.read_timeout {
+            self.stream.set_read_timeout(time)?;
+            self.read_timeout = time;
+        }
         let count = loop {
             match (&*self.stream).read(self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -89,11 +138,8 @@ impl Transport for Socket {
 
     /// Nothing to read and not ended: what else could be there is not ours.
     fn is_open(&mut self) -> bool {
-        let looked = self.stream.set_nonblocking(true).and_then(|()| {
-            let read = self.stream.peek(&mut [0]);
-            self.stream.set_nonblocking(false).map(|()| read)
-        });
-        matches!(looked, Ok(Err(error)) if error.kind() == ErrorKind::WouldBlock)
+        let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
+        rustix::net::recv(&*self.stream, &mut [0], flags) == Err(Errno::AGAIN)
     }
 }
 
@@ -101,5 +147,29 @@ fn failure(error: io::Error, timeout: NextTimeout) -> Error {
     match error.kind() {
         ErrorKind::WouldBlock => Error::Timeout(timeout.reason),
         _ => Error::Io(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use ureq::unversioned::transport::TransportAdapter;
+    use ureq::unversioned::transport::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn small_and_large_writes_arrive_in_order_also_without_a_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let socket = Socket::new(stream, LazyBuffers::new(1 << 16, 1 << 16));
+        let mut socket = TransportAdapter::new(socket.boxed(), Arc::new(Instant::now));
+        let parts = [vec![1; 100], vec![2; UNSENT_BYTES_MAX], vec![3; 7]];
+        parts.iter().for_each(|part| socket.write_all(part).unwrap());
+        drop(socket);
+        let mut arrived = Vec::new();
+        listener.accept().unwrap().0.read_to_end(&mut arrived).unwrap();
+        assert_eq!(arrived, parts.concat());
     }
 }
