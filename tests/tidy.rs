@@ -74,7 +74,7 @@ const NEVER: [(&str, &[&str]); 1] = [(
 
 /// The only files that may hold `unsafe` code.
 const UNSAFE: [&str; 5] =
-    ["db/clock.rs", "db/draft/file.rs", "db/raw.rs", "db/snapshot.rs", "os.rs"];
+    ["db/run/vfs.rs", "db/write/draft/file.rs", "db/run/raw.rs", "db/copies/snapshot.rs", "os.rs"];
 
 /// Each a decision: a new one is added here too.
 const DEPENDENCIES: [&str; 43] = [
@@ -399,7 +399,7 @@ fn the_rules_find_planted_faults() {
     assert_eq!(lines(&fences("db/x.rs", "use rusqlite::Connection;\n")), [0; 0]);
     assert_eq!(lines(&fences("raft/x.rs", "a\nlet t = Instant::now();\nstruct Profile;\n")), [2]);
     assert_eq!(lines(&fences("http/x.rs", "unsafe { f() }\n#![deny(unsafe_code)]\n")), [1]);
-    assert_eq!(lines(&fences("db/raw.rs", "unsafe { f() }\n")), [0; 0]);
+    assert_eq!(lines(&fences("db/run/raw.rs", "unsafe { f() }\n")), [0; 0]);
     assert_eq!(lines(&fences("node/x.rs", "println!(\"\");\nfile.sync_data()?;\n")), [1, 2]);
     assert_eq!(lines(&size(&"x\n".repeat(LINES_MAX))), [0; 0]);
     assert_eq!(lines(&size(&"x\n".repeat(LINES_MAX + 1))), [LINES_MAX + 1]);

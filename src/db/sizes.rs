@@ -1,10 +1,8 @@
 //! How much room the database takes: in its file, in the WAL, and on the disk as it grows.
 
-use super::checkpoint;
-use super::fault::Fault;
-use super::mark;
+use super::files::{checkpoint, mark, wal};
+use super::run::fault::Fault;
 use super::state_machine::{StateMachine, Wal};
-use super::wal;
 use crate::os;
 
 impl StateMachine {

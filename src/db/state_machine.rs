@@ -11,22 +11,22 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::apply::{Applied, Task};
-use super::base::Base;
-use super::changes::Chain;
-use super::checkpoint::{self, Checkpoint, Marked};
-use super::connection::{self, Pragmas};
-use super::drafting::Drafting;
-use super::fault::{Fault, FaultKind};
-use super::mark::{Standing, State};
-use super::outcome::Outcome;
-use super::readers::Readers;
-use super::recovery::{self, RecoveryError};
-use super::replace::{self, ReplaceError};
-use super::scrub::Slice;
-use super::snapshot::{Limits, Pins, Snapshot, Unpinned};
-use super::witness::Witness;
-use super::work::Interrupter;
+use super::check::scrub::Slice;
+use super::copies::snapshot::{Limits, Pins, Snapshot, Unpinned};
+use super::files::checkpoint::{self, Checkpoint, Marked};
+use super::files::mark::{Standing, State};
+use super::files::page_check::Witness;
+use super::files::recovery::{self, RecoveryError};
+use super::files::replace::{self, ReplaceError};
+use super::query::readers::Readers;
+use super::run::connection::{self, Pragmas};
+use super::run::fault::{Fault, FaultKind};
+use super::run::instruction_limit::Interrupter;
+use super::run::outcome::Outcome;
+use super::write::apply::{Applied, Task};
+use super::write::base::Base;
+use super::write::changes::Chain;
+use super::write::drafting::Drafting;
 use crate::command::Stamp;
 use crate::os;
 use crate::raft::EntryId;
@@ -427,9 +427,9 @@ impl From<RecoveryError> for OpenError {
 mod tests {
     use rusqlite::ffi;
 
-    use super::super::clock;
     use super::*;
     use crate::command::{Batch, Parameters, Statement};
+    use crate::db::run::vfs;
 
     fn options(folder: &Path) -> Options {
         let backup_limits =
@@ -477,9 +477,9 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let mut machine = StateMachine::open(&options(folder.path())).unwrap();
             apply_all(&mut machine, &batches[..1]).unwrap();
-            clock::fail_after(writes, ffi::SQLITE_FULL);
+            vfs::fail_after(writes, ffi::SQLITE_FULL);
             let faulty = apply_all(&mut machine, &batches).is_err();
-            clock::fail_after(u64::MAX, ffi::SQLITE_FULL);
+            vfs::fail_after(u64::MAX, ffi::SQLITE_FULL);
             machine.checkpoint(Duration::ZERO).unwrap();
             drop(machine);
 

@@ -6,35 +6,24 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, bounded, unbounded};
 
-use super::backups::Backups;
 use super::board::Board;
-use super::calls::Doorstep;
-use super::changes::ReapAfter;
-use super::changing::Changes;
-use super::claims::Claims;
-use super::consensus::{Consensus, Event, State};
+use super::bodies::Claims;
+use super::cluster::identity::IdentityFile;
+use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
+use super::handle::backups::Backups;
+use super::handle::report::Identity;
 use super::handle::{Handle, Inner};
-use super::identity::IdentityFile;
-use super::inbox::{Copies, Gate};
+use super::joining::calls::Doorstep;
 use super::loads::Loads;
-use super::memberships::Memberships;
-use super::named_bodies::NamedBodies;
-use super::peers::Peers;
-use super::room::Room;
-use super::saving::Saver;
-use super::scrub::{self, ScrubDoor, Task};
+use super::messages::{Task, Wires};
+use super::peer_requests::{Copies, Gate};
+use super::scrub::{self, ScrubHandle};
 use super::settings::{ClusterSettings, Settings};
-use super::start::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
-use super::status::Identity;
-use super::turns::Turns;
-use super::upkeep::{Policy, Upkeep};
-use super::writer::{Order, Writer};
+use super::writer::Writer;
 use crate::db::work::Interrupter;
-use crate::os;
-use crate::raft::{Core, Start};
 use crate::storage::Reader;
 use crate::storage::lock::DirectoryLock;
 use crate::transport::{Outbound, Own};
@@ -66,14 +55,6 @@ pub(super) struct Ends {
     pub(super) claims: Arc<Claims>,
 }
 
-/// What every part can reach of the others.
-#[derive(Clone)]
-struct Wires {
-    events: Sender<Event>,
-    orders: Sender<Order>,
-    board: Arc<Board>,
-}
-
 /// Joins the parts, and a network to them, by `connect`.
 ///
 /// # Errors
@@ -83,68 +64,41 @@ pub(super) fn assemble<T>(
     settings: &Settings,
     connect: impl FnOnce(Ends) -> (Box<dyn Outbound>, T),
 ) -> Result<(Parts, T), StartError> {
-    let core = core_of(&mut directory);
-    let memberships = Memberships::new(std::mem::take(&mut directory.memberships));
-    let Directory { lock, reserve, identity, log, mut machine, claims, .. } = directory;
-    let member = settings.own_member(&identity);
+    let (identity, claims) = (directory.identity.clone(), Arc::clone(&directory.claims));
     let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
     let (events, event_queue) = bounded(EVENTS_MAX);
-    // Never full: what it holds is bounded by the bytes in flight and by the callers.
+    // The bytes in flight and the number of callers bound this queue.
     let (orders, order_queue) = unbounded();
-    let wires = Wires { events, orders, board: Arc::new(Board::default()) };
+    let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
+    let wires = Wires { events, orders, tasks, board: Arc::default() };
+    let board = || Arc::clone(&wires.board);
     wires.board.post_restoring(settings.restores);
-    let readers = machine.readers();
-    let interrupter = machine.interrupter();
-    let backups =
-        Backups::new(Arc::clone(&wires.board), Arc::clone(&readers), machine.pins(), settings);
+
+    let machine = &mut directory.machine;
+    let (readers, interrupter) = (machine.readers(), machine.interrupter());
+    let backups = Backups::new(board(), Arc::clone(&readers), machine.pins(), settings);
     let writer_pragmas = machine.pragmas().map_err(sentence)?;
+    wires.board.post_start(machine.applied(), directory.log.last());
     let loads = Loads::new(Arc::clone(&claims), settings.directory.clone());
-    let Wires { events, orders, board } = wires.clone();
-    let copies = Copies { orders, readers: Arc::clone(&readers), board: Arc::clone(&board) };
-    let gate = Gate { events, board, claims: Arc::clone(&claims) };
+
+    let copies =
+        Copies { orders: wires.orders.clone(), readers: Arc::clone(&readers), board: board() };
+    let gate = Gate { events: wires.events.clone(), board: board(), claims: Arc::clone(&claims) };
     let (links, inbound) = connect(Ends {
         own: Arc::clone(&own),
-        log: log.reader(),
+        log: directory.log.reader(),
         gate: Arc::new(gate),
         copies: Arc::new(copies),
-        claims: Arc::clone(&claims),
+        claims,
     });
-    // The log may yet change what the mark says.
-    let enforces = machine.standing().settings.foreign_keys && machine.applied() == log.last();
-    let consensus = Consensus {
-        core,
-        events: event_queue,
-        writer: wires.orders.clone(),
-        board: Arc::clone(&wires.board),
-        clock: if directory.clock > 0 { directory.clock } else { machine.standing().clock },
-        seed: os::random_u64(),
-        tick: settings.election_timeout / TICKS_PER_ELECTION,
-        memberships,
-        own: member.clone(),
-        peers: Peers::new(Arc::clone(&own), links),
-        changes: Changes::new(reap_after(settings), settings.cluster.stops_when_removed),
-        owes_members: directory.owes_members,
-        wants_foreign_keys: settings.foreign_keys && !enforces,
-        state: State::default(),
-    };
-    // Whoever looks before the thread has begun must not take this for a node without members.
-    consensus.post(false);
-    wires.board.post_start(machine.applied(), log.last());
-    let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
-    let applied = machine.applied();
-    let upkeep = Upkeep::new(policy(settings), applied, tasks.clone());
-    let room = Room::new(&settings.directory, reserve, settings.disk);
-    let bodies = NamedBodies::new(claims, directory.named_bodies, tasks.clone());
-    let told = (wires.events.clone(), Arc::clone(&wires.board));
-    let saver = Saver::new(log, applied.index, bodies, order_queue, told);
-    let consensus = Turns::new(consensus);
-    let writer =
-        Writer::new(saver, machine, (upkeep, room), Arc::clone(&wires.board), consensus.clone());
-    let writer = writer.passing_over(directory.skipped);
-    let doorstep = Doorstep::new(member, identity.clone());
-    let Wires { events, orders, board } = wires;
+    let network = (Arc::clone(&own), links);
+    let consensus = Turns::new(&mut directory, settings, &wires, event_queue, network);
+    let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
+
+    let doorstep = Doorstep::new(settings.own_member(&identity), identity.clone());
+    let Wires { events, orders, tasks, board } = wires;
     let identity = Identity { id: identity.id, directory: settings.directory.clone() };
-    let scrub = ScrubDoor { tasks, state: Arc::default() };
+    let scrub = ScrubHandle { tasks, state: Arc::default() };
     post_damage(&board, &readers.path(), &settings.directory);
     let inner =
         Inner { events, orders, board, readers, backups, loads, scrub, identity, writer_pragmas };
@@ -175,33 +129,4 @@ fn post_damage(board: &Board, database: &Path, directory: &Path) {
         log::error!("the database is known to be damaged since before the start: {damage}");
     }
     board.post_damage(damage);
-}
-
-fn core_of(directory: &mut Directory) -> Core {
-    Core::new(Start {
-        id: directory.identity.node_id(),
-        hard_state: directory.hard_state.clone(),
-        log_start: directory.log.start(),
-        terms: std::mem::take(&mut directory.terms),
-        commit: directory.machine.applied().index,
-        configurations: directory.configurations(),
-        election_ticks: TICKS_PER_ELECTION,
-        heartbeat_ticks: TICKS_PER_HEARTBEAT,
-        seed: os::random_u64(),
-    })
-}
-
-fn reap_after(settings: &Settings) -> ReapAfter {
-    ReapAfter {
-        voters: settings.cluster.reap_voters_after,
-        replicas: settings.cluster.reap_replicas_after,
-    }
-}
-
-fn policy(settings: &Settings) -> Policy {
-    Policy {
-        entries_max: settings.checkpoint_entries,
-        wal_bytes_max: settings.checkpoint_wal_bytes,
-        interval: settings.checkpoint_interval,
-    }
 }

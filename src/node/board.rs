@@ -8,15 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::answers::ReadError;
 use super::clocks::Reading;
+use super::cluster::membership::Membership;
 use super::copying::Copying;
-use super::membership::Membership;
-use super::room::DiskStatus;
+use super::requests::ReadError;
+use super::status::{DiskStatus, ReadFaults};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::readers::ReadError as QueryError;
-use crate::os;
-use crate::os::lock;
+use crate::os::{self, lock};
 use crate::raft::{EntryId, Index, NodeId, Term};
 
 /// Longest sleep between two looks at whether the node is stopping.
@@ -101,16 +100,6 @@ pub(super) struct Board {
     room: Mutex<DiskStatus>,
     /// Reads that found the database unreadable.
     read_faults: Mutex<ReadFaults>,
-}
-
-/// Reads that the disk or the file failed, since the start. One bad page fails those who need it
-/// and nobody else.
-#[derive(Clone, Debug, Default)]
-pub struct ReadFaults {
-    /// How many.
-    pub count: u64,
-    /// The last one: since when, and what was said.
-    pub last: Option<(Instant, String)>,
 }
 
 /// What the log must keep for the other members, by what each is known to hold. Those that are sent

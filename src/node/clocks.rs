@@ -83,6 +83,10 @@ impl Reading {
     }
 }
 
+/// Distance between the seeds of two entries: odd, so that none comes twice, and without a pattern
+/// that a generator started from it would keep (the golden ratio of 2^64).
+pub(super) const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+
 #[cfg(test)]
 mod tests {
     use super::*;

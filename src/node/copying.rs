@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::membership::id_of;
+use super::cluster::membership::id_of;
 use crate::os::{self, lock};
 use crate::raft::{Index, NodeId};
 

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::calls::{self, ChangeError, Door, Doorstep, Reach};
-use super::changes::{self, Change, ChangeRequest};
-use super::identity::{self, IdentityFile};
-use super::membership::{Membership, is_address};
-use super::peers_file;
-use super::status::Member;
+use super::cluster::changes::{self, Change, ChangeRequest};
+use super::cluster::identity::{self, IdentityFile};
+use super::cluster::membership::{Member, Membership, is_address};
+use super::cluster::peers_file;
+use super::joining::calls::{self, Door, Doorstep, Reach};
+use super::requests::MemberError;
 use crate::storage::fuzz::Scratch;
 
 fn member(id: &str, is_voter: bool) -> Member {
@@ -64,7 +64,7 @@ impl Door for Willing {
         Some("1".to_owned())
     }
 
-    fn change(&self, request: ChangeRequest) -> Result<(), ChangeError> {
+    fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
         self.0.borrow_mut().push(request);
         Ok(())
     }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::answers::{Accept, LoadError, ProposeError};
-use super::claims::Claims;
+use super::bodies::Claims;
+use super::requests::{Accept, LoadError, ProposeError};
 use crate::command::Work;
 use crate::db::load::{self, LoadError as FileError};
 use crate::db::upload::{Kind, Room, Upload};
@@ -170,3 +170,7 @@ fn disk(error: io::Error) -> LoadError {
     let text = format!("the upload cannot be stored: {error}");
     if os::is_no_room(&error) { LoadError::NoSpace(text) } else { LoadError::Failed(text) }
 }
+
+/// How long no other node may take any more of a file that is handed to them all. A node that starts
+/// again is back by then. The file itself may take as long as its size and the links ask for.
+pub(super) const HAND_OVER_STILL_MAX: Duration = Duration::from_secs(60);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 
-use super::answers::ProposeError;
 use super::handle::Handle;
+use super::requests::ProposeError;
 use super::settings::Settings;
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;

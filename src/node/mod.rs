@@ -64,89 +64,55 @@
 //! * Entries of this node that cannot be applied for its own reasons are never answered for.
 //! * What may have been done is never answered as if it had not been.
 
-mod admission;
-mod answers;
-mod applying;
 mod assembly;
-mod backups;
 mod board;
-mod calls;
-mod changes;
-mod changing;
-mod claims;
+mod bodies;
 mod clocks;
+mod cluster;
 mod consensus;
 mod copying;
-mod detaching;
-mod digest;
 mod directory;
-#[cfg(test)]
-mod directory_tests;
 mod flaw;
-mod forget;
-mod founding;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod handing;
 mod handle;
-mod holding;
-mod identity;
-mod inbox;
 mod joining;
-#[cfg(test)]
-mod joining_tests;
 mod loads;
 mod maintenance;
-mod membership;
-mod memberships;
-mod moves;
-mod named_bodies;
-mod neighbours;
-mod pace;
-mod peers;
-mod peers_file;
-mod pending;
-mod proposing;
-mod pulse;
-mod reads;
+mod messages;
+mod peer_requests;
+mod proposals;
+mod requests;
 mod rescue;
-mod restoring;
-#[cfg(test)]
-mod restoring_tests;
-mod room;
-mod running;
-mod saving;
 mod scrub;
 mod settings;
-mod skipped;
 mod start;
 mod status;
-mod survivors;
-mod turns;
-mod upkeep;
 mod writer;
 
 #[cfg(test)]
 #[path = "../../tests/nodes/mod.rs"]
 mod simulation;
 
-pub use answers::{
-    Accept, Allowance, Answer, Backup, BackupError, BackupHead, Content, Format, Freshness, Level,
-    LoadError, MemberError, ProposeError, Query, ReadError, Reading,
-};
-pub use board::ReadFaults;
-pub use calls::Reach;
+pub use cluster::membership::Member;
 pub use copying::IncomingCopy;
-pub use digest::{Digest, DigestError};
 pub use directory::StartError;
-pub use forget::forget;
+pub use directory::forget::forget;
 pub use handle::Handle;
-pub use neighbours::Neighbours;
-pub use pulse::{Dead, Pulse};
+pub use handle::digest::Digest;
+pub use handle::liveness::{Dead, Pulse};
+pub use handle::reads::Reading;
+pub use handle::restoring::Restored;
+pub use joining::calls::Reach;
+pub use joining::neighbours::Neighbours;
+pub use requests::{
+    Accept, Allowance, Answer, Backup, BackupError, BackupHead, Content, DigestError, Format,
+    Freshness, Level, LoadError, MemberError, ProposeError, Query, ReadError,
+};
 pub use rescue::{Rescued, rescue};
-pub use restoring::Restored;
-pub use room::{DiskLimits, DiskStatus};
-pub use scrub::{Comparison, ScrubReport, ScrubSettings, ScrubStatus};
-pub use settings::{ClusterSettings, JoinAs, Settings};
+pub use scrub::{Comparison, ScrubReport, ScrubStatus};
+pub use settings::{ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
 pub use start::Node;
-pub use status::{BackupsStatus, Cluster, DatabaseStatus, Member, PeerStatus, Status};
+pub use status::{
+    BackupsStatus, Cluster, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults, Status,
+};

@@ -4,10 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::identity::IdentityFile;
-use super::room::DiskLimits;
-use super::scrub::ScrubSettings;
-use super::status::Member;
+use super::cluster::identity::IdentityFile;
+use super::cluster::membership::Member;
 use crate::tls::Caller;
 use crate::transport::Secret;
 
@@ -113,4 +111,28 @@ impl Settings {
             writes_pages: true,
         }
     }
+}
+
+/// Ticks in an election timeout: the core's unit of time is a twentieth of it.
+pub(super) const TICKS_PER_ELECTION: u32 = 20;
+
+/// Ticks between two heartbeats.
+pub(super) const TICKS_PER_HEARTBEAT: u32 = 2;
+
+/// What must stay free. The default asks for nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskLimits {
+    /// Free bytes below which writes are refused; 0 means never before the disk is full.
+    pub free_bytes_min: u64,
+    /// Bytes kept back to make room with; 0 means none.
+    pub reserve_bytes: u64,
+}
+
+/// When, and how fast.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScrubSettings {
+    /// Time between two; `None` is never.
+    pub interval: Option<Duration>,
+    /// Bytes read a second; `None` is no limit.
+    pub rate: Option<u64>,
 }

@@ -10,25 +10,18 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::assembly::{Ends, Parts, assemble};
-use super::consensus::Event;
+use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
 use super::handle::Handle;
-use super::maintenance;
-use super::neighbours::Neighbours;
-use super::scrub::{self, Task};
+use super::joining::neighbours::Neighbours;
+use super::messages::{Event, Task};
 use super::settings::{ClusterSettings, Settings};
-use super::turns::Turns;
 use super::writer::Writer;
+use super::{maintenance, scrub};
 use crate::db::work::Interrupter;
 use crate::os;
 use crate::storage::lock::DirectoryLock;
 use crate::transport::{Inbound, Links, Outbound};
-
-/// Ticks in an election timeout: the core's unit of time is a twentieth of it.
-pub(super) const TICKS_PER_ELECTION: u32 = 20;
-
-/// Ticks between two heartbeats.
-pub(super) const TICKS_PER_HEARTBEAT: u32 = 2;
 
 /// Stack of the thread that runs users' writes. SQLite compiles a trigger within the one that sets
 /// it off, up to a thousand deep and some 2 KiB each; a write that is in the log must never end the

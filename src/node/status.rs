@@ -1,39 +1,11 @@
 //! A picture of the node, for people and monitors: plain numbers, copied when asked for.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use super::board::{RaftView, ReadFaults};
-use super::handle::Inner;
-use super::room::DiskStatus;
-use crate::command::{Statement, Value};
-use crate::db::connection::{self, Pragmas};
-use crate::db::wal;
-use crate::os;
+use super::cluster::membership::Member;
+use crate::db::connection::Pragmas;
 use crate::raft::{EntryId, Index, Term};
-
-/// Pragmas that tell of the database rather than of a connection.
-const FIGURES: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
-
-/// Another node or this one, as `/nodes` shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// Its name.
-    pub id: String,
-    /// The name of its data directory, drawn when that was made; see `membership`.
-    pub incarnation: String,
-    /// Advertised Raft address, host:port as given.
-    pub raft_address: String,
-    /// Advertised HTTP address, host:port as given.
-    pub http_address: String,
-    /// Whether it counts towards a quorum.
-    pub is_voter: bool,
-    /// Whether it is to count once it has caught up.
-    pub is_joining: bool,
-    /// Whether it understands entries that hold pages: the first releases do not.
-    pub writes_pages: bool,
-}
 
 /// Who there is, and who leads.
 #[derive(Clone, Debug)]
@@ -152,19 +124,7 @@ pub struct BackupsStatus {
     pub free_bytes_min: u64,
 }
 
-/// Who this node is; does not change while it runs.
-#[derive(Clone, Debug)]
-pub(super) struct Identity {
-    pub(super) id: String,
-    pub(super) directory: PathBuf,
-}
-
 impl Cluster {
-    pub(super) fn of(inner: &Inner, raft: RaftView) -> Self {
-        let members = raft.membership.members;
-        Self { id: inner.identity.id.clone(), leader: raft.leader, members }
-    }
-
     /// This node, as the members know it.
     pub fn own(&self) -> Option<&Member> {
         self.members.get(&self.id)
@@ -176,89 +136,65 @@ impl Cluster {
     }
 }
 
-impl Status {
-    /// Looks at everything once.
-    pub(super) fn of(inner: &Inner) -> Self {
-        let raft = inner.board.raft();
-        let disk = inner.board.disk();
-        let database = database_status(inner, disk.foreign_keys);
-        let directory = &inner.identity.directory;
-        Self {
-            role: raft.role,
-            term: raft.term,
-            membership_index: raft.membership_index,
-            last: raft.last,
-            log_start: disk.log_start,
-            // What is applied is committed, though the core may not have looked yet.
-            commit_index: raft.commit.max(disk.applied.index),
-            cluster: Cluster::of(inner, raft),
-            applied: disk.applied,
-            applied_unix_milliseconds: disk.applied_unix_milliseconds,
-            checkpoint: disk.checkpoint,
-            log_bytes: disk.log_bytes,
-            bytes_in_flight: inner.board.bytes_in_flight(),
-            fault: inner.board.fault().map(|fault| fault.to_string()),
-            disk: inner.board.room(),
-            read_faults: inner.board.read_faults(),
-            is_caught_up: inner.board.has_applied_all(),
-            database,
-            directory_bytes: os::folder_bytes(directory),
-            directory: directory.display().to_string(),
-            backups: inner.backups.status(),
-        }
+/// Bytes on the disk for each byte of an entry: in the log, in the WAL, and in the database.
+pub(super) const BYTES_EACH: u64 = 3;
+
+/// How much room there is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskStatus {
+    /// Free bytes on the file system of the data directory, without those that the next checkpoint
+    /// needs.
+    pub free_bytes: u64,
+    /// Free bytes within the database, where they matter.
+    pub spare_bytes: u64,
+    /// Free bytes below which writes are refused.
+    pub free_bytes_min: u64,
+    /// Size of the reserve.
+    pub reserve_bytes: u64,
+    /// Whether the reserve takes up its room.
+    pub is_reserve_held: bool,
+    /// Whether writes are refused for want of room.
+    pub is_short: bool,
+}
+
+impl DiskStatus {
+    /// Why a write is refused that would make so many bytes of entries wait; `None` if it is not.
+    pub(super) fn refusal(&self, bytes: u64) -> Option<String> {
+        let left = self.room().saturating_sub(bytes.saturating_mul(BYTES_EACH));
+        let is_refused = self.is_short || left < self.free_bytes_min;
+        is_refused.then(|| {
+            format!(
+                "no room: {} bytes are free on the disk, and with less than {} (-disk-free-min) \
+                 nothing new is written; writing goes on by itself when there is room (to delete \
+                 rows on a full disk: the parameter use_reserve)",
+                self.free_bytes, self.free_bytes_min
+            )
+        })
+    }
+
+    /// Whether a follower must not take so many bytes of its leader's entries.
+    pub(super) fn lacks_room_to_follow(&self, bytes: u64) -> bool {
+        let needed = self.free_bytes_min / 2 + bytes.saturating_mul(BYTES_EACH);
+        self.free_bytes_min > 0 && self.free_bytes < needed
+    }
+
+    fn room(&self) -> u64 {
+        self.free_bytes.saturating_add(self.spare_bytes.min(self.free_bytes_min / 2))
+    }
+
+    /// Whether there is less than asked for, with some room between beginning and end of it.
+    pub(super) fn judge(&self) -> bool {
+        let again = self.free_bytes_min / 4;
+        self.room() < self.free_bytes_min.saturating_add(if self.is_short { again } else { 0 })
     }
 }
 
-/// What SQLite and the file system say of the database; zero where they do not answer.
-fn database_status(inner: &Inner, foreign_keys: bool) -> DatabaseStatus {
-    let path = inner.readers.path();
-    let wal = wal::path_of(&path);
-    let bytes = |path: &Path| std::fs::metadata(path).map_or(0, |metadata| metadata.len());
-    let modified = std::fs::metadata(&path).and_then(|metadata| metadata.modified());
-    let modified = modified.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let mut pragmas = pragmas(inner);
-    let compile_options = pragmas.remove("compile_options").unwrap_or_default();
-    let first = |name: &str| pragmas.get(name).and_then(|texts| texts.first()).cloned();
-    let number = |name: &str| first(name).and_then(|text| text.parse().ok()).unwrap_or(0);
-    let mut writer_pragmas = inner.writer_pragmas.clone();
-    writer_pragmas.insert("foreign_keys", u8::from(foreign_keys).to_string());
-    let (readers_busy, readers_idle) = inner.readers.counts();
-    DatabaseStatus {
-        bytes: bytes(&path),
-        wal_bytes: bytes(&wal),
-        path: path.display().to_string(),
-        modified_unix_milliseconds: modified
-            .and_then(|since| i64::try_from(since.as_millis()).ok())
-            .unwrap_or(0),
-        page_size: number("page_size"),
-        page_count: number("page_count"),
-        freelist_count: number("freelist_count"),
-        version: connection::sqlite_version().to_owned(),
-        compile_options,
-        foreign_keys,
-        writer_pragmas,
-        reader_pragmas: connection::PRAGMAS
-            .iter()
-            .filter_map(|name| Some((*name, first(name)?)))
-            .collect(),
-        readers_open: readers_busy + readers_idle,
-        readers_busy,
-    }
-}
-
-/// What pragmas show on a read connection, a text for each row; nothing when SQLite does not
-/// answer.
-fn pragmas(inner: &Inner) -> BTreeMap<&'static str, Vec<String>> {
-    let names: Vec<&str> = FIGURES.iter().chain(connection::PRAGMAS).copied().collect();
-    let asked = names.iter().map(|name| Statement::plain(format!("PRAGMA {name}")));
-    let answers = inner.ask(&asked.collect::<Vec<_>>()).unwrap_or_default();
-    let texts = answers.into_iter().map(|rows| {
-        let texts = rows.values.into_iter().filter_map(|value| match value {
-            Value::Integer(number) => Some(number.to_string()),
-            Value::Text(text) => Some(text),
-            Value::Null | Value::Real(_) | Value::Blob(_) => None,
-        });
-        texts.collect()
-    });
-    names.into_iter().zip(texts).collect()
+/// Reads that the disk or the file failed, since the start. One bad page fails those who need it
+/// and nobody else.
+#[derive(Clone, Debug, Default)]
+pub struct ReadFaults {
+    /// How many.
+    pub count: u64,
+    /// The last one: since when, and what was said.
+    pub last: Option<(Instant, String)>,
 }

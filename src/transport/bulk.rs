@@ -18,11 +18,11 @@ use super::handing::{Handing, Step};
 use super::limits::{
     APPEND_BYTES_MAX, BULK_PAUSE, BULK_PAUSE_MAX, ENTRY_BYTES_WHOLE, LOG_WAIT_MAX, LOG_WAIT_STEP,
 };
-use super::now::MESSAGE_PATH;
 use super::pace::Pace;
 use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
 use super::receiving::MALFORMED;
 use super::sending::{Progress, Sending};
+use super::urgent::MESSAGE_PATH;
 use crate::os;
 use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};

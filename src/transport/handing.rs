@@ -11,10 +11,10 @@ use std::time::Instant;
 
 use super::contents::{Contents, Digest, digest_of, name_of};
 use super::exchange::{Connection, Reply, Trouble};
+use super::interfaces::BodySource;
 use super::limits::{ALTERED_MAX, PIECE_BYTES, PIECE_BYTES_FIRST};
 use super::pace::Pace;
 use super::receiving::ALTERED;
-use super::seams::BodySource;
 
 /// Where pieces of bodies are posted to.
 pub(super) const BODY_PATH: &str = "/raft/body";

@@ -15,14 +15,14 @@ use super::call::marked;
 use super::contents::{Contents, Digest, digest_of, name_of};
 use super::frame::{self, Envelope, HEAD_BYTES_MAX};
 use super::handing::BODY_PATH;
+use super::interfaces::{Inbox, Known, ReceivedSnapshot};
 use super::limits::{
     BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, NOW_REPLY_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
 };
-use super::now::MESSAGE_PATH;
 use super::own::{Own, RECOVERY_HEADER, SECRET_HEADER};
 use super::receiving::{About, BUSY, MALFORMED, Piece, Receiving, Refusal, Taken};
-use super::seams::{Inbox, Known, ReceivedSnapshot};
 use super::sending::SNAPSHOT_PATH;
+use super::urgent::MESSAGE_PATH;
 use crate::command::Command;
 use crate::http::{Content, Handler, Method, Reply, Request};
 use crate::raft::{self, EntryId, EntryKind, Head, Index, Message, NodeId, Payload};

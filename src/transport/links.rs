@@ -10,13 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::bulk;
 use super::exchange::{Connection, Shared};
+use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES};
-use super::now;
 use super::own::Own;
 use super::peer::{AppendOrder, Lane, Peer, SnapshotOrder};
-use super::seams::{BodySource, Events, Outbound, SnapshotSource};
+use super::{bulk, urgent};
 use crate::os;
 use crate::raft::{Append, Index, Message, NodeId, Term};
 use crate::stats::{self, Stat};
@@ -28,37 +27,6 @@ pub struct Links {
     peers: BTreeMap<NodeId, Arc<Peer>>,
     /// Also those of peers that are gone, until they have ended.
     threads: Vec<JoinHandle<()>>,
-}
-
-/// How one peer is doing, for whoever shows it.
-#[derive(Clone, Debug, Default)]
-pub struct PeerStatus {
-    /// Which one.
-    pub id: NodeId,
-    /// Where it is called.
-    pub address: String,
-    /// Whether the last attempt got through; `None` before the first.
-    pub is_reachable: Option<bool>,
-    /// Time since it last answered.
-    pub last_contact: Option<Duration>,
-    /// Why the last failure failed.
-    pub last_error: Option<String>,
-    /// Bytes of messages, bodies and snapshots sent.
-    pub bytes_sent: u64,
-    /// Messages sent on the now connection.
-    pub messages: u64,
-    /// Appends sent.
-    pub appends: u64,
-    /// What did not get through, or was refused.
-    pub failures: u64,
-    /// Messages dropped because the peer was too slow.
-    pub dropped: u64,
-    /// Bytes sent of the snapshot that is being sent, and all of them.
-    pub snapshot: Option<(u64, u64)>,
-    /// Bytes of bodies that it has taken; none counts twice because it is sent again.
-    pub body_bytes: u64,
-    /// Bodies waiting to be handed to it.
-    pub bodies_waiting: usize,
 }
 
 impl Links {
@@ -110,7 +78,7 @@ impl Links {
         for lane in [Lane::Now, Lane::Bulk] {
             let connection = Connection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
             let (name, work): (_, fn(Connection)) = match lane {
-                Lane::Now => (format!("now-{name}"), now::run),
+                Lane::Now => (format!("now-{name}"), urgent::run),
                 Lane::Bulk => (format!("bulk-{name}"), bulk::run),
             };
             let thread = os::spawn_with_stack(&name, STACK_BYTES, move || work(connection));

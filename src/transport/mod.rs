@@ -70,29 +70,31 @@ mod frame;
 pub(crate) mod fuzz;
 mod handing;
 mod inbound;
+mod interfaces;
 mod limits;
 mod links;
-mod now;
 mod own;
 mod pace;
 mod peer;
 mod receiving;
-mod seams;
 mod sending;
 #[cfg(test)]
 mod tests;
+mod urgent;
 
 #[cfg(test)]
 pub(crate) use bulk::gather;
 pub use call::{CallError, MARK, Way, call, marked};
+pub use inbound::Inbound;
+pub use interfaces::{
+    BodySource, Events, Inbox, Known, Outbound, PeerStatus, ReceivedSnapshot, SnapshotSource,
+    SnapshotStream,
+};
+pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
+pub use links::Links;
+pub use own::{Own, SECRET_HEADER, Secret};
+
 #[cfg(test)]
 pub(crate) use contents::name_of;
-pub use inbound::Inbound;
 #[cfg(test)]
 pub(crate) use inbound::{body_needed, heads};
-pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
-pub use links::{Links, PeerStatus};
-pub use own::{Own, SECRET_HEADER, Secret};
-pub use seams::{
-    BodySource, Events, Inbox, Known, Outbound, ReceivedSnapshot, SnapshotSource, SnapshotStream,
-};

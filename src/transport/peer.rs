@@ -8,8 +8,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::client::Cutter;
+use super::interfaces::PeerStatus;
 use super::limits::{BODIES_WAITING_MAX, BULK_MAX, NOW_WAITING_MAX};
-use super::links::PeerStatus;
 use crate::os;
 use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
 use crate::storage::Entry;

@@ -11,11 +11,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::contents::Contents;
 use super::exchange::{Connection, Reply, Trouble};
+use super::interfaces::{SnapshotSource, SnapshotStream};
 use super::limits::{PIECE_BYTES, PIECE_BYTES_FIRST, SNAPSHOT_PATIENCE};
 use super::pace::Pace;
 use super::peer::SnapshotOrder;
 use super::receiving::{BUSY, MALFORMED, UNKNOWN};
-use super::seams::{SnapshotSource, SnapshotStream};
 use crate::os;
 use crate::raft::{EntryId, NodeId};
 

@@ -9,14 +9,14 @@ use oneshot::TryRecvError;
 use rusqlite::Connection;
 use serde_json::json;
 
-use super::super::answers::{Accept, Allowance, AnswerReceiver, ProposeError};
-use super::super::consensus::{Event, Proposal};
-use super::super::loads::{Replaces, Staged};
-use super::super::writer;
 use super::node::Node;
 use super::random::Random;
 use crate::command::{Command, Stamp, Work};
 use crate::db::outcome::StatementResult;
+use crate::node::loads::{Replaces, Staged};
+use crate::node::messages::Event;
+use crate::node::proposals::{self, Proposal};
+use crate::node::requests::{Accept, Allowance, AnswerReceiver, ProposeError};
 use crate::raft::Index;
 
 /// Requests that wait for an answer at a time.
@@ -179,7 +179,7 @@ impl Clients {
                     let body = command.encode(b"");
                     let (reply, answer) = oneshot::channel();
                     let (kept, allowance) = (Some(Arc::clone(&staged)), Allowance::Usual);
-                    let reply = writer::Reply::One(reply);
+                    let reply = proposals::Reply::One(reply);
                     let proposal = Proposal { command, body, reply, staged: kept, allowance };
                     let events = &running.parts.handle.inner.events;
                     events.send(Event::Propose(proposal)).expect("it runs");
@@ -217,7 +217,7 @@ fn propose(inner: &super::super::handle::Inner, payload: &str) -> Reply {
     let body = command.encode(payload.as_bytes());
     let (reply, answer) = oneshot::channel();
     let allowance = Allowance::Usual;
-    let reply = writer::Reply::One(reply);
+    let reply = proposals::Reply::One(reply);
     let proposal = Proposal { command, body, reply, staged: None, allowance };
     // Who is refused hears it by the closed channel.
     drop(inner.submit(proposal));

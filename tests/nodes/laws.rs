@@ -37,7 +37,7 @@ impl Laws {
     /// Looks at a node whose writer has had a turn.
     pub(super) fn check(&mut self, node: &Node) {
         let Some(running) = &node.running else { return };
-        let applied = running.parts.writer.machine.applied().index;
+        let applied = running.parts.writer.applied();
         let state = self.ask(node, |connection| {
             let sql =
                 "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";
@@ -65,7 +65,7 @@ impl Laws {
     /// Looks for every row that was acknowledged.
     pub(super) fn audit(&mut self, node: &Node, clients: &Clients) {
         let Some(running) = node.running.as_ref().filter(|_| !clients.restores()) else { return };
-        let applied = running.parts.writer.machine.applied().index;
+        let applied = running.parts.writer.applied();
         let found: BTreeSet<i64> = self.ask(node, |connection| {
             let Ok(mut all) = connection.prepare("SELECT id FROM rows") else {
                 return BTreeSet::new();

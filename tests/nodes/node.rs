@@ -11,18 +11,17 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 use tempfile::TempDir;
 
-use super::super::assembly::{Ends, Parts, assemble};
-use super::super::claims::Claims;
-use super::super::consensus::Consensus;
-use super::super::directory::Directory;
-use super::super::inbox::Gate;
-use super::super::settings::{ClusterSettings, Settings};
-use super::super::start::begin;
-use super::super::writer::{Order, Pinned};
 use super::network::{Copy, Flight, Said, Speaker, Wire, Wish, Wishes};
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::{self, Limits};
+use crate::node::assembly::{Ends, Parts, assemble};
+use crate::node::bodies::Claims;
+use crate::node::directory::Directory;
+use crate::node::messages::{Order, Pinned};
+use crate::node::peer_requests::Gate;
+use crate::node::settings::{ClusterSettings, Settings};
+use crate::node::start::begin;
 use crate::node::{DiskLimits, ScrubSettings};
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Term};
@@ -154,7 +153,7 @@ impl Node {
             is_amid_statement: false,
             copy_after: Rc::new(Cell::new(u64::MAX)),
         };
-        running.parts.consensus.take(Consensus::members_changed);
+        running.parts.consensus.begin();
         running.parts.writer.begin();
         self.running = Some(running);
     }

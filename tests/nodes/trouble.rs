@@ -2,12 +2,11 @@
 
 use crossbeam_channel::bounded;
 
-use super::super::changes::ChangeRequest;
-use super::super::consensus::Event;
-use super::super::writer::Order;
 use super::node::ELECTION;
 use super::random::place;
 use super::world::World;
+use crate::node::cluster::changes::ChangeRequest;
+use crate::node::messages::{Event, Order};
 
 impl World {
     fn happens(&mut self, in_a_million: u64) -> bool {

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{TryRecvError, bounded};
 
-use super::super::changes::ChangeRequest;
-use super::super::consensus::Event;
 use super::clients::Clients;
 use super::laws::Laws;
 use super::network::{Flight, Said};
 use super::node::{Asker, ELECTION, Node};
 use super::plan::Plan;
 use super::random::{Random, place};
+use crate::node::cluster::changes::ChangeRequest;
+use crate::node::messages::Event;
 use crate::os::simulated::{self, Machine};
 use crate::raft::Index;
 
@@ -180,7 +180,7 @@ impl World {
             self.clients.ask(&mut self.nodes[asked], &mut self.random, self.plan.loads);
         }
         for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
-            let last = running.parts.consensus.take(|consensus| consensus.core.last().index);
+            let last = running.parts.consensus.last();
             self.last = self.last.max(last.expect("it runs"));
         }
         self.clients.listen(&self.nodes, self.last);
@@ -200,15 +200,11 @@ impl World {
             return;
         }
         if self.random.chance(800) {
-            let next_tick = &mut running.next_tick;
-            running.parts.consensus.take(|consensus| {
-                if now >= *next_tick {
-                    consensus.on_tick();
-                    *next_tick = now + TICK;
-                }
-                consensus.take_events();
-                consensus.settle();
-            });
+            let ticks = now >= running.next_tick;
+            if ticks {
+                running.next_tick = now + TICK;
+            }
+            running.parts.consensus.turn(ticks);
         }
         let mut answers = Vec::new();
         running.askers.retain(|asker| match asker.answer.try_recv() {
@@ -241,12 +237,12 @@ impl World {
         let board = &running.parts.handle.inner.board;
         if running.busy_until > now {
             if running.is_amid_statement {
-                running.parts.writer.saver().look_in();
+                running.parts.writer.look_in();
             }
             return;
         }
         let was_busy = std::mem::take(&mut running.busy_until) > 0;
-        if !was_busy && node.sync_time > 0 && running.parts.writer.saver().has_orders() {
+        if !was_busy && node.sync_time > 0 && running.parts.writer.has_orders() {
             running.busy_until = now + self.random.between(1, node.sync_time);
             running.is_amid_statement = false;
             board.post_syncing(true);
@@ -297,7 +293,7 @@ impl World {
         let members = inner.board.raft().membership.members;
         for node in &self.nodes {
             let Some(other) = &node.running else { continue };
-            let member = other.parts.consensus.take(|consensus| consensus.own.clone());
+            let member = other.parts.consensus.own();
             let member = member.expect("it runs");
             if !members.contains_key(&member.id) {
                 let request = ChangeRequest::Join { member, cluster: None };

@@ -6,14 +6,13 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use super::super::directory::{StartError, sentence};
-use super::super::skipped;
 use super::scratch::Scratch;
 use crate::command::{Changes, Command, Pages, Work};
 use crate::db::apply::Task;
 use crate::db::drafting::{PagesTask, Written};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::state_machine::StateMachine;
+use crate::node::directory::{StartError, sentence, skipped};
 use crate::raft::{EntryKind, Index};
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, durable};

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::super::directory::{StartError, sentence};
 use crate::db::mark::Mark;
+use crate::node::directory::{StartError, sentence};
 use crate::os;
 use crate::storage::{Log, OpenError, Options, durable};
 

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::node::board::Board;
-use crate::node::digest::Digest;
 use crate::node::handle::Handle;
+use crate::node::handle::digest::Digest;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
 

@@ -17,8 +17,8 @@
 
 mod compare;
 mod damage;
-mod door;
 mod repair;
+mod state;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -28,18 +28,20 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
+use self::state::State;
+use super::handle::{Handle, backups};
+use super::joining::neighbours::Neighbours;
+use super::messages::{Task, TaskReply};
+use super::settings::ScrubSettings;
 use crate::db::scrub::{Finding, Slice, Structure};
-use crate::node::backups;
-use crate::node::handle::Handle;
-use crate::node::neighbours::Neighbours;
 use crate::os::{self, lock};
+
 pub use compare::Comparison;
 pub(super) use compare::Digests;
 pub(super) use damage::read as known_damage;
-use door::{Reply, State};
-pub(super) use door::{ScrubDoor, TASKS_MAX, Task};
-pub use door::{ScrubReport, ScrubSettings, ScrubStatus};
 pub(super) use repair::{answer as answer_repair, answer_body};
+pub(super) use state::{ScrubHandle, TASKS_MAX};
+pub use state::{ScrubReport, ScrubStatus};
 
 /// Time from the start to the first scrub, if the interval is not shorter: a machine that has just
 /// come up has other things to do.
@@ -68,7 +70,7 @@ pub(in crate::node) struct Scrub {
     pub(in crate::node) tasks: Receiver<Task>,
     pub(in crate::node) settings: ScrubSettings,
     /// Those who wait for the scrub that is running.
-    waiting: Vec<Reply>,
+    waiting: Vec<TaskReply>,
     /// What came meanwhile.
     later: VecDeque<Task>,
 }

@@ -11,14 +11,11 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde_json::{Value, json};
 
-use super::Scrub;
-use super::damage;
+use super::{Scrub, damage};
 use crate::node::board::Board;
-use crate::node::consensus::Event;
+use crate::node::cluster::membership::member_from_json;
 use crate::node::handle::Handle;
-use crate::node::holding::Hold;
-use crate::node::membership::member_from_json;
-use crate::node::writer::Order;
+use crate::node::messages::{Event, Hold, Order};
 use crate::raft::EntryId;
 
 /// Time between two questions to the leader, which also says how far it is.

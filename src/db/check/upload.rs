@@ -1,0 +1,343 @@
+//! The bytes of an uploaded file as they stream by: recognised, unpacked, and refused as soon as
+//! the header or the length rules them out.
+//!
+//! Works in bounded memory: nothing is sized by a number in the file. It writes nothing and opens
+//! nothing; the caller stages what it reads here, and [`super::load::check`] looks at that.
+
+use std::fmt;
+use std::io::{self, BufReader, Cursor, Read};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use flate2::bufread::MultiGzDecoder;
+
+use super::archive::{self, Archive};
+use super::load::{LoadError, Pack};
+use crate::db::files::header::{BEGINNING, HEADER_BYTES, Header};
+use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
+use crate::os;
+use crate::text::{self, Malformed, Utf8};
+
+/// Bytes by which gzip is recognised (RFC 1952, section 2.3.1).
+pub const GZIP: [u8; 2] = [0x1f, 0x8b];
+
+/// Bytes by which zstd is recognised (RFC 8878, section 3.1.1).
+const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+
+/// The largest window of zstd, as a power of two, for which memory is spent: what level 19 takes.
+const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+
+/// Packed bytes read from the source at a time.
+const READ_BYTES: usize = 128 << 10;
+
+/// How often the free space is looked at: this much may be written in between.
+const SPACE_CHECK_BYTES: u64 = 16 << 20;
+
+/// What an uploaded file is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A SQLite database.
+    Database,
+    /// SQL text.
+    Script,
+    /// Nothing at all.
+    Empty,
+}
+
+/// The disk that an upload must not fill.
+#[derive(Clone, Debug)]
+pub struct Room {
+    /// Any place on the file system where the upload is staged.
+    pub folder: PathBuf,
+    /// Bytes that must stay free.
+    pub reserve: u64,
+}
+
+/// An upload, unpacked: reading it yields the bytes to stage.
+///
+/// A database is handed on as a WAL database, so that the staged file needs no change to become
+/// the node's. Errors of reading carry a [`LoadError`]: see [`LoadError::from`].
+pub struct Upload<'a> {
+    source: Box<dyn Read + 'a>,
+    /// The source's own error, which a decoder would dress up as its own.
+    source_error: Arc<Mutex<Option<io::Error>>>,
+    pack: Option<Pack>,
+    kind: Kind,
+    header: Option<Header>,
+    is_wal: bool,
+    head: Cursor<Vec<u8>>,
+    handed_on: u64,
+    room: Room,
+    room_check_at: u64,
+    text: Text,
+}
+
+impl<'a> Upload<'a> {
+    /// Reads the beginning of `source`, recognises it, and checks a database's header.
+    ///
+    /// # Errors
+    /// What the first bytes already rule out.
+    pub fn new(source: impl Read + 'a, room: Room) -> Result<Self, LoadError> {
+        let source_error = Arc::new(Mutex::new(None));
+        let mut source = Noted { source, error: Arc::clone(&source_error) };
+        let packed_head = read_head(&mut source, ZSTD.len())
+            .map_err(|error| LoadError::Read(os::lock(&source_error).take().unwrap_or(error)))?;
+        let pack = pack_of(&packed_head);
+        let source = Cursor::new(packed_head).chain(source);
+        let source: Box<dyn Read + 'a> = match pack {
+            Some(Pack::Gzip) => {
+                Box::new(MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, source)))
+            }
+            Some(Pack::Zstd) => {
+                let source = BufReader::with_capacity(READ_BYTES, source);
+                let mut decoder =
+                    zstd::stream::read::Decoder::with_buffer(source).map_err(LoadError::Read)?;
+                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(LoadError::Read)?;
+                Box::new(decoder)
+            }
+            None => Box::new(source),
+        };
+        let mut upload = Self {
+            source,
+            source_error,
+            pack,
+            kind: Kind::Script,
+            header: None,
+            is_wal: false,
+            head: Cursor::new(Vec::new()),
+            handed_on: 0,
+            room,
+            room_check_at: 0,
+            text: Text::default(),
+        };
+        let head = read_head(&mut upload.source, archive::HEAD_BYTES);
+        let head = head.map_err(|error| upload.explain(error))?;
+        upload.recognise(head)?;
+        Ok(upload)
+    }
+
+    /// What the file is.
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// Whether it is a database that is to be opened with a WAL.
+    pub fn is_wal(&self) -> bool {
+        self.is_wal
+    }
+
+    /// Whether it came packed.
+    pub fn is_packed(&self) -> bool {
+        self.pack.is_some()
+    }
+
+    fn recognise(&mut self, mut head: Vec<u8>) -> Result<(), LoadError> {
+        if head.is_empty() {
+            self.kind = Kind::Empty;
+        } else if head.len() > BEGINNING.len() && head.starts_with(BEGINNING) {
+            let Some(bytes) = head.first_chunk_mut::<HEADER_BYTES>() else {
+                return Err(LoadError::HeaderShort { found: head.len() as u64 });
+            };
+            self.kind = Kind::Database;
+            self.header = Some(Header::parse(bytes)?);
+            let at = JOURNAL_BYTES_AT;
+            self.is_wal = bytes[at..].starts_with(&WAL_BYTES);
+            bytes[at..at + WAL_BYTES.len()].copy_from_slice(&WAL_BYTES);
+        } else if let Some(archive) = Archive::of(&head) {
+            return Err(LoadError::Archive(archive));
+        } else if text::is_utf16(&head) {
+            let rest = std::mem::replace(&mut self.source, Box::new(io::empty()));
+            let whole = Cursor::new(std::mem::take(&mut head)).chain(rest);
+            self.source = Box::new(Utf8::new(whole));
+        }
+        self.head = Cursor::new(head);
+        Ok(())
+    }
+
+    fn check_room(&mut self) -> Result<(), LoadError> {
+        let free = os::free_bytes(&self.room.folder).map_err(LoadError::Read)?;
+        let needed = self.header.and_then(|header| header.bytes()).unwrap_or(0);
+        let needed = needed.saturating_sub(self.handed_on).saturating_add(self.room.reserve);
+        if free < needed {
+            return Err(LoadError::NoSpace { free, needed });
+        }
+        self.room_check_at = self.handed_on + SPACE_CHECK_BYTES;
+        Ok(())
+    }
+
+    fn next(&mut self, buffer: &mut [u8]) -> Result<usize, LoadError> {
+        if self.handed_on >= self.room_check_at {
+            self.check_room()?;
+        }
+        // What follows the last page is room for more: it is read, and left out.
+        let promised = self.header.and_then(|header| header.bytes()).unwrap_or(u64::MAX);
+        let wanted = promised - self.handed_on;
+        if wanted == 0 {
+            let rest = self.head.by_ref().chain(&mut self.source);
+            io::copy(&mut { rest }, &mut io::sink()).map_err(|error| self.explain(error))?;
+            return Ok(0);
+        }
+        let length = buffer.len().min(usize::try_from(wanted).unwrap_or(usize::MAX));
+        let buffer = &mut buffer[..length];
+        let mut count = self.head.read(buffer).map_err(LoadError::Read)?;
+        if count == 0 {
+            count = self.source.read(buffer).map_err(|error| self.explain(error))?;
+        }
+        self.handed_on += count as u64;
+        match (self.kind, self.header) {
+            (Kind::Database, Some(header)) if count == 0 => header.check_length(self.handed_on)?,
+            (Kind::Database, _) => {}
+            _ if count == 0 => self.text.finish()?,
+            _ => self.text.take(&buffer[..count])?,
+        }
+        Ok(count)
+    }
+
+    /// Tells a broken upload from a broken file.
+    fn explain(&self, error: io::Error) -> LoadError {
+        let noted = os::lock(&self.source_error).take();
+        if let Some(malformed) = error.get_ref().and_then(|inner| inner.downcast_ref::<Malformed>())
+        {
+            return LoadError::Text(malformed.to_string());
+        }
+        match (noted, self.pack) {
+            (Some(source), _) => LoadError::Read(source),
+            (None, None) => LoadError::Read(error),
+            (None, Some(pack)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                LoadError::PackShort(pack)
+            }
+            (None, Some(pack)) => LoadError::PackDamaged(pack, error.to_string()),
+        }
+    }
+}
+
+impl Read for Upload<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if buffer.is_empty() {
+            return Ok(0);
+        }
+        self.next(buffer).map_err(|error| match error {
+            LoadError::Read(error) => error,
+            other => io::Error::new(io::ErrorKind::InvalidData, other),
+        })
+    }
+}
+
+impl fmt::Debug for Upload<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Upload({:?}, {} bytes)", self.kind, self.handed_on)
+    }
+}
+
+/// A reader that keeps its error aside.
+struct Noted<R> {
+    source: R,
+    error: Arc<Mutex<Option<io::Error>>>,
+}
+
+impl<R: Read> Read for Noted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.source.read(buffer).map_err(|error| {
+            if error.kind() == io::ErrorKind::Interrupted {
+                return error;
+            }
+            let kind = error.kind();
+            *os::lock(&self.error) = Some(error);
+            io::Error::from(kind)
+        })
+    }
+}
+
+/// Whether bytes, in pieces, may be SQL text: UTF-8 without NUL.
+#[derive(Default)]
+struct Text {
+    /// A character's bytes so far: 3 at most.
+    partial: Vec<u8>,
+    checked: u64,
+}
+
+impl Text {
+    fn take(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
+        let mut bytes = bytes;
+        while !self.partial.is_empty() && !bytes.is_empty() {
+            self.partial.push(bytes[0]);
+            bytes = &bytes[1..];
+            match std::str::from_utf8(&self.partial) {
+                Ok(_) => {
+                    self.checked += self.partial.len() as u64;
+                    self.partial.clear();
+                }
+                Err(error) if error.error_len().is_some() => return self.refuse(0),
+                Err(_) => {}
+            }
+        }
+        let nul = bytes.iter().position(|byte| *byte == 0);
+        let good = match std::str::from_utf8(&bytes[..nul.unwrap_or(bytes.len())]) {
+            Ok(text) => text.len(),
+            Err(error) if error.error_len().is_some() => return self.refuse(error.valid_up_to()),
+            Err(error) => error.valid_up_to(),
+        };
+        if nul.is_some() {
+            return self.refuse(good);
+        }
+        self.checked += good as u64;
+        self.partial.extend_from_slice(&bytes[good..]);
+        Ok(())
+    }
+
+    fn finish(&self) -> Result<(), LoadError> {
+        if self.partial.is_empty() { Ok(()) } else { self.refuse(0) }
+    }
+
+    fn refuse(&self, at: usize) -> Result<(), LoadError> {
+        Err(LoadError::Unknown { at: self.checked + at as u64 })
+    }
+}
+
+/// Whether bytes may begin a SQLite file, plain or packed, rather than SQL text.
+pub fn may_be_file(start: &[u8]) -> bool {
+    start.starts_with(BEGINNING) || pack_of(start).is_some()
+}
+
+fn pack_of(start: &[u8]) -> Option<Pack> {
+    match start {
+        _ if start.starts_with(&GZIP) => Some(Pack::Gzip),
+        _ if start.starts_with(&ZSTD) => Some(Pack::Zstd),
+        _ => None,
+    }
+}
+
+/// Why a file that begins like this cannot have this many bytes; `None` when it can.
+pub fn judge_length(start: &[u8], bytes: u64) -> Option<LoadError> {
+    let header = Header::parse(start.first_chunk::<HEADER_BYTES>()?).ok()?;
+    header.check_length(bytes).err()
+}
+
+/// Reads `count` bytes, or less if the source ends.
+fn read_head(source: &mut impl Read, count: usize) -> io::Result<Vec<u8>> {
+    let mut head = Vec::with_capacity(count);
+    source.by_ref().take(count as u64).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_judged_alike_however_it_is_cut() {
+        let text = "a\u{e9}\u{20ac}\u{1f600}z".as_bytes();
+        for at in 0..text.len() {
+            let mut check = Text::default();
+            check.take(&text[..at]).unwrap();
+            check.take(&text[at..]).unwrap();
+            check.finish().unwrap();
+        }
+        let mut broken = Text::default();
+        broken.take(b"ok \xe2").unwrap();
+        assert!(matches!(broken.finish(), Err(LoadError::Unknown { at: 3 })));
+        assert!(matches!(broken.take(b"x"), Err(LoadError::Unknown { at: 3 })));
+        let mut with_nul = Text::default();
+        assert!(matches!(with_nul.take(b"ab\0"), Err(LoadError::Unknown { at: 2 })));
+    }
+}

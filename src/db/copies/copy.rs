@@ -1,0 +1,165 @@
+//! A snapshot as a file, made by SQLite's own backup API.
+//!
+//! The connection that is copied from stands in a read transaction, so nothing that is written
+//! meanwhile makes the copy start over; it is taken in pieces only to be ended soon when it must.
+//! The copy is a database in rollback-journal mode: one file, which any program opens.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufReader, Read as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+use std::time::Duration;
+
+use rusqlite::backup::{Backup, StepResult};
+use rusqlite::{Connection, OpenFlags};
+
+use super::snapshot::Snapshot;
+use crate::db::check::load;
+use crate::db::files::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
+use crate::storage::durable;
+
+/// Read at a time.
+const READ_BYTES: usize = 256 << 10;
+
+/// Pages between two questions whether to go on: some milliseconds.
+const PIECE_PAGES: i32 = 1024;
+
+/// SQLite's instructions between two such questions while it vacuums.
+const VACUUM_INSTRUCTIONS: i32 = 100_000;
+
+/// How long a step is put off that finds the copy busy, which nobody else uses.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Copies `snapshot` into a new, private file. `goes_on` is asked every few milliseconds.
+///
+/// # Errors
+/// SQLite's or the system's, the limit that ended the snapshot, or that it was given up. A file that
+/// was begun is left to the caller.
+pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool) -> io::Result<()> {
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(|error| durable::at(path, &error))?;
+    snapshot.read(|from| {
+        let mut to = open(path).map_err(io::Error::other)?;
+        let backup = Backup::new(from, &mut to).map_err(io::Error::other)?;
+        loop {
+            snapshot.check()?;
+            if !goes_on() {
+                return Err(given_up());
+            }
+            match backup.step(PIECE_PAGES).map_err(|error| of_step(path, &error))? {
+                StepResult::Done => break,
+                StepResult::More => {}
+                _ => std::thread::sleep(PAUSE),
+            }
+        }
+        drop(backup);
+        compare(snapshot, path, &mut goes_on)
+    })?;
+    file.write_all_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64)
+        .map_err(|error| durable::at(path, &error))
+}
+
+/// Whether each page of the copy is what it must be. The first one has a time and a version of its
+/// own.
+fn compare(snapshot: &Snapshot, path: &Path, goes_on: &mut impl FnMut() -> bool) -> io::Result<()> {
+    let mut copy = BufReader::with_capacity(READ_BYTES, File::open(path)?);
+    let mut bytes = vec![0; snapshot.page_bytes() as usize];
+    copy.read_exact(&mut bytes)?;
+    for page in 2..=snapshot.pages() {
+        if page % PIECE_PAGES.unsigned_abs() == 0 && !goes_on() {
+            return Err(given_up());
+        }
+        copy.read_exact(&mut bytes)?;
+        snapshot.check_page(page, &bytes)?;
+    }
+    Ok(())
+}
+
+/// The copy is of no use until it is whole: it needs neither journal nor syncs.
+fn open(path: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(path, flags)?;
+    connection.execute_batch("PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF")?;
+    Ok(connection)
+}
+
+/// Writes a copy of a database without free pages and holes into a new file.
+///
+/// # Errors
+/// SQLite's, or that it was given up. A file that was begun is left to the caller.
+pub fn vacuum_into(
+    from: &Path,
+    to: &Path,
+    mut goes_on: impl FnMut() -> bool + Send + 'static,
+) -> io::Result<()> {
+    let mut connection = load::open_untrusted(from).map_err(io::Error::other)?;
+    connection
+        .progress_handler(VACUUM_INSTRUCTIONS, Some(move || !goes_on()))
+        .and_then(|()| connection.execute_batch("PRAGMA query_only=OFF; PRAGMA synchronous=OFF"))
+        .and_then(|()| {
+            let path = to.to_string_lossy().into_owned();
+            connection.execute("VACUUM main INTO ?1", [path])
+        })
+        .map_err(|error| of_step(to, &error))?;
+    Ok(())
+}
+
+fn of_step(path: &Path, error: &rusqlite::Error) -> io::Error {
+    let kind = match error.sqlite_error_code() {
+        Some(rusqlite::ErrorCode::DiskFull) => io::ErrorKind::StorageFull,
+        Some(rusqlite::ErrorCode::OperationInterrupted) => return given_up(),
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, format!("{}: {error}", path.display()))
+}
+
+fn given_up() -> io::Error {
+    io::Error::new(io::ErrorKind::BrokenPipe, "the copy was given up")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::copies::snapshot::{Limits, Pins, connect};
+    use crate::raft::EntryId;
+
+    #[test]
+    fn a_copy_is_one_file_of_the_moment_it_was_pinned() {
+        let folder = tempfile::tempdir().unwrap();
+        let (live, copied) = (folder.path().join("live"), folder.path().join("a copy"));
+        let writer = Connection::open(&live).unwrap();
+        writer
+            .execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE t(a); INSERT INTO t VALUES(1)")
+            .unwrap();
+        let limits = Limits { wal_bytes_max: 0, age_max: Duration::MAX, free_bytes_min: 0 };
+        let pins = Pins::new(limits);
+        let snapshot = connect(&live).unwrap().pin(EntryId::default(), &pins).unwrap();
+        writer.execute_batch("INSERT INTO t VALUES(2)").unwrap();
+        copy(&snapshot, &copied, || true).unwrap();
+        assert!(copy(&snapshot, &copied, || true).is_err(), "nothing is overwritten");
+        let count = |path: &Path| {
+            let connection = load::open_untrusted(path).unwrap();
+            connection.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, i64>(0)).unwrap()
+        };
+        assert_eq!(count(&copied), 1);
+        let header = std::fs::read(&copied).unwrap();
+        assert_eq!(header[JOURNAL_BYTES_AT..JOURNAL_BYTES_AT + 2], ROLLBACK_BYTES);
+        assert_eq!(header.len() as u64, snapshot.bytes());
+        load::check(&copied, || true).unwrap();
+        let small = folder.path().join("vacuumed");
+        vacuum_into(&copied, &small, || true).unwrap();
+        assert_eq!(count(&small), 1);
+
+        let other = folder.path().join("other");
+        let error = copy(&snapshot, &other, || false).unwrap_err();
+        assert_eq!(error.to_string(), "the copy was given up");
+        assert!(pins.enforce(1, 0).is_some(), "a limit ends the snapshot");
+        let ended = folder.path().join("ended");
+        let error = copy(&snapshot, &ended, || true).unwrap_err().to_string();
+        assert!(error.contains("ended") || error.contains("closed"), "{error}");
+    }
+}

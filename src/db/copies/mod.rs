@@ -1,0 +1,9 @@
+//! Snapshots, and the copies made from them: pages, files, SQL dumps and gzip.
+
+pub mod compress;
+pub mod copy;
+pub mod dump;
+pub mod pages;
+mod pipe;
+pub mod snapshot;
+pub mod vacuum;

@@ -1,0 +1,10 @@
+//! The files of the database: mark, WAL, page checksums, checkpoints and recovery.
+
+pub mod checkpoint;
+pub(super) mod header;
+pub mod mark;
+pub(super) mod page_check;
+pub(super) mod page_sums;
+pub mod recovery;
+pub mod replace;
+pub mod wal;

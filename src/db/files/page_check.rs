@@ -1,0 +1,76 @@
+//! What the main file's pages must be for whoever reads them in one read transaction.
+//!
+//! Pages of which the WAL holds a version are left out: they will be compared once a checkpoint has
+//! written them. In a read transaction no checkpoint can write the others, so what differs was
+//! written by nobody.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use super::page_sums::{self, Sums, Verdict};
+use super::wal;
+
+/// Knows the pages of one database file, from the moment at which a read transaction was opened.
+#[derive(Debug)]
+pub(in crate::db) struct Witness {
+    path: PathBuf,
+    name: String,
+    /// Frames of the WAL that the main file may lack.
+    frames: u32,
+    /// Pages that these hold a version of, in order.
+    unsettled: OnceLock<Vec<u32>>,
+    sums: Sums,
+}
+
+impl Witness {
+    pub(in crate::db) fn new(path: PathBuf, frames: u32, sums: Sums) -> Self {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        Self { path, name, frames, unsettled: OnceLock::new(), sums }
+    }
+
+    /// Where the database file is.
+    pub(in crate::db) fn path(&self) -> &PathBuf {
+        &self.path
+    }
+
+    /// Its name.
+    pub(in crate::db) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether the page, as it was read, has changed though no transaction wrote it.
+    ///
+    /// # Errors
+    /// The system's: the WAL cannot be read.
+    pub(in crate::db) fn denies(&self, page: u32, bytes: &[u8]) -> io::Result<bool> {
+        let unsettled = if let Some(unsettled) = self.unsettled.get() {
+            unsettled
+        } else {
+            let page_bytes = u32::try_from(bytes.len()).expect("a page has 65,536 bytes at most");
+            let found = wal::pages_in(&wal::path_of(&self.path), page_bytes, self.frames)?;
+            self.unsettled.get_or_init(|| found)
+        };
+        if unsettled.binary_search(&page).is_ok() {
+            return Ok(false);
+        }
+        Ok(self.sums.compare(&self.name, page, page_sums::sum(bytes)) == Verdict::Changed)
+    }
+
+    /// The same for a copy: an error that ends it, and has the database looked at.
+    ///
+    /// # Errors
+    /// As above; `InvalidData` for a page that has changed.
+    pub(in crate::db) fn check(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
+        if !self.denies(page, bytes)? {
+            return Ok(());
+        }
+        self.sums.raise_alarm();
+        let what = format!(
+            "page {page} of {} has changed, and no transaction wrote it: nothing is copied from a \
+             damaged database",
+            self.path.display()
+        );
+        Err(io::Error::new(io::ErrorKind::InvalidData, what))
+    }
+}

@@ -1,0 +1,5 @@
+//! The read path: a pool of read-only connections, and the limits on a running query.
+
+pub mod readers;
+mod reading;
+mod watch;

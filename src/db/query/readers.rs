@@ -1,0 +1,351 @@
+//! The pool of read-only connections.
+//!
+//! A read never waits for the writer: it sees the last commit as of its first step. Each
+//! connection is lent to one thread at a time; what ends a query early is its `watch`, which
+//! SQLite's progress handler looks at, set once for each connection. Nothing here can change the
+//! file.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+use std::{error, fmt};
+
+use super::reading::Reader;
+use super::watch::Watch;
+use crate::command::Statement;
+use crate::db::run::execute::reads_only;
+use crate::db::run::fault::Fault;
+use crate::db::run::outcome::Outcome;
+use crate::db::run::{compile, connection};
+use crate::db::sql::scan;
+use crate::os::lock;
+
+pub use super::reading::Reading;
+
+/// Connections kept open without work; each holds a file handle and some 100 KiB. More are
+/// opened when they are needed, which takes about a quarter of a millisecond.
+const IDLE_MAX: usize = 16;
+
+/// Instructions between two looks at the clock: some 20 microseconds of work.
+const PERIOD: i32 = 2_000;
+
+/// How long a query waits for a connection when all are lent: a burst passes, a siege is told to
+/// come again.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Time between two looks, while one waits, at who could be ended for it.
+const WAIT_LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// How long a client may let its query stand still while others wait for a connection.
+const STILL_MAX: Duration = Duration::from_secs(1);
+
+/// Connections beyond the limit for the node's own questions: to be watched in a crowd.
+const OWN_MAX: usize = 4;
+
+/// Tells whether the client that asked has left.
+pub type Gone = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// How a set of queries is run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueryOptions {
+    /// All in one read transaction: they see the same data.
+    pub transaction: bool,
+    /// Columns are named `table.column`.
+    pub qualify_columns: bool,
+    /// How long one statement may take, not counting the time its client takes.
+    pub timeout: Option<Duration>,
+    /// Bytes of one statement's values, about; 0: no limit.
+    pub result_bytes_max: u64,
+}
+
+/// Why a set of queries has no outcome.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadError {
+    /// The client has left: nobody waits for an answer.
+    Gone,
+    /// The queries held their view of the database too long; the client may ask again.
+    Expelled,
+    /// As many queries run as may, and have for a while; the client may ask again.
+    Busy,
+    /// The node is shutting down.
+    Stopped,
+    /// The file cannot be read: this node's own trouble.
+    Fault(Fault),
+}
+
+impl fmt::Display for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Gone => write!(f, "the client has closed the connection"),
+            Self::Expelled => {
+                write!(f, "the query held up the database too long and was ended; ask for less")
+            }
+            Self::Busy => write!(f, "too many queries are running, try again soon"),
+            Self::Stopped => write!(f, "the node is shutting down"),
+            Self::Fault(fault) => fault.fmt(f),
+        }
+    }
+}
+
+impl error::Error for ReadError {}
+
+/// A pool of read-only connections, shared by all threads that answer queries.
+pub struct Readers {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    pool: Mutex<Pool>,
+    returned: Condvar,
+    connections_max: usize,
+    stopped: Arc<AtomicBool>,
+    /// What `PRAGMA foreign_keys` says: replicated state, which connections take over when lent.
+    foreign_keys: AtomicBool,
+    epoch: Instant,
+}
+
+struct Pool {
+    path: PathBuf,
+    /// Counts replacements of the file: a connection of an earlier one is not used again.
+    generation: u64,
+    idle: Vec<Reader>,
+    lent: usize,
+    watches: Vec<Weak<Watch>>,
+}
+
+impl Readers {
+    /// A pool that opens `path` when it is first asked; at most `connections_max` connections
+    /// work at once (0: as many as ask), others wait their turn.
+    pub fn new(path: &Path, connections_max: usize) -> Self {
+        let (idle, watches) = (Vec::new(), Vec::new());
+        let pool = Pool { path: path.to_owned(), generation: 0, idle, lent: 0, watches };
+        let shared = Arc::new(Shared {
+            pool: Mutex::new(pool),
+            returned: Condvar::new(),
+            connections_max,
+            stopped: Arc::new(AtomicBool::new(false)),
+            foreign_keys: AtomicBool::new(false),
+            epoch: Instant::now(),
+        });
+        Self { shared }
+    }
+
+    /// Borrows a connection for a set of queries. `gone` is asked now and then whether the client
+    /// has left.
+    ///
+    /// # Errors
+    /// When there is none, or not soon.
+    pub fn begin(&self, gone: &Gone) -> Result<Reading, ReadError> {
+        Ok(Reading::new(self.lend(0)?, gone))
+    }
+
+    /// Runs queries of the node's own in order, each with its own outcome, all held in memory.
+    ///
+    /// # Errors
+    /// When there is nobody to answer, or nothing to answer with.
+    pub fn query(
+        &self,
+        statements: &[Statement],
+        options: &QueryOptions,
+        gone: &Gone,
+    ) -> Result<Vec<Outcome>, ReadError> {
+        Reading::new(self.lend(OWN_MAX)?, gone).collect(statements, options)
+    }
+
+    /// Whether a text only reads, as SQLite sees it. A text that does not compile is not said to
+    /// read: applied in its order, it may.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn is_read_only(&self, statement: &Statement) -> Result<bool, ReadError> {
+        let lent = self.lend(0)?;
+        let reader = lent.reader();
+        reader.guard.take_passed_over();
+        for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
+            // The guard has to see each pragma: it knows what only a write would obey.
+            let reads = if compile::is_kept(piece) && !scan::is_pragma(piece) {
+                let compiled = reader.connection.prepare_cached(piece);
+                compiled.is_ok_and(|compiled| reads_only(&compiled, piece))
+            } else {
+                let compiled = compile::one(&reader.connection, piece);
+                compiled.is_ok_and(|one| one.is_none_or(|compiled| reads_only(&compiled, piece)))
+            };
+            reader.guard.take_refusal();
+            if !reads || reader.guard.take_passed_over() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Ends the queries that have held their view of the database for longer than this, so that
+    /// a checkpoint can go on. Tells how many.
+    pub fn expel(&self, older_than: Duration) -> usize {
+        let watches = lock(&self.shared.pool).watches();
+        let is_old = |watch: &&Arc<Watch>| watch.busy_for().is_some_and(|age| age > older_than);
+        watches.iter().filter(is_old).inspect(|watch| watch.expel()).count()
+    }
+
+    /// Reads from another file from now on. Queries that are running finish on the old one.
+    pub fn switch(&self, path: &Path) {
+        let mut pool = lock(&self.shared.pool);
+        path.clone_into(&mut pool.path);
+        pool.generation += 1;
+        let old = std::mem::take(&mut pool.idle);
+        drop(pool);
+        drop(old);
+    }
+
+    /// Has `PRAGMA foreign_keys` say this from the next query on.
+    pub fn set_foreign_keys(&self, on: bool) {
+        self.shared.foreign_keys.store(on, Ordering::Relaxed);
+    }
+
+    /// Ends all queries and refuses new ones: for shutdown.
+    pub fn stop(&self) {
+        self.shared.stopped.store(true, Ordering::Relaxed);
+        let _pool = lock(&self.shared.pool);
+        self.shared.returned.notify_all();
+    }
+
+    /// The database file that is read.
+    pub fn path(&self) -> PathBuf {
+        lock(&self.shared.pool).path.clone()
+    }
+
+    /// Why SQLite would not compile a text; `None` when it would. Only the first statement that
+    /// fails is told.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
+        let lent = self.lend(0)?;
+        let reader = lent.reader();
+        let mut pieces = crate::db::sql::splitter::Splitter::pieces(sql).into_iter();
+        let failed = pieces.find_map(|piece| compile::one(&reader.connection, piece).err());
+        reader.guard.take_refusal();
+        Ok(failed.map(|error| crate::db::run::fault::message(&error)))
+    }
+
+    /// How many connections are open: at work, and idle.
+    pub fn counts(&self) -> (usize, usize) {
+        let pool = lock(&self.shared.pool);
+        (pool.lent, pool.idle.len())
+    }
+
+    fn lend(&self, beyond: usize) -> Result<Lent, ReadError> {
+        let shared = &self.shared;
+        let mut pool = shared.wait_for_turn(beyond)?;
+        pool.lent += 1;
+        let mut lent = Lent { shared: Arc::clone(shared), reader: pool.idle.pop() };
+        if lent.reader.is_none() {
+            let (path, generation) = (pool.path.clone(), pool.generation);
+            drop(pool);
+            let reader = shared.open(&path, generation)?;
+            let mut pool = lock(&shared.pool);
+            pool.watches.retain(|watch| watch.strong_count() > 0);
+            pool.watches.push(Arc::downgrade(&reader.watch));
+            lent.reader = Some(reader);
+        }
+        if let Some(reader) = &mut lent.reader {
+            reader.follow(&shared.foreign_keys)?;
+        }
+        Ok(lent)
+    }
+}
+
+impl Shared {
+    /// Waits until one more connection may be lent.
+    fn wait_for_turn(&self, beyond: usize) -> Result<MutexGuard<'_, Pool>, ReadError> {
+        let mut pool = lock(&self.pool);
+        let mut waited = Duration::ZERO;
+        loop {
+            if self.stopped.load(Ordering::Relaxed) {
+                return Err(ReadError::Stopped);
+            }
+            if self.connections_max == 0 || pool.lent < self.connections_max + beyond {
+                return Ok(pool);
+            }
+            if waited >= WAIT_MAX {
+                return Err(ReadError::Busy);
+            }
+            pool.expel_stillest();
+            let began = Instant::now();
+            let woken = self.returned.wait_timeout(pool, WAIT_LOOK_EVERY);
+            pool = woken.unwrap_or_else(PoisonError::into_inner).0;
+            waited += began.elapsed();
+        }
+    }
+
+    fn open(&self, path: &Path, generation: u64) -> Result<Reader, ReadError> {
+        let opened = connection::open_reader(path).and_then(|(mut connection, guard)| {
+            let watch = Arc::new(Watch::new(self.epoch, Arc::clone(&self.stopped)));
+            let watched = Arc::clone(&watch);
+            connection.progress_handler(PERIOD, Some(move || watched.must_end()))?;
+            Ok(Reader { connection, guard, watch, generation, foreign_keys: false })
+        });
+        opened.map_err(|error| ReadError::Fault(Fault::of(&error)))
+    }
+
+    fn take_back(&self, reader: Option<Reader>) {
+        let reader = reader.filter(Reader::tidy);
+        let mut pool = lock(&self.pool);
+        pool.lent -= 1;
+        let mut surplus = None;
+        if let Some(reader) = reader {
+            if reader.generation == pool.generation && pool.idle.len() < IDLE_MAX {
+                pool.idle.push(reader);
+            } else {
+                surplus = Some(reader);
+            }
+        }
+        drop(pool);
+        if self.connections_max != 0 {
+            self.returned.notify_one();
+        }
+        drop(surplus); // Closing takes long, so not under the lock.
+    }
+}
+
+impl Pool {
+    fn watches(&mut self) -> Vec<Arc<Watch>> {
+        self.watches.retain(|watch| watch.strong_count() > 0);
+        self.watches.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Ends the query whose client has let it stand still the longest: others wait, and it computes
+    /// nothing.
+    fn expel_stillest(&mut self) {
+        let watches = self.watches();
+        let still = watches.iter().filter_map(|watch| Some((watch.sending_for()?, watch)));
+        let stillest = still.max_by_key(|(time, _)| *time);
+        if let Some((_, watch)) = stillest.filter(|(time, _)| *time > STILL_MAX) {
+            watch.expel();
+        }
+    }
+}
+
+impl From<Fault> for ReadError {
+    fn from(fault: Fault) -> Self {
+        Self::Fault(fault)
+    }
+}
+
+/// A connection on loan; it goes back by itself, also when its thread panics.
+pub(super) struct Lent {
+    shared: Arc<Shared>,
+    reader: Option<Reader>,
+}
+
+impl Lent {
+    pub(super) fn reader(&self) -> &Reader {
+        self.reader.as_ref().expect("filled before it is lent")
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        self.shared.take_back(self.reader.take());
+    }
+}

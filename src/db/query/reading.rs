@@ -1,0 +1,239 @@
+//! A lent connection at work: a set of queries, each with its own outcome.
+//!
+//! Rows are handed on while SQLite finds them. When enough of them have gathered to be sent, SQLite
+//! stands still until the client has taken them: its time, and not the query's.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use super::readers::{Gone, Lent, QueryOptions, ReadError};
+use super::watch::Watch;
+use crate::command::Statement;
+use crate::db::run::authorizer::{Access, Guard};
+use crate::db::run::connection::VALUE_BYTES_MAX;
+use crate::db::run::execute::{RowsOf, Run, Stop};
+use crate::db::run::fault::Fault;
+use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
+use crate::db::run::rows::{Enough, Fetched, Sink};
+use crate::os;
+
+/// Bytes that a row may have on any machine.
+const ROW_BYTES_MIN: usize = 4 << 20;
+
+/// A query longer than this has filled its page cache, which is given back.
+const LONG_QUERY: Duration = Duration::from_millis(5);
+
+/// A read-only connection and what belongs to it.
+pub(super) struct Reader {
+    pub(super) connection: Connection,
+    pub(super) guard: Arc<Guard>,
+    pub(super) watch: Arc<Watch>,
+    /// Of the file that it reads.
+    pub(super) generation: u64,
+    pub(super) foreign_keys: bool,
+}
+
+/// A connection borrowed for one set of queries.
+pub struct Reading {
+    lent: Lent,
+    gone: Gone,
+}
+
+impl Reading {
+    pub(super) fn new(lent: Lent, gone: &Gone) -> Self {
+        Self { lent, gone: Arc::clone(gone) }
+    }
+
+    /// Runs queries in order; what comes of them goes to `receiver`.
+    ///
+    /// # Errors
+    /// When there is nobody to answer, or nothing to answer with. `receiver` may hold a part then.
+    pub fn run(
+        self,
+        statements: &[Statement],
+        options: &QueryOptions,
+        receiver: &mut dyn Receiver,
+    ) -> Result<(), ReadError> {
+        let reader = self.lent.reader();
+        reader.set(&self.gone, options, || {
+            for statement in statements {
+                let started = Instant::now();
+                let mut paced = Paced {
+                    receiver,
+                    watch: &reader.watch,
+                    is_result: true,
+                    bytes: 0,
+                    bytes_max: options.result_bytes_max,
+                };
+                let result = reader.result(options, |run| run.text_into(statement, &mut paced))?;
+                let seconds = Some(started.elapsed().as_secs_f64());
+                if receiver.end(Outcome { result, seconds }) && !hand_on(receiver, &reader.watch) {
+                    return Err(reader.ended());
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// The same, with all outcomes held until the end.
+    pub(super) fn collect(
+        self,
+        statements: &[Statement],
+        options: &QueryOptions,
+    ) -> Result<Vec<Outcome>, ReadError> {
+        let reader = self.lent.reader();
+        let mut outcomes = Vec::with_capacity(statements.len());
+        reader.set(&self.gone, options, || {
+            for statement in statements {
+                let started = Instant::now();
+                let result = reader.result(options, |run| run.text(statement))?;
+                let seconds = Some(started.elapsed().as_secs_f64());
+                outcomes.push(Outcome { result, seconds });
+            }
+            Ok(())
+        })?;
+        Ok(outcomes)
+    }
+}
+
+impl Reader {
+    /// Takes over what is a setting of the connection here and replicated state elsewhere.
+    pub(super) fn follow(&mut self, foreign_keys: &AtomicBool) -> Result<(), Fault> {
+        let foreign_keys = foreign_keys.load(Ordering::Relaxed);
+        if self.foreign_keys != foreign_keys {
+            let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+            let set = self.connection.set_db_config(config, foreign_keys);
+            set.map_err(|error| Fault::of(&error))?;
+            self.foreign_keys = foreign_keys;
+        }
+        Ok(())
+    }
+
+    /// Runs a set of queries between its beginning and its end.
+    fn set(
+        &self,
+        gone: &Gone,
+        options: &QueryOptions,
+        run: impl FnOnce() -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
+        let started = Instant::now();
+        self.watch.start(gone);
+        if options.transaction {
+            self.own("BEGIN")?;
+        }
+        run()?;
+        if started.elapsed() > LONG_QUERY {
+            self.connection.release_memory().map_err(|error| Fault::of(&error))?;
+        }
+        Ok(())
+    }
+
+    /// What comes of one text.
+    fn result<R>(
+        &self,
+        options: &QueryOptions,
+        text: impl FnOnce(&Run<'_>) -> Result<StatementResult<R>, Stop>,
+    ) -> Result<StatementResult<R>, ReadError> {
+        let counts = Cell::default();
+        let run = Run {
+            connection: &self.connection,
+            guard: &self.guard,
+            access: Access::Read,
+            rows: RowsOf::All,
+            is_enclosed: false,
+            qualify_columns: options.qualify_columns,
+            keep_compiled: true,
+            counts: &counts,
+            before_each: &|| self.watch.limit(options.timeout),
+        };
+        match text(&run) {
+            Ok(result) => Ok(result),
+            Err(Stop::Failed(message)) => Ok(StatementResult::Failed(message)),
+            Err(Stop::Interrupted) => self.watch.interrupted().map(StatementResult::Failed),
+            Err(Stop::Fault(fault)) => Err(ReadError::Fault(fault)),
+            Err(Stop::Lost) => unreachable!("a read has no transaction to lose"),
+        }
+    }
+
+    /// Why what was to be sent was not.
+    fn ended(&self) -> ReadError {
+        self.watch.interrupted().err().unwrap_or(ReadError::Gone)
+    }
+
+    /// Runs a statement of our own. It is not kept: a query with the same text would find it
+    /// compiled, and past the guard.
+    fn own(&self, sql: &str) -> Result<(), Fault> {
+        self.guard.trust(true);
+        let done = self.connection.execute(sql, []).map(drop).map_err(|error| Fault::of(&error));
+        self.guard.trust(false);
+        done
+    }
+
+    /// Leaves nothing of a query behind; `false` if that cannot be done.
+    pub(super) fn tidy(&self) -> bool {
+        self.watch.rest();
+        self.connection.is_autocommit() || self.own("ROLLBACK").is_ok()
+    }
+}
+
+/// Hands rows on, at the pace of who takes them.
+struct Paced<'p> {
+    receiver: &'p mut dyn Receiver,
+    watch: &'p Watch,
+    /// Whether the statement that runs is the one whose rows are wanted.
+    is_result: bool,
+    bytes: u64,
+    /// 0: no limit.
+    bytes_max: u64,
+}
+
+impl Sink for Paced<'_> {
+    fn begin(&mut self, is_last: bool) {
+        self.is_result = is_last;
+    }
+
+    fn columns(&mut self, columns: Columns) {
+        if self.is_result {
+            self.receiver.columns(columns);
+        }
+    }
+
+    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
+        if !self.is_result {
+            return Ok(());
+        }
+        // A row is there twice or more while it is sent.
+        if row.payload_bytes() > row_bytes_max() {
+            return Err(Enough::TooLarge(row_bytes_max() as u64));
+        }
+        if self.bytes_max != 0 {
+            // What a value costs beside its text or blob, in JSON, is about as much as a number.
+            self.bytes += (row.payload_bytes() + row.columns() * size_of::<u64>()) as u64;
+            if self.bytes > self.bytes_max {
+                return Err(Enough::TooLarge(self.bytes_max));
+            }
+        }
+        if self.receiver.row(row) && !hand_on(self.receiver, self.watch) {
+            return Err(Enough::Unwanted);
+        }
+        Ok(())
+    }
+}
+
+/// The longest row that is sent: a sixteenth of the memory, where that is less than a value may have.
+fn row_bytes_max() -> usize {
+    static MAX: OnceLock<usize> = OnceLock::new();
+    *MAX.get_or_init(|| {
+        let share = usize::try_from(os::memory_bytes() / 16).unwrap_or(usize::MAX);
+        share.clamp(ROW_BYTES_MIN, VALUE_BYTES_MAX.unsigned_abs() as usize)
+    })
+}
+
+fn hand_on(receiver: &mut dyn Receiver, watch: &Watch) -> bool {
+    watch.while_sending(|| receiver.send(&|| watch.is_wanted()))
+}

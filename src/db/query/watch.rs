@@ -1,0 +1,161 @@
+//! What ends a query early: its time, a client that left, a view held too long, the shutdown.
+//!
+//! SQLite's progress handler looks here while a query computes, and whoever sends its rows looks
+//! here while the client does not take them.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use super::readers::{Gone, ReadError};
+use crate::db::run::fault::{Fault, FaultKind};
+use crate::os::lock;
+
+/// Time between two looks at whether the client is still there; each is a system call.
+const GONE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What a statement says that took too long.
+const TIMED_OUT_MESSAGE: &str = "query timeout";
+
+/// Why a query was ended early, as its watch holds it.
+const NOT_ENDED: u8 = 0;
+const TIMED_OUT: u8 = 1;
+const CLIENT_GONE: u8 = 2;
+
+/// What the progress handler of one connection looks at. Times are in nanoseconds since the
+/// pool's epoch; 0 means none.
+pub(super) struct Watch {
+    epoch: Instant,
+    busy_since: AtomicU64,
+    deadline: AtomicU64,
+    gone_next: AtomicU64,
+    /// Since when the client has been waited for.
+    sending_since: AtomicU64,
+    expelled: AtomicBool,
+    ended: AtomicU8,
+    stopped: Arc<AtomicBool>,
+    gone: Mutex<Option<Gone>>,
+}
+
+impl Watch {
+    pub(super) fn new(epoch: Instant, stopped: Arc<AtomicBool>) -> Self {
+        Self {
+            epoch,
+            busy_since: AtomicU64::new(0),
+            deadline: AtomicU64::new(0),
+            gone_next: AtomicU64::new(0),
+            sending_since: AtomicU64::new(0),
+            expelled: AtomicBool::new(false),
+            ended: AtomicU8::new(NOT_ENDED),
+            stopped,
+            gone: Mutex::new(None),
+        }
+    }
+
+    /// A set of queries begins.
+    pub(super) fn start(&self, gone: &Gone) {
+        *lock(&self.gone) = Some(Arc::clone(gone));
+        let now = self.now();
+        self.expelled.store(false, Ordering::Relaxed);
+        self.ended.store(NOT_ENDED, Ordering::Relaxed);
+        self.busy_since.store(now, Ordering::Relaxed);
+        self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
+    }
+
+    /// It is over.
+    pub(super) fn rest(&self) {
+        self.busy_since.store(0, Ordering::Relaxed);
+        self.deadline.store(0, Ordering::Relaxed);
+        self.sending_since.store(0, Ordering::Relaxed);
+        lock(&self.gone).take();
+    }
+
+    /// A statement begins that may take this long.
+    pub(super) fn limit(&self, timeout: Option<Duration>) {
+        let deadline = timeout.map_or(0, |timeout| self.now().saturating_add(nanoseconds(timeout)));
+        self.deadline.store(deadline, Ordering::Relaxed);
+    }
+
+    /// Runs what sends rows. The time it takes is the client's, not the statement's.
+    pub(super) fn while_sending(&self, send: impl FnOnce() -> bool) -> bool {
+        let began = self.now();
+        self.sending_since.store(began, Ordering::Relaxed);
+        let is_sent = send();
+        self.sending_since.store(0, Ordering::Relaxed);
+        let deadline = self.deadline.load(Ordering::Relaxed);
+        if deadline != 0 {
+            let later = deadline.saturating_add(self.now() - began);
+            self.deadline.store(later, Ordering::Relaxed);
+        }
+        if !is_sent && self.is_wanted() {
+            self.ended.store(CLIENT_GONE, Ordering::Relaxed);
+        }
+        is_sent
+    }
+
+    /// Whether rows are still to be sent.
+    pub(super) fn is_wanted(&self) -> bool {
+        !self.expelled.load(Ordering::Relaxed) && !self.stopped.load(Ordering::Relaxed)
+    }
+
+    /// For how long it has had its view of the database; `None` when it has none.
+    pub(super) fn busy_for(&self) -> Option<Duration> {
+        self.since(&self.busy_since)
+    }
+
+    /// For how long its client has not taken what was sent.
+    pub(super) fn sending_for(&self) -> Option<Duration> {
+        self.since(&self.sending_since)
+    }
+
+    /// Ends the queries.
+    pub(super) fn expel(&self) {
+        self.expelled.store(true, Ordering::Relaxed);
+    }
+
+    /// What the progress handler asks.
+    pub(super) fn must_end(&self) -> bool {
+        if !self.is_wanted() {
+            return true;
+        }
+        let now = self.now();
+        let deadline = self.deadline.load(Ordering::Relaxed);
+        if deadline != 0 && now >= deadline {
+            self.ended.store(TIMED_OUT, Ordering::Relaxed);
+            return true;
+        }
+        if now < self.gone_next.load(Ordering::Relaxed) {
+            return false;
+        }
+        self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
+        let gone = lock(&self.gone).as_ref().is_some_and(|gone| gone());
+        if gone {
+            self.ended.store(CLIENT_GONE, Ordering::Relaxed);
+        }
+        gone
+    }
+
+    /// Why the statement was ended: with an error of its own, or with the whole set.
+    pub(super) fn interrupted(&self) -> Result<String, ReadError> {
+        match self.ended.swap(NOT_ENDED, Ordering::Relaxed) {
+            TIMED_OUT => Ok(TIMED_OUT_MESSAGE.to_owned()),
+            CLIENT_GONE => Err(ReadError::Gone),
+            _ if self.expelled.load(Ordering::Relaxed) => Err(ReadError::Expelled),
+            _ if self.stopped.load(Ordering::Relaxed) => Err(ReadError::Stopped),
+            _ => Err(Fault::new(FaultKind::Stopped, "interrupted".to_owned()).into()),
+        }
+    }
+
+    fn since(&self, moment: &AtomicU64) -> Option<Duration> {
+        let since = moment.load(Ordering::Relaxed);
+        (since != 0).then(|| Duration::from_nanos(self.now().saturating_sub(since)))
+    }
+
+    fn now(&self) -> u64 {
+        nanoseconds(self.epoch.elapsed()).max(1)
+    }
+}
+
+fn nanoseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}

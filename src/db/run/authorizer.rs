@@ -1,0 +1,352 @@
+//! What SQL of users may do: the authorizer's policy, as data.
+//!
+//! SQLite asks about every action while it compiles a statement, in triggers and views as well.
+//! A write must leave nothing behind on this node's connection that the log does not replay, and
+//! no SQL may touch a file. This file must never look at SQL text: comments and quotes are
+//! SQLite's to read.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
+use rusqlite::{Connection, Result};
+
+/// Which kind of connection asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::db) enum Access {
+    /// The write connection, applying entries.
+    Write,
+    /// A read-only connection.
+    Read,
+}
+
+/// Why a statement is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(in crate::db) enum Refusal {
+    Attach = 1,
+    Pragma,
+    WritableSchema,
+    Function,
+    Internal,
+    TransactionControl,
+    WriteInQuery,
+    Unknown,
+}
+
+impl Refusal {
+    const ALL: [Self; 8] = [
+        Self::Attach,
+        Self::Pragma,
+        Self::WritableSchema,
+        Self::Function,
+        Self::Internal,
+        Self::TransactionControl,
+        Self::WriteInQuery,
+        Self::Unknown,
+    ];
+
+    /// What the client is told.
+    pub(in crate::db) fn sentence(self) -> &'static str {
+        match self {
+            Self::Attach => "not authorized: ATTACH, DETACH and VACUUM INTO are not available",
+            Self::Pragma => "disallowed pragma",
+            Self::WritableSchema => {
+                "disallowed pragma: writable_schema (load a dump of the sqlite3 shell with \
+                 `quorlite restore`, or by /db/load)"
+            }
+            Self::Function => "not authorized: this function is not available",
+            Self::Internal => {
+                "not authorized: sqlite_dbpage and tables of dbstat are not available"
+            }
+            Self::TransactionControl => {
+                "not authorized: COMMIT and ROLLBACK are not available here"
+            }
+            Self::WriteInQuery => "attempt to change database via query operation",
+            Self::Unknown => "not authorized",
+        }
+    }
+}
+
+/// How a PRAGMA may be used; those not in the list may not be used at all.
+#[derive(Clone, Copy)]
+enum Use {
+    /// Tells something; its argument names what about.
+    Ask,
+    /// Tells a setting when it has no argument; may not set it.
+    Show,
+    /// A setting that the server chooses and that changes no result: who sets it is told nothing else
+    /// than by SQLite, for many libraries do so whenever they connect.
+    PassOver,
+    /// A setting that is part of the file: a write may set it.
+    Set,
+    /// A setting that decides what writes do: a write may set it, and a query's is passed over.
+    Keep,
+    /// A setting of the connection: a write may set it until its request ends, and a query's is passed
+    /// over.
+    Lend,
+    /// Does something; only a write may.
+    Act,
+}
+
+const PRAGMAS: &[(&str, Use)] = &[
+    ("application_id", Use::Set),
+    ("auto_vacuum", Use::Show),
+    ("automatic_index", Use::Lend),
+    ("busy_timeout", Use::PassOver),
+    ("cache_size", Use::PassOver),
+    ("cache_spill", Use::PassOver),
+    ("case_sensitive_like", Use::Lend),
+    ("cell_size_check", Use::Lend),
+    ("checkpoint_fullfsync", Use::PassOver),
+    ("collation_list", Use::Show),
+    ("compile_options", Use::Show),
+    ("data_version", Use::Show),
+    ("database_list", Use::Show),
+    ("defer_foreign_keys", Use::Keep),
+    ("encoding", Use::PassOver),
+    ("foreign_key_check", Use::Ask),
+    ("foreign_key_list", Use::Ask),
+    ("foreign_keys", Use::Keep),
+    ("freelist_count", Use::Show),
+    ("fullfsync", Use::PassOver),
+    ("function_list", Use::Show),
+    ("ignore_check_constraints", Use::Lend),
+    ("incremental_vacuum", Use::Act),
+    ("index_info", Use::Ask),
+    ("index_list", Use::Ask),
+    ("index_xinfo", Use::Ask),
+    ("integrity_check", Use::Ask),
+    ("journal_mode", Use::Show),
+    ("journal_size_limit", Use::PassOver),
+    ("legacy_alter_table", Use::Lend),
+    ("locking_mode", Use::Show),
+    ("mmap_size", Use::PassOver),
+    ("module_list", Use::Show),
+    ("optimize", Use::Act),
+    ("page_count", Use::Show),
+    ("page_size", Use::Show),
+    ("pragma_list", Use::Show),
+    ("query_only", Use::Show),
+    ("quick_check", Use::Ask),
+    ("read_uncommitted", Use::PassOver),
+    ("recursive_triggers", Use::Lend),
+    ("reverse_unordered_selects", Use::Lend),
+    ("schema_version", Use::Show),
+    ("secure_delete", Use::Lend),
+    ("synchronous", Use::Show),
+    ("table_info", Use::Ask),
+    ("table_list", Use::Ask),
+    ("table_xinfo", Use::Ask),
+    ("temp_store", Use::PassOver),
+    ("threads", Use::PassOver),
+    ("trusted_schema", Use::Show),
+    ("user_version", Use::Set),
+    ("wal_autocheckpoint", Use::Show),
+    ("writable_schema", Use::Show),
+];
+
+/// Functions that load code or hand out pointers.
+const FUNCTIONS_REFUSED: &[&str] = &["load_extension", "fts3_tokenizer"];
+
+/// What becomes of an action that is not refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Leave {
+    Given,
+    /// SQLite goes on as if it were not there.
+    PassedOver,
+}
+
+/// The part of a policy that changes while statements run, shared with the authorizer.
+#[derive(Default)]
+pub(in crate::db) struct Guard {
+    trusted: AtomicBool,
+    grouped: AtomicBool,
+    running: AtomicBool,
+    virtual_tables: AtomicBool,
+    soiled: AtomicBool,
+    deferred: AtomicBool,
+    passed_over: AtomicBool,
+    refusal: AtomicU8,
+}
+
+impl Guard {
+    /// Puts the connection under guard.
+    ///
+    /// # Errors
+    /// Only for want of memory.
+    pub(super) fn install(connection: &mut Connection, access: Access) -> Result<Arc<Self>> {
+        let guard = Arc::new(Self::default());
+        let asked = Arc::clone(&guard);
+        connection.authorizer(Some(move |context: AuthContext<'_>| {
+            match asked.judge(access, &context) {
+                Ok(Leave::Given) => Authorization::Allow,
+                Ok(Leave::PassedOver) => Authorization::Ignore,
+                Err(refusal) => {
+                    asked.refusal.store(refusal as u8, Ordering::Relaxed);
+                    Authorization::Deny
+                }
+            }
+        }))?;
+        Ok(guard)
+    }
+
+    /// Lets everything pass, for the server's own statements.
+    pub(in crate::db) fn trust(&self, trusted: bool) {
+        self.trusted.store(trusted, Ordering::Relaxed);
+    }
+
+    /// Whether the statements are those of a request with `transaction`, which we end ourselves.
+    pub(in crate::db) fn group(&self, grouped: bool) {
+        self.grouped.store(grouped, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_grouped(&self) -> bool {
+        self.grouped.load(Ordering::Relaxed)
+    }
+
+    /// Whether a statement is running, rather than being compiled. VACUUM attaches its copy
+    /// while it runs; a user's ATTACH asks while it is compiled.
+    pub(super) fn run(&self, running: bool) {
+        self.running.store(running, Ordering::Relaxed);
+    }
+
+    /// Why the last statement was refused, once.
+    pub(in crate::db) fn take_refusal(&self) -> Option<Refusal> {
+        let code = self.refusal.swap(0, Ordering::Relaxed);
+        Refusal::ALL.into_iter().find(|&refusal| refusal as u8 == code)
+    }
+
+    /// Whether a virtual table was made on this connection.
+    pub(in crate::db) fn made_virtual_table(&self) -> bool {
+        self.virtual_tables.load(Ordering::Relaxed)
+    }
+
+    /// Whether something was made on this connection that must go with the request: a temporary table,
+    /// or a setting.
+    pub(in crate::db) fn is_soiled(&self) -> bool {
+        self.soiled.load(Ordering::Relaxed)
+    }
+
+    /// Whether foreign keys may have been deferred since this was last asked.
+    pub(in crate::db) fn take_deferred(&self) -> bool {
+        self.deferred.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether a query's setting was passed over, which a write would have obeyed, since this was last
+    /// asked.
+    pub(in crate::db) fn take_passed_over(&self) -> bool {
+        self.passed_over.swap(false, Ordering::Relaxed)
+    }
+
+    fn lend(&self, access: Access) -> Result<(), Refusal> {
+        if access == Access::Read {
+            return Err(Refusal::WriteInQuery);
+        }
+        self.soiled.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Leave, Refusal> {
+        match context.action {
+            _ if self.trusted.load(Ordering::Relaxed) => Ok(Leave::Given),
+            AuthAction::Pragma { pragma_name, pragma_value } => {
+                self.judge_pragma(access, pragma_name, pragma_value.is_some())
+            }
+            _ => self.judge_other(access, context).map(|()| Leave::Given),
+        }
+    }
+
+    fn judge_other(&self, access: Access, context: &AuthContext<'_>) -> Result<(), Refusal> {
+        use AuthAction as A;
+        // CREATE TABLE temp.x shows only as an insert into the temporary schema. (An ALTER TABLE
+        // of any table updates that one too.)
+        let adds = matches!(context.action, A::Insert { .. } | A::Delete { .. });
+        if adds && context.database_name == Some("temp") {
+            return self.lend(access);
+        }
+        match context.action {
+            A::Attach { filename: "" } if self.running.load(Ordering::Relaxed) => Ok(()),
+            A::Attach { .. } | A::Detach { .. } => Err(Refusal::Attach),
+            A::CreateTempIndex { .. }
+            | A::CreateTempTable { .. }
+            | A::CreateTempTrigger { .. }
+            | A::CreateTempView { .. }
+            | A::DropTempIndex { .. }
+            | A::DropTempTable { .. }
+            | A::DropTempTrigger { .. }
+            | A::DropTempView { .. } => self.lend(access),
+            A::Function { function_name } if is_in(FUNCTIONS_REFUSED, function_name) => {
+                Err(Refusal::Function)
+            }
+            A::Transaction { operation } => self.judge_transaction(access, operation),
+            A::Savepoint { .. } if access == Access::Read => Err(Refusal::WriteInQuery),
+            A::Insert { table_name }
+            | A::Delete { table_name }
+            | A::Update { table_name, .. }
+            | A::Read { table_name, .. }
+                if table_name.eq_ignore_ascii_case("sqlite_dbpage") =>
+            {
+                Err(Refusal::Internal)
+            }
+            A::CreateVtable { module_name, .. } if shows_pages(module_name) => {
+                Err(Refusal::Internal)
+            }
+            A::CreateVtable { .. } => {
+                self.virtual_tables.store(true, Ordering::Relaxed);
+                Ok(())
+            }
+            A::Unknown { code: rusqlite::ffi::SQLITE_ATTACH, .. } => Err(Refusal::Attach),
+            A::Unknown { .. } => Err(Refusal::Unknown),
+            _ => Ok(()),
+        }
+    }
+
+    fn judge_pragma(&self, access: Access, name: &str, sets: bool) -> Result<Leave, Refusal> {
+        let found = PRAGMAS.iter().find(|(pragma, _)| name.eq_ignore_ascii_case(pragma));
+        if name.eq_ignore_ascii_case("defer_foreign_keys") {
+            self.deferred.store(true, Ordering::Relaxed);
+        }
+        match (found.map(|&(_, used)| used), access) {
+            (Some(Use::PassOver), _) if sets => Ok(Leave::PassedOver),
+            (Some(Use::Keep | Use::Lend), Access::Read) if sets => {
+                self.passed_over.store(true, Ordering::Relaxed);
+                Ok(Leave::PassedOver)
+            }
+            (Some(Use::Lend), Access::Write) if sets => self.lend(access).map(|()| Leave::Given),
+            (Some(Use::Set | Use::Keep | Use::Act), Access::Write) | (Some(Use::Ask), _) => {
+                Ok(Leave::Given)
+            }
+            (Some(Use::Show | Use::PassOver | Use::Set | Use::Keep | Use::Lend), _) if !sets => {
+                Ok(Leave::Given)
+            }
+            (Some(_), Access::Read) => Err(Refusal::WriteInQuery),
+            _ if name.eq_ignore_ascii_case("writable_schema") => Err(Refusal::WritableSchema),
+            _ => Err(Refusal::Pragma),
+        }
+    }
+
+    fn judge_transaction(
+        &self,
+        access: Access,
+        operation: TransactionOperation,
+    ) -> Result<(), Refusal> {
+        let begins = operation == TransactionOperation::Begin;
+        match access {
+            Access::Read => Err(Refusal::WriteInQuery),
+            Access::Write if !begins && self.grouped.load(Ordering::Relaxed) => {
+                Err(Refusal::TransactionControl)
+            }
+            Access::Write => Ok(()),
+        }
+    }
+}
+
+/// Whether tables of this module show how pages lie in the file, which differs between nodes.
+pub(in crate::db) fn shows_pages(module: &str) -> bool {
+    is_in(&["dbstat", "sqlite_dbpage"], module)
+}
+
+fn is_in(names: &[&str], name: &str) -> bool {
+    names.iter().any(|listed| name.eq_ignore_ascii_case(listed))
+}

@@ -1,0 +1,195 @@
+//! SQLite's result codes (SQLite: rescode.html): which a statement of a user can cause on a sound
+//! node, and which mean trouble of the node's own.
+//!
+//! The first are results and are answered as such. The others are never recorded. A code that is not
+//! listed by itself has the meaning of its primary code, which is its lowest byte.
+
+use std::ffi::c_int;
+
+use FaultKind::{Damaged, DiskFull, InputOutput, OutOfMemory, Stopped, Unavailable};
+use Meaning::{Own, Result};
+use rusqlite::ffi;
+
+use super::fault::FaultKind;
+
+/// Whether a result code is the statement's fault or the node's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Meaning {
+    /// The statement has failed, as it would on any node.
+    Result,
+    /// This node has trouble.
+    Own(FaultKind),
+}
+
+const CODES: &[(c_int, Meaning)] = &[
+    // Wrong SQL, and whatever has no code of its own.
+    (ffi::SQLITE_ERROR, Result),
+    // A fault of SQLite itself.
+    (ffi::SQLITE_INTERNAL, Own(Unavailable)),
+    // The file may not be used as it is asked for.
+    (ffi::SQLITE_PERM, Own(Unavailable)),
+    // A statement was under way when its transaction was rolled back.
+    (ffi::SQLITE_ABORT, Result),
+    // Another program has locked the file: a node has one connection that writes.
+    (ffi::SQLITE_BUSY, Own(Unavailable)),
+    // A statement stands in its own way, as one that deletes from an R-Tree what it reads there. No
+    // cache is shared, so nobody else can.
+    (ffi::SQLITE_LOCKED, Result),
+    // A value that is too long for any node is TOOBIG.
+    (ffi::SQLITE_NOMEM, Own(OutOfMemory)),
+    // The file system, or a foreign program's journal. Read connections look at their own before.
+    (ffi::SQLITE_READONLY, Own(Unavailable)),
+    // The node stops. Who sets a limit asks for that first.
+    (ffi::SQLITE_INTERRUPT, Own(Stopped)),
+    (ffi::SQLITE_IOERR, Own(InputOutput)),
+    // The index of the WAL grows by writing, and SQLite does not say why that failed.
+    (ffi::SQLITE_IOERR_SHMSIZE, Own(DiskFull)),
+    // Pages or indexes.
+    (ffi::SQLITE_CORRUPT, Own(Damaged)),
+    // A virtual table finds its content at odds with itself: rows, and the same on all nodes.
+    (ffi::SQLITE_CORRUPT_VTAB, Result),
+    // `sqlite_sequence` is not the table that SQLite makes, as in a file that somebody has edited.
+    (ffi::SQLITE_CORRUPT_SEQUENCE, Result),
+    // An operation that there is not.
+    (ffi::SQLITE_NOTFOUND, Result),
+    // A disk, or the row ids of a table: see `fault`.
+    (ffi::SQLITE_FULL, Own(DiskFull)),
+    // The database, or a file for sorting. ATTACH is not available.
+    (ffi::SQLITE_CANTOPEN, Own(Unavailable)),
+    // Others that open the file at the same time.
+    (ffi::SQLITE_PROTOCOL, Own(Unavailable)),
+    // Not used by SQLite.
+    (ffi::SQLITE_EMPTY, Result),
+    // The schema has changed each time that the statement was compiled.
+    (ffi::SQLITE_SCHEMA, Result),
+    // The limits are the same on all nodes.
+    (ffi::SQLITE_TOOBIG, Result),
+    (ffi::SQLITE_CONSTRAINT, Result),
+    // A row id, or the value of a column that holds it, is no integer.
+    (ffi::SQLITE_MISMATCH, Result),
+    // A statement that cannot be used so.
+    (ffi::SQLITE_MISUSE, Result),
+    // The file system takes no file of this size.
+    (ffi::SQLITE_NOLFS, Own(Unavailable)),
+    // Refused by `guard`.
+    (ffi::SQLITE_AUTH, Result),
+    // Not used by SQLite.
+    (ffi::SQLITE_FORMAT, Result),
+    // A parameter that the statement does not have.
+    (ffi::SQLITE_RANGE, Result),
+    (ffi::SQLITE_NOTADB, Own(Damaged)),
+];
+
+/// What a code says; one that is not known is never a result.
+pub(super) fn meaning(code: c_int) -> Meaning {
+    let of = |wanted: c_int| CODES.iter().find(|(code, _)| *code == wanted);
+    of(code).or_else(|| of(code & 0xff)).map_or(Own(Unavailable), |(_, meaning)| *meaning)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use rusqlite::Error;
+
+    use super::*;
+    use crate::db::run::connection::WriterSettings;
+    use crate::db::run::instruction_limit::Interrupter;
+    use crate::db::write::apply::Applier;
+
+    /// What statements cause on a sound node: the last one of a text is to fail, with this code.
+    const CAUSED: &[(c_int, &str)] = &[
+        (ffi::SQLITE_ERROR, "SELECT nothing"),
+        (ffi::SQLITE_ERROR_MISSING_COLLSEQ, "SELECT 1 ORDER BY 1 COLLATE nowhere"),
+        (
+            ffi::SQLITE_LOCKED_VTAB,
+            "CREATE VIRTUAL TABLE r USING rtree(i, a, b);
+             INSERT INTO r VALUES(1, 0, 1), (2, 0, 1), (3, 0, 1);
+             DELETE FROM r WHERE i = (SELECT i FROM r WHERE a >= 0 LIMIT 1)",
+        ),
+        (
+            ffi::SQLITE_CORRUPT_VTAB,
+            "CREATE TABLE c(a); CREATE VIRTUAL TABLE f USING fts5(a, content=c);
+             INSERT INTO f(rowid, a) VALUES(1, 'gone');
+             INSERT INTO f(f, rank) VALUES('integrity-check', 1)",
+        ),
+        (
+            ffi::SQLITE_FULL,
+            "CREATE TABLE n(i INTEGER PRIMARY KEY AUTOINCREMENT);
+             INSERT INTO n VALUES(9223372036854775807); INSERT INTO n VALUES(NULL)",
+        ),
+        (ffi::SQLITE_TOOBIG, "SELECT zeroblob(1000000000)"),
+        (ffi::SQLITE_CONSTRAINT_CHECK, "CREATE TABLE t(a CHECK(a > 1)); INSERT INTO t VALUES(1)"),
+        (
+            ffi::SQLITE_CONSTRAINT_FOREIGNKEY,
+            "PRAGMA foreign_keys=ON; CREATE TABLE p(i INTEGER PRIMARY KEY);
+             CREATE TABLE t(a REFERENCES p); INSERT INTO t VALUES(1)",
+        ),
+        (ffi::SQLITE_CONSTRAINT_NOTNULL, "CREATE TABLE t(a NOT NULL); INSERT INTO t VALUES(NULL)"),
+        (
+            ffi::SQLITE_CONSTRAINT_PRIMARYKEY,
+            "CREATE TABLE t(a INTEGER PRIMARY KEY); INSERT INTO t VALUES(1), (1)",
+        ),
+        (
+            ffi::SQLITE_CONSTRAINT_TRIGGER,
+            "CREATE TABLE t(a); CREATE TRIGGER x BEFORE INSERT ON t BEGIN SELECT RAISE(FAIL, 'no');
+             END; INSERT INTO t VALUES(1)",
+        ),
+        (ffi::SQLITE_CONSTRAINT_UNIQUE, "CREATE TABLE t(a UNIQUE); INSERT INTO t VALUES(1), (1)"),
+        (
+            ffi::SQLITE_CONSTRAINT,
+            "CREATE VIRTUAL TABLE r USING rtree(i, a, b); INSERT INTO r VALUES(1, 2, 1)",
+        ),
+        (
+            ffi::SQLITE_CONSTRAINT_DATATYPE,
+            "CREATE TABLE t(a INT) STRICT; INSERT INTO t VALUES('x')",
+        ),
+        (ffi::SQLITE_MISMATCH, "CREATE TABLE t(a INTEGER PRIMARY KEY); INSERT INTO t VALUES('x')"),
+        (ffi::SQLITE_AUTH, "ATTACH 'x' AS x"),
+    ];
+
+    /// Results that no text causes: the server binds what there is, and steps one statement at a time.
+    const NOT_CAUSED: &[c_int] = &[
+        ffi::SQLITE_ABORT,
+        ffi::SQLITE_CORRUPT_SEQUENCE,
+        ffi::SQLITE_NOTFOUND,
+        ffi::SQLITE_EMPTY,
+        ffi::SQLITE_SCHEMA,
+        ffi::SQLITE_MISUSE,
+        ffi::SQLITE_FORMAT,
+        ffi::SQLITE_RANGE,
+    ];
+
+    fn failure(sql: &str) -> (c_int, String) {
+        let folder = tempfile::tempdir().unwrap();
+        let (settings, interrupter) = (WriterSettings::default(), Interrupter::default());
+        let path = folder.path().join("db");
+        let applier = Applier::open(&path, settings, interrupter).unwrap();
+        let failed = applier.writer().connection.execute_batch(sql).expect_err(sql);
+        let code = match &failed {
+            Error::SqlInputError { error, .. } | Error::SqliteFailure(error, _) => {
+                error.extended_code
+            }
+            _ => ffi::SQLITE_OK,
+        };
+        (code, failed.to_string())
+    }
+
+    #[test]
+    fn what_statements_cause_is_a_result() {
+        for (code, sql) in CAUSED {
+            assert_eq!(failure(sql).0, *code, "{sql}: {}", failure(sql).1);
+            let expected = if *code == ffi::SQLITE_FULL { Own(DiskFull) } else { Result };
+            assert_eq!(meaning(*code), expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn each_result_is_caused_or_cannot_be() {
+        let results = CODES.iter().filter(|(_, meaning)| *meaning == Result).map(|(code, _)| *code);
+        let seen = CAUSED.iter().flat_map(|(code, _)| [*code, code & 0xff]);
+        let seen: BTreeSet<c_int> = seen.chain(NOT_CAUSED.iter().copied()).collect();
+        let missing: Vec<c_int> = results.filter(|code| !seen.contains(code)).collect();
+        assert!(missing.is_empty(), "{missing:?}");
+    }
+}

@@ -1,0 +1,385 @@
+//! Running one text of SQL: binding, stepping, collecting rows.
+//!
+//! The same for writes and reads; what differs is data in [`Run`]. This file knows what a
+//! statement's result looks like to a client of rqlite, and must never know about requests,
+//! batches or the log.
+
+use std::cell::Cell;
+
+use rusqlite::config::DbConfig;
+use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Error, StatementStatus, ffi};
+
+use super::authorizer::{Access, Guard, Refusal};
+use super::fault::{self, Fault, Verdict};
+use super::outcome::{Columns, StatementResult};
+use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
+use super::{compile, raw};
+use crate::command::{Parameters, Statement, Value};
+use crate::db::sql::splitter::Splitter;
+use crate::db::sql::{part, scan};
+
+/// Which statements return their rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::db) enum RowsOf {
+    /// All that have columns.
+    All,
+    /// Only INSERT, UPDATE and DELETE with RETURNING.
+    Returning,
+}
+
+/// Why there is no result.
+#[derive(Debug)]
+pub(in crate::db) enum Stop {
+    /// The statement failed, with these words, on every node.
+    Failed(String),
+    /// The progress handler ended it.
+    Interrupted,
+    /// The statement ended the transaction around it (`OR ROLLBACK`, for one).
+    Lost,
+    /// This node's own trouble.
+    Fault(Fault),
+}
+
+/// What rqlite answers for a statement: the connection's numbers, which one that changes nothing leaves
+/// as they are. SQL itself is told nothing of earlier requests.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::db) struct Counts {
+    last_insert_id: i64,
+    rows_affected: u64,
+}
+
+/// How texts are run on one connection.
+pub(in crate::db) struct Run<'c> {
+    pub(in crate::db) connection: &'c Connection,
+    pub(in crate::db) guard: &'c Guard,
+    pub(in crate::db) access: Access,
+    pub(in crate::db) rows: RowsOf,
+    /// Whether it runs within a transaction of ours that must outlive it.
+    pub(in crate::db) is_enclosed: bool,
+    /// Whether columns are named `table.column`.
+    pub(in crate::db) qualify_columns: bool,
+    /// Whether compiled statements are kept. Not where the guard's mood changes between uses.
+    pub(in crate::db) keep_compiled: bool,
+    /// What was changed last, also by earlier requests.
+    pub(in crate::db) counts: &'c Cell<Counts>,
+    /// Called before whatever may take long, to start its count or its clock.
+    pub(in crate::db) before_each: &'c dyn Fn(),
+}
+
+impl Run<'_> {
+    /// Runs all statements of a text. The result is that of the last; the first failure ends it.
+    pub(in crate::db) fn text(&self, statement: &Statement) -> Result<StatementResult, Stop> {
+        let mut held = Held::default();
+        let result = self.text_into(statement, &mut held)?;
+        Ok(result.map_rows(|()| held.into_rows()))
+    }
+
+    /// The same; the rows go to `sink`, and may have gone there though the text fails then.
+    pub(in crate::db) fn text_into(
+        &self,
+        statement: &Statement,
+        sink: &mut dyn Sink,
+    ) -> Result<StatementResult<()>, Stop> {
+        let sql = statement.sql.as_str();
+        if sql.as_bytes().contains(&0) {
+            return Err(Stop::Failed("the SQL text holds a NUL character".to_owned()));
+        }
+        check_names(&statement.parameters)?;
+        let mut values = Values { parameters: &statement.parameters, taken: 0 };
+        if scan::is_blank(sql) {
+            return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
+        }
+        (self.before_each)();
+        if self.keep_compiled && compile::is_kept(sql) {
+            let compiled = self.connection.prepare_cached(sql);
+            let mut compiled = compiled.map_err(|error| self.stop(&error))?;
+            sink.begin(true);
+            return self.compiled(&mut compiled, sql, &mut values, sink);
+        }
+        let mut last = None;
+        let pieces = Splitter::pieces(sql);
+        for (place, piece) in pieces.iter().enumerate() {
+            sink.begin(place + 1 == pieces.len());
+            last = Some(self.piece(piece, &mut values, sink)?);
+        }
+        last.ok_or_else(|| Stop::Failed("incomplete input".to_owned()))
+    }
+
+    /// Runs one statement of a text.
+    fn piece(
+        &self,
+        sql: &str,
+        values: &mut Values<'_>,
+        sink: &mut dyn Sink,
+    ) -> Result<StatementResult<()>, Stop> {
+        (self.before_each)();
+        let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error))?;
+        match compiled {
+            Some(mut compiled) => self.compiled(&mut compiled, sql, values, sink),
+            None => Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 }),
+        }
+    }
+
+    /// Binds, runs and undoes where that is not left to SQLite.
+    fn compiled(
+        &self,
+        compiled: &mut rusqlite::Statement<'_>,
+        sql: &str,
+        values: &mut Values<'_>,
+        sink: &mut dyn Sink,
+    ) -> Result<StatementResult<()>, Stop> {
+        if self.access == Access::Read && !reads_only(compiled, sql) {
+            return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
+        }
+        values.bind(compiled).map_err(|unbound| match unbound {
+            Unbound::TooFew(message) => Stop::Failed(message),
+            Unbound::Refused(error) => self.stop(&error),
+        })?;
+        // The handler counts from where the statement's own counter stands, which a restart would
+        // have set to zero.
+        compiled.reset_status(StatementStatus::VmStep);
+        if self.guard.is_grouped()
+            && let Some(on) = part::foreign_keys(sql)
+        {
+            // SQLite passes it over within a transaction: what was to be spared would be deleted.
+            let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+            self.connection.set_db_config(config, on).map_err(|error| self.stop(&error))?;
+        }
+        (self.before_each)();
+        self.guard.run(true);
+        let result = self.step(compiled, sql, sink);
+        self.guard.run(false);
+        if self.is_enclosed && self.connection.is_autocommit() {
+            // A fault ends the transaction too, and is then the reason that counts.
+            return Err(match result {
+                Err(stop @ (Stop::Fault(_) | Stop::Interrupted)) => stop,
+                Ok(_) | Err(Stop::Failed(_) | Stop::Lost) => Stop::Lost,
+            });
+        }
+        result
+    }
+
+    /// Runs a bound statement to its end.
+    fn step(
+        &self,
+        compiled: &mut rusqlite::Statement<'_>,
+        sql: &str,
+        sink: &mut dyn Sink,
+    ) -> Result<StatementResult<()>, Stop> {
+        let reads = compiled.readonly();
+        let counts = !reads && scan::counts_changes(sql);
+        let wanted = compiled.column_count() > 0 && (self.rows == RowsOf::All || counts);
+        let row_id_before = self.connection.last_insert_rowid();
+        let (mut is_begun, mut enough) = (false, None);
+        let mut cursor = compiled.raw_query();
+        loop {
+            let row = match cursor.next() {
+                Ok(Some(row)) => row,
+                Ok(None) => break,
+                Err(error) => return Err(self.stop(&error)),
+            };
+            if !wanted && reads {
+                break; // One step finds most errors; nobody sees the rest.
+            }
+            if !wanted || enough.is_some() {
+                continue; // What changes data is never left half done.
+            }
+            if !is_begun {
+                is_begun = true;
+                sink.columns(self.columns(row.as_ref()));
+            }
+            enough = sink.row(&Fetched(row)).err();
+            if enough.is_some() && reads {
+                break;
+            }
+        }
+        drop(cursor);
+        if !counts && !reads {
+            // VACUUM and ANALYZE insert too, but into nothing a client has asked for.
+            raw::set_last_insert_rowid(self.connection, row_id_before);
+        }
+        if counts {
+            self.count(sql);
+        }
+        match enough {
+            Some(Enough::TooLarge(bytes_max)) => {
+                let rest = match (reads, self.connection.is_autocommit()) {
+                    (true, _) => Rest::Nothing,
+                    (false, true) => Rest::Change,
+                    // By itself it would be told what has become of it.
+                    (false, false) if self.is_enclosed => return Err(Stop::Lost),
+                    (false, false) => Rest::Open,
+                };
+                return Err(Stop::Failed(too_large(bytes_max, rest)));
+            }
+            Some(Enough::Unwanted) => return Err(Stop::Interrupted),
+            None => {}
+        }
+        if wanted {
+            if !is_begun {
+                sink.columns(self.columns(compiled));
+            }
+            return Ok(StatementResult::Rows(()));
+        }
+        let Counts { last_insert_id, rows_affected } = self.counts.get();
+        Ok(StatementResult::Written { last_insert_id, rows_affected })
+    }
+
+    /// Notes what a statement has changed, for itself and for those after it that change nothing.
+    fn count(&self, sql: &str) {
+        let rows_affected = self.connection.changes();
+        let mut last_insert_id = self.connection.last_insert_rowid();
+        if last_insert_id == 0 && !(rows_affected > 0 && scan::is_insert(sql)) {
+            // The request has inserted nothing so far.
+            last_insert_id = self.counts.get().last_insert_id;
+        }
+        self.counts.set(Counts { last_insert_id, rows_affected });
+    }
+
+    /// Names the columns. After the first step, which is what notices a changed schema.
+    fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
+        let mut columns = Columns::default();
+        for column in compiled.columns() {
+            columns.names.push(column.name().to_owned());
+            columns.declared.push(column.decl_type().unwrap_or_default().to_lowercase());
+        }
+        if self.qualify_columns {
+            for (name, column) in columns.names.iter_mut().zip(compiled.columns_with_metadata()) {
+                if let Some(table) = column.table_name() {
+                    *name = format!("{table}.{name}");
+                }
+            }
+        }
+        columns
+    }
+
+    fn stop(&self, error: &Error) -> Stop {
+        let refusal = self.guard.take_refusal();
+        match error.sqlite_error().map(|error| error.extended_code & 0xff) {
+            Some(ffi::SQLITE_INTERRUPT) => return Stop::Interrupted,
+            Some(ffi::SQLITE_AUTH) => {
+                if let Some(refusal) = refusal {
+                    return Stop::Failed(refusal.sentence().to_owned());
+                }
+            }
+            Some(ffi::SQLITE_READONLY) if self.access == Access::Read => {
+                return Stop::Failed(Refusal::WriteInQuery.sentence().to_owned());
+            }
+            _ => {}
+        }
+        match fault::classify(error) {
+            Verdict::Outcome(message) => Stop::Failed(message),
+            Verdict::Fault(fault) => Stop::Fault(fault),
+        }
+    }
+}
+
+/// Whether a read-only connection may run it. A PRAGMA that may set something is never "read-only"
+/// to SQLite, but the guard has let pass only those that do not.
+pub(in crate::db) fn reads_only(compiled: &rusqlite::Statement<'_>, sql: &str) -> bool {
+    compiled.readonly() || compiled.is_explain() != 0 || scan::is_pragma(sql)
+}
+
+/// What is bound to the statements of one text: each takes the values it needs from where the
+/// one before it stopped. Names are for all of them.
+struct Values<'a> {
+    parameters: &'a Parameters,
+    taken: usize,
+}
+
+/// Why values could not be bound.
+enum Unbound {
+    TooFew(String),
+    /// By SQLite: too long, for one.
+    Refused(Error),
+}
+
+impl From<Error> for Unbound {
+    fn from(error: Error) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl Values<'_> {
+    fn bind(&mut self, compiled: &mut rusqlite::Statement<'_>) -> Result<(), Unbound> {
+        let wanted = compiled.parameter_count();
+        match self.parameters {
+            Parameters::Positional(values) => {
+                let given = values.len() - self.taken;
+                if given < wanted {
+                    return Err(Unbound::TooFew(too_few(wanted, given)));
+                }
+                let values = &values[self.taken..self.taken + wanted];
+                self.taken += wanted;
+                for (position, value) in values.iter().enumerate() {
+                    compiled.raw_bind_parameter(position + 1, Bound(value))?;
+                }
+            }
+            Parameters::Named(names) => self.bind_by_name(compiled, names, &[])?,
+            Parameters::Mixed { names, values } => self.bind_by_name(compiled, names, values)?,
+        }
+        Ok(())
+    }
+
+    /// Binds names; values without one go to the parameters that are left, in their order.
+    fn bind_by_name(
+        &mut self,
+        compiled: &mut rusqlite::Statement<'_>,
+        names: &[(String, Value)],
+        values: &[Value],
+    ) -> Result<(), Unbound> {
+        let wanted = compiled.parameter_count();
+        let given = names.len() + values.len() - self.taken;
+        let mut found = 0;
+        for position in 1..=wanted {
+            let named = compiled
+                .parameter_name(position)
+                .and_then(|name| names.iter().find(|(key, _)| name[1..] == **key));
+            let value = named.map(|(_, value)| value).or_else(|| {
+                let next = values.get(self.taken)?;
+                self.taken += 1;
+                Some(next)
+            });
+            if let Some(value) = value {
+                compiled.raw_bind_parameter(position, Bound(value))?;
+                found += 1;
+            }
+        }
+        // With as many values as parameters, those that have none are NULL.
+        if found < wanted && given < wanted {
+            return Err(Unbound::TooFew(too_few(wanted, given)));
+        }
+        Ok(())
+    }
+}
+
+fn too_few(wanted: usize, given: usize) -> String {
+    format!("not enough args to execute query: want {wanted} got {given}")
+}
+
+fn check_names(parameters: &Parameters) -> Result<(), Stop> {
+    let (Parameters::Named(names) | Parameters::Mixed { names, .. }) = parameters else {
+        return Ok(());
+    };
+    for (name, _) in names {
+        if name.chars().next().is_some_and(|first| !first.is_alphabetic()) {
+            return Err(Stop::Failed(format!("name {name:?} does not begin with a letter")));
+        }
+    }
+    Ok(())
+}
+
+struct Bound<'a>(&'a Value);
+
+impl ToSql for Bound<'_> {
+    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
+        Ok(ToSqlOutput::Borrowed(match self.0 {
+            Value::Null => ValueRef::Null,
+            Value::Integer(integer) => ValueRef::Integer(*integer),
+            Value::Real(real) => ValueRef::Real(*real),
+            Value::Text(text) => ValueRef::Text(text.as_bytes()),
+            Value::Blob(bytes) => ValueRef::Blob(bytes),
+        }))
+    }
+}

@@ -1,0 +1,202 @@
+//! Which of SQLite's errors are results, and which are this node's own trouble.
+//!
+//! An error that every node would give is an outcome: it is recorded and answered. One that only
+//! this node has (a full disk, a bad read, no memory) must never be, or the nodes' databases
+//! part ways. The one function that decides is here.
+
+use std::cell::Cell;
+use std::error::Error as StdError;
+use std::fmt;
+
+use rusqlite::{Error, ffi};
+
+use super::codes::{self, Meaning};
+use crate::os;
+
+/// Why this node could not do what the others can. Nothing was answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// What kind of trouble.
+    pub kind: FaultKind,
+    /// SQLite's words.
+    pub message: String,
+    /// A sync has failed, after which the kernel may have dropped what was to be synced: only a restart,
+    /// which goes back to the last checkpoint and replays the log, may go on from here.
+    pub needs_restart: bool,
+}
+
+/// What can be done about a [`Fault`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FaultKind {
+    /// The disk is full: try again when there is space.
+    DiskFull,
+    /// Reading or writing failed: try again, and if that fails too, stop.
+    InputOutput,
+    /// No memory: try again a little later.
+    OutOfMemory,
+    /// The file is not what it should be: stop, and rejoin with an empty directory.
+    Damaged,
+    /// This node is shutting down.
+    Stopped,
+    /// The file is locked, read-only or gone: somebody else has touched it.
+    Unavailable,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = match self.kind {
+            FaultKind::DiskFull => "the disk is full",
+            FaultKind::InputOutput => "the database cannot be read or written",
+            FaultKind::OutOfMemory => "no memory",
+            FaultKind::Damaged => "the database file is damaged or unreadable",
+            FaultKind::Stopped => "the node is shutting down",
+            FaultKind::Unavailable => "the database file is not available",
+        };
+        write!(f, "{what}: {}", self.message)
+    }
+}
+
+impl StdError for Fault {}
+
+impl Fault {
+    pub(in crate::db) fn new(kind: FaultKind, message: String) -> Self {
+        Self { kind, message, needs_restart: false }
+    }
+
+    /// After this, nobody knows what the disk holds.
+    pub(in crate::db) fn final_trouble(message: String) -> Self {
+        Self { needs_restart: true, ..Self::new(FaultKind::InputOutput, message) }
+    }
+
+    /// A file beside the database cannot be read.
+    pub fn unreadable(error: &std::io::Error) -> Self {
+        Self::new(FaultKind::InputOutput, error.to_string())
+    }
+
+    /// A file beside the database cannot be written.
+    pub fn unwritable(error: &std::io::Error) -> Self {
+        let kind = if os::is_no_room(error) { FaultKind::DiskFull } else { FaultKind::InputOutput };
+        Self::new(kind, error.to_string())
+    }
+
+    /// This node is shutting down, and cannot do what `message` says.
+    pub fn stopped(message: &str) -> Self {
+        Self::new(FaultKind::Stopped, message.to_owned())
+    }
+
+    /// There was no room for what `message` says.
+    pub fn disk_full(message: &str) -> Self {
+        Self::new(FaultKind::DiskFull, message.to_owned())
+    }
+
+    /// The database is not what it should be, as `message` says.
+    pub fn damaged(message: &str) -> Self {
+        Self::new(FaultKind::Damaged, message.to_owned())
+    }
+
+    /// A file is gone that this node has promised to hold.
+    pub fn missing_file(name: &str) -> Self {
+        let message = format!(
+            "the detached body {name} is missing or damaged; the other nodes are asked for it. If \
+             none has it, a node of a cluster is repaired by POST /repair, and for one that is \
+             alone a backup is restored into an empty data directory"
+        );
+        Self::new(FaultKind::Unavailable, message)
+    }
+
+    /// An error outside any statement of a user: opening, BEGIN, COMMIT, a setting.
+    pub(in crate::db) fn of(error: &Error) -> Self {
+        match classify(error) {
+            Verdict::Fault(fault) => fault,
+            Verdict::Outcome(message) => Self::new(FaultKind::Unavailable, message),
+        }
+    }
+}
+
+/// What an error of a user's statement is.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::db) enum Verdict {
+    /// Every node would give it.
+    Outcome(String),
+    /// This node's own.
+    Fault(Fault),
+}
+
+/// Decides by SQLite's result code, as [`codes`] says.
+///
+/// `SQLITE_INTERRUPT` is a fault here; who has a limit of its own asks for that first.
+pub(in crate::db) fn classify(error: &Error) -> Verdict {
+    let message = message(error);
+    let Some(code) = error.sqlite_error().map(|error| error.extended_code) else {
+        // Errors of rusqlite itself speak of the statement: a wrong function argument, for one.
+        return Verdict::Outcome(message);
+    };
+    let kind = match codes::meaning(code) {
+        Meaning::Result => return Verdict::Outcome(message),
+        // Without a full disk it says that an AUTOINCREMENT table has used up its row ids.
+        Meaning::Own(FaultKind::DiskFull)
+            if code == ffi::SQLITE_FULL && !DISK_FULL.replace(false) =>
+        {
+            return Verdict::Outcome(message);
+        }
+        Meaning::Own(kind) => kind,
+    };
+    let needs_restart = matches!(code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC);
+    Verdict::Fault(Fault { needs_restart, ..Fault::new(kind, message) })
+}
+
+/// SQLite's own words, without what rusqlite would add.
+pub(in crate::db) fn message(error: &Error) -> String {
+    match error {
+        Error::SqliteFailure(_, Some(message)) | Error::SqlInputError { msg: message, .. } => {
+            message.clone()
+        }
+        Error::SqliteFailure(error, None) => ffi::code_to_str(error.extended_code).to_owned(),
+        other => other.to_string(),
+    }
+}
+
+thread_local! {
+    /// Whether a write on this thread met a full disk since the last error was classified.
+    static DISK_FULL: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Records that the disk is full. SQLite has the same code for a table without free row ids.
+pub(in crate::db) fn note_disk_full() {
+    DISK_FULL.set(true);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fault(code: i32) -> Option<Fault> {
+        match classify(&Error::SqliteFailure(ffi::Error::new(code), None)) {
+            Verdict::Fault(fault) => Some(fault),
+            Verdict::Outcome(_) => None,
+        }
+    }
+
+    fn kind(code: i32) -> Option<FaultKind> {
+        fault(code).map(|fault| fault.kind)
+    }
+
+    #[test]
+    fn a_failed_sync_is_never_tried_again() {
+        assert!(fault(ffi::SQLITE_IOERR_FSYNC).unwrap().needs_restart);
+        assert!(!fault(ffi::SQLITE_IOERR_WRITE).unwrap().needs_restart);
+    }
+
+    #[test]
+    fn only_what_every_node_would_say_is_an_outcome() {
+        for code in [1, 4, 6, 12, 16, 17, 18, 19, 20, 21, 23, 24, 25, 518, 787, 1555, 2067] {
+            assert_eq!(kind(code), None, "code {code}");
+        }
+        for code in [2, 3, 5, 7, 8, 9, 10, 11, 14, 15, 22, 26, 266, 522, 261, 779, 200] {
+            assert!(kind(code).is_some(), "code {code}");
+        }
+        assert_eq!(kind(ffi::SQLITE_CORRUPT_VTAB), None);
+        assert_eq!(kind(ffi::SQLITE_IOERR_SHORT_READ), Some(FaultKind::InputOutput));
+        assert_eq!(kind(ffi::SQLITE_FULL), None, "no disk was full");
+    }
+}

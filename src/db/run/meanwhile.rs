@@ -1,0 +1,58 @@
+//! What a thread does between the instructions of a statement that it runs.
+//!
+//! SQLite asks the write connection every so many instructions whether to go on, and calls its file
+//! system for whatever it writes. Both look in here, so that a thread with other duties can attend to
+//! them, though one step of SQLite's (the merging of a sort) may take long.
+
+use std::cell::RefCell;
+
+thread_local! {
+    static DUTY: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
+}
+
+/// Has this thread do so from now on. It is called many thousand times a second, and must not use
+/// the connection.
+pub fn do_meanwhile(duty: impl FnMut() + 'static) {
+    DUTY.set(Some(Box::new(duty)));
+}
+
+/// Called amid a statement.
+pub(in crate::db) fn look() {
+    DUTY.with(|duty| {
+        // What it does may itself come here.
+        if let Ok(mut duty) = duty.try_borrow_mut()
+            && let Some(duty) = &mut *duty
+        {
+            duty();
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::rc::Rc;
+
+    use super::*;
+    use crate::db::run::connection::WriterSettings;
+    use crate::db::{connection, work};
+
+    #[test]
+    fn a_thread_attends_to_its_duties_amid_a_statement() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("db");
+        let interrupter = work::Interrupter::default();
+        let writer =
+            connection::open_writer(&path, WriterSettings::default(), interrupter).unwrap();
+        let calls = Rc::new(Cell::new(0));
+        let counted = Rc::clone(&calls);
+        do_meanwhile(move || counted.set(counted.get() + 1));
+        let count = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 9999)
+            SELECT count(*) FROM n";
+        writer.connection.query_row(count, [], |_| Ok(())).unwrap();
+        let counted = calls.get();
+        assert!(counted > 10, "{counted} calls amid many instructions");
+        writer.connection.execute_batch("CREATE TABLE t(a)").unwrap();
+        assert!(calls.get() > counted, "a call for each write");
+    }
+}

@@ -1,0 +1,45 @@
+//! The handful of SQLite calls that `rusqlite` does not wrap.
+//!
+//! Each is a safe function over a borrowed connection. Nothing here decides anything.
+
+#![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
+
+use rusqlite::functions::Context;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Result, ffi};
+
+/// Makes `last_insert_rowid()` answer `row_id` until the next insert.
+pub(in crate::db) fn set_last_insert_rowid(connection: &Connection, row_id: i64) {
+    // SAFETY: the handle is open for as long as the connection is borrowed, and the connection is
+    // not `Sync`, so no other thread uses it meanwhile.
+    unsafe { ffi::sqlite3_set_last_insert_rowid(connection.handle(), row_id) }
+}
+
+/// Forgets the pages that the connection has read, which nobody uses between transactions.
+pub(in crate::db) fn forget_pages(connection: &Connection) {
+    // SAFETY: as above. What it answers is always that all went well.
+    unsafe { ffi::sqlite3_db_release_memory(connection.handle()) };
+}
+
+/// Takes away what the build gives by default: loading extensions through the C interface.
+pub(super) fn forbid_extensions(connection: &Connection) {
+    // SAFETY: as above. The call only clears a flag and cannot fail on an open connection.
+    let code = unsafe { ffi::sqlite3_enable_load_extension(connection.handle(), 0) };
+    assert_eq!(code, ffi::SQLITE_OK, "an open connection takes a flag");
+}
+
+/// `changes()` as SQLite would answer it at this very place, triggers included.
+pub(super) fn changes(context: &Context<'_>) -> Result<i64> {
+    // SAFETY: the reference is dropped before this returns, so it does not outlive the function
+    // call that SQLite is making; it is only read from.
+    let connection = unsafe { context.get_connection()? };
+    Ok(i64::try_from(connection.changes()).unwrap_or(i64::MAX))
+}
+
+/// A number as SQLite writes it.
+pub(super) fn number_as_text(context: &Context<'_>, number: ValueRef<'_>) -> Result<String> {
+    // SAFETY: as above; the statement is done before this returns.
+    let connection = unsafe { context.get_connection()? };
+    let mut cast = connection.prepare_cached("SELECT CAST(?1 AS TEXT)")?;
+    cast.query_row([ToSqlOutput::Borrowed(number)], |row| row.get(0))
+}

@@ -1,0 +1,155 @@
+//! Where the rows of a running statement go: into memory, or to who sends them on.
+//!
+//! A row is looked at where SQLite has it and copied only where it is to be held.
+
+use rusqlite::types::ValueRef;
+
+use super::outcome::{Cell, Columns, Row, Rows};
+use crate::command::Value;
+
+/// Bytes of a request's rows that are held in memory: those of an entry of the log, whose outcome
+/// is not known before its end. Twice as much would not fit a small node.
+pub(super) const HELD_BYTES_MAX: u64 = 128 * 1024 * 1024;
+
+/// What a held value costs beside its bytes.
+const VALUE_BYTES: usize = size_of::<Value>();
+
+/// Why no more rows are taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::db) enum Enough {
+    /// They would take more bytes than this.
+    TooLarge(u64),
+    /// Nobody waits for them any more.
+    Unwanted,
+}
+
+/// Takes rows.
+pub(in crate::db) trait Sink {
+    /// A statement of the text begins; only the rows of the last are its result.
+    fn begin(&mut self, is_last: bool);
+
+    /// It has these columns. Called once for each that returns rows, before the rows.
+    fn columns(&mut self, columns: Columns);
+
+    /// One row. Not called again after it has failed, until the next statement begins.
+    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough>;
+}
+
+/// A row as SQLite has it.
+pub(in crate::db) struct Fetched<'r, 's>(pub(super) &'r rusqlite::Row<'s>);
+
+impl Fetched<'_, '_> {
+    pub(in crate::db) fn columns(&self) -> usize {
+        self.0.as_ref().column_count()
+    }
+
+    /// Bytes of its texts and blobs.
+    pub(in crate::db) fn payload_bytes(&self) -> usize {
+        (0..self.columns()).map(|column| payload_bytes(self.value(column))).sum()
+    }
+
+    fn value(&self, column: usize) -> ValueRef<'_> {
+        self.0.get_ref(column).expect("asked for a column that there is")
+    }
+}
+
+impl Row for Fetched<'_, '_> {
+    fn cell(&self, column: usize) -> Cell<'_> {
+        match self.value(column) {
+            ValueRef::Null => Cell::Null,
+            ValueRef::Integer(integer) => Cell::Integer(integer),
+            ValueRef::Real(real) => Cell::Real(real),
+            ValueRef::Text(bytes) => Cell::Text(String::from_utf8_lossy(bytes)),
+            ValueRef::Blob(bytes) => Cell::Blob(bytes),
+        }
+    }
+}
+
+fn payload_bytes(value: ValueRef<'_>) -> usize {
+    match value {
+        ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len(),
+    }
+}
+
+/// Holds them.
+#[derive(Default)]
+pub(in crate::db) struct Held {
+    rows: Rows,
+    /// With those of the request's statements before.
+    bytes: u64,
+    before: u64,
+}
+
+impl Held {
+    /// For a statement before which the request's others hold so many bytes.
+    pub(in crate::db) fn after(before: u64) -> Self {
+        Self { rows: Rows::default(), bytes: before, before }
+    }
+
+    /// Bytes that the request's rows take by now.
+    pub(in crate::db) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(in crate::db) fn into_rows(self) -> Rows {
+        self.rows
+    }
+}
+
+impl Sink for Held {
+    fn begin(&mut self, _: bool) {
+        *self = Self::after(self.before);
+    }
+
+    fn columns(&mut self, columns: Columns) {
+        self.rows.columns = columns.names;
+        self.rows.declared = columns.declared;
+    }
+
+    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
+        self.bytes += (VALUE_BYTES * row.columns() + row.payload_bytes()) as u64;
+        if self.bytes > HELD_BYTES_MAX {
+            self.rows.values = Vec::new();
+            self.bytes = self.before;
+            return Err(Enough::TooLarge(HELD_BYTES_MAX));
+        }
+        self.rows.values.extend((0..row.columns()).map(|column| owned(row.cell(column))));
+        Ok(())
+    }
+}
+
+fn owned(cell: Cell<'_>) -> Value {
+    match cell {
+        Cell::Null => Value::Null,
+        Cell::Integer(integer) => Value::Integer(integer),
+        Cell::Real(real) => Value::Real(real),
+        Cell::Text(text) => Value::Text(text.into_owned()),
+        Cell::Blob(bytes) => Value::Blob(bytes.to_vec()),
+    }
+}
+
+/// What stands of a statement whose rows were too many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rest {
+    /// It only reads.
+    Nothing,
+    /// What it has changed.
+    Change,
+    /// That is not known yet: a transaction around it may end either way.
+    Open,
+}
+
+/// Text that stands where an answer says why rows are missing.
+pub(super) fn too_large(bytes_max: u64, rest: Rest) -> String {
+    let rest = match rest {
+        Rest::Nothing => "ask for less at a time",
+        Rest::Change => "the change was made",
+        Rest::Open => "return fewer columns, or change less at a time",
+    };
+    let limit = match bytes_max {
+        bytes if bytes % (1 << 20) == 0 => format!("{} MiB", bytes >> 20),
+        bytes => format!("{bytes} bytes"),
+    };
+    format!("the rows take more than {limit}: {rest}")
+}

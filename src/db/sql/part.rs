@@ -1,0 +1,188 @@
+//! Classifies the statements of a script. Dumps and schema files have some that must not run as they
+//! are: transaction brackets, pragmas of the program that wrote them, and rows for the schema table.
+
+use super::lexer::{Kind, Token, Tokens};
+use super::scan;
+
+/// Pragmas that say how the program works that the script was written for, or how the file looked that
+/// it was written from. The server has its own ways.
+const PRAGMAS_PASSED_OVER: &[&str] = &[
+    "auto_vacuum",
+    "busy_timeout",
+    "cache_size",
+    "cache_spill",
+    "checkpoint_fullfsync",
+    "encoding",
+    "fullfsync",
+    "journal_mode",
+    "journal_size_limit",
+    "locking_mode",
+    "mmap_size",
+    "page_size",
+    "synchronous",
+    "temp_store",
+    "threads",
+    "trusted_schema",
+    "wal_autocheckpoint",
+    "wal_checkpoint",
+    "writable_schema",
+];
+
+/// What begins a statement with which the sqlite3 shell dumps a virtual table.
+const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
+
+/// The kind of a statement in a script.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::db) enum Part {
+    /// BEGIN: there is one transaction around all of it.
+    Begin,
+    /// COMMIT, END.
+    Commit,
+    /// Nothing that is to be run.
+    PassedOver,
+    /// `PRAGMA foreign_keys`: holds from here on, though it stands in a transaction.
+    ForeignKeys(bool),
+    /// A virtual table whose tables follow.
+    VirtualTable {
+        /// Its name,
+        name: String,
+        /// and the statement that made it.
+        sql: String,
+    },
+    /// Anything else.
+    Work,
+}
+
+impl Part {
+    pub(in crate::db) fn of(sql: &str) -> Self {
+        let words = scan::words(sql, 4);
+        let word = |place: usize, text: &str| {
+            words.get(place).is_some_and(|word| word.eq_ignore_ascii_case(text))
+        };
+        match words.first().map(|word| word.to_ascii_uppercase()).as_deref() {
+            Some("BEGIN") => Self::Begin,
+            Some("COMMIT" | "END") => Self::Commit,
+            Some("PRAGMA") => {
+                let name = if word(1, "main") { 2 } else { 1 };
+                if PRAGMAS_PASSED_OVER.iter().any(|pragma| word(name, pragma)) {
+                    return Self::PassedOver;
+                }
+                foreign_keys(sql).map_or(Self::Work, Self::ForeignKeys)
+            }
+            Some("INSERT") if SCHEMA_TABLES.iter().any(|table| word(2, table)) => {
+                virtual_table(sql).unwrap_or(Self::Work)
+            }
+            _ => Self::Work,
+        }
+    }
+}
+
+/// What `PRAGMA foreign_keys` sets, if this statement is one that does (SQLite: pragma.html).
+pub fn foreign_keys(statement: &str) -> Option<bool> {
+    let mut tokens = Tokens::of(statement)
+        .filter(|token| token.kind != Kind::Blank && !token.is_sign(";"))
+        .peekable();
+    tokens.next_if(|token| token.is_word("PRAGMA"))?;
+    let mut name = tokens.next()?;
+    if tokens.next_if(|token| token.is_sign(".")).is_some() {
+        name = tokens.next()?;
+    }
+    name.name().filter(|name| name.eq_ignore_ascii_case("foreign_keys"))?;
+    tokens.next_if(|token| token.is_sign("=") || token.is_sign("("))?;
+    tokens.next_if(|token| token.is_sign("+"));
+    let value = tokens.next()?;
+    let text = value.name().unwrap_or(value.text);
+    let digits = text.bytes().take_while(u8::is_ascii_digit);
+    // SQLite keeps the lowest byte of a number, and takes any other word for "off".
+    let number = digits.fold(0_u8, |sum, digit| sum.wrapping_mul(10).wrapping_add(digit - b'0'));
+    Some(number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word)))
+}
+
+/// Reads `INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',NAME,NAME,0,SQL)`, and
+/// the same without the names of the columns.
+fn virtual_table(sql: &str) -> Option<Part> {
+    let tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank && !token.is_sign(";"));
+    let tokens: Vec<Token<'_>> = tokens.collect();
+    let at = tokens.iter().position(|token| token.is_word("VALUES"))?;
+    let columns: String = tokens[3..at].iter().map(|token| token.text).collect();
+    let is_usual = columns.is_empty() || columns == "(type,name,tbl_name,rootpage,sql)";
+    let text = |token: &Token<'_>| {
+        (token.kind == Kind::Text).then(|| token.name().unwrap_or_default().replace("''", "'"))
+    };
+    match &tokens[at + 1..] {
+        [open, kind, _, name, _, table, _, root, _, sql, close]
+            if is_usual
+                && open.is_sign("(")
+                && close.is_sign(")")
+                && kind.text == "'table'"
+                && name.text == table.text
+                && root.text == "0" =>
+        {
+            let (name, sql) = (text(name)?, text(sql)?);
+            let words = scan::words(&sql, 3);
+            let makes_one = words.len() == 3
+                && words[0].eq_ignore_ascii_case("CREATE")
+                && words[1].eq_ignore_ascii_case("VIRTUAL")
+                && words[2].eq_ignore_ascii_case("TABLE");
+            makes_one.then_some(Part::VirtualTable { name, sql })
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statements_of_dumps_and_schema_files() {
+        for (sql, expected) in [
+            ("BEGIN IMMEDIATE;", Part::Begin),
+            ("end;", Part::Commit),
+            ("PRAGMA journal_mode = WAL;", Part::PassedOver),
+            ("PRAGMA main.writable_schema=on;", Part::PassedOver),
+            ("-- x\nPRAGMA foreign_keys=OFF;", Part::ForeignKeys(false)),
+            ("pragma main.foreign_keys('on') ;", Part::ForeignKeys(true)),
+            ("PRAGMA foreign_keys;", Part::Work),
+            ("PRAGMA foreign_key_check;", Part::Work),
+            ("PRAGMA user_version = 7;", Part::Work),
+            ("INSERT INTO t VALUES('table','x','x',0,'CREATE VIRTUAL TABLE x')", Part::Work),
+        ] {
+            assert_eq!(Part::of(sql), expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn foreign_keys_are_set_as_sqlite_reads_it() {
+        for (value, expected) in
+            [("=01", true), ("='1'", true), ("(Yes)", true), ("= +2", true), ("=-1", false)]
+        {
+            let sql = format!("PRAGMA temp . \"FOREIGN_KEYS\" {value}; DELETE FROM t WHERE id=0");
+            assert_eq!(foreign_keys(&sql), Some(expected), "{value}");
+        }
+        assert_eq!(foreign_keys("PRAGMA foreign_keys=full"), Some(false));
+        assert_eq!(foreign_keys("PRAGMA user_version=1"), None);
+        assert_eq!(foreign_keys("SELECT foreign_keys=1"), None);
+    }
+
+    #[test]
+    fn only_a_virtual_table_gets_into_the_schema_so() {
+        let of = |columns: &str, values: &str| {
+            Part::of(&format!("INSERT INTO sqlite_schema{columns}VALUES({values});"))
+        };
+        let made = "CREATE VIRTUAL TABLE \"it's\" USING fts5(a)";
+        let expected = Part::VirtualTable { name: "it's".to_owned(), sql: made.to_owned() };
+        let values = format!("'table','it''s','it''s',0,'{}'", made.replace('\'', "''"));
+        assert_eq!(of("(type,name,tbl_name,rootpage,sql)", &values), expected);
+        assert_eq!(of(" ", &values), expected);
+        for other in [
+            "'table','t','t',2,'CREATE TABLE t(a)'",
+            "'table','t','t',0,'CREATE TABLE t(a)'",
+            "'table','t','s',0,'CREATE VIRTUAL TABLE t USING fts5(a)'",
+            "'view','t','t',0,'CREATE VIRTUAL TABLE t USING fts5(a)'",
+            "'table','t','t',0,(SELECT 'CREATE VIRTUAL TABLE t USING fts5(a)')",
+        ] {
+            assert_eq!(of("", other), Part::Work, "{other}");
+        }
+    }
+}

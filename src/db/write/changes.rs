@@ -1,0 +1,312 @@
+//! What a transaction changed in a database file, as bytes of a log entry.
+//!
+//! ```text
+//! bytes in a page, pages in the database afterwards, 8 bytes that no other step has
+//! for each changed page, in order:
+//!     how far it is from the page before, counted from 0
+//!     number of runs, and for each: bytes that stay, length, the new bytes
+//! 0
+//! ```
+//!
+//! All numbers are LEB128. A page that was not there before is compared with zeros.
+//!
+//! # The chain
+//!
+//! A checksum goes with the database from entry to entry. It takes in what each changed page held
+//! before and what it holds afterwards. So a node whose database differs in one of these pages gets
+//! another checksum than the entry has, and finds out before it writes anything.
+//!
+//! No two steps lead to the same checksum, also where they change nothing. So what was made behind a step
+//! that came to nothing comes to nothing too.
+
+use std::io::{self, BufRead, Write};
+
+use crate::raft::EntryId;
+
+/// Equal bytes between two runs up to which they are written as one: a run takes two or three more.
+const GAP_MAX: usize = 3;
+
+/// The largest page SQLite knows.
+pub(super) const PAGE_BYTES_MAX: usize = 65_536;
+
+/// Where page 1 says how often the file was written, and by which SQLite: each node counts for itself
+/// (SQLite: fileformat2.html, section 1.3).
+const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
+
+/// The checksum of all changes since a database began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::db) struct Chain(pub u64);
+
+impl Chain {
+    /// Where a database begins that an entry has made anew.
+    pub(in crate::db) fn begun_by(id: EntryId) -> Self {
+        let mut chain = Self::default();
+        chain.add(0, &id.index.to_le_bytes(), &id.term.to_le_bytes());
+        chain
+    }
+
+    /// Takes in one more page.
+    pub(super) fn add(&mut self, page: u32, before: &[u8], after: &[u8]) {
+        let sums = u64::from(crc32c::crc32c(before)) << 32 | u64::from(crc32c::crc32c(after));
+        // The finalizer of SplitMix64: every bit has a part in every other.
+        let mut bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
+        bits = bits.wrapping_add(u64::from(page));
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        self.0 = bits ^ (bits >> 31);
+    }
+}
+
+/// Makes page 1 the same on all nodes.
+pub(super) fn without_counters(number: u32, page: &mut [u8]) {
+    if number == 1 {
+        for range in COUNTERS {
+            page[range].fill(0);
+        }
+    }
+}
+
+/// Writes changes.
+pub(super) struct Encoder<W> {
+    into: W,
+    chain: Chain,
+    last: u32,
+    has_changes: bool,
+}
+
+impl<W: Write> Encoder<W> {
+    /// Begins with what follows on `chain`.
+    pub(super) fn new(
+        mut into: W,
+        mut chain: Chain,
+        (page_bytes, pages): (usize, u32),
+        mark: u64,
+    ) -> io::Result<Self> {
+        write_number(&mut into, page_bytes as u64)?;
+        write_number(&mut into, u64::from(pages))?;
+        into.write_all(&mark.to_le_bytes())?;
+        chain.add(0, &mark.to_le_bytes(), &[]);
+        Ok(Self { into, chain, last: 0, has_changes: false })
+    }
+
+    /// Adds a page, if it has changed. Pages come in order.
+    pub(super) fn page(&mut self, number: u32, before: &[u8], after: &[u8]) -> io::Result<bool> {
+        let runs = runs(before, after);
+        if runs.is_empty() {
+            return Ok(false);
+        }
+        self.has_changes = true;
+        self.chain.add(number, before, after);
+        write_number(&mut self.into, u64::from(number - self.last))?;
+        self.last = number;
+        write_number(&mut self.into, runs.len() as u64)?;
+        let mut end = 0;
+        for (from, to) in runs {
+            write_number(&mut self.into, (from - end) as u64)?;
+            write_number(&mut self.into, (to - from) as u64)?;
+            self.into.write_all(&after[from..to])?;
+            end = to;
+        }
+        Ok(true)
+    }
+
+    /// Ends them; the chain as it is then, and whether a page has changed.
+    pub(super) fn finish(mut self) -> io::Result<(W, Chain, bool)> {
+        write_number(&mut self.into, 0)?;
+        Ok((self.into, self.chain, self.has_changes))
+    }
+}
+
+/// Where the two differ, as ranges.
+fn runs(before: &[u8], after: &[u8]) -> Vec<(usize, usize)> {
+    let mut runs: Vec<(usize, usize)> = Vec::new();
+    let (old, _) = before.as_chunks::<8>();
+    let (new, _) = after.as_chunks::<8>();
+    for (place, (old, new)) in old.iter().zip(new).enumerate() {
+        if old == new {
+            continue;
+        }
+        for at in (0..8).filter(|at| old[*at] != new[*at]) {
+            let at = place * 8 + at;
+            match runs.last_mut() {
+                Some((_, end)) if at - *end <= GAP_MAX => *end = at + 1,
+                _ => runs.push((at, at + 1)),
+            }
+        }
+    }
+    runs
+}
+
+/// Reads changes.
+pub(super) struct Decoder<R> {
+    from: R,
+    pub(super) page_bytes: usize,
+    /// Pages of the database afterwards.
+    pub(super) pages: u32,
+    chain: Chain,
+    last: u32,
+}
+
+impl<R: BufRead> Decoder<R> {
+    /// Begins with what follows on `chain`.
+    ///
+    /// # Errors
+    /// The source's; `InvalidData` for what no encoder wrote.
+    pub(super) fn new(mut from: R, mut chain: Chain) -> io::Result<Self> {
+        let page_bytes = usize::try_from(read_number(&mut from)?).unwrap_or(usize::MAX);
+        if !page_bytes.is_power_of_two() || !(512..=PAGE_BYTES_MAX).contains(&page_bytes) {
+            return Err(bad("a page has an impossible size"));
+        }
+        let pages = u32::try_from(read_number(&mut from)?).unwrap_or(0);
+        if pages == 0 {
+            return Err(bad("the database has an impossible number of pages"));
+        }
+        let mut mark = [0; 8];
+        from.read_exact(&mut mark)?;
+        chain.add(0, &mark, &[]);
+        Ok(Self { from, page_bytes, pages, chain, last: 0 })
+    }
+
+    /// The next page that changes.
+    ///
+    /// # Errors
+    /// As above.
+    pub(super) fn next_page(&mut self) -> io::Result<Option<u32>> {
+        let distance = read_number(&mut self.from)?;
+        if distance == 0 {
+            return Ok(None);
+        }
+        let next = u64::from(self.last).saturating_add(distance);
+        self.last = u32::try_from(next).unwrap_or(u32::MAX);
+        if self.last > self.pages {
+            return Err(bad("a page lies behind the end"));
+        }
+        Ok(Some(self.last))
+    }
+
+    /// Makes that page what it is afterwards.
+    ///
+    /// # Errors
+    /// As above.
+    pub(super) fn patch(&mut self, page: &mut [u8]) -> io::Result<()> {
+        let before = page.to_vec();
+        let mut end = 0_usize;
+        for _ in 0..read_number(&mut self.from)? {
+            let from = usize::try_from(read_number(&mut self.from)?).unwrap_or(usize::MAX);
+            let from = end.saturating_add(from);
+            let length = usize::try_from(read_number(&mut self.from)?).unwrap_or(usize::MAX);
+            end = from.saturating_add(length);
+            let run =
+                page.get_mut(from..end).ok_or_else(|| bad("a change lies outside its page"))?;
+            self.from.read_exact(run)?;
+        }
+        self.chain.add(self.last, &before, page);
+        Ok(())
+    }
+
+    /// The chain after the pages so far.
+    pub(super) fn chain(&self) -> Chain {
+        self.chain
+    }
+}
+
+fn bad(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+fn write_number(into: &mut impl Write, mut number: u64) -> io::Result<()> {
+    let mut bytes = [0; 10];
+    let mut length = 0;
+    loop {
+        let low = (number & 0x7f) as u8;
+        number >>= 7;
+        bytes[length] = if number == 0 { low } else { low | 0x80 };
+        length += 1;
+        if number == 0 {
+            return into.write_all(&bytes[..length]);
+        }
+    }
+}
+
+fn read_number(from: &mut impl BufRead) -> io::Result<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let mut byte = [0];
+        from.read_exact(&mut byte)?;
+        number |= u64::from(byte[0] & 0x7f) << shift;
+        if byte[0] & 0x80 == 0 {
+            return Ok(number);
+        }
+    }
+    Err(bad("a number has too many digits"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page(changes: &[(usize, u8)]) -> Vec<u8> {
+        let mut page = vec![7; 512];
+        for (at, byte) in changes {
+            page[*at] = *byte;
+        }
+        page
+    }
+
+    #[test]
+    fn changes_survive_the_way_to_bytes_and_back() {
+        let pairs = [
+            (1, page(&[]), page(&[(0, 1), (4, 1), (9, 1), (511, 1)])),
+            (2, page(&[]), page(&[])),
+            (900, vec![0; 512], page(&[(3, 0)])),
+        ];
+        let chain = Chain(5);
+        let mut encoder = Encoder::new(Vec::new(), chain, (512, 1000), 3).unwrap();
+        let changed: Vec<bool> =
+            pairs.iter().map(|(n, old, new)| encoder.page(*n, old, new).unwrap()).collect();
+        assert_eq!(changed, [true, false, true]);
+        let (bytes, after, has_changes) = encoder.finish().unwrap();
+        assert_eq!(bytes[..4], [0x80, 4, 0xe8, 7]);
+        assert_eq!(bytes[12..16], [1, 3, 0, 5], "near runs are one");
+        assert!(has_changes);
+        for damaged in [false, true] {
+            let mut decoder = Decoder::new(bytes.as_slice(), chain).unwrap();
+            assert_eq!((decoder.page_bytes, decoder.pages), (512, 1000));
+            for (number, old, new) in pairs.iter().filter(|(_, old, new)| old != new) {
+                assert_eq!(decoder.next_page().unwrap(), Some(*number));
+                let mut found = old.clone();
+                found[300] ^= u8::from(damaged);
+                decoder.patch(&mut found).unwrap();
+                assert_eq!(found != *new, damaged && *number == 1);
+            }
+            assert_eq!(decoder.next_page().unwrap(), None);
+            assert_eq!(decoder.chain() != after, damaged);
+        }
+    }
+
+    #[test]
+    fn bytes_that_no_encoder_wrote_are_refused() {
+        let mut encoder = Encoder::new(Vec::new(), Chain(0), (512, 3), 0).unwrap();
+        encoder.page(2, &page(&[]), &page(&[(8, 1), (300, 2)])).unwrap();
+        let (bytes, ..) = encoder.finish().unwrap();
+        let read = |bytes: &[u8]| -> io::Result<()> {
+            let mut decoder = Decoder::new(bytes, Chain(0))?;
+            while decoder.next_page()?.is_some() {
+                decoder.patch(&mut page(&[]))?;
+            }
+            Ok(())
+        };
+        read(&bytes).unwrap();
+        for length in 0..bytes.len() {
+            assert!(read(&bytes[..length]).is_err(), "cut to {length}");
+        }
+        for at in 0..bytes.len() {
+            for bit in 0..8 {
+                let mut flipped = bytes.clone();
+                flipped[at] ^= 1 << bit;
+                // No panic, whatever comes of it.
+                drop(read(&flipped));
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The files that SQLite sees of a draft: the database, and the journal by which it undoes what it
+//! has written there.
+
+#![allow(unsafe_code, reason = "a file of SQLite's is a table of C functions")]
+
+use std::ffi::{c_int, c_void};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::{io, ptr};
+
+use rusqlite::ffi;
+
+use super::{Draft, Scratch};
+use crate::db::run::fault::note_disk_full;
+use crate::db::run::{meanwhile, vfs};
+use crate::os;
+
+/// What a file system needs to open files of a draft.
+#[derive(Clone)]
+pub(in crate::db) struct Files {
+    pub(in crate::db) draft: Arc<Mutex<Draft>>,
+    pub(in crate::db) folder: PathBuf,
+}
+
+/// What is behind an open file.
+enum Content {
+    Database(Arc<Mutex<Draft>>),
+    Journal(Scratch),
+}
+
+/// An open file: what SQLite knows of it comes first, so that one pointer is both.
+#[repr(C)]
+struct File {
+    base: ffi::sqlite3_file,
+    content: *mut Content,
+}
+
+/// Bytes that SQLite must set aside for an open file.
+pub(in crate::db) const FILE_BYTES: usize = size_of::<File>();
+
+static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
+    iVersion: 1,
+    xClose: Some(close),
+    xRead: Some(read),
+    xWrite: Some(write),
+    xTruncate: Some(truncate),
+    xSync: Some(sync),
+    xFileSize: Some(size),
+    xLock: Some(lock),
+    xUnlock: Some(lock),
+    xCheckReservedLock: Some(is_reserved),
+    xFileControl: Some(control),
+    xSectorSize: Some(sector_size),
+    xDeviceCharacteristics: Some(characteristics),
+    xShmMap: None,
+    xShmLock: None,
+    xShmBarrier: None,
+    xShmUnmap: None,
+    xFetch: None,
+    xUnfetch: None,
+};
+
+/// Opens a file of the draft's; `None` for one that is none, as those for sorting are.
+///
+/// # Safety
+/// `file` must point to [`FILE_BYTES`] that SQLite has set aside.
+pub(in crate::db) unsafe fn open(
+    files: &Files,
+    file: *mut ffi::sqlite3_file,
+    flags: c_int,
+) -> Option<c_int> {
+    let content = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
+        Content::Database(Arc::clone(&files.draft))
+    } else if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 {
+        Content::Journal(Scratch::new(Path::new(&files.folder)))
+    } else {
+        return None;
+    };
+    let content = Box::into_raw(Box::new(content));
+    let base = ffi::sqlite3_file { pMethods: &raw const METHODS };
+    // SAFETY: the caller says so.
+    unsafe { ptr::write(file.cast::<File>(), File { base, content }) };
+    Some(ffi::SQLITE_OK)
+}
+
+/// What SQLite is told of an error.
+fn code(result: io::Result<()>, other: c_int) -> c_int {
+    match result {
+        Ok(()) => ffi::SQLITE_OK,
+        Err(error) => {
+            log::error!("the draft of the database: {error}");
+            if !os::is_no_room(&error) {
+                return other;
+            }
+            note_disk_full();
+            ffi::SQLITE_FULL
+        }
+    }
+}
+
+/// What is behind a file that `open` has opened.
+///
+/// # Safety
+/// It is open, and SQLite calls from one thread at a time.
+unsafe fn content<'a>(file: *mut ffi::sqlite3_file) -> &'a mut Content {
+    // SAFETY: the caller says so.
+    unsafe { &mut *(*file.cast::<File>()).content }
+}
+
+unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
+    // SAFETY: SQLite closes a file once, and uses it no more.
+    drop(unsafe { Box::from_raw((*file.cast::<File>()).content) });
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn read(
+    file: *mut ffi::sqlite3_file,
+    into: *mut c_void,
+    length: c_int,
+    at: ffi::sqlite3_int64,
+) -> c_int {
+    let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
+    // SAFETY: SQLite gives room for as many bytes as it asks for.
+    let into = unsafe {
+        ptr::write_bytes(into.cast::<u8>(), 0, length);
+        std::slice::from_raw_parts_mut(into.cast::<u8>(), length)
+    };
+    // SAFETY: as for `content`.
+    let read = match unsafe { content(file) } {
+        Content::Database(draft) => os::lock(draft).read_at(into, at),
+        Content::Journal(scratch) => scratch.read_at(into, at),
+    };
+    match read {
+        Ok(count) if count < length => ffi::SQLITE_IOERR_SHORT_READ,
+        read => code(read.map(drop), ffi::SQLITE_IOERR_READ),
+    }
+}
+
+unsafe extern "C" fn write(
+    file: *mut ffi::sqlite3_file,
+    bytes: *const c_void,
+    length: c_int,
+    at: ffi::sqlite3_int64,
+) -> c_int {
+    meanwhile::look();
+    #[cfg(test)]
+    if let Some(code) = vfs::failure() {
+        return code;
+    }
+    let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
+    // SAFETY: SQLite gives as many bytes as it says.
+    let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), length) };
+    // SAFETY: as for `content`.
+    let written = match unsafe { content(file) } {
+        Content::Database(draft) => os::lock(draft).write_page(bytes, at),
+        Content::Journal(scratch) => scratch.write_at(bytes, at),
+    };
+    code(written, ffi::SQLITE_IOERR_WRITE)
+}
+
+unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3_int64) -> c_int {
+    // SAFETY: as for `content`.
+    let cut = match unsafe { content(file) } {
+        Content::Database(draft) => {
+            os::lock(draft).truncate(length.cast_unsigned());
+            Ok(())
+        }
+        Content::Journal(scratch) => scratch.truncate(length.cast_unsigned()),
+    };
+    code(cut, ffi::SQLITE_IOERR_TRUNCATE)
+}
+
+unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
+    // SAFETY: as for `content`.
+    let length = match unsafe { content(file) } {
+        Content::Database(draft) => Ok(os::lock(draft).length()),
+        Content::Journal(scratch) => scratch.len(),
+    };
+    // SAFETY: SQLite gives a place for the answer.
+    let told = length.map(|length| unsafe { *size = length.cast_signed() });
+    code(told, ffi::SQLITE_IOERR_FSTAT)
+}
+
+/// The log makes things durable, not the draft.
+unsafe extern "C" fn sync(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
+    ffi::SQLITE_OK
+}
+
+/// Nobody else has a draft open.
+unsafe extern "C" fn lock(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn is_reserved(_: *mut ffi::sqlite3_file, is_reserved: *mut c_int) -> c_int {
+    // SAFETY: SQLite gives a place for the answer.
+    unsafe { *is_reserved = 0 };
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn control(_: *mut ffi::sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
+    ffi::SQLITE_NOTFOUND
+}
+
+/// SQLite pads its journal to this.
+unsafe extern "C" fn sector_size(_: *mut ffi::sqlite3_file) -> c_int {
+    512
+}
+
+unsafe extern "C" fn characteristics(_: *mut ffi::sqlite3_file) -> c_int {
+    ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE | ffi::SQLITE_IOCAP_SAFE_APPEND
+}

@@ -1,0 +1,134 @@
+//! Random SQL in a draft, some batches ahead of the database, which must become the same.
+
+use std::collections::VecDeque;
+
+use rusqlite::Connection;
+
+use super::*;
+use crate::chance::Random;
+use crate::db::run::connection::{self, Writer, WriterSettings};
+use crate::db::run::instruction_limit::Interrupter;
+use crate::db::write::base::Changed;
+
+/// What a batch is made of; `?` is a number.
+const STATEMENTS: &[&str] = &[
+    "INSERT INTO t(a, b) VALUES(?, randomblob(?))",
+    "INSERT INTO t(a, b) SELECT ?, randomblob(100) FROM t LIMIT ?",
+    "UPDATE t SET a=a+? WHERE id%7=?%7",
+    "UPDATE t SET b=zeroblob(?*40) WHERE id=(SELECT max(id) FROM t)",
+    "DELETE FROM t WHERE id%5=?%5",
+    "DELETE FROM t WHERE id>?",
+    "CREATE INDEX IF NOT EXISTS i? ON t(a)",
+    "DROP INDEX IF EXISTS i?",
+    "CREATE TABLE IF NOT EXISTS t?(a UNIQUE, b)",
+    "DROP TABLE IF EXISTS t?",
+    "INSERT INTO f VALUES('word' || ? || ' and more')",
+    "DELETE FROM f WHERE rowid%3=?%3",
+    "INSERT INTO r VALUES(NULL, ?, ?+10)",
+    "DELETE FROM r WHERE id IN (SELECT id FROM r WHERE x0>? LIMIT 20)",
+    "ANALYZE",
+    "VACUUM",
+    "PRAGMA incremental_vacuum(?)",
+    "BEGIN; INSERT INTO t(a, b) VALUES(?, randomblob(90000)); ROLLBACK",
+    "INSERT OR ROLLBACK INTO t(id) SELECT id FROM t LIMIT ?",
+];
+
+const SCHEMA: &str = "
+    CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX ta ON t(a);
+    CREATE VIRTUAL TABLE f USING fts5(x); CREATE VIRTUAL TABLE r USING rtree(id, x0, x1);
+    CREATE TABLE log(x); CREATE TRIGGER tr AFTER INSERT ON t BEGIN INSERT INTO log VALUES(new.a); END";
+
+fn begin(base: &Arc<Mutex<Base>>, folder: &Path, chain: Chain) -> (Writer, Arc<Mutex<Draft>>) {
+    let draft = Draft::new(Arc::clone(base), folder, chain).unwrap();
+    let draft = Arc::new(Mutex::new(draft));
+    let files = Files { draft: Arc::clone(&draft), folder: folder.to_owned() };
+    let settings = WriterSettings::default();
+    let writer = connection::open_draft(files, settings, Interrupter::default()).unwrap();
+    writer.guard.trust(true);
+    writer.connection.execute_batch("PRAGMA cache_size=20").unwrap();
+    (writer, draft)
+}
+
+/// What a reader finds.
+fn dump(path: &Path) -> Vec<String> {
+    let reader = Connection::open(path).unwrap();
+    let sound: String = reader.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
+    assert_eq!(sound, "ok");
+    let sql = "SELECT count(*) || ' ' || ifnull(sum(a + length(b) + id), 0) FROM t
+        UNION ALL SELECT count(*) || '' FROM f UNION ALL SELECT count(*) || '' FROM r
+        UNION ALL SELECT count(*) || '' FROM log UNION ALL SELECT group_concat(sql) FROM sqlite_schema";
+    let mut found = reader.prepare(sql).unwrap();
+    let found = found.query_map([], |row| row.get(0)).unwrap();
+    found.collect::<Result<_, _>>().unwrap()
+}
+
+fn run(seed: u64) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("database");
+    if seed % 2 == 1 {
+        let made = Connection::open(&path).unwrap();
+        made.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
+    }
+    let base = Arc::new(Mutex::new(Base::open(&path).unwrap()));
+    let mut random = Random::new(seed);
+    let mut chain = Chain::default();
+    let (mut writer, mut draft) = begin(&base, folder.path(), chain);
+    writer.connection.execute_batch(SCHEMA).unwrap();
+    let mut ahead: VecDeque<(Vec<u8>, Step)> = VecDeque::new();
+    for batch in 0..120 {
+        for _ in 0..random.between(1, 4) {
+            let at = usize::try_from(random.below(STATEMENTS.len() as u64)).unwrap();
+            let size = random.between(1, 40);
+            let number = random.between(1, 9 * size);
+            let sql = STATEMENTS[at].replace('?', &number.to_string());
+            // What fails must leave nothing, and mostly does.
+            if writer.connection.execute_batch(&sql).is_err() && !writer.connection.is_autocommit()
+            {
+                writer.connection.execute_batch("ROLLBACK").unwrap();
+            }
+        }
+        let mut changes = Vec::new();
+        let (step, _) = draft.lock().unwrap().take(&mut changes).unwrap();
+        ahead.push_back((changes, step));
+        if random.chance(30) {
+            // Leadership is lost, and what was not committed with it.
+            drop(writer);
+            ahead.clear();
+            (writer, draft) = begin(&base, folder.path(), chain);
+            if chain == Chain::default() {
+                writer.connection.execute_batch(SCHEMA).unwrap();
+            }
+            continue;
+        }
+        let stays = usize::try_from(random.below(4)).unwrap();
+        while ahead.len() > stays {
+            let mut sources: Vec<_> =
+                ahead.iter().map(|(changes, step)| (changes.as_slice(), *step)).collect();
+            sources.truncate(ahead.len() - stays);
+            let changed = |(changes, step)| Changed { changes, step };
+            let mut steps: Vec<Changed<'_>> =
+                sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
+            let written = base.lock().unwrap().write(&mut steps);
+            let count =
+                written.unwrap_or_else(|error| panic!("seed {seed} batch {batch}: {error:?}"));
+            for (_, step) in ahead.drain(..count) {
+                assert_eq!(step.from, chain, "seed {seed} batch {batch}");
+                assert!(draft.lock().unwrap().settle(step));
+                chain = step.to;
+            }
+        }
+        if ahead.is_empty() {
+            let found = dump(&path);
+            let same = "SELECT count(*) || ' ' || ifnull(sum(a + length(b) + id), 0) FROM t";
+            let same: String = writer.connection.query_row(same, [], |row| row.get(0)).unwrap();
+            assert_eq!(found[0], same, "seed {seed} batch {batch}");
+        }
+    }
+}
+
+#[test]
+fn the_database_becomes_what_the_draft_was() {
+    for seed in 1..=12 {
+        run(seed);
+    }
+}

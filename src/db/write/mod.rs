@@ -1,0 +1,9 @@
+//! The write path: the leader runs requests in a draft, and every node writes the changed pages.
+
+pub mod apply;
+pub(super) mod base;
+pub(super) mod changes;
+pub(super) mod draft;
+pub mod drafting;
+mod script;
+mod size_limit;

@@ -1,0 +1,6 @@
+//! The members of the cluster: who they are, which changes are allowed, and the files that name them.
+
+pub(super) mod changes;
+pub(super) mod identity;
+pub(super) mod membership;
+pub(super) mod peers_file;

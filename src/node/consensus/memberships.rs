@@ -1,0 +1,101 @@
+//! The members by every entry of the log that names some: a follower falls back to the ones
+//! before when an entry is dropped from its log (thesis, 4.1).
+//!
+//! The core does the same by names; addresses are here.
+
+use crate::node::cluster::membership::Membership;
+use crate::raft::{EntryId, Index};
+
+/// Where each membership stands; never empty, indexes rise. The first may be nobody.
+#[derive(Clone, Debug)]
+pub(super) struct Memberships(Vec<(Index, Membership)>);
+
+impl Memberships {
+    /// What the directory says, in order; nobody if that is nothing.
+    pub(super) fn new(mut known: Vec<(Index, Membership)>) -> Self {
+        if known.is_empty() {
+            known.push((0, Membership::default()));
+        }
+        Self(known)
+    }
+
+    /// Those in force.
+    pub(super) fn latest(&self) -> &Membership {
+        &self.last().1
+    }
+
+    /// The entry that put them in force.
+    pub(super) fn index(&self) -> Index {
+        self.last().0
+    }
+
+    fn last(&self) -> &(Index, Membership) {
+        self.0.last().expect("there is always one")
+    }
+
+    /// A new entry, in place of any from there on. One from before a recovery by hand changes
+    /// nothing.
+    pub(super) fn push(&mut self, id: EntryId, membership: Membership) {
+        self.drop_after(id.index - 1);
+        let membership = membership.after(self.latest(), id.term);
+        self.0.push((id.index, membership));
+    }
+
+    /// Falls back to those before entries that have left the log.
+    pub(super) fn drop_after(&mut self, index: Index) {
+        while self.0.len() > 1 && self.index() > index {
+            self.0.pop();
+        }
+    }
+
+    /// Begins anew, with the leader's state.
+    pub(super) fn reset(&mut self, index: Index, membership: Membership) {
+        self.0 = vec![(index, membership)];
+    }
+
+    /// Forgets those that were superseded by what is committed.
+    pub(super) fn forget_before(&mut self, commit: Index) {
+        let superseded = self.0.iter().skip(1).take_while(|(index, _)| *index <= commit).count();
+        self.0.drain(..superseded);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named(cluster: &str) -> Membership {
+        Membership { cluster: cluster.to_owned(), ..Membership::default() }
+    }
+
+    #[test]
+    fn those_before_are_in_force_again_when_an_entry_goes() {
+        let mut all = Memberships::new(Vec::new());
+        assert_eq!((all.index(), all.latest()), (0, &Membership::default()));
+        let at = |index| EntryId { term: 1, index };
+        all.push(at(1), named("a"));
+        all.push(at(5), named("b"));
+        all.push(at(9), named("c"));
+        all.forget_before(6);
+        all.drop_after(8);
+        assert_eq!((all.index(), all.latest()), (5, &named("b")));
+        all.push(at(5), named("d"));
+        assert_eq!((all.index(), all.latest()), (5, &named("d")));
+        all.reset(70, named("e"));
+        all.drop_after(3);
+        assert_eq!(all.index(), 70);
+    }
+
+    #[test]
+    fn after_a_recovery_by_hand_the_term_of_an_entry_decides() {
+        let forced = Membership { since: 100, ..named("forced") };
+        let mut all = Memberships::new(vec![(7, forced.clone())]);
+        all.push(EntryId { term: 99, index: 8 }, named("old"));
+        assert_eq!((all.index(), all.latest()), (8, &forced), "from before it");
+        all.push(EntryId { term: 101, index: 9 }, named("new"));
+        assert_eq!(all.latest(), &Membership { since: 100, ..named("new") }, "from after it");
+        let second = Membership { since: 200, ..named("second") };
+        all.push(EntryId { term: 101, index: 10 }, second.clone());
+        assert_eq!(all.latest(), &second, "it knows of a later one");
+    }
+}

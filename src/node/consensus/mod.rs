@@ -1,0 +1,349 @@
+//! The consensus state: it alone owns the raft core, and does what the core decides.
+//!
+//! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats flow
+//! while the writer spends ten minutes on one statement. What it does beside the core is in the
+//! files named after it: `proposing` (clients' writes), `peers` (other nodes), `changing`
+//! (members and leadership).
+
+mod changing;
+mod handing;
+mod memberships;
+mod moves;
+mod peers;
+mod proposing;
+mod turns;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender};
+
+use self::changing::Changes;
+use self::memberships::Memberships;
+use self::peers::Peers;
+use self::proposing::Placed;
+use super::board::Board;
+use super::cluster::changes::ReapAfter;
+use super::cluster::membership::{Member, id_of};
+use super::directory::Directory;
+use super::messages::{Append, Event, Order, Wires};
+use super::requests::AnswerReceiver;
+use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
+use crate::os;
+use crate::raft::{Core, Index, NodeId, Ready, Role, Start, Term};
+use crate::stats::{self, Stat};
+
+pub(super) use turns::Turns;
+
+/// Ticks after which those who wait are told that leadership was lost: what was under way is
+/// mostly committed by the next leader before that, and then their answer is a good one.
+const GIVE_UP_TICKS: u32 = 20;
+
+/// The thread's state.
+pub(super) struct Consensus {
+    core: Core,
+    events: Receiver<Event>,
+    writer: Sender<Order>,
+    board: Arc<Board>,
+    memberships: Memberships,
+    /// This node as it was started: the members may know it by older addresses.
+    own: Member,
+    /// The members were set by hand, and no entry of the log says so yet.
+    owes_members: bool,
+    /// Whether it was started to enforce foreign keys, and the database may not do so.
+    wants_foreign_keys: bool,
+    /// The stamp of the last entry; time never goes back behind it.
+    clock: i64,
+    /// Drawn at random at start; each entry takes the next one.
+    seed: u64,
+    /// The length of a tick.
+    tick: Duration,
+    peers: Peers,
+    changes: Changes,
+    state: State,
+}
+
+/// What the thread keeps between turns.
+#[derive(Default)]
+struct State {
+    reads: BTreeMap<u64, Sender<Index>>,
+    next_read: u64,
+    /// Bodies of entries that the core has placed and the next ready will name, in order.
+    placed: VecDeque<Placed>,
+    /// The last entry of what a leader proposes by itself, once it has.
+    introduced_at: Option<Index>,
+    /// What comes of the request that is a part of that.
+    introduction: Option<AnswerReceiver>,
+    /// When leadership was lost with writes under way, until those who wait are told.
+    gives_up_at: Option<Instant>,
+    /// What the writer was last told of commits, and of failures that are known.
+    said: (Index, Index, u64),
+    /// Led when the last ready was taken.
+    has_led: bool,
+    /// It was told to stop.
+    is_over: bool,
+    /// This node has asked for the leader's database.
+    awaits_copy: bool,
+    posted: Option<Posted>,
+}
+
+/// What was last shown on the board.
+#[derive(Clone, PartialEq, Eq)]
+struct Posted {
+    term: Term,
+    last: Index,
+    commit: Index,
+    is_leading: bool,
+    is_candidate: bool,
+    leader: Option<NodeId>,
+    membership: Index,
+}
+
+impl Consensus {
+    fn new(
+        directory: &mut Directory,
+        settings: &Settings,
+        wires: &Wires,
+        events: Receiver<Event>,
+        peers: Peers,
+    ) -> Self {
+        let core = core_of(directory);
+        let standing = directory.machine.standing();
+        // Entries that are not applied yet may change the setting.
+        let enforces = standing.settings.foreign_keys && standing.applied == directory.log.last();
+        Self {
+            core,
+            events,
+            writer: wires.orders.clone(),
+            board: Arc::clone(&wires.board),
+            clock: if directory.clock > 0 { directory.clock } else { standing.clock },
+            seed: os::random_u64(),
+            tick: settings.election_timeout / TICKS_PER_ELECTION,
+            memberships: Memberships::new(std::mem::take(&mut directory.memberships)),
+            own: settings.own_member(&directory.identity),
+            peers,
+            changes: Changes::new(reap_after(settings), settings.cluster.stops_when_removed),
+            owes_members: directory.owes_members,
+            wants_foreign_keys: settings.foreign_keys && !enforces,
+            state: State::default(),
+        }
+    }
+
+    /// Some time has passed.
+    fn on_tick(&mut self) {
+        self.core.saved(self.board.saved());
+        self.leave_bad_disk();
+        self.core.tick();
+        self.hear_of_introduction();
+        self.introduce();
+        self.look_after_peers();
+        self.go_on_with_changes();
+        if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
+            self.state.gives_up_at = None;
+            self.order(Order::GiveUp);
+        }
+    }
+
+    fn step(&mut self, event: Event) {
+        self.core.saved(self.board.saved());
+        match event {
+            Event::Propose(proposal) => self.propose(proposal),
+            Event::Place(proposal) => self.propose_as_is(proposal),
+            Event::Read { reply } => {
+                self.state.next_read += 1;
+                self.state.reads.insert(self.state.next_read, reply);
+                self.core.read(self.state.next_read);
+            }
+            Event::AppendFailed { last } => self.take_back(last),
+            Event::Compacted { start } => self.core.compacted_to(start),
+            Event::Message(arrival) => self.receive(arrival),
+            Event::Copy { from, term, copy, reply } => self.receive_copy(&from, term, copy, reply),
+            Event::AppendEnded { to } => self.core.not_delivered(&to),
+            Event::CopyEnded { to, sent } => self.core.snapshot_ended(&to, sent),
+            Event::Unreachable { from, is_refused } => self.lost_sight_of(&from, is_refused),
+            Event::Removed { index } => self.removed(index),
+            Event::HandBody { sha256, reply } => self.hand_body(sha256, reply),
+            Event::KeepBody { sha256 } => self.keep_body(&sha256),
+            Event::BodyHeld { by, sha256 } => self.body_held(by, &sha256),
+            Event::Pulse { reply } => drop(reply.try_send(())),
+            Event::Peers { reply } => self.show_peers(&reply),
+            Event::Met { id, address } => self.met(&id, &address),
+            Event::Change { request, reply } => self.change(request, reply),
+            Event::Found { membership, reply } => self.found(membership, &reply),
+            Event::AwaitCopy { is_awaited } => self.state.awaits_copy = is_awaited,
+            Event::SendBody { to, sha256 } => drop(self.peers.links.hand_body(&to, &sha256)),
+            Event::SendCopy { to, reply } => self.send_copy(&to, &reply),
+            Event::SetClockBack { reply } => self.set_clock_back(&reply),
+            Event::StepDown { to, reply } => self.hand_over(to.as_deref(), reply),
+            // Seen before every event.
+            Event::Saved | Event::Stop => {}
+        }
+    }
+
+    /// Whether the database is being exchanged for the leader's: nothing is applied until then.
+    fn awaits_copy(&self) -> bool {
+        self.state.awaits_copy
+    }
+
+    /// Carries out what the core asks for.
+    fn settle(&mut self) {
+        self.carry_out_all();
+        let is_leading = self.core.is_established();
+        let was_leading = self.state.posted.as_ref().is_some_and(|posted| posted.is_leading);
+        if is_leading && !was_leading {
+            // The writer takes requests of a leader only.
+            self.post(is_leading);
+            self.introduce();
+            self.carry_out_all();
+        }
+        match self.peers.forget_arrivals() {
+            Some(copy) if self.state.awaits_copy => self.order(Order::Repair(copy)),
+            Some(copy) => self.order(Order::Discard(copy.file)),
+            None => {}
+        }
+        self.finish_changes();
+        let seen = Posted {
+            term: self.core.term(),
+            last: self.core.last().index,
+            commit: self.core.commit(),
+            is_leading,
+            is_candidate: !matches!(self.core.role(), Role::Follower { .. } | Role::Leader { .. }),
+            leader: self.core.leader().cloned(),
+            membership: self.memberships.index(),
+        };
+        if self.state.posted.as_ref() != Some(&seen) {
+            self.announce(&seen, was_leading);
+            self.state.posted = Some(seen);
+            self.post(is_leading);
+        }
+    }
+
+    fn carry_out_all(&mut self) {
+        while let Some(ready) = self.core.take_ready() {
+            self.carry_out(ready);
+        }
+        self.refuse_unnamed();
+    }
+
+    fn carry_out(&mut self, ready: Ready) {
+        if !self.core.is_leader() && self.state.has_led {
+            // Before the log is cut: nobody must be sent what takes the place of its entries.
+            self.peers.links.suspend();
+            self.stop_handing();
+            // What is not committed may never be: it is proposed again when this node leads next.
+            self.state.introduced_at.take_if(|index| *index > self.core.commit());
+        }
+        self.state.has_led = self.core.is_leader();
+        for (name, index) in ready.reads {
+            if let Some(reply) = self.state.reads.remove(&name) {
+                // Whoever asked may have given up.
+                reply.try_send(index).ok();
+            }
+        }
+        for name in ready.reads_refused {
+            // The asker sees its channel close.
+            self.state.reads.remove(&name);
+        }
+        let install = ready.install.map(|install| self.install(install.last));
+        let entries: Vec<_> =
+            ready.entries.into_iter().map(|(id, kind)| self.entry(id, kind)).collect();
+        self.note_members(&entries);
+        let append = Append {
+            number: ready.number,
+            failures: ready.failures,
+            hard_state: ready.hard_state,
+            install,
+            entries,
+            commit: ready.commit,
+            commit_once_durable: ready.commit_once_durable,
+        };
+        let said = (append.commit, append.commit_once_durable, append.failures);
+        if append.number > 0 || said != self.state.said {
+            self.state.said = said;
+            self.order(Order::Append(append));
+        }
+        for (to, message) in ready.messages {
+            self.send(&to, message);
+        }
+        for append in ready.appends {
+            self.send_append(append);
+        }
+        for to in ready.snapshots {
+            self.peers.links.snapshot(&to, self.core.term(), self.memberships.index());
+        }
+    }
+
+    /// The writer outlives this thread, unless it has ended the process.
+    fn order(&self, order: Order) {
+        drop(self.writer.send(order));
+    }
+
+    fn announce(&mut self, seen: &Posted, was_leading: bool) {
+        if let Some(posted) = &self.state.posted
+            && posted.leader != seen.leader
+            && seen.leader.is_some()
+        {
+            stats::add(Stat::LeaderChanges, 1);
+        }
+        if seen.is_leading != was_leading {
+            let role = if seen.is_leading { "now" } else { "no longer" };
+            let (id, address) = (&self.own.id, &self.own.raft_address);
+            log::info!("this node (ID={id}, addr={address}) is {role} Leader");
+        }
+        if was_leading && !seen.is_leading {
+            self.state.gives_up_at = Some(os::now() + self.tick * GIVE_UP_TICKS);
+        }
+        if seen.is_leading {
+            self.state.gives_up_at = None;
+        }
+    }
+
+    /// Shows everybody the role, the log's end and the members.
+    fn post(&self, is_leading: bool) {
+        let role = match self.core.role() {
+            Role::Follower { .. } => "Follower",
+            Role::PreCandidate { .. } | Role::Candidate { .. } => "Candidate",
+            Role::Leader { .. } => "Leader",
+        };
+        if is_leading {
+            self.board.post_catch_up_to(self.core.commit());
+        }
+        let latest = self.memberships.latest();
+        // A leader that cannot yet say what is committed is none to those who ask.
+        let leader = self.core.leader().filter(|_| is_leading || !self.core.is_leader());
+        let leader = leader.map(|node| id_of(node).to_owned());
+        self.board.post_raft(is_leading, |view| {
+            view.role = role;
+            view.term = self.core.term();
+            view.leader = leader;
+            view.commit = self.core.commit();
+            view.last = self.core.last();
+            if view.membership_index != self.memberships.index() || view.membership != *latest {
+                view.membership = latest.clone();
+                view.membership_index = self.memberships.index();
+            }
+        });
+    }
+}
+
+fn core_of(directory: &mut Directory) -> Core {
+    Core::new(Start {
+        id: directory.identity.node_id(),
+        hard_state: directory.hard_state.clone(),
+        log_start: directory.log.start(),
+        terms: std::mem::take(&mut directory.terms),
+        commit: directory.machine.applied().index,
+        configurations: directory.configurations(),
+        election_ticks: TICKS_PER_ELECTION,
+        heartbeat_ticks: TICKS_PER_HEARTBEAT,
+        seed: os::random_u64(),
+    })
+}
+
+fn reap_after(settings: &Settings) -> ReapAfter {
+    ReapAfter {
+        voters: settings.cluster.reap_voters_after,
+        replicas: settings.cluster.reap_replicas_after,
+    }
+}

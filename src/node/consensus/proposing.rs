@@ -1,0 +1,374 @@
+//! Clients' writes on their way into the log, and what a leader proposes by itself.
+//!
+//! What is proposed is stamped here: the clock and the seed in an entry are the leader's, whoever
+//! applies it and whenever.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crossbeam_channel::Sender;
+use oneshot::TryRecvError;
+
+use super::Consensus;
+use crate::command::{Batch, Command, Parameters, Stamp, Statement, Work, restamp};
+use crate::node::clocks::{self, Reading, SEED_STEP};
+use crate::node::cluster::membership::Member;
+use crate::node::messages::Order;
+use crate::node::proposals::{NewEntry, Proposal, Reply, Request, Waiting};
+use crate::node::requests::{Allowance, AnswerReceiver, MemberError, ProposeError};
+use crate::raft::{EntryId, EntryKind, Refusal};
+use crate::storage::Entry;
+
+/// An entry that the core has placed, until the next ready names it.
+pub(super) struct Placed {
+    pub(super) id: EntryId,
+    pub(super) body: Vec<u8>,
+    pub(super) waiting: Option<Waiting>,
+}
+
+impl Consensus {
+    pub(super) fn propose(&mut self, proposal: Proposal) {
+        // What was run here was let in before.
+        if !matches!(proposal.command.work, Work::Pages(_))
+            && let Err(error) = self.board.admit(&proposal)
+        {
+            return proposal.refuse(error);
+        }
+        let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
+        if is_run && self.memberships.latest().write_pages() {
+            return self.have_run(proposal);
+        }
+        self.propose_as_is(proposal);
+    }
+
+    pub(super) fn propose_as_is(&mut self, mut proposal: Proposal) {
+        match self.core.propose() {
+            Err(refusal) => proposal.refuse(refused(refusal)),
+            Ok(id) => {
+                let stamp = if matches!(proposal.command.work, Work::Pages(_)) {
+                    // The writer has its own clock, which may have been set back since this one went on.
+                    self.clock = proposal.command.stamp.unix_milliseconds;
+                    proposal.command.stamp
+                } else {
+                    self.stamp()
+                };
+                proposal.command.stamp = stamp;
+                restamp(&mut proposal.body, stamp);
+                let Proposal { command, body, reply, staged, .. } = proposal;
+                self.place(id, body, Some(Waiting { command, reply, staged }));
+            }
+        }
+    }
+
+    /// Has the writer run a request. It proposes what that has changed.
+    fn have_run(&mut self, proposal: Proposal) {
+        if let Err(refusal) = self.core.check_leads() {
+            return proposal.refuse(refused(refusal));
+        }
+        let stamp = self.stamp();
+        self.order(Order::Run(Request::new(proposal, Some(stamp), &self.board)));
+    }
+
+    /// Keeps the body of what the core has placed until it is to be written.
+    pub(super) fn place(&mut self, id: EntryId, body: Vec<u8>, waiting: Option<Waiting>) {
+        self.board.add_in_flight(body.len() as u64);
+        self.state.placed.push_back(Placed { id, body, waiting });
+    }
+
+    /// Leadership was lost in the very turn in which these were placed: nobody has seen them.
+    pub(super) fn refuse_unnamed(&mut self) {
+        for Placed { body, waiting, .. } in std::mem::take(&mut self.state.placed) {
+            self.board.settle(body.len() as u64);
+            if let Some(waiting) = waiting {
+                waiting.answer(Err(ProposeError::NotLeader));
+            }
+        }
+    }
+
+    /// An entry that the core wants written, with its body: one of those placed here, one that
+    /// has just arrived, or a no-op.
+    pub(super) fn entry(&mut self, id: EntryId, kind: EntryKind) -> NewEntry {
+        // They are named in the order in which they were placed.
+        let placed = self.state.placed.pop_front_if(|placed| placed.id == id);
+        let new = if let Some(Placed { body, waiting, .. }) = placed {
+            NewEntry { entry: Entry { id, kind, body: body.into() }, is_own: true, waiting }
+        } else {
+            let body = self.peers.arrived(id);
+            if kind == EntryKind::Command
+                && let Ok(outline) = Command::outline(&body)
+            {
+                // When this node leads next, time goes on from here: also where it was set back. What
+                // is known of the clocks is then of the time before: the own one is believed until they
+                // are compared again.
+                let time = outline.stamp.unix_milliseconds;
+                if clocks::is_set_back(self.clock, time) {
+                    self.board.post_clock(Reading::of(clocks::own(), &[], time));
+                }
+                self.clock = time;
+            }
+            NewEntry { entry: Entry { id, kind, body }, is_own: false, waiting: None }
+        };
+        self.peers.keep_recent(&new.entry, self.core.durable());
+        new
+    }
+
+    /// Proposes, as soon as this node leads, what its command line asks to be changed. As entries:
+    /// what a replay gives must not depend on how the node was started.
+    pub(super) fn introduce(&mut self) {
+        if !self.core.is_established() || self.state.introduced_at.is_some() {
+            return;
+        }
+        let members = self.memberships.latest();
+        let known = members.members.get(&self.own.id);
+        let own = known.map(|known| Member {
+            is_voter: known.is_voter,
+            is_joining: known.is_joining,
+            ..self.own.clone()
+        });
+        if (own.as_ref() != known || self.owes_members)
+            && let Some(own) = own
+        {
+            let mut members = members.clone();
+            members.members.insert(own.id.clone(), own);
+            if !self.propose_members(members) {
+                return;
+            }
+        }
+        if self.wants_foreign_keys {
+            self.state.introduction = Some(self.propose_by_itself(&enforce_foreign_keys()));
+        }
+        self.state.introduced_at = Some(self.core.last().index);
+    }
+
+    /// The disk is full: what is behind `last` is gone, also what the writer has not seen yet.
+    pub(super) fn take_back(&mut self, last: EntryId) {
+        self.core.append_failed(last);
+        let (kept, gone): (_, VecDeque<Placed>) = std::mem::take(&mut self.state.placed)
+            .into_iter()
+            .partition(|placed| placed.id.index <= last.index);
+        self.state.placed = kept;
+        for Placed { body, waiting, .. } in gone {
+            self.board.settle(body.len() as u64);
+            if let Some(waiting) = waiting {
+                let text = "the disk was full when this was to be written";
+                waiting.answer(Err(ProposeError::NoRoom(text.to_owned())));
+            }
+        }
+        self.peers.forget_recent(last.index);
+        self.members_dropped();
+        if self.state.introduced_at.is_some_and(|index| index > last.index) {
+            self.state.introduced_at = None;
+        }
+    }
+
+    /// Has time in SQL go on from now, though entries were stamped with a later one.
+    pub(super) fn set_clock_back(&mut self, reply: &Sender<Result<(), MemberError>>) {
+        let result = if self.core.is_established() {
+            let now = self.board.now();
+            let ahead = Duration::from_millis(self.clock.abs_diff(now));
+            log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
+            self.clock = now;
+            // Whoever leads next learns it from an entry.
+            drop(self.propose_by_itself(&statement("SELECT 1")));
+            Ok(())
+        } else {
+            Err(MemberError::NotLeader)
+        };
+        // Whoever asked may have gone.
+        drop(reply.try_send(result));
+    }
+
+    /// What was asked for is asked for again if nothing has come of it.
+    pub(super) fn hear_of_introduction(&mut self) {
+        let Some(answer) = &self.state.introduction else { return };
+        match answer.try_recv() {
+            Err(TryRecvError::Empty) => {}
+            Ok(Ok(_)) => self.state.introduction = None,
+            Ok(Err(_)) | Err(TryRecvError::Disconnected) => {
+                (self.state.introduction, self.state.introduced_at) = (None, None);
+            }
+        }
+    }
+
+    fn propose_by_itself(&mut self, (command, body): &(Command, Vec<u8>)) -> AnswerReceiver {
+        let (reply, answer) = oneshot::channel();
+        let (command, body) = (command.clone(), body.clone());
+        let allowance = Allowance::Reserve;
+        let reply = Reply::One(reply);
+        self.propose(Proposal { command, body, reply, staged: None, allowance });
+        answer
+    }
+
+    /// The time and the seed for the next entry.
+    fn stamp(&mut self) -> Stamp {
+        self.clock = self.clock.max(self.board.now());
+        self.seed = self.seed.wrapping_add(SEED_STEP);
+        let database_blocks_max = self.board.database_blocks_max();
+        Stamp { unix_milliseconds: self.clock, seed: self.seed, database_blocks_max }
+    }
+}
+
+fn refused(refusal: Refusal) -> ProposeError {
+    match refusal {
+        Refusal::Transferring => {
+            ProposeError::Refused("leadership is being handed over; try again".to_owned())
+        }
+        _ => ProposeError::NotLeader,
+    }
+}
+
+pub(super) fn enforce_foreign_keys() -> (Command, Vec<u8>) {
+    statement("PRAGMA foreign_keys=ON")
+}
+
+fn statement(sql: &str) -> (Command, Vec<u8>) {
+    let statement =
+        Statement { sql: sql.to_owned(), parameters: Parameters::Positional(Vec::new()) };
+    let work = Work::Batch(Batch {
+        statements: vec![statement],
+        transaction: false,
+        returns_rows: false,
+        qualify_columns: false,
+        instructions_max: 0,
+    });
+    let command = Command { stamp: Stamp::default(), work };
+    let body = command.encode(format!("[\"{sql}\"]").as_bytes());
+    (command, body)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use crossbeam_channel::{Receiver, unbounded};
+
+    use super::*;
+    use crate::db::readers::Readers;
+    use crate::node::bodies::Claims;
+    use crate::node::cluster::membership::Membership;
+    use crate::node::consensus::State;
+    use crate::node::consensus::changing::Changes;
+    use crate::node::consensus::memberships::Memberships;
+    use crate::node::consensus::peers::Peers;
+    use crate::node::messages::Order;
+    use crate::node::messages::{Arrival, Event};
+    use crate::node::peer_requests::{Copies, Gate};
+    use crate::raft::{Content, Core, HardState, Head, Message, Payload, Start};
+    use crate::storage::{Log, Options};
+    use crate::transport::{Links, Own};
+
+    /// A leader of a cluster of one whose log ends with its no-op, entry 2, all saved.
+    fn leader(folder: &std::path::Path) -> (Consensus, Receiver<Order>) {
+        let member = Member {
+            id: "a".to_owned(),
+            incarnation: "i".to_owned(),
+            raft_address: "localhost:2".to_owned(),
+            http_address: "localhost:1".to_owned(),
+            is_voter: true,
+            is_joining: false,
+            writes_pages: false,
+        };
+        let membership = Membership::alone("c".to_owned(), member.clone());
+        let core = Core::new(Start {
+            id: member.node_id(),
+            hard_state: HardState { term: 1, vote: None },
+            log_start: EntryId::default(),
+            terms: vec![1],
+            commit: 1,
+            configurations: vec![(1, membership.configuration())],
+            election_ticks: 10,
+            heartbeat_ticks: 1,
+            seed: 0,
+        });
+        let (writer, orders) = unbounded();
+        let (events, event_queue) = unbounded();
+        let board = Arc::default();
+        let claims = Arc::new(Claims::open(&folder.join("bodies"), []).unwrap());
+        let gate = Gate { events, board: Arc::clone(&board), claims: Arc::clone(&claims) };
+        let readers = Arc::new(Readers::new(&folder.join("db"), 1));
+        let copies = Copies { orders: writer.clone(), readers, board: Arc::clone(&board) };
+        let (log, _) = Log::open(&folder.join("raft"), Options::default()).unwrap();
+        let own = Arc::new(Own::new(member.node_id(), None));
+        let links =
+            Links::new(Arc::clone(&own), log.reader(), Arc::new(copies), claims, Arc::new(gate));
+        let mut consensus = Consensus {
+            core,
+            events: event_queue,
+            writer,
+            board,
+            memberships: Memberships::new(vec![(1, membership)]),
+            own: member,
+            wants_foreign_keys: true,
+            owes_members: false,
+            clock: 0,
+            seed: 0,
+            tick: Duration::from_secs(1),
+            peers: Peers::new(own, Box::new(links)),
+            changes: Changes::new(crate::node::cluster::changes::ReapAfter::default(), false),
+            state: State::default(),
+        };
+        for _ in 0..2 {
+            consensus.core.tick();
+            let ready = consensus.core.take_ready().expect("an election, then a no-op");
+            consensus.core.saved(ready.number);
+        }
+        (consensus, orders)
+    }
+
+    fn propose(consensus: &mut Consensus) -> AnswerReceiver {
+        let (command, body) = enforce_foreign_keys();
+        let (reply, answer) = oneshot::channel();
+        let allowance = Allowance::Usual;
+        let reply = Reply::One(reply);
+        let proposal = Proposal { command, body, reply, staged: None, allowance };
+        consensus.step(Event::Propose(proposal));
+        answer
+    }
+
+    #[test]
+    fn what_only_a_liar_can_say_is_dropped_and_does_not_end_the_process() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut consensus, _orders) = leader(folder.path());
+        consensus.settle();
+        let (own, last) = (consensus.core.term(), consensus.core.last());
+        assert_eq!((own, consensus.core.commit()), (2, 2));
+        let forged = Head { term: own + 1, content: Content::Command };
+        let append = |term, prev| {
+            let entries = vec![forged.clone(), forged.clone()];
+            Message { term, payload: Payload::Append { prev, entries, commit: 9, round: 1 } }
+        };
+        let first = EntryId { term: 1, index: 1 };
+        for message in [
+            append(own + 1, first),
+            append(own + 1, EntryId::default()),
+            append(own, last),
+            Message { term: own, payload: Payload::Heartbeat { commit: 9, round: 1 } },
+        ] {
+            let from = "z/i".into();
+            let arrival = Arrival { from, message, entries: Vec::new(), reply: None };
+            consensus.step(Event::Message(arrival));
+            consensus.settle();
+            assert!(consensus.core.is_leader() && consensus.core.last() == last, "unmoved");
+        }
+    }
+
+    #[test]
+    fn what_a_full_disk_takes_back_is_refused_and_no_longer_counted() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut consensus, _orders) = leader(folder.path());
+        consensus.settle();
+        assert_eq!(consensus.core.last().index, 3, "it has introduced itself");
+        // The writer's news comes when more has been placed that it has not even seen.
+        let answer = propose(&mut consensus);
+        let before = consensus.board.bytes_in_flight();
+        consensus.step(Event::AppendFailed { last: EntryId { term: 2, index: 2 } });
+        assert!(matches!(answer.try_recv(), Ok(Err(ProposeError::NoRoom(_)))), "nobody waits");
+        let one = before / 2;
+        assert_eq!(consensus.board.bytes_in_flight(), one, "the rest is the writer's to settle");
+        // Nor is forgotten what the command line asked for.
+        consensus.introduce();
+        assert_eq!(consensus.core.last().index, 3);
+        assert_eq!(consensus.state.introduced_at, Some(3));
+    }
+}

@@ -1,0 +1,137 @@
+//! Turns with the consensus state: those of its own thread, and those of the writer thread.
+//!
+//! The writer thread places the entries that it has made by itself. Sending them through the consensus
+//! thread would wake two threads for each small write, while the writer waits.
+//!
+//! Events are taken out of their queue under the lock only. So whoever takes a turn finds them in the order
+//! in which they were sent.
+
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use crossbeam_channel::{Receiver, Select, TryRecvError};
+
+use super::Consensus;
+use super::peers::Peers;
+use crate::node::directory::Directory;
+use crate::node::messages::{Event, Order, Wires};
+use crate::node::proposals::Proposal;
+use crate::node::settings::Settings;
+use crate::os;
+use crate::transport::{Outbound, Own};
+
+/// Events taken in one turn. More would make one write and one sync larger than it pays.
+const EVENTS_PER_TURN: usize = 1024;
+
+/// The consensus state, until its thread has ended.
+#[derive(Clone)]
+pub(in crate::node) struct Turns(Arc<Mutex<Option<Consensus>>>);
+
+impl Turns {
+    /// Builds the consensus state from the contents of the data directory.
+    pub(in crate::node) fn new(
+        directory: &mut Directory,
+        settings: &Settings,
+        wires: &Wires,
+        events: Receiver<Event>,
+        (own, links): (Arc<Own>, Box<dyn Outbound>),
+    ) -> Self {
+        let consensus = Consensus::new(directory, settings, wires, events, Peers::new(own, links));
+        // Callers may ask for the members before the thread has started.
+        consensus.post(false);
+        Self(Arc::new(Mutex::new(Some(consensus))))
+    }
+
+    /// Takes a turn; `None` after the end. Nothing in it may wait for the writer thread.
+    fn take<T>(&self, work: impl FnOnce(&mut Consensus) -> T) -> Option<T> {
+        os::lock(&self.0).as_mut().map(work)
+    }
+
+    /// Places what the writer thread has run. After the end, whoever waits for it sees the channel close.
+    pub(in crate::node) fn place(&self, proposal: Proposal) {
+        self.take(|consensus| {
+            // The node may have been told to stop: the consensus thread sees that in its next turn.
+            if consensus.take_events() {
+                consensus.step(Event::Propose(proposal));
+            }
+            consensus.settle();
+        });
+    }
+
+    /// The consensus thread: runs until told to stop.
+    pub(in crate::node) fn run(&self) {
+        let events = self.take(|consensus| {
+            consensus.members_changed();
+            consensus.events.clone()
+        });
+        let Some(events) = events else { return };
+        let mut waiting = Select::new();
+        waiting.recv(&events);
+        let mut next_tick = os::now();
+        while let Some(Some(at)) = self.take(|consensus| consensus.turn(next_tick)) {
+            next_tick = at;
+            // Whatever woke it shows in the next turn.
+            waiting.ready_timeout(next_tick.saturating_duration_since(os::now())).ok();
+        }
+        // Ending the links may take a while, and they may need the writer thread for it.
+        let consensus = os::lock(&self.0).take();
+        if let Some(mut consensus) = consensus {
+            consensus.peers.stop();
+            consensus.order(Order::Stop);
+        }
+    }
+}
+
+impl Consensus {
+    /// Does what there is to do; when to tick next, unless it was told to stop.
+    fn turn(&mut self, mut next_tick: Instant) -> Option<Instant> {
+        if os::now() >= next_tick {
+            self.on_tick();
+            next_tick = os::now() + self.tick;
+        }
+        let goes_on = self.take_events();
+        self.settle();
+        goes_on.then_some(next_tick)
+    }
+
+    /// Takes the events that have queued up; false: it was told to stop.
+    fn take_events(&mut self) -> bool {
+        for _ in 0..EVENTS_PER_TURN {
+            if self.state.is_over {
+                return false;
+            }
+            match self.events.try_recv() {
+                Ok(Event::Stop) | Err(TryRecvError::Disconnected) => self.state.is_over = true,
+                Ok(event) => self.step(event),
+                Err(TryRecvError::Empty) => return true,
+            }
+        }
+        true
+    }
+}
+
+/// The simulation takes the turns of the consensus thread itself.
+#[cfg(test)]
+impl Turns {
+    pub(in crate::node) fn begin(&self) {
+        self.take(Consensus::members_changed);
+    }
+
+    pub(in crate::node) fn turn(&self, ticks: bool) {
+        self.take(|consensus| {
+            if ticks {
+                consensus.on_tick();
+            }
+            consensus.take_events();
+            consensus.settle();
+        });
+    }
+
+    pub(in crate::node) fn last(&self) -> Option<crate::raft::Index> {
+        self.take(|consensus| consensus.core.last().index)
+    }
+
+    pub(in crate::node) fn own(&self) -> Option<crate::node::Member> {
+        self.take(|consensus| consensus.own.clone())
+    }
+}

@@ -1,0 +1,86 @@
+//! `quorlited forget DIR`: sets aside what a stopped node had, so that it can join again as new.
+//!
+//! A node whose log or identity is damaged may have promised what it no longer knows: a vote, or
+//! entries that a majority counts on. It must not come back as if it knew. With an empty directory
+//! it draws a new identity, and under its old name it takes its old place only once the leader has
+//! taken the old one's promises out of the count. Nothing is deleted here.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{StartError, sentence};
+use crate::storage::durable;
+use crate::storage::lock::DirectoryLock;
+
+/// Beginning of the name of the folder that takes what was there.
+const ASIDE: &str = "forgotten-";
+
+/// What a data directory holds, in the order in which it goes: without its log but with its
+/// identity a node does not start, so a crash in between makes no node that has forgotten half.
+const CONTENT: [&str; 5] = ["raft", "db", "bodies", "damage", "identity"];
+
+/// Sets aside what is in the directory, and says in sentences what was done and what is next.
+///
+/// # Errors
+/// A sentence.
+pub fn forget(directory: &Path) -> Result<String, StartError> {
+    if !directory.is_dir() {
+        return Err(StartError(format!("{} is no directory", directory.display())));
+    }
+    let _lock = DirectoryLock::take(directory).map_err(sentence)?;
+    let names: Vec<&str> =
+        CONTENT.into_iter().filter(|name| directory.join(name).exists()).collect();
+    if names.is_empty() {
+        return Err(StartError(format!("{} holds no node's data", directory.display())));
+    }
+    let aside = next_aside(directory);
+    durable::create_folder(&aside).map_err(sentence)?;
+    for name in names {
+        durable::rename(&directory.join(name), &aside.join(name)).map_err(sentence)?;
+        durable::sync_folder(&aside).map_err(sentence)?;
+    }
+    Ok(format!(
+        "What {} held is in {} now; nothing was deleted.\n\
+         In a cluster: start the node as before, under the same -node-id and addresses, with \
+         -join and the Raft address of another node. It gets everything from the leader.\n\
+         A node that was alone: start it as before, and load a backup (quorlite restore).\n\
+         When all is well, remove {}.\n",
+        directory.display(),
+        aside.display(),
+        aside.display()
+    ))
+}
+
+fn next_aside(directory: &Path) -> PathBuf {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let numbers = entries
+        .filter_map(|entry| entry.file_name().to_str()?.strip_prefix(ASIDE)?.parse::<u64>().ok());
+    directory.join(format!("{ASIDE}{}", numbers.max().unwrap_or(0) + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everything_goes_aside_and_nothing_is_lost() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("node");
+        assert!(forget(&directory).is_err(), "there is nothing");
+        fs::create_dir(&directory).unwrap();
+        assert!(forget(&directory).unwrap_err().to_string().contains("no node's data"));
+        for round in 1..=2 {
+            fs::create_dir_all(directory.join("raft")).unwrap();
+            fs::write(directory.join("raft/log"), format!("{round}")).unwrap();
+            fs::write(directory.join("identity"), "x").unwrap();
+            let said = forget(&directory).unwrap();
+            assert!(said.contains("-join"), "{said}");
+            assert!(!directory.join("raft").exists() && !directory.join("identity").exists());
+            let kept = directory.join(format!("forgotten-{round}/raft/log"));
+            assert_eq!(fs::read_to_string(kept).unwrap(), format!("{round}"));
+        }
+        let lock = DirectoryLock::take(&directory).unwrap();
+        assert!(forget(&directory).unwrap_err().to_string().contains("in use"));
+        drop(lock);
+    }
+}

@@ -1,0 +1,27 @@
+//! Which writes are let in: those that memory and disk have room for.
+
+use std::sync::Arc;
+
+use super::Inner;
+use crate::command::Work;
+use crate::node::messages::{Event, Order};
+use crate::node::proposals::{Proposal, Request};
+use crate::node::requests::ProposeError;
+
+impl Inner {
+    /// Sends a write on its way: to the writer, which runs it, or to the consensus thread.
+    pub(in crate::node) fn submit(&self, proposal: Proposal) -> Result<(), ProposeError> {
+        let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
+        if is_run && self.board.is_leading() && self.writes_pages() {
+            self.board.admit(&proposal)?;
+            let request = Request::new(proposal, None, &Arc::clone(&self.board));
+            return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
+        }
+        self.events.send(Event::Propose(proposal)).map_err(|_| ProposeError::Stopped)
+    }
+
+    /// Whether what a leader runs is replicated by the pages that it changes.
+    pub(super) fn writes_pages(&self) -> bool {
+        self.board.with_raft(|view| view.membership.write_pages())
+    }
+}

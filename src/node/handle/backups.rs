@@ -1,0 +1,300 @@
+//! Backups: a snapshot pinned by the writer, and the stream that is made of it.
+//!
+//! The writer's part takes less than a millisecond; everything else runs on the caller's thread or
+//! on threads of the backup. One registry of pins keeps what slow downloads cost within limits.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
+
+use crossbeam_channel::{Sender, bounded};
+
+use crate::db::dump::{self, Selection};
+use crate::db::fault::FaultKind;
+use crate::db::mark::Standing;
+use crate::db::pages::{Journal, Pages};
+use crate::db::readers::Readers;
+use crate::db::scrub::Slice;
+use crate::db::snapshot::{self, Pins, Unpinned};
+use crate::db::{compress, vacuum};
+use crate::node::board::Board;
+use crate::node::messages::{Order, PinAt, Pinned};
+use crate::node::requests::{Backup, BackupError, BackupHead, Content, DigestError, Format};
+use crate::node::settings::Settings;
+use crate::node::status::BackupsStatus;
+use crate::os;
+use crate::raft::{EntryId, Index};
+
+/// Bytes that stay free on the disk while a vacuumed copy is made: the log must go on.
+const FREE_BYTES_MIN: u64 = 32 << 20;
+
+/// What makes backups.
+pub(in crate::node) struct Backups {
+    board: Arc<Board>,
+    readers: Arc<Readers>,
+    pins: Pins,
+    /// Where temporary copies are made.
+    folder: PathBuf,
+    running: Arc<AtomicUsize>,
+    /// Each has threads and half a megabyte or so of memory; more are refused rather than let all
+    /// of them crawl.
+    running_max: usize,
+    next_name: AtomicU64,
+}
+
+/// One of the backups that may run; dropping it makes room for another.
+pub(super) struct Slot(Arc<AtomicUsize>);
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// A stream that occupies a slot until it is dropped.
+struct Slotted<R> {
+    source: R,
+    _slot: Slot,
+}
+
+impl<R: io::Read> io::Read for Slotted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.source.read(buffer)
+    }
+}
+
+impl Backups {
+    pub(in crate::node) fn new(
+        board: Arc<Board>,
+        readers: Arc<Readers>,
+        pins: Pins,
+        settings: &Settings,
+    ) -> Self {
+        Self {
+            board,
+            readers,
+            pins,
+            folder: settings.directory.clone(),
+            running: Arc::default(),
+            running_max: settings.backups_max,
+            next_name: AtomicU64::new(0),
+        }
+    }
+
+    /// Pins a snapshot and starts to make a backup of it.
+    pub(super) fn start(
+        &self,
+        writer: &Sender<Order>,
+        format: &Format,
+        compress: bool,
+    ) -> Result<Backup, BackupError> {
+        let slot = self.slot()?;
+        let Pinned { snapshot, standing } = self.pin(writer)?;
+        let id = snapshot.at();
+        let tag = self.tag(&standing, format, compress);
+        let (length, source) = self.stream(snapshot, format).map_err(failed)?;
+        let (length, source): (_, Box<dyn io::Read + Send>) = if compress {
+            (None, Box::new(compress::compress(source).map_err(failed)?))
+        } else {
+            (length, source)
+        };
+        Ok(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) })
+    }
+
+    /// Pins a snapshot for a digest, at exactly an entry or now.
+    pub(super) fn pin_for_digest(
+        &self,
+        writer: &Sender<Order>,
+        at: Option<(Index, Instant)>,
+    ) -> Result<(Pinned, Slot), DigestError> {
+        let slot = self.slot().map_err(DigestError::Backup)?;
+        let pinned = match at {
+            None => pin(&self.readers, writer),
+            Some((index, until)) => pin_by(&self.readers, writer, |connection, reply| {
+                Order::PinAt(PinAt { index, until, connection, reply })
+            }),
+        };
+        let failed = |why| DigestError::Backup(BackupError::Failed(why));
+        Ok((pinned.map_err(failed)?, slot))
+    }
+
+    /// What a backup would be.
+    pub(super) fn head(
+        &self,
+        writer: &Sender<Order>,
+        format: &Format,
+        compress: bool,
+    ) -> Result<BackupHead, BackupError> {
+        let Pinned { snapshot, standing } = self.pin(writer)?;
+        let is_exact = matches!(format, Format::Binary | Format::Delete) && !compress;
+        Ok(BackupHead {
+            id: snapshot.at(),
+            tag: self.tag(&standing, format, compress),
+            length: is_exact.then(|| snapshot.bytes()),
+        })
+    }
+
+    /// Pins a snapshot for a copy that the caller makes.
+    pub(super) fn pin_content(&self, writer: &Sender<Order>) -> Result<Content, String> {
+        let Pinned { snapshot, standing } = pin(&self.readers, writer)?;
+        let tag = self.content_tag(standing.changed, standing.changed_seed);
+        Ok(Content { snapshot, tag })
+    }
+
+    /// The tag of what is there now. To pin it would write to the disk: readers note in the WAL's
+    /// index where they stand.
+    pub(super) fn content_tag_now(&self) -> String {
+        let disk = self.board.disk();
+        self.content_tag(disk.changed, disk.changed_seed)
+    }
+
+    /// Equal tags mean equal content: of the same cluster, after the same entry.
+    fn content_tag(&self, changed: EntryId, seed: u64) -> String {
+        let cluster = self.board.with_raft(|view| view.membership.cluster.clone());
+        let EntryId { term, index } = changed;
+        if seed == 0 {
+            format!("{cluster}-{term}-{index}")
+        } else {
+            format!("{cluster}-{term}-{index}.{seed:016x}")
+        }
+    }
+
+    pub(super) fn status(&self) -> BackupsStatus {
+        let pins = self.pins.status();
+        BackupsStatus {
+            running: pins.pinned,
+            oldest_age: pins.oldest.unwrap_or_default(),
+            ended: pins.ended,
+            wal_bytes_max: pins.limits.wal_bytes_max,
+            age_max: pins.limits.age_max,
+            free_bytes_min: pins.limits.free_bytes_min,
+        }
+    }
+
+    fn slot(&self) -> Result<Slot, BackupError> {
+        let slot = Slot(Arc::clone(&self.running));
+        if self.running.fetch_add(1, Ordering::AcqRel) >= self.running_max {
+            let max = self.running_max;
+            let text = format!("{max} backups are being sent already; try again later");
+            return Err(BackupError::Busy(text));
+        }
+        Ok(slot)
+    }
+
+    fn pin(&self, writer: &Sender<Order>) -> Result<Pinned, BackupError> {
+        pin(&self.readers, writer).map_err(BackupError::Failed)
+    }
+
+    /// The stream and, where it is known before the first byte, its length.
+    fn stream(
+        &self,
+        snapshot: snapshot::Snapshot,
+        format: &Format,
+    ) -> io::Result<(Option<u64>, Box<dyn io::Read + Send>)> {
+        let journal = match format {
+            Format::Binary => Journal::Wal,
+            Format::Delete => Journal::Delete,
+            Format::Vacuum => {
+                let number = self.next_name.fetch_add(1, Ordering::Relaxed);
+                let name = format!("vacuum-{number}");
+                let copy = vacuum::vacuum(snapshot, &self.folder, &name, FREE_BYTES_MIN, || true)?;
+                return Ok((Some(copy.length()), Box::new(copy)));
+            }
+            Format::Sql { tables } => {
+                let selection = if tables.is_empty() {
+                    Selection::All
+                } else {
+                    Selection::Tables(tables.clone())
+                };
+                return Ok((None, Box::new(dump::dump(snapshot, selection)?)));
+            }
+        };
+        let bytes = snapshot.bytes();
+        Ok((Some(bytes), Box::new(Pages::new(snapshot, journal)?)))
+    }
+
+    /// The tag of the content, and the form.
+    fn tag(&self, standing: &Standing, format: &Format, compress: bool) -> String {
+        let form = match format {
+            Format::Binary => "binary",
+            Format::Delete => "delete",
+            Format::Vacuum => "vacuum",
+            Format::Sql { tables } => {
+                let names = tables.join("\n");
+                let digest = crc32c::crc32c(names.as_bytes());
+                return self.tag_of(standing, &format!("sql-{digest:08x}"), compress);
+            }
+        };
+        self.tag_of(standing, form, compress)
+    }
+
+    fn tag_of(&self, standing: &Standing, form: &str, compress: bool) -> String {
+        let packed = if compress { "-gzip" } else { "" };
+        let content = self.content_tag(standing.changed, standing.changed_seed);
+        format!("{content}-{form}{packed}")
+    }
+}
+
+/// Has the writer open the read transaction, on a connection that is ready for it.
+///
+/// # Errors
+/// A sentence.
+pub(super) fn pin(readers: &Readers, writer: &Sender<Order>) -> Result<Pinned, String> {
+    pin_by(readers, writer, |connection, reply| Order::Pin { connection, reply })
+}
+
+/// The same for a copy that another member is sent: only a disk that is nearly full ends it.
+///
+/// # Errors
+/// A sentence.
+pub(in crate::node) fn pin_for_member(
+    readers: &Readers,
+    writer: &Sender<Order>,
+) -> Result<Pinned, String> {
+    pin_by(readers, writer, |connection, reply| Order::Pin {
+        connection: connection.for_member(),
+        reply,
+    })
+}
+
+/// The same for a few pages. The outer error is a damaged database: it cannot even be opened.
+///
+/// # Errors
+/// A sentence, both.
+pub(in crate::node) fn pin_slice(
+    readers: &Readers,
+    writer: &Sender<Order>,
+) -> Result<Result<Slice, String>, String> {
+    match snapshot::connect(&readers.path()) {
+        Err(fault) if fault.kind == FaultKind::Damaged => Err(fault.to_string()),
+        Err(fault) => Ok(Err(fault.to_string())),
+        Ok(connection) => Ok(order_pin(writer, |reply| Order::PinSlice { connection, reply })),
+    }
+}
+
+fn pin_by<T>(
+    readers: &Readers,
+    writer: &Sender<Order>,
+    order: impl FnOnce(Unpinned, Sender<Result<T, String>>) -> Order,
+) -> Result<T, String> {
+    let connection = snapshot::connect(&readers.path()).map_err(|fault| fault.to_string())?;
+    order_pin(writer, |reply| order(connection, reply))
+}
+
+fn order_pin<T>(
+    writer: &Sender<Order>,
+    order: impl FnOnce(Sender<Result<T, String>>) -> Order,
+) -> Result<T, String> {
+    let (reply, pinned) = bounded(1);
+    let stopping = || "the node is stopping".to_owned();
+    writer.send(order(reply)).map_err(|_| stopping())?;
+    pinned.recv().map_err(|_| stopping())?
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn failed(error: io::Error) -> BackupError {
+    let text = error.to_string();
+    if os::is_no_room(&error) { BackupError::NoSpace(text) } else { BackupError::Failed(text) }
+}

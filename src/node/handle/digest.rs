@@ -1,0 +1,88 @@
+//! A digest of what the database holds, to compare nodes by.
+//!
+//! It is the SHA-256 of the database as SQL text, read from a snapshot that is pinned to one
+//! entry. So it depends on every row, name and setting, and on nothing that may differ between
+//! nodes: not on the place of a page, on free pages, on when a checkpoint was made, or on which
+//! requests were applied in one transaction. Memory is that of a dump.
+
+use std::io::{self, Read as _};
+use std::time::{Duration, Instant};
+
+use sha2::{Digest as _, Sha256};
+
+use super::Handle;
+use crate::db::dump::{self, Selection};
+use crate::node::board::NotApplied;
+use crate::node::messages::Pinned;
+use crate::node::requests::{BackupError, DigestError};
+use crate::raft::{EntryId, Index};
+
+/// Bytes hashed at a time.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// What the database holds after one entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Digest {
+    /// That entry.
+    pub id: EntryId,
+    /// The last entry before it, or itself, that changed data: equal ones mean equal content.
+    pub changed: EntryId,
+    /// SHA-256 of the database as SQL text, in hexadecimal digits.
+    pub sha256: String,
+    /// Bytes of that text.
+    pub bytes: u64,
+}
+
+impl Handle {
+    /// Digests the database as it is after the entry at `index`, or after a later one that has
+    /// been applied already. Waits for it no longer than `wait_max`.
+    ///
+    /// # Errors
+    /// See [`DigestError`].
+    pub fn digest(&self, index: Index, wait_max: Duration) -> Result<Digest, DigestError> {
+        let board = &self.inner.board;
+        board.wait_applied(index, wait_max).map_err(|error| match error {
+            NotApplied::TimedOut => DigestError::TooEarly { applied: board.disk().applied.index },
+            NotApplied::Stopping => DigestError::Stopped,
+        })?;
+        let (pinned, slot) = self.inner.backups.pin_for_digest(&self.inner.orders, None)?;
+        let digest = self.digest_of(pinned);
+        drop(slot);
+        digest
+    }
+
+    /// Digests the database as it is after exactly the entry at `index`; where it is by then if it
+    /// does not get there in time, or is past it. Also one that is known to be damaged.
+    pub(in crate::node) fn digest_at(
+        &self,
+        index: Index,
+        wait_max: Duration,
+    ) -> Result<Digest, String> {
+        let until = Some((index, Instant::now() + wait_max));
+        let pinned = self.inner.backups.pin_for_digest(&self.inner.orders, until);
+        let (pinned, _slot) = pinned.map_err(|error| error.to_string())?;
+        self.digest_of(pinned).map_err(|error| error.to_string())
+    }
+
+    fn digest_of(&self, pinned: Pinned) -> Result<Digest, DigestError> {
+        let failed = |error: io::Error| DigestError::Backup(BackupError::Failed(error.to_string()));
+        let (id, changed) = (pinned.snapshot.at(), pinned.standing.changed);
+        let mut source = dump::dump(pinned.snapshot, Selection::All).map_err(failed)?;
+        let mut hash = Sha256::new();
+        let mut piece = vec![0; PIECE_BYTES];
+        let mut bytes = 0;
+        loop {
+            if self.inner.board.is_stopping() {
+                return Err(DigestError::Stopped);
+            }
+            let count = source.read(&mut piece).map_err(failed)?;
+            if count == 0 {
+                break;
+            }
+            hash.update(&piece[..count]);
+            bytes += count as u64;
+        }
+        let digits = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+        Ok(Digest { id, changed, sha256: digits, bytes })
+    }
+}

@@ -1,0 +1,493 @@
+//! The door to the running node: what the HTTP API may ask of it.
+//!
+//! A handle owns nothing: it sends a message to the thread that does and waits for the answer,
+//! or reads on the caller's own thread. It never waits for the writer to read.
+
+mod admission;
+pub(super) mod backups;
+pub(super) mod digest;
+pub(super) mod liveness;
+pub(super) mod reads;
+pub(super) mod report;
+pub(super) mod restoring;
+#[cfg(test)]
+mod restoring_tests;
+
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+
+use self::backups::Backups;
+use self::report::Identity;
+use super::board::{Board, NotApplied};
+use super::cluster::changes::ChangeRequest;
+use super::copying::IncomingCopy;
+use super::loads::{HAND_OVER_STILL_MAX, Loads, Replaces, Staged};
+use super::messages::{Event, Order};
+use super::proposals::{Proposal, Reply};
+use super::requests::{
+    Accept, Allowance, Answer, AnswerReceiver, Backup, BackupError, BackupHead, Content, Format,
+    LoadError, MemberError, ProposeError,
+};
+use super::scrub::ScrubHandle;
+use super::status::{Cluster, DiskStatus, PeerStatus, Status};
+use crate::command::{Batch, Command, Stamp, Statement, Work};
+use crate::db::connection::Pragmas;
+use crate::db::fault::FaultKind;
+use crate::db::outcome::{Rows, StatementResult};
+use crate::db::readers::{Gone, QueryOptions, Readers};
+use crate::raft::Index;
+
+/// Time between two looks at whether a proposal that takes long still has a prospect.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Callers that wait for an answer.
+static WAITING: AtomicUsize = AtomicUsize::new(0);
+
+/// How often a caller that waits alone looks for its answer before it sleeps. To wake it takes longer than
+/// a look. Between two looks the core is free for other threads.
+const LOOKS_ALONE: u32 = 200;
+
+/// Counts its caller for as long as it lives.
+struct Waiting {
+    is_alone: bool,
+}
+
+impl Waiting {
+    fn begin() -> Self {
+        Self { is_alone: WAITING.fetch_add(1, Ordering::Relaxed) == 0 }
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        WAITING.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A cloneable door to the running node.
+#[derive(Clone)]
+pub struct Handle {
+    pub(super) inner: Arc<Inner>,
+}
+
+pub(super) struct Inner {
+    pub(super) events: Sender<Event>,
+    pub(super) orders: Sender<Order>,
+    pub(super) board: Arc<Board>,
+    pub(super) readers: Arc<Readers>,
+    pub(super) backups: Backups,
+    pub(super) loads: Loads,
+    pub(super) scrub: ScrubHandle,
+    pub(super) identity: Identity,
+    /// How the write connection works, but for what entries change.
+    pub(super) writer_pragmas: Pragmas,
+}
+
+impl Inner {
+    /// Runs queries of the node's own on one connection; fails in SQLite's words.
+    pub(super) fn ask(&self, queries: &[Statement]) -> Result<Vec<Rows>, String> {
+        let nobody: Gone = Arc::new(|| false);
+        let outcomes = self.readers.query(queries, &QueryOptions::default(), &nobody);
+        let outcomes = outcomes.map_err(|error| error.to_string())?.into_iter();
+        let rows = outcomes.map(|outcome| match outcome.result {
+            StatementResult::Rows(rows) => Ok(rows),
+            StatementResult::Failed(text) => Err(text),
+            StatementResult::Written { .. } => Err("no rows".to_owned()),
+        });
+        rows.collect()
+    }
+}
+
+impl Handle {
+    /// Replicates and applies `batch`; `payload` is the request as JSON (an array of statements),
+    /// kept in the log for people. Long statements are waited for; when the node cannot apply
+    /// for longer than `wait_max`, the answer is `OutcomeUnknown`.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub fn execute(
+        &self,
+        batch: Batch,
+        payload: &[u8],
+        wait_max: Duration,
+    ) -> Result<Answer, ProposeError> {
+        self.check_ready()?;
+        self.propose(Work::Batch(batch), payload, wait_max)
+    }
+
+    /// The same for a request that is to make room: it is let in where others are refused.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    pub fn execute_from_reserve(
+        &self,
+        batch: Batch,
+        payload: &[u8],
+        wait_max: Duration,
+    ) -> Result<Answer, ProposeError> {
+        self.check_ready()?;
+        if self.inner.board.is_leading() && self.inner.board.room().is_short {
+            let (reply, opened) = bounded(1);
+            self.inner
+                .orders
+                .send(Order::OpenReserve { reply })
+                .map_err(|_| ProposeError::Stopped)?;
+            opened.recv().map_err(|_| ProposeError::Stopped)?;
+        }
+        self.propose_with(Work::Batch(batch), payload, wait_max, (Allowance::Reserve, None))
+    }
+
+    /// Nothing is written before the copy that is to be restored.
+    fn check_ready(&self) -> Result<(), ProposeError> {
+        if !self.inner.board.is_restoring() {
+            return Ok(());
+        }
+        if !self.inner.board.is_leading() {
+            return Err(ProposeError::NotLeader);
+        }
+        let text = "this node restores its first database; try again when /readyz says that it is \
+                     ready";
+        Err(ProposeError::NotReady(text.to_owned()))
+    }
+
+    /// Puts `work` into the log and waits for what comes of it.
+    pub(super) fn propose(
+        &self,
+        work: Work,
+        payload: &[u8],
+        wait_max: Duration,
+    ) -> Result<Answer, ProposeError> {
+        // A read leaves next to nothing in the log, and must not fail for what others may write.
+        let is_read = matches!(work, Work::Read);
+        let allowance = if is_read { Allowance::Reserve } else { Allowance::Usual };
+        self.propose_with(work, payload, wait_max, (allowance, None))
+    }
+
+    /// The same; `staged` goes with the entry, whether it is waited for or not.
+    fn propose_with(
+        &self,
+        work: Work,
+        payload: &[u8],
+        wait_max: Duration,
+        (allowance, staged): (Allowance, Option<&Arc<Staged>>),
+    ) -> Result<Answer, ProposeError> {
+        if let Some(fault) = self.inner.board.fault() {
+            let text = format!("this node cannot write now: {fault}");
+            return Err(match fault.kind {
+                FaultKind::DiskFull => ProposeError::NoRoom(text),
+                _ => ProposeError::Refused(text),
+            });
+        }
+        let command = Command { stamp: Stamp::default(), work };
+        let body = command.encode(payload);
+        let (reply, answer) = oneshot::channel();
+        let staged = staged.map(Arc::clone);
+        let reply = Reply::One(reply);
+        self.inner.submit(Proposal { command, body, reply, staged, allowance })?;
+        self.wait(&answer, wait_max)
+    }
+
+    fn wait(&self, answer: &AnswerReceiver, wait_max: Duration) -> Result<Answer, ProposeError> {
+        let waiting = Waiting::begin();
+        if waiting.is_alone {
+            for _ in 0..LOOKS_ALONE {
+                if let Ok(result) = answer.try_recv() {
+                    return result;
+                }
+                std::thread::yield_now();
+            }
+        }
+        let mut waited = Duration::ZERO;
+        loop {
+            match answer.recv_timeout(PATIENCE) {
+                Ok(result) => return result,
+                Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
+                Err(oneshot::RecvTimeoutError::Timeout) => {}
+            }
+            match self.inner.board.fault() {
+                None => waited = Duration::ZERO,
+                Some(fault) => {
+                    waited += PATIENCE;
+                    if waited >= wait_max {
+                        let text = format!(
+                            "it is in the log, but this node cannot apply it now and will try again: {fault}"
+                        );
+                        return Err(ProposeError::OutcomeUnknown(text));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Pins a snapshot and starts to make a backup of it.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
+        self.refuse_damaged()?;
+        self.inner.backups.start(&self.inner.orders, format, compress)
+    }
+
+    /// What a backup would be, without making it.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub fn backup_head(&self, format: &Format, compress: bool) -> Result<BackupHead, BackupError> {
+        self.refuse_damaged()?;
+        self.inner.backups.head(&self.inner.orders, format, compress)
+    }
+
+    /// A copy of a damaged database would pass for a good one.
+    fn refuse_damaged(&self) -> Result<(), BackupError> {
+        self.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
+    }
+
+    /// Pins the database as it is now, for a copy that the caller makes.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub fn pin(&self) -> Result<Content, String> {
+        if let Some(damage) = self.damage() {
+            return Err(damage);
+        }
+        self.inner.backups.pin_content(&self.inner.orders)
+    }
+
+    /// The tag that a copy taken now would have.
+    pub fn content_tag(&self) -> String {
+        self.inner.backups.content_tag_now()
+    }
+
+    /// The name of the cluster, with which the tag of each copy begins.
+    pub fn cluster_name(&self) -> String {
+        self.inner.board.with_raft(|view| view.membership.cluster.clone())
+    }
+
+    /// Takes an upload, checks it and loads it. Answers with the last outcome of SQL text, with
+    /// none for a file.
+    ///
+    /// # Errors
+    /// See [`LoadError`].
+    pub fn load(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+        wait_max: Duration,
+    ) -> Result<Answer, LoadError> {
+        self.load_over(upload, accept, wait_max, Replaces::Anything)
+    }
+
+    pub(super) fn load_over(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+        wait_max: Duration,
+        replaces: Replaces,
+    ) -> Result<Answer, LoadError> {
+        if !self.inner.board.is_leading() {
+            return Err(LoadError::Propose(ProposeError::NotLeader));
+        }
+        if replaces == Replaces::Anything {
+            self.check_ready().map_err(LoadError::Propose)?;
+        }
+        let Some(staged) = self.inner.loads.stage(upload, accept)? else {
+            return Ok(Answer { index: 0, outcomes: Vec::new() });
+        };
+        let work = staged.work(replaces);
+        let is_run_here = matches!(work, Work::Script { .. }) && self.inner.writes_pages();
+        if !is_run_here {
+            self.hand_over(&staged)?;
+        }
+        let staged = Arc::new(staged);
+        let terms = (Allowance::Usual, Some(&staged));
+        let answer = self.propose_with(work, &[], wait_max, terms);
+        answer.map_err(LoadError::Propose)
+    }
+
+    /// Has a majority hold the file before its entry is proposed: writes go on meanwhile.
+    fn hand_over(&self, staged: &Staged) -> Result<(), LoadError> {
+        let (reply, held) = bounded(1);
+        let sha256 = staged.sha256().to_owned();
+        let event = Event::HandBody { sha256: sha256.clone(), reply };
+        let stopped = |_| LoadError::Propose(ProposeError::Stopped);
+        self.inner.events.send(event).map_err(stopped)?;
+        let (mut taken, mut moved) = (0, Instant::now());
+        while moved.elapsed() < HAND_OVER_STILL_MAX {
+            match held.recv_timeout(PATIENCE) {
+                Ok(()) => return Ok(()),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(LoadError::Propose(ProposeError::NotLeader));
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            let now: u64 = self.peers().iter().map(|peer| peer.link.body_bytes).sum();
+            if now > taken {
+                (taken, moved) = (now, Instant::now());
+            }
+        }
+        drop(self.inner.events.send(Event::KeepBody { sha256 }));
+        let text = format!(
+            "no majority of the nodes has the whole file, and none has taken any more of it for {} s \
+             (is a disk full?); nothing was changed",
+            HAND_OVER_STILL_MAX.as_secs()
+        );
+        Err(LoadError::Propose(ProposeError::Refused(text)))
+    }
+
+    /// Makes a checkpoint and drops the log behind it but for `trailing` entries. False: there
+    /// was nothing new.
+    ///
+    /// # Errors
+    /// A sentence that says what failed.
+    pub fn checkpoint(&self, trailing: u64) -> Result<bool, String> {
+        let (reply, result) = bounded(1);
+        let stopping = "the node is stopping";
+        self.inner.orders.send(Order::Checkpoint { trailing, reply }).map_err(|_| stopping)?;
+        result.recv().map_err(|_| stopping)?
+    }
+
+    /// A picture of the node. Costs a walk through its folder and some queries: see
+    /// [`Self::cluster`] and the questions after it for what is asked often.
+    pub fn status(&self) -> Status {
+        Status::of(&self.inner)
+    }
+
+    /// Waits until all that is committed now is applied.
+    ///
+    /// # Errors
+    /// A sentence when it took longer.
+    pub fn wait_applied(&self, wait_max: Duration) -> Result<(), String> {
+        let commit = self.inner.board.raft().commit;
+        self.inner.board.wait_applied(commit, wait_max).map_err(|error| match error {
+            NotApplied::TimedOut => format!("timeout waiting for entry {commit} to be applied"),
+            NotApplied::Stopping => "the node is stopping".to_owned(),
+        })
+    }
+
+    /// One trivial read, to see that SQLite answers.
+    ///
+    /// # Errors
+    /// SQLite's words.
+    pub fn probe_database(&self) -> Result<(), String> {
+        self.inner.ask(&[Statement::plain("SELECT 1")]).map(drop)
+    }
+
+    /// The members and who leads.
+    pub fn cluster(&self) -> Cluster {
+        Cluster::of(&self.inner, self.inner.board.raft())
+    }
+
+    /// How the other members are doing; nothing when the node is stopping.
+    pub fn peers(&self) -> Vec<PeerStatus> {
+        let (reply, peers) = bounded(1);
+        drop(self.inner.events.send(Event::Peers { reply }));
+        peers.recv().unwrap_or_default()
+    }
+
+    /// The whole database of another node, if this one is sent it. Costs nothing.
+    pub fn incoming_copy(&self) -> Option<IncomingCopy> {
+        self.inner.board.copying().incoming()
+    }
+
+    /// The last entry known here to be committed, and the last one applied. Costs nothing.
+    pub fn progress(&self) -> (Index, Index) {
+        let applied = self.inner.board.disk().applied.index;
+        // What is applied is committed, though the core may not have looked yet.
+        (self.inner.board.with_raft(|view| view.commit).max(applied), applied)
+    }
+
+    /// Whether this node leads and may serve reads and writes as the leader. Costs nothing.
+    pub fn is_leader(&self) -> bool {
+        self.inner.board.is_leading()
+    }
+
+    /// Whether a leader is known: this node or another.
+    pub fn has_leader(&self) -> bool {
+        self.inner.board.has_leader()
+    }
+
+    /// Whether everything committed before the start has been applied again. Costs nothing.
+    pub fn is_caught_up(&self) -> bool {
+        self.inner.board.has_applied_all()
+    }
+
+    /// Entries of this node's log that it has not applied, and that may hold acknowledged writes: what
+    /// it answers by itself lacks them. 0 when there are none. Costs nothing.
+    pub fn unapplied(&self) -> u64 {
+        self.inner.board.unapplied()
+    }
+
+    /// Entries that this node's log held when it started, and that are not applied yet. As long as
+    /// there are any, its database may be far behind what was acknowledged. Costs nothing.
+    pub fn unapplied_since_start(&self) -> u64 {
+        self.inner.board.unapplied_since_start()
+    }
+
+    /// Why entries wait to be applied; `None` when all is well.
+    pub fn fault(&self) -> Option<String> {
+        self.inner.board.fault().map(|fault| fault.to_string())
+    }
+
+    /// How much room the disk has.
+    pub fn disk(&self) -> DiskStatus {
+        self.inner.board.room()
+    }
+
+    /// Removes a member; an unknown id is a success. Returns once that is committed.
+    ///
+    /// # Errors
+    /// See [`MemberError`].
+    pub fn remove(&self, id: &str) -> Result<(), MemberError> {
+        self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: false })
+    }
+
+    /// Removes a member also when the voters that are left have no majority that answers: the
+    /// cluster stops then, until they do.
+    ///
+    /// # Errors
+    /// See [`MemberError`].
+    pub fn force_out(&self, id: &str) -> Result<(), MemberError> {
+        self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: true })
+    }
+
+    /// Has time in SQL go on from now, where a leader with a wrong clock has set it ahead.
+    ///
+    /// # Errors
+    /// See [`MemberError`].
+    pub fn set_clock_back(&self) -> Result<(), MemberError> {
+        self.ask_member(|reply| Event::SetClockBack { reply })
+    }
+
+    /// Changes the members as asked, and returns once that is committed.
+    pub(super) fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
+        self.ask_member(|reply| Event::Change { request, reply })
+    }
+
+    /// Hands leadership to `target`, or to the voter that is best, and returns once it is taken.
+    ///
+    /// # Errors
+    /// See [`MemberError`].
+    pub fn step_down(&self, target: Option<&str>) -> Result<(), MemberError> {
+        let to = target.map(str::to_owned);
+        self.ask_member(|reply| Event::StepDown { to, reply })
+    }
+
+    fn ask_member(
+        &self,
+        event: impl FnOnce(Sender<Result<(), MemberError>>) -> Event,
+    ) -> Result<(), MemberError> {
+        let (reply, result) = bounded(1);
+        let stopping = || MemberError::Refused("the node is stopping".to_owned());
+        self.inner.events.send(event(reply)).map_err(|_| stopping())?;
+        result.recv().map_err(|_| stopping())?
+    }
+}
+
+fn stopped_meanwhile() -> ProposeError {
+    let text = "the node stopped before this was answered; it may have been done, or be done later";
+    ProposeError::OutcomeUnknown(text.to_owned())
+}

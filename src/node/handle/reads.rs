@@ -1,0 +1,198 @@
+//! Reads: what must be true before one may be served here, and the connection it is served from.
+//!
+//! They run on the caller's own thread and never wait for the writer, but for entries that the
+//! level they ask for has them see.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::{RecvTimeoutError, bounded};
+
+use super::Handle;
+use crate::command::{Statement, Work};
+use crate::db::outcome::Receiver;
+use crate::db::readers::{self, Gone, QueryOptions};
+use crate::node::board::{Board, NotApplied};
+use crate::node::messages::Event;
+use crate::node::requests::{Freshness, Level, ProposeError, Query, ReadError};
+use crate::node::status::ReadFaults;
+use crate::os;
+use crate::raft::{Index, Term};
+
+impl Handle {
+    /// Waits until statements that change nothing may be served here at their level, and borrows
+    /// a connection for them. `is_gone` is asked now and then whether the client has left.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn begin_query(&self, query: &Query<'_>, is_gone: &Gone) -> Result<Reading, ReadError> {
+        let index = self.await_level(query)?;
+        let options = QueryOptions {
+            transaction: query.transaction,
+            qualify_columns: query.qualify_columns,
+            timeout: query.statement_time_max,
+            result_bytes_max: query.result_bytes_max,
+        };
+        let board = Arc::clone(&self.inner.board);
+        let reading =
+            self.inner.readers.begin(is_gone).map_err(|error| board.read_failed(error))?;
+        Ok(Reading { index, board, reading, options })
+    }
+
+    /// Waits until a read at this level may be served; gives the index of the entry it made.
+    fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
+        let board = &self.inner.board;
+        if query.level == Level::None
+            && board.needs().has_others
+            && let Some(damage) = self.damage()
+        {
+            return Err(ReadError::Unavailable(damage));
+        }
+        match query.level {
+            Level::None => match query.freshness {
+                Some(freshness) if !board.is_leading() => self.check_freshness(freshness),
+                Some(_) | None => Ok(0),
+            },
+            Level::Weak if board.is_leading() && board.is_caught_up() => Ok(0),
+            Level::Weak => Err(ReadError::NotLeader),
+            Level::Linearizable => {
+                let index = self.read_index(query.wait_max)?;
+                board.wait_applied(index, query.wait_max).map_err(not_applied)?;
+                Ok(0)
+            }
+            Level::Strong => {
+                let payload = describe(query.statements);
+                let answer = self.propose(Work::Read, payload.as_bytes(), query.wait_max);
+                answer.map(|answer| answer.index).map_err(|error| match error {
+                    ProposeError::NotLeader => ReadError::NotLeader,
+                    ProposeError::OutcomeUnknown(_) => ReadError::TimedOut,
+                    ProposeError::Refused(text)
+                    | ProposeError::NoRoom(text)
+                    | ProposeError::NotReady(text) => ReadError::Unavailable(text),
+                    ProposeError::Stopped => ReadError::Stopped,
+                })
+            }
+        }
+    }
+
+    /// What is committed, as a majority of the nodes confirms to the one that leads.
+    fn read_index(&self, wait_max: Duration) -> Result<Index, ReadError> {
+        let (reply, index) = bounded(1);
+        self.send(Event::Read { reply })?;
+        index.recv_timeout(wait_max).map_err(|error| match error {
+            RecvTimeoutError::Timeout => ReadError::TimedOut,
+            RecvTimeoutError::Disconnected => ReadError::NotLeader,
+        })
+    }
+
+    /// The term in which this node leads, as a majority confirms now. A node that was paused believes to
+    /// lead until it hears of another.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn confirm_lead(&self, wait_max: Duration) -> Result<Term, ReadError> {
+        let term = || self.inner.board.with_raft(|view| view.term);
+        let before = term();
+        self.read_index(wait_max)?;
+        if term() == before { Ok(before) } else { Err(ReadError::NotLeader) }
+    }
+
+    /// Whether what this node has is no staler than this; the leader's always is.
+    ///
+    /// # Errors
+    /// [`ReadError::Stale`].
+    pub fn is_fresh(&self, freshness: Freshness) -> Result<(), ReadError> {
+        if self.inner.board.is_leading() {
+            return Ok(());
+        }
+        self.check_freshness(freshness).map(drop)
+    }
+
+    /// Whether the leader was heard, and what was applied last was appended, not too long ago.
+    fn check_freshness(&self, freshness: Freshness) -> Result<Index, ReadError> {
+        let board = &self.inner.board;
+        let silent_for = board.leader_silent_for().ok_or(ReadError::Stale)?;
+        if silent_for > freshness.staleness_max {
+            return Err(ReadError::Stale);
+        }
+        let disk = board.disk();
+        if freshness.strict && disk.applied.index != board.with_raft(|view| view.commit) {
+            let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+            let age = u64::try_from(now - disk.applied_unix_milliseconds).unwrap_or(0);
+            if Duration::from_millis(age) > freshness.staleness_max {
+                return Err(ReadError::Stale);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Reads that the disk has failed.
+    pub fn read_faults(&self) -> ReadFaults {
+        self.inner.board.read_faults()
+    }
+
+    fn send(&self, event: Event) -> Result<(), ReadError> {
+        self.inner.events.send(event).map_err(|_| ReadError::Stopped)
+    }
+
+    /// Whether every statement's first SQL statement is read-only, by SQLite's own judgement; one
+    /// that does not compile counts as read-only (running it will say why).
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn is_read_only(&self, statements: &[Statement]) -> Result<bool, ReadError> {
+        for statement in statements {
+            let is_read_only = self.inner.readers.is_read_only(statement);
+            if !is_read_only.map_err(|error| self.inner.board.read_failed(error))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Why SQLite would not compile this text; `None` when it does.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
+        let error = self.inner.readers.syntax_error(sql);
+        error.map_err(|error| self.inner.board.read_failed(error))
+    }
+}
+
+/// A strong read as the log shows it: its statements, without what is bound to them.
+fn describe(statements: &[Statement]) -> String {
+    let texts: Vec<&str> = statements.iter().map(|statement| statement.sql.as_str()).collect();
+    serde_json::json!(texts).to_string()
+}
+
+fn not_applied(error: NotApplied) -> ReadError {
+    match error {
+        NotApplied::TimedOut => ReadError::TimedOut,
+        NotApplied::Stopping => ReadError::Stopped,
+    }
+}
+
+/// Queries that may be served here, and have a connection to run on.
+pub struct Reading {
+    /// The entry that was made for them; 0 when there is none.
+    pub index: Index,
+    pub(super) board: Arc<Board>,
+    pub(super) reading: readers::Reading,
+    pub(super) options: QueryOptions,
+}
+
+impl Reading {
+    /// Runs them on this thread; what comes of them goes to `receiver`.
+    ///
+    /// # Errors
+    /// See [`ReadError`]. `receiver` may hold a part then.
+    pub fn run(
+        self,
+        statements: &[Statement],
+        receiver: &mut dyn Receiver,
+    ) -> Result<(), ReadError> {
+        let ran = self.reading.run(statements, &self.options, receiver);
+        ran.map_err(|error| self.board.read_failed(error))
+    }
+}

@@ -1,0 +1,117 @@
+//! Collects the status of the node from the board, SQLite and the file system.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use super::Inner;
+use crate::command::{Statement, Value};
+use crate::db::connection;
+use crate::db::wal;
+use crate::node::board::RaftView;
+use crate::node::status::{Cluster, DatabaseStatus, Status};
+use crate::os;
+
+/// Pragmas that tell of the database rather than of a connection.
+const FIGURES: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
+
+/// Who this node is; does not change while it runs.
+#[derive(Clone, Debug)]
+pub(in crate::node) struct Identity {
+    pub(in crate::node) id: String,
+    pub(in crate::node) directory: PathBuf,
+}
+
+impl Status {
+    /// Looks at everything once.
+    pub(super) fn of(inner: &Inner) -> Self {
+        let raft = inner.board.raft();
+        let disk = inner.board.disk();
+        let database = database_status(inner, disk.foreign_keys);
+        let directory = &inner.identity.directory;
+        Self {
+            role: raft.role,
+            term: raft.term,
+            membership_index: raft.membership_index,
+            last: raft.last,
+            log_start: disk.log_start,
+            // What is applied is committed, though the core may not have looked yet.
+            commit_index: raft.commit.max(disk.applied.index),
+            cluster: Cluster::of(inner, raft),
+            applied: disk.applied,
+            applied_unix_milliseconds: disk.applied_unix_milliseconds,
+            checkpoint: disk.checkpoint,
+            log_bytes: disk.log_bytes,
+            bytes_in_flight: inner.board.bytes_in_flight(),
+            fault: inner.board.fault().map(|fault| fault.to_string()),
+            disk: inner.board.room(),
+            read_faults: inner.board.read_faults(),
+            is_caught_up: inner.board.has_applied_all(),
+            database,
+            directory_bytes: os::folder_bytes(directory),
+            directory: directory.display().to_string(),
+            backups: inner.backups.status(),
+        }
+    }
+}
+
+/// What SQLite and the file system say of the database; zero where they do not answer.
+fn database_status(inner: &Inner, foreign_keys: bool) -> DatabaseStatus {
+    let path = inner.readers.path();
+    let wal = wal::path_of(&path);
+    let bytes = |path: &Path| std::fs::metadata(path).map_or(0, |metadata| metadata.len());
+    let modified = std::fs::metadata(&path).and_then(|metadata| metadata.modified());
+    let modified = modified.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let mut pragmas = pragmas(inner);
+    let compile_options = pragmas.remove("compile_options").unwrap_or_default();
+    let first = |name: &str| pragmas.get(name).and_then(|texts| texts.first()).cloned();
+    let number = |name: &str| first(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+    let mut writer_pragmas = inner.writer_pragmas.clone();
+    writer_pragmas.insert("foreign_keys", u8::from(foreign_keys).to_string());
+    let (readers_busy, readers_idle) = inner.readers.counts();
+    DatabaseStatus {
+        bytes: bytes(&path),
+        wal_bytes: bytes(&wal),
+        path: path.display().to_string(),
+        modified_unix_milliseconds: modified
+            .and_then(|since| i64::try_from(since.as_millis()).ok())
+            .unwrap_or(0),
+        page_size: number("page_size"),
+        page_count: number("page_count"),
+        freelist_count: number("freelist_count"),
+        version: connection::sqlite_version().to_owned(),
+        compile_options,
+        foreign_keys,
+        writer_pragmas,
+        reader_pragmas: connection::PRAGMAS
+            .iter()
+            .filter_map(|name| Some((*name, first(name)?)))
+            .collect(),
+        readers_open: readers_busy + readers_idle,
+        readers_busy,
+    }
+}
+
+/// What pragmas show on a read connection, a text for each row; nothing when SQLite does not
+/// answer.
+fn pragmas(inner: &Inner) -> BTreeMap<&'static str, Vec<String>> {
+    let names: Vec<&str> = FIGURES.iter().chain(connection::PRAGMAS).copied().collect();
+    let asked = names.iter().map(|name| Statement::plain(format!("PRAGMA {name}")));
+    let answers = inner.ask(&asked.collect::<Vec<_>>()).unwrap_or_default();
+    let texts = answers.into_iter().map(|rows| {
+        let texts = rows.values.into_iter().filter_map(|value| match value {
+            Value::Integer(number) => Some(number.to_string()),
+            Value::Text(text) => Some(text),
+            Value::Null | Value::Real(_) | Value::Blob(_) => None,
+        });
+        texts.collect()
+    });
+    names.into_iter().zip(texts).collect()
+}
+
+impl Cluster {
+    pub(super) fn of(inner: &Inner, raft: RaftView) -> Self {
+        let members = raft.membership.members;
+        Self { id: inner.identity.id.clone(), leader: raft.leader, members }
+    }
+}

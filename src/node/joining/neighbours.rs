@@ -1,0 +1,241 @@
+//! The thread that joins, and the answers to other nodes' small questions, tied to this node.
+//!
+//! What is asked and answered is decided in `calls`, `joining` and `founding`; here are only the
+//! sockets and the handle that they need.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use serde_json::Value;
+
+use super::calls::{self, Door, Doorstep, Reach};
+use super::{Caller, Joining};
+use crate::node::clocks::{self, Reading};
+use crate::node::cluster::changes::ChangeRequest;
+use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::node::handle::Handle;
+use crate::node::messages::Event;
+use crate::node::requests::MemberError;
+use crate::node::scrub::{self, Digests};
+use crate::node::settings::{ClusterSettings, JoinAs};
+use crate::os;
+use crate::transport::{self, Own};
+
+/// What answers other nodes' questions.
+pub struct Neighbours {
+    handle: Handle,
+    own: Arc<Own>,
+    doorstep: Doorstep,
+    /// Longest silence of a node that was asked. A join is answered once it is committed.
+    silence_max: Duration,
+    join_as: Option<JoinAs>,
+    digests: Arc<Digests>,
+}
+
+impl Neighbours {
+    pub(in crate::node) fn new(
+        handle: Handle,
+        own: Arc<Own>,
+        doorstep: Doorstep,
+        settings: &ClusterSettings,
+    ) -> Self {
+        let ClusterSettings { connect_timeout: silence_max, join_as, .. } = settings.clone();
+        Self { handle, own, doorstep, silence_max, join_as, digests: Arc::default() }
+    }
+
+    /// Leaves the cluster, for good.
+    ///
+    /// # Errors
+    /// A sentence: this node may still be a member.
+    pub(in crate::node) fn leave(&self) -> Result<(), String> {
+        let own = self.doorstep.own();
+        match self.change(ChangeRequest::Remove { id: own.id.clone(), is_forced: false }) {
+            Ok(()) => return Ok(()),
+            Err(MemberError::Refused(why) | MemberError::Unknown(why)) => return Err(why),
+            Err(MemberError::NotLeader) => {}
+        }
+        let leader = self.leader().ok_or("leader not found")?;
+        let membership = self.membership();
+        let leader = membership.members.get(&leader).ok_or("the leader is no member")?;
+        let answer = self.call(&leader.raft_address, "leave", &self.doorstep.introduction())?;
+        match answer.get("leader") {
+            None => Ok(()),
+            Some(_) => Err("another node has become the leader".to_owned()),
+        }
+    }
+
+    /// Answers the question called `name`.
+    ///
+    /// # Errors
+    /// A sentence for whoever asked.
+    pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
+        match name {
+            "digest" => self.digests.answer(&self.handle, question),
+            "body" => scrub::answer_body(&self.handle, question),
+            "state" => scrub::answer_repair(&self.handle, question),
+            _ => calls::answer(name, question, &self.doorstep, self),
+        }
+    }
+
+    /// Asks another node something.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub(in crate::node) fn ask(
+        &self,
+        address: &str,
+        name: &str,
+        question: &Value,
+    ) -> Result<Value, String> {
+        self.call(address, name, question)
+    }
+
+    /// What this node says of itself when it asks something.
+    pub(in crate::node) fn introduction(&self) -> Value {
+        self.doorstep.introduction()
+    }
+
+    /// What a question would change.
+    pub fn reach(&self, name: &str, question: &Value) -> Reach {
+        calls::reach(name, question, &self.membership())
+    }
+
+    /// Who may ask: the header that carries the cluster's secret.
+    pub fn admits(&self, header: Option<&str>) -> bool {
+        self.own.admits(header)
+    }
+
+    /// Starts the thread that brings this node to its cluster, and the one that compares clocks. They
+    /// end when what is returned is dropped.
+    ///
+    /// # Errors
+    /// The system's: there is no room for a thread.
+    pub(in crate::node) fn start_joining(
+        self: &Arc<Self>,
+        mut settings: ClusterSettings,
+    ) -> std::io::Result<Sender<()>> {
+        // All nodes may be started with one list.
+        settings.join.retain(|address| *address != self.doorstep.own().raft_address);
+        let (running, stop): (Sender<()>, Receiver<()>) = bounded(0);
+        let (neighbours, stops) = (Arc::clone(self), stop.clone());
+        os::spawn("clocks", move || neighbours.compare_clocks(&stops))?;
+        let neighbours = Arc::clone(self);
+        os::spawn("joining", move || {
+            let joining = Joining {
+                settings: &settings,
+                doorstep: &neighbours.doorstep,
+                door: neighbours.as_ref(),
+                caller: neighbours.as_ref(),
+                stop: &stop,
+            };
+            if let Err(why) = joining.run() {
+                os::die(&why);
+            }
+        })?;
+        Ok(running)
+    }
+}
+
+impl Neighbours {
+    /// Compares this node's clock with those of the others until it is to stop.
+    fn compare_clocks(&self, stop: &Receiver<()>) {
+        let mut is_told = false;
+        loop {
+            let reading = self.read_clocks();
+            if let Some(reading) = reading {
+                let fault = reading.fault();
+                if let Some(fault) = fault.as_ref().filter(|_| !is_told) {
+                    log::error!("{fault}: set it right; another node is to lead until then");
+                }
+                is_told = fault.is_some();
+                self.handle.inner.board.post_clock(reading);
+            }
+            // Alone it costs nothing, and others may come.
+            let is_compared = reading.is_some() && self.membership().members.len() > 1;
+            let wait =
+                if is_compared { clocks::COMPARE_EVERY } else { clocks::FIRST_COMPARE_EVERY };
+            if !matches!(stop.recv_timeout(wait), Err(RecvTimeoutError::Timeout)) {
+                return;
+            }
+        }
+    }
+
+    /// Asks all others for the time; `None` when there are some and none answers.
+    fn read_clocks(&self) -> Option<Reading> {
+        let members = self.membership().members;
+        let own = &self.doorstep.own().id;
+        let others: Vec<&Member> = members.values().filter(|one| one.id != *own).collect();
+        let way = transport::Way { secret: self.own.secret(), tls: self.own.tls(), user: None };
+        // Time goes on while they answer: by less than counts.
+        let ask = |one: &Member| {
+            transport::call(&one.raft_address, "info", &Value::Null, way, clocks::ASK_MAX).ok()
+        };
+        let answers: Vec<Value> = thread::scope(|scope| {
+            let asked: Vec<_> = others.iter().map(|one| scope.spawn(move || ask(one))).collect();
+            asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
+        });
+        if answers.is_empty() && !others.is_empty() {
+            return None;
+        }
+        // Older versions do not say it.
+        let times: Vec<i64> = answers.iter().filter_map(|info| info["time"].as_i64()).collect();
+        let stamped = self.handle.inner.board.disk().applied_unix_milliseconds;
+        Some(Reading::of(clocks::own(), &times, stamped))
+    }
+}
+
+impl Door for Neighbours {
+    fn membership(&self) -> Membership {
+        self.handle.inner.board.with_raft(|view| view.membership.clone())
+    }
+
+    fn leader(&self) -> Option<String> {
+        self.handle.inner.board.with_raft(|view| view.leader.clone())
+    }
+
+    fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
+        self.handle.change(request)
+    }
+
+    fn found(&self, membership: Membership) -> Result<(), String> {
+        let (reply, result) = bounded(1);
+        let stopping = || "the node is stopping".to_owned();
+        let event = Event::Found { membership, reply };
+        self.handle.inner.events.send(event).map_err(|_| stopping())?;
+        result.recv().map_err(|_| stopping())?
+    }
+
+    fn met(&self, member: &Member) {
+        let is_elsewhere = self.handle.inner.board.with_raft(|view| {
+            let known = view.membership.members.get(&member.id);
+            known.is_some_and(|known| {
+                known.incarnation == member.incarnation && known.raft_address != member.raft_address
+            })
+        });
+        if is_elsewhere && is_address(&member.raft_address) {
+            let event = Event::Met { id: member.node_id(), address: member.raft_address.clone() };
+            drop(self.handle.inner.events.send(event));
+        }
+    }
+
+    fn adopted(&self, cluster: &str) {
+        self.own.set_cluster(cluster);
+    }
+}
+
+impl Caller for Neighbours {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
+        // A password goes to nobody who does not want it.
+        let join_as = self.join_as.as_ref().filter(|_| calls::needs_rights(name));
+        let user = join_as.map(|join_as| (join_as.0)()).transpose()?;
+        let way = transport::Way {
+            secret: self.own.secret(),
+            tls: self.own.tls(),
+            user: user.as_deref(),
+        };
+        let answer = transport::call(address, name, question, way, self.silence_max);
+        answer.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,76 @@
+//! Whether the cluster lives that is to be recovered by hand.
+//!
+//! A recovery is for a majority that is gone for good. While there is one, the nodes that have the
+//! file `peers.json` would begin a second history beside it. So a node that finds the file asks the
+//! others first, and leaves everything as it is if they have a leader.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::calls::Info;
+use crate::node::cluster::membership::Membership;
+use crate::node::settings::Settings;
+use crate::transport::{self, Way};
+
+/// Longest silence of a node that is asked: most are gone, and a start waits for this.
+const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// Says which node has a leader that does not know of the recovery `forced`; `None` when nobody who
+/// answers has one. `known` are the members before it.
+pub(in crate::node) fn living(
+    known: &Membership,
+    forced: &Membership,
+    settings: &Settings,
+) -> Option<String> {
+    let members = known.members.values().chain(forced.members.values());
+    let mut addresses: BTreeSet<&str> = members.map(|one| one.raft_address.as_str()).collect();
+    addresses.remove(settings.raft_address.as_str());
+    let ask = |address: &str| {
+        let cluster = &settings.cluster;
+        let way = Way { secret: cluster.secret.as_ref(), tls: cluster.tls.as_ref(), user: None };
+        let answer = transport::call(address, "info", &json!({}), way, ASK_MAX).ok()?;
+        let leader = leader_beside(&answer, forced)?;
+        Some(format!("the node at {address} follows a leader, at {leader}"))
+    };
+    thread::scope(|scope| {
+        let asked: Vec<_> =
+            addresses.into_iter().map(|address| scope.spawn(move || ask(address))).collect();
+        asked.into_iter().filter_map(|asked| asked.join().ok()?).next()
+    })
+}
+
+/// The leader that a node of the same cluster has, which does not know of the recovery.
+fn leader_beside(answer: &Value, forced: &Membership) -> Option<String> {
+    let info = Info::from_json(answer)?;
+    let is_beside = info.cluster.as_ref() == Some(&forced.cluster)
+        && info.since.is_some_and(|since| since < forced.since);
+    info.leader.filter(|_| is_beside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_leader_of_the_old_members_stands_against_a_recovery() {
+        let forced =
+            Membership { cluster: "c".to_owned(), since: 1 << 20, ..Membership::default() };
+        let member =
+            json!({ "id": "2", "incarnation": "i", "raft": "b:2", "http": "b:1", "voter": true });
+        let info = |cluster: &str, leader: Option<&str>, since: Option<u64>| {
+            let mut info =
+                json!({ "member": member, "cluster": cluster, "members": 3, "version": "1" });
+            info["leader"] = json!(leader);
+            info["since"] = json!(since);
+            leader_beside(&info, &forced)
+        };
+        assert_eq!(info("c", Some("a:2"), Some(0)).as_deref(), Some("a:2"));
+        assert_eq!(info("c", None, Some(0)), None, "it has lost its leader");
+        assert_eq!(info("c", Some("a:2"), Some(1 << 20)), None, "it was recovered too");
+        assert_eq!(info("c", Some("a:2"), None), None, "an older version");
+        assert_eq!(info("d", Some("a:2"), Some(0)), None, "another cluster");
+    }
+}

@@ -1,0 +1,181 @@
+//! The door for other nodes: what their requests become, and what is told of those to them.
+//!
+//! It runs on threads of the listener and of the links. It decides nothing: it translates, and
+//! asks the consensus thread.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crossbeam_channel::Sender;
+
+use super::board::Board;
+use super::bodies::Claims;
+use super::cluster::membership::Membership;
+use super::handle::backups;
+use super::messages::{Arrival, Copy, Event, Order, Pinned};
+use crate::db::mark::Standing;
+use crate::db::pages::{Journal, Pages};
+use crate::db::readers::Readers;
+use crate::raft::{Configuration, EntryId, Index, Message, NodeId, Term};
+use crate::storage::Entry;
+use crate::transport::{
+    BodySource, Events, Inbox, Known, ReceivedSnapshot, SnapshotSource, SnapshotStream,
+};
+
+/// What requests of other nodes are translated with.
+pub(super) struct Gate {
+    pub(super) events: Sender<Event>,
+    pub(super) board: Arc<Board>,
+    pub(super) claims: Arc<Claims>,
+}
+
+impl Gate {
+    /// Whoever is told nothing any more is stopping.
+    fn tell(&self, event: Event) {
+        drop(self.events.send(event));
+    }
+}
+
+impl Events for Gate {
+    fn received(&self, from: &NodeId, message: Message) {
+        let from = from.clone();
+        self.tell(Event::Message(Arrival { from, message, entries: Vec::new(), reply: None }));
+    }
+
+    fn append_ended(&self, to: &NodeId) {
+        self.tell(Event::AppendEnded { to: to.clone() });
+    }
+
+    fn snapshot_ended(&self, to: &NodeId, sent: Option<EntryId>) {
+        self.tell(Event::CopyEnded { to: to.clone(), sent });
+    }
+
+    fn body_held(&self, to: &NodeId, sha256: &str) {
+        self.tell(Event::BodyHeld { by: to.clone(), sha256: sha256.to_owned() });
+    }
+
+    fn reachable(&self, to: &NodeId) {
+        log::info!("{to} can be reached");
+    }
+
+    fn unreachable(&self, to: &NodeId, is_refused: bool) {
+        self.tell(Event::Unreachable { from: to.clone(), is_refused });
+    }
+
+    fn removed(&self, _by: &NodeId, membership_index: Index) {
+        self.tell(Event::Removed { index: membership_index });
+    }
+}
+
+impl Inbox for Gate {
+    fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
+        self.board.with_raft(|view| {
+            let knows = view.membership.members.values().any(|one| one.node_id() == *sender);
+            // Who knows of later members than this node does may be one of them. Who hands over a
+            // body does not say.
+            let is_behind = (1..view.membership_index).contains(&membership_index);
+            let is_settled = view.membership_index <= view.commit;
+            if !knows && is_behind && is_settled {
+                Known::Removed { index: view.membership_index }
+            } else {
+                Known::Member
+            }
+        })
+    }
+
+    fn configuration(&self, membership: &[u8]) -> Option<Configuration> {
+        Membership::decode(membership).map(|members| members.configuration())
+    }
+
+    fn configuration_by(&self, entry: &Entry) -> Option<Configuration> {
+        let members = Membership::decode(&entry.body)?;
+        let members = self.board.with_raft(|view| members.after(&view.membership, entry.id.term));
+        Some(members.configuration())
+    }
+
+    fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
+        self.tell(Event::Message(Arrival { from, message, entries, reply: Some(reply) }));
+    }
+
+    fn holds_body(&self, sha256: &str) -> bool {
+        self.claims.visit(sha256)
+    }
+
+    fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
+        // It stays for as long as its leader may ask again.
+        if !self.claims.visit(sha256) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let path = self.claims.path_to_use(sha256)?.ok_or(io::ErrorKind::NotFound)?;
+        std::fs::read(path).map(Arc::from)
+    }
+
+    fn body_received(&self, path: PathBuf, sha256: &str, _bytes: u64) -> io::Result<()> {
+        self.claims.receive(sha256, &path)
+    }
+
+    fn snapshot_coming(&self, from: &NodeId, received: u64, bytes: u64) {
+        self.board.copying().post_incoming(from, received, bytes);
+    }
+
+    fn snapshot_received(
+        &self,
+        from: NodeId,
+        term: Term,
+        snapshot: ReceivedSnapshot,
+        reply: Sender<Message>,
+    ) {
+        match Standing::decode(&snapshot.settings) {
+            Some(standing) if standing.applied == snapshot.last => {
+                let copy = Copy { file: snapshot.path, standing };
+                self.tell(Event::Copy { from, term, copy, reply });
+            }
+            _ => {
+                log::error!("{from} has sent a database of another version: it is not used");
+                std::fs::remove_file(&snapshot.path).ok();
+            }
+        }
+    }
+}
+
+impl BodySource for Claims {
+    fn open(&self, sha256: &str) -> io::Result<(u64, File)> {
+        let path = self.path_of(sha256).ok_or(io::ErrorKind::NotFound)?;
+        let file = File::open(path)?;
+        Ok((file.metadata()?.len(), file))
+    }
+}
+
+/// Where copies of this node's database come from.
+pub(super) struct Copies {
+    pub(super) orders: Sender<Order>,
+    pub(super) readers: Arc<Readers>,
+    pub(super) board: Arc<Board>,
+}
+
+impl SnapshotSource for Copies {
+    fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
+        // Before the pin, so that no checkpoint in between drops what the copy will need.
+        self.board.copying().begin(to, self.board.disk().applied.index);
+        self.open()
+    }
+
+    fn open(&self) -> io::Result<SnapshotStream> {
+        if let Some(damage) = self.board.damage() {
+            let text = format!("the database of this node is damaged: {damage}");
+            return Err(io::Error::other(text));
+        }
+        let pinned = backups::pin_for_member(&self.readers, &self.orders);
+        let Pinned { snapshot, standing } = pinned.map_err(io::Error::other)?;
+        let bytes = snapshot.bytes();
+        Ok(SnapshotStream {
+            last: standing.applied,
+            membership: standing.membership.clone(),
+            settings: standing.encode(),
+            bytes,
+            reader: Box::new(Pages::new(snapshot, Journal::Wal)?),
+        })
+    }
+}

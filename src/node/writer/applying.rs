@@ -1,0 +1,378 @@
+//! The writer's third step: committed entries into SQLite, each exactly once and in order.
+//!
+//! An entry that cannot be applied for a reason of this node's own (its disk is full) is not
+//! answered and not skipped: the writer keeps it, says so, and tries again.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::time::Duration;
+
+use super::Writer;
+use crate::command::{Changes, Command, Pages, Stamp, Work};
+use crate::db::apply::Task;
+use crate::db::drafting::{PagesTask, Written};
+use crate::db::fault::{Fault, FaultKind};
+use crate::db::outcome::{Outcome, StatementResult};
+use crate::node::directory::skipped;
+use crate::node::flaw::{Flaw, planted};
+use crate::node::proposals::{NewEntry, Reply};
+use crate::node::requests::Answer;
+use crate::os;
+use crate::raft::{EntryId, EntryKind, Index};
+use crate::stats::{self, Stat};
+
+/// Entries in one SQLite transaction: enough to spread the cost of a commit, few enough that the
+/// first of them is answered soon.
+const ENTRIES_PER_TRANSACTION: usize = 512;
+
+/// Errors of the disk in a row, some of a second apart, after which it is not tried again.
+const TROUBLES_MAX: u32 = 5;
+
+/// Bytes of changes in one SQLite transaction, for the same reasons.
+const PAGES_BYTES_PER_TRANSACTION: usize = 1 << 20;
+
+/// Time until what this node could not do is tried again.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// Bytes read at a time of changes that are in a body.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Why a database is not restored.
+const NOT_EMPTY: &str = "the database is not empty";
+
+/// What came of entries that were applied.
+struct Done {
+    /// Of each of them.
+    outcomes: Vec<Vec<Outcome>>,
+    /// The last one's time.
+    stamp: Option<Stamp>,
+    /// Which of them were made from a draft that has come to nothing; empty: none.
+    void: Vec<bool>,
+}
+
+impl Done {
+    /// One entry that has changed nothing.
+    fn nothing(outcomes: Vec<Outcome>) -> Self {
+        Self { outcomes: vec![outcomes], stamp: None, void: Vec::new() }
+    }
+}
+
+impl Writer {
+    /// Whether something waits to be applied that was committed amid a statement.
+    pub(super) fn can_apply(&self) -> bool {
+        let is_stalled = self.hold.is_some() || self.retry_at.is_some();
+        !is_stalled && self.saver().commit > self.machine.applied().index
+    }
+
+    /// Applies all that is committed, as far as this node can.
+    pub(super) fn apply_committed(&mut self) {
+        if self.is_held() {
+            return;
+        }
+        if self.retry_at.is_some_and(|at| os::now() < at) {
+            return;
+        }
+        let mut entries_max = if self.retry_at.is_some() { 1 } else { ENTRIES_PER_TRANSACTION };
+        loop {
+            let commit = self.saver().commit;
+            let next = self.machine.applied().index + 1;
+            if next > commit {
+                return;
+            }
+            self.pin_due();
+            match self.apply_next(next, entries_max.min(self.entries_before_pin())) {
+                Ok(()) => self.recover(),
+                // One entry must not keep those before it from being applied.
+                Err(fault)
+                    if entries_max > 1
+                        && !fault.needs_restart
+                        && self.machine.applied().index + 1 < commit =>
+                {
+                    entries_max = 1;
+                }
+                Err(fault) => {
+                    self.stall(&fault);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Applies the entry at `next`, or as many from there on as fit into one transaction.
+    fn apply_next(&mut self, next: Index, entries_max: usize) -> Result<(), Fault> {
+        // Taken out, since more may be saved while they are applied.
+        let mut run = self.saver().take_run(next, entries_max);
+        let began = os::now();
+        let done = self.apply_run(&run);
+        self.upkeep.note_applying(os::since(began));
+        let done = done.map(|done| self.finish(done, &mut run));
+        self.saver().pending.put_front(run);
+        done
+    }
+
+    fn apply_run(&mut self, run: &VecDeque<NewEntry>) -> Result<Done, Fault> {
+        let mut commands = Vec::new();
+        let mut bytes = 0;
+        for new in run {
+            let id = new.entry.id;
+            let Some(command) = command_of(new) else { break };
+            if self.is_skipped(id.index, &command) || bytes > PAGES_BYTES_PER_TRANSACTION {
+                break;
+            }
+            let begins = commands.first().is_none_or(|(_, first): &(_, Cow<'_, Command>)| {
+                std::mem::discriminant(&first.work) == std::mem::discriminant(&command.work)
+            });
+            let shares = can_share(&command.work);
+            let is_alone = commands.is_empty() && matches!(command.work, Work::Pages(_));
+            if !begins || !(shares || is_alone) {
+                break;
+            }
+            bytes += if matches!(command.work, Work::Pages(_)) { new.entry.body.len() } else { 0 };
+            commands.push((id, command));
+            if !shares {
+                break;
+            }
+        }
+        match commands.first().map(|(_, first)| &first.work) {
+            None => self.apply_single(&run[0]),
+            Some(Work::Pages(_)) => self.write_pages(run, &commands),
+            Some(_) => self.apply_batches(&commands),
+        }
+    }
+
+    /// Whether it is passed over by hand.
+    fn is_skipped(&self, index: Index, command: &Command) -> bool {
+        skipped::names(&self.skipped, index, &command.work)
+    }
+
+    /// Runs the SQL of entries that the first releases have made.
+    fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<Done, Fault> {
+        let tasks: Vec<Task<'_>> = commands
+            .iter()
+            .filter_map(|(id, command)| match &command.work {
+                Work::Batch(batch) => Some(Task { id: *id, stamp: command.stamp, batch }),
+                _ => None,
+            })
+            .collect();
+        let applied = self.machine.apply(&tasks)?;
+        let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
+        let outcomes = applied.into_iter().map(|one| one.outcomes).collect();
+        Ok(Done { outcomes, stamp, void: Vec::new() })
+    }
+
+    /// Writes what leaders' transactions have changed.
+    fn write_pages(
+        &mut self,
+        run: &VecDeque<NewEntry>,
+        commands: &[(EntryId, Cow<'_, Command>)],
+    ) -> Result<Done, Fault> {
+        let mut sources = Vec::with_capacity(commands.len());
+        for (new, (_, command)) in run.iter().zip(commands) {
+            let Work::Pages(pages) = &command.work else { unreachable!("they are all alike") };
+            sources.push((self.changes_of(new, pages)?, pages, command.stamp, new.entry.id));
+        }
+        let task = |(changes, pages, stamp, id)| PagesTask { id, stamp, pages, changes };
+        let mut tasks: Vec<PagesTask<'_>> = sources
+            .iter_mut()
+            .map(|(changes, pages, stamp, id)| task((changes.as_mut(), *pages, *stamp, *id)))
+            .collect();
+        let written = self.machine.write_pages(&mut tasks)?;
+        if written == [Written::Differs] {
+            return Err(self.found_different());
+        }
+        let stamp = tasks[..written.len()].last().map(|task| task.stamp);
+        let outcomes = vec![Vec::new(); written.len()];
+        let void = written.into_iter().map(|one| one == Written::Void).collect();
+        Ok(Done { outcomes, stamp, void })
+    }
+
+    fn changes_of<'e>(
+        &self,
+        new: &'e NewEntry,
+        pages: &Pages,
+    ) -> Result<Box<dyn BufRead + 'e>, Fault> {
+        Ok(match &pages.changes {
+            Changes::Here(range) => Box::new(&new.entry.body[range.clone()]),
+            Changes::InBody(sha256) => {
+                let path = self.saver().bodies.path(sha256)?;
+                let file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
+                Box::new(BufReader::with_capacity(BUFFER_BYTES, file))
+            }
+        })
+    }
+
+    /// What this node has made of the log must be what the others have. If it is not, nothing of it is
+    /// shown any more, and the leader's database is to take its place.
+    fn found_different(&mut self) -> Fault {
+        let next: Index = self.machine.applied().index + 1;
+        let what = format!("its pages are not those that entry {next} was made from");
+        if self.board.damage().is_none() {
+            self.board.post_damage(Some(what.clone()));
+        }
+        self.upkeep.ask_for_repair();
+        Fault::damaged(&what)
+    }
+
+    /// Applies an entry that cannot share a transaction, or that changes nothing.
+    fn apply_single(&mut self, new: &NewEntry) -> Result<Done, Fault> {
+        let entry = &new.entry;
+        let id = entry.id;
+        let Some(command) = command_of(new) else {
+            if entry.kind == EntryKind::Membership {
+                let text = String::from_utf8_lossy(&entry.body).into_owned();
+                self.machine.set_membership(text);
+            }
+            self.machine.skip(id, None);
+            return Ok(Done::nothing(Vec::new()));
+        };
+        if self.is_skipped(id.index, &command) {
+            log::warn!("entry {} is passed over, as {} says", id.index, skipped::NAME);
+            self.machine.skip(id, None);
+            return Ok(Done::nothing(vec![failed(skipped::SKIPPED.to_owned())]));
+        }
+        let stamp = command.stamp;
+        let outcomes = match &command.work {
+            Work::Read => {
+                self.machine.skip(id, Some(stamp));
+                Vec::new()
+            }
+            // Decided here, where every node decides alike: whatever was written before the entry
+            // counts, whoever wrote it.
+            Work::Load { only_if_empty: true, .. } if !self.machine.is_empty()? => {
+                self.machine.skip(id, Some(stamp));
+                vec![failed(NOT_EMPTY.to_owned())]
+            }
+            Work::Load { sha256, .. } => self.load(id, stamp, sha256)?,
+            Work::Script { sha256 } => {
+                let body = self.saver().bodies.path(sha256)?;
+                vec![self.machine.run_script(id, stamp, &body)?]
+            }
+            Work::Begin { changed, pages } => {
+                let begun = self.machine.begin_pages(id, stamp, (*changed, *pages))?;
+                if begun == Written::Differs {
+                    return Err(self.found_different());
+                }
+                Vec::new()
+            }
+            Work::Pages(_) | Work::Batch(_) => unreachable!("these share a transaction"),
+        };
+        Ok(Done { outcomes: vec![outcomes], stamp: Some(stamp), void: Vec::new() })
+    }
+
+    /// Makes a body the database; no outcome is a good one.
+    fn load(&mut self, id: EntryId, stamp: Stamp, sha256: &str) -> Result<Vec<Outcome>, Fault> {
+        let file = self.saver().bodies.use_up(sha256, id.index)?;
+        let replaced = self.machine.replace(id, stamp, file.path());
+        self.saver().bodies.end_use(sha256, &file, matches!(replaced, Ok(Ok(()))));
+        if let Err(unusable) = replaced? {
+            return Ok(vec![failed(unusable)]);
+        }
+        stats::add(Stat::NumRestores, 1);
+        // First, so that whoever learns of the load may load the same file again.
+        self.after_load(id);
+        // What was wrong with the old file is not wrong with the new one.
+        self.board.post_damage(None);
+        Ok(Vec::new())
+    }
+
+    /// Lets go of the entries that were applied, and answers whoever waits for them.
+    fn finish(&mut self, done: Done, run: &mut VecDeque<NewEntry>) {
+        let Done { outcomes, stamp, void } = done;
+        let applied = self.machine.applied();
+        let standing = self.machine.standing();
+        self.board.post_disk(|disk| {
+            disk.applied = applied;
+            disk.foreign_keys = standing.settings.foreign_keys;
+            disk.changed = standing.changed;
+            disk.changed_seed = standing.changed_seed;
+            if let Some(stamp) = stamp {
+                disk.applied_unix_milliseconds = stamp.unix_milliseconds;
+            }
+        });
+        self.board.catch_up(applied.index);
+        let count = outcomes.len();
+        let void = void.into_iter().chain(std::iter::repeat(false));
+        for ((outcomes, new), is_void) in outcomes.into_iter().zip(run.drain(..count)).zip(void) {
+            new.settle(&self.board);
+            if let Some(waiting) = new.waiting {
+                if is_void
+                    && !planted(Flaw::AnswersForVoid)
+                    && let Reply::Each(runs) = waiting.reply
+                {
+                    self.run_again(runs);
+                    continue;
+                }
+                waiting.answer(Ok(Answer { index: new.entry.id.index, outcomes }));
+            }
+        }
+    }
+
+    fn stall(&mut self, fault: &Fault) {
+        if fault.kind == FaultKind::Stopped && self.board.is_stopping() {
+            if self.retry_at.is_none() {
+                log::info!("stopped amid an entry; the next start applies it from its beginning");
+            }
+            self.retry_at = Some(os::now() + RETRY_AFTER);
+            return;
+        }
+        self.end_if_hopeless(fault);
+        let next: Index = self.machine.applied().index + 1;
+        if self.retry_at.is_none() {
+            log::error!("entry {next} cannot be applied: {fault}; trying again until it can");
+        }
+        self.retry_at = Some(os::now() + RETRY_AFTER);
+        self.board.post_fault(Some(fault.clone()));
+        if fault.kind == FaultKind::DiskFull {
+            // It may take as much room as what is to be written.
+            self.machine.drop_draft();
+            self.met_full_disk();
+        }
+    }
+
+    /// Ends the process where trying again cannot help, or has not: a disk that gives errors, or
+    /// that the system has made read-only, is not one to go on with.
+    pub(super) fn end_if_hopeless(&mut self, fault: &Fault) {
+        self.troubles += u32::from(fault.kind == FaultKind::InputOutput);
+        if fault.needs_restart || self.troubles >= TROUBLES_MAX {
+            os::die_of_disk(&format!("{}: {fault}", self.machine.folder().display()));
+        }
+    }
+
+    fn recover(&mut self) {
+        self.troubles = 0;
+        if self.retry_at.take().is_some() {
+            log::info!("applying goes on at entry {}", self.machine.applied().index);
+            self.board.post_fault(None);
+        }
+    }
+}
+
+/// Whether entries like this one can share a transaction.
+fn can_share(work: &Work) -> bool {
+    matches!(work, Work::Batch(_) | Work::Pages(Pages { changes: Changes::Here(_), .. }))
+}
+
+/// What an entry asks for; `None` when it is not for the state machine.
+fn command_of(pending: &NewEntry) -> Option<Cow<'_, Command>> {
+    let entry = &pending.entry;
+    if entry.kind != EntryKind::Command {
+        return None;
+    }
+    if let Some(waiting) = &pending.waiting {
+        return Some(Cow::Borrowed(&waiting.command));
+    }
+    match Command::decode(&entry.body) {
+        Ok(command) => Some(Cow::Owned(command)),
+        Err(error) => os::die(&format!(
+            "entry {} cannot be read: {error}; was it written by a later version?",
+            entry.id.index
+        )),
+    }
+}
+
+/// What is answered for a file that every node finds unusable.
+fn failed(text: String) -> Outcome {
+    Outcome { result: StatementResult::Failed(text), seconds: None }
+}

@@ -1,0 +1,288 @@
+//! Room on the disk: how much there is, what is refused for want of it, and how more is made.
+//!
+//! Three lines of defence, each for when the one before did not hold:
+//!
+//! 1. A leader refuses what is new as soon as less than `-disk-free-min` is free, so that what is
+//!    in the log already can be applied and checkpointed; it hands leadership to others (`peers`).
+//!    A follower takes no more of its leader's entries below half of that.
+//! 2. Whoever is short of room makes a checkpoint at once and gives back what only makes later
+//!    writes quicker: the length of the WAL, the log behind it.
+//! 3. What finds the disk full all the same gives up the reserve, so that the second can be done.
+//!
+//! All of it ends by itself when there is room again. Pages that deletes have freed inside of the
+//! database count as room up to a half: what is written next goes there, and only the log and the
+//! WAL need any of the disk.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::Writer;
+use super::saving::Shortage;
+use crate::db::fault::{Fault, FaultKind};
+use crate::node::settings::DiskLimits;
+use crate::node::status::{BYTES_EACH, DiskStatus};
+use crate::os;
+use crate::raft::Index;
+use crate::storage::LogError;
+use crate::storage::reserve::Reserve;
+
+/// Time between two attempts at making room, and at taking up the reserve again.
+const AGAIN_AFTER: Duration = Duration::from_secs(2);
+
+/// How long making room waits for readers that stand in its way: writes are refused anyhow.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+/// The writer's view of the disk.
+pub(super) struct DiskSpace {
+    folder: PathBuf,
+    reserve: Reserve,
+    status: DiskStatus,
+    /// When the reserve was last given up, or could not be taken up.
+    given_up_at: Option<Instant>,
+    tried_at: Option<Instant>,
+    /// The last entry when all was done that makes room.
+    relieved_at: Option<Index>,
+    /// Whether it was said that the disk is full.
+    has_said: bool,
+}
+
+impl DiskSpace {
+    pub(super) fn new(folder: &Path, reserve: Reserve, limits: DiskLimits) -> Self {
+        let status = DiskStatus {
+            free_bytes_min: limits.free_bytes_min,
+            reserve_bytes: reserve.bytes(),
+            ..DiskStatus::default()
+        };
+        Self {
+            folder: folder.to_owned(),
+            reserve,
+            status,
+            given_up_at: None,
+            tried_at: None,
+            relieved_at: None,
+            has_said: false,
+        }
+    }
+
+    pub(super) fn free_bytes_min(&self) -> u64 {
+        self.status.free_bytes_min
+    }
+
+    /// Whether hardly anything is left.
+    pub(super) fn is_full(&self) -> bool {
+        self.status.free_bytes < self.status.free_bytes_min / 4 || self.has_said
+    }
+
+    /// Whether so much was appended that what is known of the disk is old.
+    fn is_stale(&self, unseen_bytes: u64) -> bool {
+        unseen_bytes.saturating_mul(BYTES_EACH) > self.status.free_bytes_min / 8
+    }
+
+    /// What cannot be asked is no reason to refuse anything.
+    fn look(&mut self, pending_bytes: u64, spare_bytes: impl FnOnce() -> u64) {
+        let free_bytes = os::free_bytes(&self.folder).unwrap_or(u64::MAX);
+        self.status.free_bytes = free_bytes.saturating_sub(pending_bytes);
+        let is_near = self.status.free_bytes < self.status.free_bytes_min.saturating_mul(2);
+        self.status.spare_bytes = if is_near { spare_bytes() } else { 0 };
+        self.status.is_short = self.status.judge();
+        self.status.is_reserve_held = self.reserve.is_held();
+    }
+
+    fn is_time(at: Option<Instant>) -> bool {
+        at.is_none_or(|at| os::since(at) >= AGAIN_AFTER)
+    }
+
+    /// Takes up the reserve where that leaves enough, so that it need not be given up at once.
+    fn keep_reserve(&mut self) {
+        let DiskStatus { free_bytes, free_bytes_min, reserve_bytes, .. } = self.status;
+        let enough = reserve_bytes.saturating_mul(2).saturating_add(free_bytes_min / 2 * 3);
+        if self.reserve.is_held() || free_bytes < enough || !Self::is_time(self.given_up_at) {
+            return;
+        }
+        if let Err(error) = self.reserve.make() {
+            log::warn!("there is no reserve on the disk: {error}");
+            self.given_up_at = Some(os::now());
+        }
+        self.status.is_reserve_held = self.reserve.is_held();
+    }
+
+    fn give_up_reserve(&mut self) -> bool {
+        if !self.reserve.is_held() {
+            return false;
+        }
+        match self.reserve.give_up() {
+            Ok(()) => log::warn!("the disk is full: the reserve is given up to make room"),
+            Err(error) => log::error!("the reserve cannot be given up: {error}"),
+        }
+        self.given_up_at = Some(os::now());
+        self.status.is_reserve_held = self.reserve.is_held();
+        !self.reserve.is_held()
+    }
+}
+
+impl Writer {
+    /// Looks how much room there is, and does what that calls for.
+    pub(super) fn look_at_room(&mut self) {
+        let was_short = self.room.status.is_short;
+        self.look();
+        let DiskStatus { free_bytes, free_bytes_min, is_short, .. } = self.room.status;
+        if is_short && !was_short {
+            log::error!(
+                "only {free_bytes} bytes are free on the disk, less than {free_bytes_min} \
+                 (-disk-free-min): writes are refused until there is room"
+            );
+        }
+        if was_short && !is_short {
+            log::info!("{free_bytes} bytes are free on the disk: writes go on");
+        }
+        if is_short {
+            self.relieve();
+        } else {
+            self.room.keep_reserve();
+        }
+        self.post_room();
+    }
+
+    /// After a write has found no room: the reserve is for this. Whether to say so.
+    pub(super) fn met_full_disk(&mut self) -> bool {
+        let is_news = !std::mem::replace(&mut self.room.has_said, true);
+        if self.room.give_up_reserve() {
+            self.room.relieved_at = None;
+            self.room.tried_at = None;
+        }
+        self.relieve();
+        self.look_at_room();
+        is_news
+    }
+
+    /// After what was ordered has been saved, or has not.
+    pub(super) fn note_shortage(&mut self, shortage: Shortage) {
+        if shortage.has_refused && !std::mem::replace(&mut self.room.has_said, true) {
+            log::error!("no entries of the leader are taken until there is room on the disk");
+        }
+        if let Some(error) = shortage.is_full {
+            if self.met_full_disk() {
+                log::error!("{error}; nothing is lost, writing goes on when there is space");
+            }
+        } else if !shortage.has_refused {
+            let unseen_bytes = self.saver().unseen_bytes;
+            self.room.has_said &= self.room.status.is_short || unseen_bytes == 0;
+            if self.room.is_stale(unseen_bytes) {
+                self.look_at_room();
+            }
+        }
+    }
+
+    /// Gives up the reserve if what is to be written now may not find room without.
+    pub(super) fn open_reserve(&mut self) {
+        self.look_at_room();
+        if self.room.status.free_bytes < self.room.status.free_bytes_min / 2 {
+            self.room.give_up_reserve();
+            self.look_at_room();
+        }
+    }
+
+    /// Makes room by writing: a checkpoint, so that WAL and log can be given back.
+    pub(super) fn relieve(&mut self) {
+        let applied = self.machine.applied().index;
+        let is_done = self.room.relieved_at == Some(applied);
+        if is_done || !DiskSpace::is_time(self.room.tried_at) {
+            return;
+        }
+        self.room.tried_at = Some(os::now());
+        let made = self.make_room();
+        let made = match made {
+            Err(fault) if fault.kind == FaultKind::DiskFull && self.room.give_up_reserve() => {
+                self.make_room()
+            }
+            made => made,
+        };
+        match made {
+            Ok(true) => self.room.relieved_at = Some(applied),
+            // A reader is in the way.
+            Ok(false) => {}
+            Err(fault) => log::warn!("no room could be made: {fault}; trying again"),
+        }
+        self.look();
+    }
+
+    fn look(&mut self) {
+        self.saver().unseen_bytes = 0;
+        let machine = &mut self.machine;
+        let pending_bytes = machine.pending_bytes().unwrap_or(0);
+        self.room.look(pending_bytes, || machine.spare_bytes().unwrap_or(0));
+    }
+
+    /// False: a reader needs what is in the WAL.
+    fn make_room(&mut self) -> Result<bool, Fault> {
+        let trailing = self.tail_when_short();
+        let is_complete = self.checkpoint(trailing, PATIENCE)?;
+        if is_complete {
+            self.machine.shrink_wal()?;
+        }
+        let given_back = self.saver().log.give_back();
+        match given_back {
+            Ok(()) => Ok(is_complete),
+            Err(error @ LogError::Full { .. }) => Err(Fault::disk_full(&error.to_string())),
+            Err(error) => os::die_of_disk(&error.to_string()),
+        }
+    }
+
+    /// Shows how much room there is, and how large that lets the database become.
+    pub(super) fn post_room(&mut self) {
+        self.board.post_room(self.room.status);
+        self.post_database_bytes_max();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIN: u64 = 16 << 20;
+
+    fn status(free_bytes: u64, is_short: bool) -> DiskStatus {
+        DiskStatus { free_bytes, free_bytes_min: MIN, is_short, ..DiskStatus::default() }
+    }
+
+    fn with_spare(status: DiskStatus, spare_bytes: u64) -> DiskStatus {
+        DiskStatus { spare_bytes, ..status }
+    }
+
+    #[test]
+    fn being_short_ends_later_than_it_begins() {
+        assert!(!status(MIN, false).judge());
+        assert!(status(MIN - 1, false).judge());
+        assert!(status(MIN + MIN / 4 - 1, true).judge());
+        assert!(!status(MIN + MIN / 4, true).judge());
+        assert!(!DiskStatus::default().judge(), "nothing is asked for");
+    }
+
+    #[test]
+    fn freed_pages_count_as_room_up_to_a_half() {
+        assert!(!with_spare(status(MIN / 2, false), MIN).judge());
+        assert!(with_spare(status(MIN / 2 - 1, false), u64::MAX).judge());
+        assert!(
+            with_spare(status(MIN * 3 / 4, true), MIN / 4).judge(),
+            "half of it, and a little more"
+        );
+        assert!(!with_spare(status(MIN * 3 / 4, true), MIN / 2).judge());
+    }
+
+    #[test]
+    fn what_is_written_to_freed_pages_is_let_in() {
+        assert!(status(MIN / 2, false).refusal(100).is_some());
+        assert_eq!(with_spare(status(MIN / 2 + 1000, false), MIN).refusal(100), None);
+    }
+
+    #[test]
+    fn what_waits_to_be_written_has_no_room_any_more() {
+        assert_eq!(status(MIN, false).refusal(0), None);
+        assert!(status(MIN, false).refusal(1).is_some());
+        assert!(status(4 * MIN, false).refusal(MIN + 1).is_some());
+        assert_eq!(status(4 * MIN, false).refusal(MIN), None);
+        assert!(
+            status(u64::MAX, true).refusal(0).is_some_and(|why| why.contains("-disk-free-min"))
+        );
+    }
+}

@@ -1,0 +1,232 @@
+//! The writer thread: the only one that writes, to the Raft log and to SQLite.
+//!
+//! Whatever has queued up while it was busy is one batch: one log write, one sync, one SQLite
+//! transaction. So a slow disk makes larger batches, and nothing needs tuning. It must never
+//! answer for an entry that its own log does not hold durably, and never apply one.
+//!
+//! One turn, in the one safe order:
+//!
+//! 1. gather: take every order that waits (`saving`);
+//! 2. save: append to the log, sync once, tell the consensus thread (`saving`);
+//! 3. apply: write what is committed into the database, answer whoever waits (`applying`);
+//! 4. run: what clients ask of a leader, whose changes become entries (`running`);
+//! 5. attend: pin snapshots, make checkpoints when they are due (`upkeep`).
+
+mod applying;
+mod detaching;
+mod disk_space;
+mod holding;
+mod named_bodies;
+mod pace;
+mod pending;
+mod running;
+mod saving;
+mod upkeep;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use self::named_bodies::NamedBodies;
+use super::directory::Directory;
+use super::settings::Settings;
+use crate::storage::lock::DirectoryLock;
+use crossbeam_channel::Receiver;
+
+use self::detaching::Detaching;
+use self::disk_space::DiskSpace;
+use self::saving::Saver;
+use self::upkeep::{Policy, Upkeep};
+use super::board::Board;
+use super::bodies::discard;
+use super::consensus::Turns;
+use super::messages::{Hold, Install, Order, PinAt, Wires};
+use crate::command::Stamp;
+use crate::db::meanwhile::do_meanwhile;
+use crate::db::state_machine::StateMachine;
+use crate::os;
+use crate::raft::Index;
+
+/// The thread's state.
+pub(super) struct Writer {
+    /// Written to amid a statement, too: nothing may hold it while SQLite is at work, but where the
+    /// log must not move.
+    saver: Arc<Mutex<Saver>>,
+    machine: StateMachine,
+    board: Arc<Board>,
+    upkeep: Upkeep,
+    room: DiskSpace,
+    /// Errors of the disk since something last worked.
+    troubles: u32,
+    /// When to try again what this node could not apply.
+    retry_at: Option<Instant>,
+    /// Those who wait for a snapshot at one entry.
+    pins_at: Vec<PinAt>,
+    /// A copy of the leader's database is to take the place of this one.
+    hold: Option<Hold>,
+    /// Entries that are passed over by hand.
+    skipped: BTreeSet<Index>,
+    /// Held by each entry under way that holds what was run here.
+    under_way: Arc<()>,
+    /// So many requests are run one by one: one of them has met a fault.
+    careful: usize,
+    /// The last stamp that was given here.
+    stamped: Stamp,
+    /// Time was set back, and the database has yet to learn of it.
+    is_set_back: bool,
+    /// Where it places what it has run.
+    consensus: Turns,
+    /// An entry whose changes are handed to the others first.
+    detaching: Option<Detaching>,
+}
+
+impl Writer {
+    /// Takes over the log and the database. The caller must keep the lock until the node has stopped.
+    pub(super) fn new(
+        directory: Directory,
+        settings: &Settings,
+        wires: &Wires,
+        orders: Receiver<Order>,
+        consensus: Turns,
+    ) -> (Self, DirectoryLock) {
+        let Directory { lock, reserve, log, machine, claims, named_bodies, skipped, .. } =
+            directory;
+        let applied = machine.applied();
+        let bodies = NamedBodies::new(claims, named_bodies, wires.tasks.clone());
+        let saver = Saver::new(log, applied.index, bodies, orders, wires);
+        let writer = Self {
+            saver: Arc::new(Mutex::new(saver)),
+            board: Arc::clone(&wires.board),
+            upkeep: Upkeep::new(policy(settings), applied, wires.tasks.clone()),
+            room: DiskSpace::new(&settings.directory, reserve, settings.disk),
+            troubles: 0,
+            machine,
+            retry_at: None,
+            pins_at: Vec::new(),
+            hold: None,
+            skipped,
+            under_way: Arc::new(()),
+            stamped: Stamp { seed: os::random_u64(), ..Stamp::default() },
+            is_set_back: false,
+            consensus,
+            detaching: None,
+            careful: 0,
+        };
+        (writer, lock)
+    }
+
+    /// Runs until told to stop.
+    pub(super) fn run(mut self) {
+        self.board.post_writer_thread(os::thread_id());
+        let saver = Arc::clone(&self.saver);
+        do_meanwhile(move || {
+            if let Ok(mut saver) = saver.try_lock() {
+                saver.look_in();
+            }
+        });
+        self.begin();
+        while !self.turn(self.idle_max()) {}
+        self.end();
+    }
+
+    /// Before the first turn.
+    pub(super) fn begin(&mut self) {
+        self.post();
+        self.look_at_room();
+    }
+
+    /// After the last turn.
+    fn end(&mut self) {
+        self.last_checkpoint();
+        self.machine.save_sums();
+    }
+
+    /// The log's end, and what waits for it.
+    fn saver(&self) -> MutexGuard<'_, Saver> {
+        os::lock(&self.saver)
+    }
+
+    /// One batch, for which it waits so long; true: there will be no other.
+    pub(super) fn turn(&mut self, wait_max: Duration) -> bool {
+        let wait_max = if self.can_apply() { Duration::ZERO } else { wait_max };
+        self.saver().await_orders(wait_max);
+        self.save();
+        self.apply_committed();
+        self.saver().take_orders();
+        self.run_requests();
+        loop {
+            let visit = self.saver().next_visit();
+            let Some(visit) = visit else { break };
+            self.attend(visit);
+        }
+        self.keep_up();
+        self.saver().is_over()
+    }
+
+    /// How long nothing may happen before upkeep looks around, or a fault is tried again.
+    fn idle_max(&self) -> Duration {
+        if self.detaching.is_some() {
+            return detaching::LOOK_EVERY;
+        }
+        let upkeep = self.upkeep.idle_max();
+        let until = |at: Instant| at.saturating_duration_since(os::now());
+        self.retry_at.map_or(upkeep, |at| upkeep.min(until(at)))
+    }
+
+    /// Makes everything durable that was ordered.
+    fn save(&mut self) {
+        loop {
+            let install = self.saver().save(true);
+            let Some(install) = install else { break };
+            self.install(install);
+        }
+        let shortage = self.saver().take_shortage();
+        self.note_shortage(shortage);
+    }
+
+    /// Puts the leader's database in the place of the own one, and begins the log behind it. The
+    /// mark comes first and says that the log begins there, should a crash come between.
+    fn install(&mut self, install: Install) {
+        let last = install.standing.applied;
+        let Install { file, standing } = install;
+        // What is ordered next belongs behind the copy: nothing may be written to the log before.
+        let mut saver = os::lock(&self.saver);
+        if let Err(fault) = self.machine.install(&file, standing) {
+            os::die_of_disk(&format!(
+                "the leader's copy of the database cannot take the place of this one: {fault}; \
+                 the next start asks for it again"
+            ));
+        }
+        saver.begin_behind(last);
+        drop(saver);
+        self.machine.note_log_begun();
+        discard(&file);
+        log::info!("took over the leader's database as of entry {}", last.index);
+        self.after_install(last);
+        self.end_hold(Ok(last));
+    }
+}
+
+fn policy(settings: &Settings) -> Policy {
+    Policy {
+        entries_max: settings.checkpoint_entries,
+        wal_bytes_max: settings.checkpoint_wal_bytes,
+        interval: settings.checkpoint_interval,
+    }
+}
+
+/// The simulation's view of the writer.
+#[cfg(test)]
+impl Writer {
+    pub(super) fn applied(&self) -> Index {
+        self.machine.applied().index
+    }
+
+    pub(super) fn look_in(&self) {
+        self.saver().look_in();
+    }
+
+    pub(super) fn has_orders(&self) -> bool {
+        self.saver().has_orders()
+    }
+}

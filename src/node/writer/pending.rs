@@ -1,0 +1,158 @@
+//! Saved entries that wait to be applied.
+//!
+//! The log holds all of them; those in memory spare reading them back. What is in memory may have
+//! gaps: after a start, and where a follower had to let go of some. So entries are only ever given
+//! out one behind the other, from the one that is due.
+
+use std::collections::VecDeque;
+
+use crate::node::proposals::NewEntry;
+use crate::raft::Index;
+use crate::storage::Entry;
+
+/// Bytes of entries that a follower keeps in memory until they are committed.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The entries in memory, by rising index.
+#[derive(Default)]
+pub(super) struct Pending {
+    entries: VecDeque<NewEntry>,
+    /// Bytes of their bodies.
+    bytes: usize,
+}
+
+impl Pending {
+    /// Takes entries that are in the log now, behind all others. Of those that come faster than
+    /// they are committed, on a node that follows, the log's own copy will do.
+    pub(super) fn push(&mut self, entries: Vec<NewEntry>) {
+        self.bytes += bytes_of(&entries);
+        self.entries.extend(entries);
+        if self.bytes > BYTES_MAX && self.entries.iter().all(|new| !new.is_own) {
+            self.entries.clear();
+            self.bytes = 0;
+        }
+    }
+
+    /// Whether the entry at `index` has to be read from the log before it can be applied.
+    pub(super) fn lacks(&self, index: Index) -> bool {
+        self.entries.front().is_none_or(|new| new.entry.id.index != index)
+    }
+
+    /// Takes entries that were read back from the log, in front of all others: as many as are not
+    /// here yet.
+    pub(super) fn put_back(&mut self, entries: Vec<Entry>) {
+        let first = self.entries.front().map_or(Index::MAX, |new| new.entry.id.index);
+        for entry in entries.into_iter().rev().filter(|entry| entry.id.index < first) {
+            self.bytes += entry.body.len();
+            self.entries.push_front(NewEntry { entry, is_own: false, waiting: None });
+        }
+    }
+
+    /// Takes out the entries from `first` on that follow each other, up to `last`, and as many.
+    pub(super) fn take_run(
+        &mut self,
+        first: Index,
+        last: Index,
+        entries_max: usize,
+    ) -> VecDeque<NewEntry> {
+        let follows = |(index, new): &(Index, &NewEntry)| new.entry.id.index == *index;
+        let run = (first..=last).zip(&self.entries).take(entries_max).take_while(follows);
+        let count = run.count();
+        let run: VecDeque<NewEntry> = self.entries.drain(..count).collect();
+        self.bytes -= bytes_of(&run);
+        run
+    }
+
+    /// Puts back what is left of such a run.
+    pub(super) fn put_front(&mut self, run: VecDeque<NewEntry>) {
+        self.bytes += bytes_of(&run);
+        for new in run.into_iter().rev() {
+            self.entries.push_front(new);
+        }
+    }
+
+    /// Takes out the first entry.
+    pub(super) fn pop(&mut self) -> Option<NewEntry> {
+        self.pop_up_to(Index::MAX)
+    }
+
+    /// Takes out the first entry, unless it stands behind `last`.
+    pub(super) fn pop_up_to(&mut self, last: Index) -> Option<NewEntry> {
+        let new = self.entries.pop_front_if(|new| new.entry.id.index <= last)?;
+        self.bytes -= new.entry.body.len();
+        Some(new)
+    }
+
+    /// Takes out the entries from `first` on, which have left the log.
+    pub(super) fn split_off(&mut self, first: Index) -> VecDeque<NewEntry> {
+        let kept = self.entries.partition_point(|new| new.entry.id.index < first);
+        let gone = self.entries.split_off(kept);
+        self.bytes -= bytes_of(&gone);
+        gone
+    }
+
+    /// The entries behind `index`.
+    pub(super) fn behind(&mut self, index: Index) -> impl Iterator<Item = &mut NewEntry> {
+        self.entries.iter_mut().filter(move |new| new.entry.id.index > index)
+    }
+}
+
+fn bytes_of<'a>(entries: impl IntoIterator<Item = &'a NewEntry>) -> usize {
+    entries.into_iter().map(|new| new.entry.body.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{EntryId, EntryKind};
+
+    fn entry(index: Index, bytes: usize) -> Entry {
+        let id = EntryId { term: 1, index };
+        Entry { id, kind: EntryKind::Command, body: vec![0; bytes].into() }
+    }
+
+    fn new(index: Index, bytes: usize) -> NewEntry {
+        NewEntry { entry: entry(index, bytes), is_own: false, waiting: None }
+    }
+
+    /// Which entries would be given out.
+    fn run(pending: &mut Pending, first: Index) -> Vec<Index> {
+        let run = pending.take_run(first, 100, 50);
+        let indexes = run.iter().map(|new| new.entry.id.index).collect();
+        pending.put_front(run);
+        indexes
+    }
+
+    /// After a start the log is read back in parts, while new entries come: what lies between the
+    /// two must not be passed over.
+    #[test]
+    fn entries_are_given_out_without_gaps() {
+        let mut pending = Pending::default();
+        assert!(pending.lacks(1));
+        pending.push(vec![new(8, 1), new(9, 1)]);
+        assert!(pending.lacks(1) && run(&mut pending, 1).is_empty());
+        pending.put_back(vec![entry(1, 1), entry(2, 1)]);
+        assert!(!pending.lacks(1));
+        assert_eq!(run(&mut pending, 1), [1, 2], "not 8, which does not follow");
+        assert!(pending.pop().is_some() && pending.pop().is_some() && pending.lacks(3));
+        pending.put_back((3..=9).map(|index| entry(index, 1)).collect());
+        assert_eq!(run(&mut pending, 3), [3, 4, 5, 6, 7, 8, 9], "each once");
+        let limited = pending.take_run(3, 5, 2);
+        assert_eq!((limited.len(), pending.bytes), (2, 5));
+        pending.put_front(limited);
+        assert_eq!((pending.split_off(6).len(), pending.bytes), (4, 3));
+        assert!(pending.pop_up_to(2).is_none() && pending.pop_up_to(3).is_some());
+    }
+
+    #[test]
+    fn a_follower_keeps_no_more_than_a_limit_and_a_leader_all_that_is_its_own() {
+        let mut pending = Pending::default();
+        pending.push(vec![new(1, BYTES_MAX), new(2, 1)]);
+        assert!(pending.lacks(1) && pending.bytes == 0);
+        pending.push(vec![new(3, 1)]);
+        assert!(pending.lacks(1) && run(&mut pending, 1).is_empty());
+        let own = NewEntry { is_own: true, ..new(4, BYTES_MAX) };
+        pending.push(vec![own]);
+        assert_eq!(run(&mut pending, 3), [3, 4]);
+    }
+}
