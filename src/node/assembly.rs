@@ -1,7 +1,7 @@
-//! The parts of a node, joined and not yet at work.
+//! Connects the parts of a node without starting them.
 //!
-//! Nothing here starts a thread or opens a socket. So a test can have whole nodes do their work by
-//! turns, on a network of its own.
+//! Nothing here starts a thread or opens a socket, so tests can step whole nodes on a simulated
+//! network.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,10 +28,9 @@ use crate::storage::Reader;
 use crate::storage::lock::DirectoryLock;
 use crate::transport::{Outbound, Own};
 
-/// Events that may wait for the consensus thread; beyond this, callers block.
+/// Capacity of the consensus thread's event queue. Senders block when it is full.
 const EVENTS_MAX: usize = 8192;
 
-/// All of them.
 pub(super) struct Parts {
     pub(super) consensus: Turns,
     pub(super) writer: Writer,
@@ -43,15 +42,15 @@ pub(super) struct Parts {
     pub(super) lock: DirectoryLock,
 }
 
-/// What a network is joined to.
+/// The parts of a node that the transport needs.
 pub(super) struct Ends {
     pub(super) own: Arc<Own>,
     pub(super) log: Reader,
-    /// What others say goes in here.
+    /// Receives messages from other nodes.
     pub(super) gate: Arc<Gate>,
-    /// Where others' copies of the database come from,
+    /// Provides the database copies sent to other nodes.
     pub(super) copies: Arc<Copies>,
-    /// and detached bodies.
+    /// Provides the detached bodies sent to other nodes.
     pub(super) claims: Arc<Claims>,
 }
 
@@ -107,7 +106,7 @@ pub(super) fn assemble<T>(
     Ok((parts, inbound))
 }
 
-/// What this node says of itself to others.
+/// Builds the identity that this node presents to its peers.
 fn own_of(identity: &IdentityFile, settings: &ClusterSettings, keeps_voters: bool) -> Arc<Own> {
     let own = Own::new(identity.node_id(), settings.secret.clone());
     let own = own.encrypted(settings.tls.clone());
@@ -121,7 +120,7 @@ fn own_of(identity: &IdentityFile, settings: &ClusterSettings, keeps_voters: boo
     Arc::new(own)
 }
 
-/// What was found wrong with this very database file before.
+/// Publishes any damage that an earlier run recorded for this database file.
 fn post_damage(board: &Board, database: &Path, directory: &Path) {
     let name = database.file_name().unwrap_or_default().to_string_lossy();
     let damage = scrub::known_damage(directory, &name);

@@ -1,8 +1,7 @@
-//! What the two threads that own the node's state let others see of it.
+//! The board: state that the consensus and writer threads publish to other threads.
 //!
-//! Each number has one writer: the consensus thread posts its role and its log's end, the writer
-//! thread posts what is applied and what is on the disk. Everybody else only reads, and may wait
-//! until an index is applied. Nothing is decided here.
+//! The consensus thread posts its role and last entry. The writer thread posts how far the log is
+//! saved and applied. Other threads read these values, and can wait for an index to be applied.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
@@ -18,10 +17,10 @@ use crate::db::readers::ReadError as QueryError;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index, NodeId, Term};
 
-/// Longest sleep between two looks at whether the node is stopping.
+/// How often a waiting thread checks whether the node is stopping.
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// The consensus thread's part.
+/// State published by the consensus thread.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RaftView {
     pub(super) role: &'static str,
@@ -33,14 +32,14 @@ pub(super) struct RaftView {
     pub(super) membership_index: Index,
 }
 
-/// The writer thread's part, as of its last batch.
+/// State published by the writer thread, as of its last batch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DiskView {
     pub(super) applied: EntryId,
     pub(super) applied_unix_milliseconds: i64,
     /// The last entry that may have changed the database.
     pub(super) changed: EntryId,
-    /// Its seed.
+    /// The random seed of the `changed` entry.
     pub(super) changed_seed: u64,
     pub(super) checkpoint: EntryId,
     pub(super) log_start: EntryId,
@@ -48,57 +47,51 @@ pub(super) struct DiskView {
     pub(super) foreign_keys: bool,
 }
 
-/// The shared picture.
 #[derive(Debug, Default)]
 pub(super) struct Board {
     raft: Mutex<RaftView>,
     disk: Mutex<DiskView>,
-    /// Signalled when `disk.applied` moves and somebody waits.
+    /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
     /// Waiters on `moved`, so that the writer need not signal when there are none.
     waiting: AtomicU64,
-    /// Leads, and has committed an entry of its own term.
+    /// This node is the leader and has committed an entry of its own term.
     is_leading: AtomicBool,
-    /// What was committed when this node first heard of it, plus 1; 0 until then.
+    /// The first commit index learned after startup, plus 1; 0 until then.
     catch_up_to: AtomicU64,
-    /// All of that has been applied.
+    /// All entries below `catch_up_to` are applied.
     is_caught_up: AtomicBool,
-    /// Index of the last entry that the log held at the start.
+    /// The last log index at startup.
     held_at_start: AtomicU64,
-    /// Since when the writer has waited for a sync, or for the next step of a long one, by
-    /// `elapsed`; 0 means that it does not.
+    /// When the running sync began or last made progress, in `elapsed` time; 0 if none is running.
     syncing_since: AtomicU64,
-    /// Milliseconds that a sync takes here, lately.
+    /// Recent duration of a sync, in milliseconds.
     sync_time: AtomicU64,
-    /// The system's number of the writer thread; 0 means not known.
+    /// The OS id of the writer thread; 0 if unknown.
     writer_thread: AtomicU64,
-    /// When the leader was last heard, by `elapsed`; 0 means never.
+    /// Last contact with the leader, in `elapsed` time; 0 means never.
     leader_heard_at: AtomicU64,
-    /// What the log must keep for the other members.
     needs: Mutex<Needs>,
-    /// Members that are sent the whole database.
     copying: Copying,
     is_stopping: AtomicBool,
-    /// A copy is to become the database before anything is written.
+    /// A backup must be restored before writes are accepted.
     is_restoring: AtomicBool,
-    /// Number of the last ready on the writer's disk. Here rather than in a message, because a
-    /// message would wake the consensus thread for what it mostly need not know at once.
+    /// Number of the last `Ready` that the writer has synced. A message would wake the consensus
+    /// thread, which rarely needs the number at once.
     saved: AtomicU64,
     /// Bytes of entries that are proposed and not yet applied or refused.
     bytes_in_flight: AtomicU64,
-    /// How large the database may become, for the stamp of entries; 0 means not known.
+    /// The database size limit to stamp on entries; 0 if unknown.
     database_blocks_max: AtomicU64,
-    /// A majority of the nodes was found to hold the same as this one, since it leads.
+    /// Since this node became leader, a comparison found that its data matches a majority.
     is_like_majority: AtomicBool,
-    /// Why the writer cannot go on for now.
+    /// The fault that currently stalls the writer.
     fault: Mutex<Option<Fault>>,
-    /// What is wrong with the database, as far as that was looked for.
+    /// Describes any known damage to the database.
     damage: Mutex<Option<String>>,
-    /// What the last comparison of clocks has shown; `None` before the first.
+    /// Result of the last clock comparison; `None` before the first.
     clock: Mutex<Option<Reading>>,
-    /// How much room the disk has.
     room: Mutex<DiskStatus>,
-    /// Reads that found the database unreadable.
     read_faults: Mutex<ReadFaults>,
 }
 
@@ -106,22 +99,20 @@ pub(super) struct Board {
 /// the whole database are not counted here: see `copying`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// Whether there are others.
     pub(super) has_others: bool,
-    /// What all who answer hold.
+    /// The highest index held by all responsive members.
     pub(super) held_by_live: Option<Index>,
-    /// What everybody holds.
+    /// The highest index held by all members.
     pub(super) held_by_all: Option<Index>,
 }
 
-/// Milliseconds since the process began to count, and never 0.
+/// Returns milliseconds since the first call, plus 1 so that the result is never 0.
 fn elapsed() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
     let since = os::since(*START.get_or_init(os::now));
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
-/// Why an index was not reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotApplied {
     TimedOut,
@@ -185,7 +176,6 @@ impl Board {
         *lock(&self.damage) = damage;
     }
 
-    /// What is wrong with the database; `None` as far as anybody knows.
     pub(super) fn damage(&self) -> Option<String> {
         lock(&self.damage).clone()
     }
@@ -202,7 +192,7 @@ impl Board {
         *lock(&self.room) = room;
     }
 
-    /// The disk's failures are remembered: whoever looks after the node must see them.
+    /// Converts a read error, and records I/O errors and corruption for the operator.
     pub(super) fn read_failed(&self, error: QueryError) -> ReadError {
         if let QueryError::Fault(fault) = &error
             && matches!(fault.kind, FaultKind::InputOutput | FaultKind::Damaged)
@@ -223,7 +213,7 @@ impl Board {
         *lock(&self.room)
     }
 
-    /// Says what is committed; the first to say so after a start sets what is to be caught up with.
+    /// Sets the commit index that this node must catch up to, unless one is already set.
     pub(super) fn post_catch_up_to(&self, commit: Index) {
         let first = self.catch_up_to.compare_exchange(
             0,
@@ -237,15 +227,15 @@ impl Board {
         }
     }
 
-    /// The database has come from the leader, and what was written meanwhile has not: the next append
-    /// says how much that is.
+    /// Clears the catch-up target after the leader's database has arrived. The next append sets a
+    /// new target that includes the writes made during the transfer.
     pub(super) fn expect_more(&self) {
         if !self.is_caught_up() {
             self.catch_up_to.store(0, Ordering::Release);
         }
     }
 
-    /// Says what is applied.
+    /// Marks the node as caught up if `applied` has reached the target.
     pub(super) fn catch_up(&self, applied: Index) {
         let to = self.catch_up_to.load(Ordering::Acquire);
         if to > 0 && applied + 1 >= to {
@@ -262,7 +252,6 @@ impl Board {
         self.sync_time.store(milliseconds, Ordering::Relaxed);
     }
 
-    /// How long a sync takes here, lately.
     pub(super) fn sync_time(&self) -> Duration {
         Duration::from_millis(self.sync_time.load(Ordering::Relaxed))
     }
@@ -287,11 +276,11 @@ impl Board {
         self.leader_heard_at.store(elapsed(), Ordering::Release);
     }
 
-    /// Time since the leader was heard; `None` if it never was.
+    /// Time since the last contact with the leader; `None` if there was none.
     pub(super) fn leader_silent_for(&self) -> Option<Duration> {
         match self.leader_heard_at.load(Ordering::Acquire) {
             0 => None,
-            // Some time has always passed.
+            // Round up, because the true duration is never zero.
             at => Some(Duration::from_millis(elapsed().saturating_sub(at).max(1))),
         }
     }
@@ -317,7 +306,7 @@ impl Board {
         self.with_raft(RaftView::clone)
     }
 
-    /// Looks without taking a copy; nobody can look meanwhile.
+    /// Calls `look` under the lock, which avoids cloning the view.
     pub(super) fn with_raft<T>(&self, look: impl FnOnce(&RaftView) -> T) -> T {
         look(&lock(&self.raft))
     }
@@ -342,27 +331,27 @@ impl Board {
         self.is_caught_up.load(Ordering::Acquire)
     }
 
-    /// Says what the database and the log hold at the start.
+    /// Records the last applied entry and the last log entry at startup.
     pub(super) fn post_start(&self, applied: EntryId, last: EntryId) {
         self.post_disk(|disk| disk.applied = applied);
         self.held_at_start.store(last.index, Ordering::Release);
     }
 
-    /// Entries that the log held at the start, still holds, and that are not applied yet.
+    /// Counts the unapplied entries that have been in the log since startup.
     pub(super) fn unapplied_since_start(&self) -> u64 {
         let last = self.with_raft(|view| view.last.index);
         let held = last.min(self.held_at_start.load(Ordering::Acquire));
         held.saturating_sub(lock(&self.disk).applied.index)
     }
 
-    /// Whether all that was committed before the start is applied. What a leader has said to be
-    /// committed is not enough: a new one does not know it yet of what was there before it.
+    /// Whether every entry committed before startup is applied. The leader's commit index is not
+    /// enough, because a new leader does not yet know which earlier entries are committed.
     pub(super) fn has_applied_all(&self) -> bool {
         self.is_caught_up() && self.unapplied_since_start() == 0
     }
 
-    /// Entries of the log that are not applied here and may hold acknowledged writes: without a leader
-    /// nobody knows which entries at the log's end are committed.
+    /// Counts unapplied entries that may hold acknowledged writes. Without a leader, the node
+    /// cannot tell which entries at the end of its log are committed.
     pub(super) fn unapplied(&self) -> u64 {
         if self.has_leader() && self.has_applied_all() {
             return 0;
@@ -383,7 +372,6 @@ impl Board {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Waits until `index` is applied.
     pub(super) fn wait_applied(&self, index: Index, wait_max: Duration) -> Result<(), NotApplied> {
         let deadline = os::now() + wait_max;
         self.waiting.fetch_add(1, Ordering::SeqCst);

@@ -1,11 +1,10 @@
-//! Who still needs which detached body.
+//! Reference counts (claims) for detached bodies, the files that log entries refer to by hash.
 //!
-//! A body is named by its content, so two uploads of one file are one body: it goes when the last
-//! of those who need it lets go. Uploads hold a claim until their entry is in the log or never will
-//! be, entries until a checkpoint covers them, for a restart would apply them again.
+//! Two uploads of the same file share one body, which is deleted with its last claim. An upload
+//! holds a claim until its entry is appended or rejected. An entry holds one until a checkpoint
+//! covers it, because a restart would apply it again.
 //!
-//! A file that has become the database is written to from then on. So it is a body no longer, and
-//! whoever needs that body again is handed it again.
+//! A body that becomes the database gets modified, so it must be transferred anew if needed again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -18,27 +17,25 @@ use crate::os;
 use crate::storage::bodies::{Bodies, Body, Staging};
 use crate::storage::durable;
 
-/// How long a body waits for the entry that names it, since its leader last asked for it. A leader
-/// asks more often than that while others are handed the body; then the entry follows at once, but
-/// may have to wait behind others on a slow link.
+/// How long a received body is kept for its entry after the leader last asked about it. The leader
+/// keeps asking while it sends the body to other members. The entry then follows at once, but may
+/// queue behind others on a slow link.
 const VISIT_MAX: Duration = Duration::from_mins(10);
 
-/// The folder of bodies, and who needs which.
+/// The directory of bodies and their reference counts.
 pub(super) struct Claims {
     bodies: Bodies,
     known: Mutex<Known>,
-    /// Signalled when the last claim on a body is given up.
+    /// Signalled when a claim is released.
     free: Condvar,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Claims on each body.
     counts: BTreeMap<String, usize>,
-    /// Bodies that another node has handed over, and when it last asked for each: a claim each.
+    /// Bodies received from a peer, with the time it last asked about them. Each holds a claim.
     visitors: VecDeque<(Instant, String)>,
-    /// Bodies that were hashed since the start, as they came or when they were used first, and what
-    /// the file was like then.
+    /// Bodies hashed since startup, on arrival or first use, with the file metadata at that time.
     checked: BTreeMap<String, Stamp>,
 }
 
@@ -47,13 +44,13 @@ impl Known {
         *self.counts.entry(sha256.to_owned()).or_default() += 1;
     }
 
-    /// Whether anybody but another node needs it.
+    /// Whether the body has a claim other than a peer's.
     fn is_claimed_here(&self, sha256: &str) -> bool {
         let visits = usize::from(self.visitors.iter().any(|(_, known)| known == sha256));
         self.counts.get(sha256).is_some_and(|count| *count > visits)
     }
 
-    /// Takes back the claim of another node; false: it had none.
+    /// Removes a body from `visitors` but keeps its count. Returns false if it was not there.
     fn end_visit(&mut self, sha256: &str) -> bool {
         let place = self.visitors.iter().position(|(_, known)| known == sha256);
         place.and_then(|place| self.visitors.remove(place)).is_some()
@@ -61,10 +58,7 @@ impl Known {
 }
 
 impl Claims {
-    /// Claims the bodies that entries in the log name, and removes all others: a crash left them.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Claims the bodies that log entries refer to, and deletes the rest as crash leftovers.
     pub(super) fn open(folder: &Path, named: impl IntoIterator<Item = String>) -> io::Result<Self> {
         let bodies = Bodies::open(folder)?;
         let mut known = Known::default();
@@ -75,34 +69,24 @@ impl Claims {
         Ok(Self { bodies, known: Mutex::new(known), free: Condvar::new() })
     }
 
-    /// The folder, for those who bring bodies from elsewhere.
     pub(super) fn folder(&self) -> Bodies {
         self.bodies.clone()
     }
 
-    /// Begins a body.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Starts writing a new body.
     pub(super) fn stage(&self) -> io::Result<Staging> {
         self.bodies.stage()
     }
 
-    /// Names a body that is whole, and claims it.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Names a complete body after its hash and claims it.
     pub(super) fn finish(&self, staging: Staging) -> io::Result<Body> {
-        // The slow part before the lock: the writer takes it too.
+        // Sync before locking, because the writer needs the lock too.
         staging.sync()?;
         name(&mut self.lock(), staging)
     }
 
-    /// The same for a body that is to become the database, and is used up by that: who claims it
-    /// must be the only one. Waits for the others; `None` when that takes too long.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Like `finish`, for a body that will become the database. Loading consumes the file, so this
+    /// waits until other local claims are released. Returns `None` on timeout.
     pub(super) fn finish_alone(
         &self,
         staging: Staging,
@@ -123,23 +107,23 @@ impl Claims {
         os::lock(&self.known)
     }
 
-    /// One more who needs a body; false: it is not held.
+    /// Adds a claim. Returns false if the body is missing.
     pub(super) fn claim(&self, sha256: &str) -> bool {
         let mut known = self.lock();
         let is_held = self.path_of(sha256).is_some();
-        // What came ahead of its entry is kept for that alone, and goes with it.
+        // The entry takes over the peer's claim, so the body is deleted with the entry.
         if is_held && !known.end_visit(sha256) {
             known.claim(sha256);
         }
         is_held
     }
 
-    /// One less; the last one removes the body.
+    /// Releases a claim, and deletes the body if that was the last one.
     pub(super) fn release(&self, sha256: &str) {
         self.release_by(&mut self.lock(), sha256);
     }
 
-    /// Under the lock, so that nobody can claim it in between.
+    /// Releases under the lock, so that no new claim can race with the deletion.
     fn release_by(&self, known: &mut Known, sha256: &str) {
         let left = known.counts.get_mut(sha256).map_or(0, |count| {
             *count -= 1;
@@ -149,16 +133,13 @@ impl Claims {
             known.counts.remove(sha256);
             known.checked.remove(sha256);
             if let Err(error) = self.bodies.remove(sha256) {
-                log::warn!("a body that nobody needs stays until the next start: {error}");
+                log::warn!("cannot delete an unused body; the next start retries: {error}");
             }
         }
         self.free.notify_all();
     }
 
-    /// Keeps a body that another node has handed over, and that was hashed as it came.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Registers a body that was received from a peer and hashed on arrival.
     pub(super) fn receive(&self, sha256: &str, path: &Path) -> io::Result<()> {
         let stamp = Stamp::of(path)?;
         self.lock().checked.insert(sha256.to_owned(), stamp);
@@ -166,8 +147,8 @@ impl Claims {
         Ok(())
     }
 
-    /// Whether a body is held that another node asks for. If it is, it stays until its entry claims
-    /// it, or has taken longer than any entry takes to come.
+    /// Returns whether a body that a peer asks about exists. If so, keeps it until its entry claims
+    /// it or `VISIT_MAX` passes.
     pub(super) fn visit(&self, sha256: &str) -> bool {
         let mut known = self.lock();
         if self.path_of(sha256).is_none() {
@@ -180,7 +161,7 @@ impl Claims {
         true
     }
 
-    /// Lets go of bodies that have been kept for long enough.
+    /// Releases peers' claims that have expired.
     pub(super) fn end_visits(&self) {
         let mut known = self.lock();
         while let Some((_, sha256)) =
@@ -190,11 +171,8 @@ impl Claims {
         }
     }
 
-    /// Where a claimed body is that is about to be used; `None` when it is not held, or is not any
-    /// more what it was: then it is removed, so that another node can hand it over again.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Verifies a claimed body and returns its path, or `None` if it is missing or corrupt. Deletes
+    /// a corrupt body so that a peer can send it again.
     pub(super) fn path_to_use(&self, sha256: &str) -> io::Result<Option<PathBuf>> {
         let Some(path) = self.path_of(sha256) else { return Ok(None) };
         let stamp = Stamp::of(&path)?;
@@ -210,21 +188,15 @@ impl Claims {
         Ok(None)
     }
 
-    /// Copies a claimed body to a file that is the caller's to remove; what a crash leaves of it
-    /// goes at the next start.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Copies a claimed body to a file that the caller must delete. Startup removes any leftover.
     pub(super) fn copy(body: &Path) -> io::Result<PathBuf> {
         let copy = durable::temporary_path(body);
         fs::copy(body, &copy).map_err(|error| durable::at(&copy, &error))?;
         Ok(copy)
     }
 
-    /// A body has become the database: it is one no longer.
-    ///
-    /// # Errors
-    /// The system's, with the path in it: what bears the name is not what it says.
+    /// Unlinks a body that has become the database. An error leaves a file whose content will no
+    /// longer match its name.
     pub(super) fn used_up(&self, sha256: &str) -> io::Result<()> {
         let mut known = self.lock();
         known.checked.remove(sha256);
@@ -235,13 +207,12 @@ impl Claims {
         Ok(())
     }
 
-    /// Where a body is; `None` when it is not held.
     pub(super) fn path_of(&self, sha256: &str) -> Option<PathBuf> {
         self.bodies.path_of(sha256)
     }
 }
 
-/// Under the lock, so that the last other claim on this content cannot go in between.
+/// Names and claims a body under the lock, so that a concurrent release cannot delete it.
 fn name(known: &mut Known, staging: Staging) -> io::Result<Body> {
     let body = staging.finish()?;
     known.checked.insert(body.sha256.clone(), Stamp::of(&body.path)?);
@@ -268,7 +239,7 @@ mod tests {
         staging
     }
 
-    /// As a follower has it: handed over, named by an entry, made the database, and written to.
+    /// A follower receives a body, appends its entry, makes it the database and writes to it.
     #[test]
     fn what_has_become_the_database_is_a_body_no_longer() {
         let folder = tempfile::tempdir().unwrap();
@@ -282,7 +253,7 @@ mod tests {
         claims.used_up(&sha256).unwrap();
         fs::write(&database, "changed").unwrap();
         assert!(!claims.visit(&sha256), "it has to be handed over again");
-        // And is, before the checkpoint that covers the first entry.
+        // The body arrives again before a checkpoint covers the first entry.
         let again = staged(&claims).finish().unwrap();
         claims.receive(&sha256, &again.path).unwrap();
         claims.release(&sha256);

@@ -1,56 +1,55 @@
-//! Whether this node's clock can be believed, by those of the others.
+//! Checks the local clock against the clocks of other nodes.
 //!
-//! A leader stamps entries with its clock, and time in SQL never goes back. One leader whose clock is
-//! ten years ahead would stop it for ten years. Boards without a battery start like that, until
-//! somebody tells them the time. So nodes compare: one that is far off does not lead, and while it
-//! does, it goes by the time of the others.
+//! The leader stamps entries with its clock, and SQL time never goes back. A leader whose clock is
+//! ten years ahead would freeze SQL time for ten years, and machines without a clock battery can
+//! boot that way. So a node whose clock is far off avoids leading, and uses its peers' time if it
+//! leads.
 
 use std::time::{Duration, Instant};
 
 use crate::os;
 
-/// Difference at which a clock is wrong. Clocks that nobody sets drift by seconds a day.
+/// Milliseconds of skew above which a clock is wrong. Unsynchronized clocks drift seconds a day.
 const FAR: i64 = 60_000;
 
-/// Time between two comparisons: what a clock does in between is noticed by the time that passes.
+/// Interval between comparisons. The monotonic clock reveals jumps in between.
 pub(super) const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
-/// The same until somebody has answered: a node that does not know its clock is in no hurry to lead.
+/// Interval until a peer first responds. A node with an unchecked clock delays campaigning.
 pub(super) const FIRST_COMPARE_EVERY: Duration = Duration::from_millis(500);
 
-/// Longest silence of a node that is asked for its time.
+/// Timeout when asking a peer for its time.
 pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// Whether somebody has set time in SQL back from one time to the other: all clocks had been wrong.
+/// Whether this step back means that an operator reset SQL time after all clocks had been wrong.
 pub(super) fn is_set_back(from: i64, to: i64) -> bool {
     from - to > FAR
 }
 
-/// What the own clock says, in milliseconds since 1970.
+/// Returns the local Unix time in milliseconds.
 pub(super) fn own() -> i64 {
     i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// What a comparison has shown.
+/// The result of a clock comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reading {
-    /// When that was.
     pub(super) at: Instant,
-    /// The time then, in milliseconds since 1970: the own clock's, or the others' if that is off.
+    /// Unix milliseconds at `at`: local time, or the peers' median if the local clock is wrong.
     pub(super) time: i64,
-    /// How far the own clock is ahead, in milliseconds; 0 when it can be believed.
+    /// Milliseconds by which the local clock is ahead; 0 if it is trusted.
     pub(super) ahead: i64,
-    /// Nobody has said another time, or the same: the own clock is all there is.
+    /// No peer reported a time.
     is_alone: bool,
 }
 
 impl Reading {
-    /// Judges a clock that says `own` by what the others' say. `stamped` is the latest time in the log.
+    /// Compares the local time with the peers' times. `stamped` is the latest time in the log.
     pub(super) fn of(own: i64, others: &[i64], stamped: i64) -> Self {
         let later = others.iter().filter(|other| **other - own > FAR).count();
         let earlier = others.iter().filter(|other| own - **other > FAR).count();
         let (all, agreeing) = (others.len() + 1, others.len() - later - earlier + 1);
-        // Of two the later one is wrong, unless the other is behind what has happened already.
+        // In a tie the later clock is wrong, unless the earlier one is behind the log.
         let is_tie_lost = earlier * 2 == all
             && others
                 .iter()
@@ -66,15 +65,14 @@ impl Reading {
         Self { at: Instant::now(), time, ahead: own - time, is_alone: others.is_empty() }
     }
 
-    /// The time to go by when the own clock says `own`: one that was set since the comparison is not
-    /// believed before the next.
+    /// Corrects the local time `own`. A clock jump is not trusted until the next comparison.
     pub(super) fn correct(&self, own: i64) -> i64 {
         let passed = i64::try_from(self.at.elapsed().as_millis()).unwrap_or(i64::MAX);
         let expected = self.time.saturating_add(passed);
         if !self.is_alone && (own - expected).abs() > FAR { expected } else { own }
     }
 
-    /// What is wrong with the clock, in words; `None` when nothing is.
+    /// Describes the clock skew, or returns `None` if the clock is trusted.
     pub(super) fn fault(&self) -> Option<String> {
         let (seconds, side) =
             (self.ahead.abs() / 1000, if self.ahead > 0 { "ahead of" } else { "behind" });

@@ -1,10 +1,8 @@
-//! Copies of the whole database on their way: those that this node sends to members, with the log
-//! that each of them needs next, and the one that it is sent.
+//! Tracks transfers of the whole database, both outgoing and incoming.
 //!
-//! A copy stands for one entry and may take hours to send. What was written meanwhile must still be
-//! in the log when it has arrived, else the member would be sent another copy, and so for ever. So
-//! the log stays from that entry on until the member has caught up, however long it gets. It goes
-//! all the same when the disk is nearly full: the writer sees to that.
+//! A transfer can take hours. The entries written meanwhile must stay in the log, or the member
+//! would need one copy after another. So the log is kept from the copy's entry on, without a size
+//! limit, until the member has caught up. The writer overrides this when the disk is nearly full.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,35 +13,32 @@ use super::cluster::membership::id_of;
 use crate::os::{self, lock};
 use crate::raft::{Index, NodeId};
 
-/// Silence after which the log is not kept any longer for a member: a few minutes, as the transport
-/// waits for one that takes no more of its copy. Twice as long would only keep more log for a
-/// member that is mostly gone for good.
+/// How long the log is kept for a silent member, like the transport's timeout for a stalled copy. A
+/// member that is silent for longer rarely returns.
 const SILENCE_MAX: Duration = Duration::from_mins(5);
 
-/// A member that holds all that was in the log so long ago has caught up. On a long way the newest
-/// entries are never there yet.
+/// The lag at which a member counts as caught up. A distant member never has the newest entries.
 const BEHIND_MAX: Duration = Duration::from_secs(2);
 
-/// Silence after which a copy that this node is sent is not shown any longer. Whoever sends it gives
-/// it up after the same time.
+/// How long a stalled incoming copy is still reported. The sender gives up after the same time.
 const INCOMING_SHOWN: Duration = SILENCE_MAX;
 
-/// All of them. The links' threads begin a copy, the consensus thread ends its record, and the
-/// writer asks what the log must keep.
+/// The running transfers. Link threads add them, the consensus thread removes them, and the writer
+/// reads them to limit compaction.
 #[derive(Debug, Default)]
 pub(super) struct Copying {
     needs: Mutex<BTreeMap<NodeId, Need>>,
     incoming: Mutex<Option<(Instant, IncomingCopy)>>,
 }
 
-/// The database of another node, as far as it has come.
+/// Progress of a database copy that this node is receiving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncomingCopy {
     /// The id of the node that sends it.
     pub from: String,
-    /// Bytes that have come,
+    /// Bytes received so far.
     pub received: u64,
-    /// of so many.
+    /// Total size in bytes.
     pub bytes: u64,
 }
 
@@ -56,32 +51,32 @@ impl fmt::Display for IncomingCopy {
 
 #[derive(Clone, Copy, Debug)]
 struct Need {
-    /// It has, or will have with its copy, all up to here.
+    /// The last index that the member holds, or will hold once it has the copy.
     from: Index,
     heard_at: Instant,
-    /// Where the log ended at some time, and when that was.
+    /// A recent last log index for the member to reach, and when it was sampled.
     goal: Option<(Index, Instant)>,
 }
 
-/// What is known of such a member.
+/// The state of a member that is receiving a copy or catching up after one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
-    /// It was heard a moment ago, and holds all up to here.
+    /// It responded recently and holds the log up to this index.
     Holding(Index),
-    /// Nothing new.
+    /// It has not responded recently.
     Silent,
-    /// It is no member.
+    /// It is no longer a member.
     Gone,
 }
 
 impl Copying {
-    /// A copy for this member is about to be pinned, at `from` or later.
+    /// Registers a copy that is about to be pinned at `from` or later.
     pub(super) fn begin(&self, to: &NodeId, from: Index) {
         let need = Need { from, heard_at: os::now(), goal: None };
         lock(&self.needs).insert(to.clone(), need);
     }
 
-    /// Forgets those that need nothing any more. `last` is where the log ends now.
+    /// Forgets members that caught up, left or timed out. `last` is the last log index.
     pub(super) fn review(&self, last: Index, look: impl Fn(&NodeId) -> Seen) {
         lock(&self.needs).retain(|id, need| {
             match look(id) {
@@ -102,30 +97,27 @@ impl Copying {
         });
     }
 
-    /// So much has come of the copy that this node is sent.
     pub(super) fn post_incoming(&self, from: &NodeId, received: u64, bytes: u64) {
         let copy = IncomingCopy { from: id_of(from).to_owned(), received, bytes };
         *lock(&self.incoming) = Some((os::now(), copy));
     }
 
-    /// The copy that this node is sent is in its place, or will never be.
+    /// Clears the incoming copy once it is installed or abandoned.
     pub(super) fn end_incoming(&self) {
         *lock(&self.incoming) = None;
     }
 
-    /// The copy that this node is sent.
     pub(super) fn incoming(&self) -> Option<IncomingCopy> {
         let mut incoming = lock(&self.incoming);
         incoming.take_if(|(at, _)| os::since(*at) >= INCOMING_SHOWN);
         incoming.as_ref().map(|(_, copy)| copy.clone())
     }
 
-    /// Whether this member is one of them.
     pub(super) fn has(&self, id: &NodeId) -> bool {
         lock(&self.needs).contains_key(id)
     }
 
-    /// The entry behind which the log must stay; `None` when there is no such member.
+    /// Returns the index after which the log must be kept, if any transfer needs it.
     pub(super) fn kept_from(&self) -> Option<Index> {
         lock(&self.needs).values().map(|need| need.from).min()
     }
@@ -144,7 +136,7 @@ mod tests {
         copying.begin(&quick, 20);
         assert_eq!(copying.kept_from(), Some(10));
 
-        // Both hold nothing yet, then one has its copy and follows.
+        // Neither holds anything at first. Then one gets its copy and catches up.
         copying.review(100, |_| Seen::Holding(0));
         copying.review(110, |id| Seen::Holding(if *id == quick { 100 } else { 0 }));
         assert!(copying.has(&slow) && !copying.has(&quick));

@@ -1,16 +1,15 @@
-//! Mistakes that tests plant between the threads of a node, to see that the simulation of whole nodes
-//! finds them. Outside of unit tests there are none: the compiler answers the question with no.
+//! Bugs that tests inject to check that the node simulation finds them. Other builds omit them.
 
-/// One known mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
-    /// Requests are answered as done whose entry was made from a draft that has come to nothing.
+    /// Requests are acknowledged although their entry came from an outdated draft and had no
+    /// effect.
     AnswersForVoid,
-    /// A file that has become the database is taken for what it was when it is loaded again.
+    /// A body that has become the database is reused when the same file is loaded again.
     UsedFileStaysBody,
 }
 
-/// Whether this mistake is planted in this thread.
+/// Always false outside unit tests.
 #[cfg(not(test))]
 pub(super) const fn planted(_: Flaw) -> bool {
     false
@@ -29,12 +28,12 @@ mod planting {
         static PLANTED: Cell<Option<Flaw>> = const { Cell::new(None) };
     }
 
-    /// Whether this mistake is planted in this thread.
+    /// Whether this bug is enabled on the current thread.
     pub(in crate::node) fn planted(flaw: Flaw) -> bool {
         PLANTED.get() == Some(flaw)
     }
 
-    /// Plants one mistake into what this thread does, or none.
+    /// Enables one bug, or none, on the current thread.
     pub(in crate::node) fn plant(flaw: Option<Flaw>) {
         PLANTED.set(flaw);
     }

@@ -1,4 +1,4 @@
-//! Targets of the fuzzer: the files that say who a node is, and what nodes ask each other.
+//! Fuzz targets for identity and membership files and for calls between nodes.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -25,7 +25,7 @@ fn member(id: &str, is_voter: bool) -> Member {
     }
 }
 
-/// Two voters and one that is none.
+/// Two voters and a replica.
 fn known() -> Membership {
     let members = [("1", true), ("2", true), ("3", false)];
     let members = members.map(|(id, is_voter)| (id.to_owned(), member(id, is_voter)));
@@ -52,7 +52,7 @@ pub(crate) fn members(data: &[u8]) {
     }
 }
 
-/// A node that does whatever it is asked, and remembers that.
+/// A fake node that accepts and records every change.
 struct Willing(RefCell<Vec<ChangeRequest>>);
 
 impl Door for Willing {
@@ -78,7 +78,7 @@ impl Door for Willing {
     fn adopted(&self, _: &str) {}
 }
 
-/// The name of a question on the first line, and the question.
+/// Fuzzes a call. The input is the call's name on the first line, then its JSON.
 pub(crate) fn question(data: &[u8]) {
     let Some(end) = data.iter().position(|byte| *byte == b'\n') else { return };
     let (Ok(name), Ok(question)) =
@@ -93,7 +93,7 @@ pub(crate) fn question(data: &[u8]) {
     let door = Willing(RefCell::default());
     calls::answer(name, &question, &doorstep, &door).ok();
 
-    // Nobody may change more than what was looked at when the right to ask was checked.
+    // A call must not change more than its permission check covered.
     let voters = |members: &Membership| {
         let mut voters = members.members.clone();
         voters.retain(|_, member| member.is_voter || member.is_joining);

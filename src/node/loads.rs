@@ -1,7 +1,7 @@
-//! Loads: an upload becomes a checked file that one small entry can name.
+//! Turns an upload into a validated file that one small log entry can refer to.
 //!
-//! All of the work is done before anything is proposed, on the caller's thread and in bounded
-//! memory, while writes go on. A file that fails any check changes nothing anywhere.
+//! This happens before anything is proposed, on the caller's thread and in bounded memory, while
+//! writes continue. A file that fails validation changes nothing.
 
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
@@ -16,35 +16,32 @@ use crate::db::upload::{Kind, Room, Upload};
 use crate::os;
 use crate::storage::bodies::{Body, Staging};
 
-/// Bytes that stay free on the disk while an upload is staged: the log must go on.
+/// Disk space kept free for the log while an upload is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// Bytes copied at a time.
 const COPY_BYTES: usize = 256 << 10;
 
-/// How long a file waits for another load of the very same one: a few gigabytes take that long.
+/// How long to wait for another load of the same file. Enough for a few gigabytes.
 const SAME_FILE_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// What takes uploads.
 pub(super) struct Loads {
     claims: Arc<Claims>,
     /// Where uploads are stored.
     folder: PathBuf,
 }
 
-/// An upload that is whole, synced and checked. Dropping it gives up its claim on the body.
+/// A complete, synced and validated upload. Dropping it releases its claim on the body.
 pub(super) struct Staged {
     claims: Arc<Claims>,
     body: Body,
     kind: Kind,
 }
 
-/// What a load may take the place of.
+/// Which databases a load may replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Replaces {
-    /// Whatever there is.
     Anything,
-    /// An empty database.
+    /// Only an empty database.
     Nothing,
 }
 
@@ -55,10 +52,7 @@ impl Drop for Staged {
 }
 
 impl Staged {
-    /// Keeps what is too much for an entry of the log.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Stores changes that are too large for a log entry as a detached body.
     pub(super) fn of_changes(claims: &Arc<Claims>, changes: &mut dyn Read) -> io::Result<Self> {
         let mut staging = claims.stage()?;
         io::copy(changes, &mut staging)?;
@@ -66,7 +60,6 @@ impl Staged {
         Ok(Self { claims: Arc::clone(claims), body, kind: Kind::Script })
     }
 
-    /// Where it is.
     pub(super) fn path(&self) -> &Path {
         &self.body.path
     }
@@ -75,7 +68,7 @@ impl Staged {
         &self.body.sha256
     }
 
-    /// What its entry asks for.
+    /// Returns the work for this upload's log entry.
     pub(super) fn work(&self, replaces: Replaces) -> Work {
         let sha256 = self.body.sha256.clone();
         match self.kind {
@@ -90,12 +83,11 @@ impl Loads {
         Self { claims, folder }
     }
 
-    /// Whether this body is here.
     pub(super) fn holds(&self, sha256: &str) -> bool {
         self.claims.path_of(sha256).is_some()
     }
 
-    /// Takes an upload to its end and checks it; `None` when it is empty.
+    /// Stores and validates a whole upload. Returns `None` if it is empty.
     pub(super) fn stage(
         &self,
         upload: &mut dyn Read,

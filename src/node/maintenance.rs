@@ -1,7 +1,7 @@
-//! The `maintenance` thread: VACUUM and PRAGMA optimize on a timetable, as entries of the log.
+//! The `maintenance` thread runs VACUUM and PRAGMA optimize on a schedule.
 //!
-//! Both change what every node must change alike, so they are proposed like any write, and only
-//! a leader's proposals are taken. This thread decides nothing but the time.
+//! Both change the database, so they are proposed like any write, and only the leader's take
+//! effect.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -17,10 +17,10 @@ use crate::db::outcome::StatementResult;
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// How long a proposal of ours may wait for a disk that is full.
+/// How long a maintenance write waits while a fault, such as a full disk, stalls the writer.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// One thing to do now and then.
+/// A periodic statement.
 struct Duty {
     sql: &'static str,
     every: Duration,
@@ -36,7 +36,7 @@ pub(super) struct Timetable {
 }
 
 impl Timetable {
-    /// Has nothing more proposed, without waiting for what is.
+    /// Signals the thread to stop, without waiting for it.
     pub(super) fn begin_stop(&mut self) {
         drop(self.stop.take());
     }
@@ -53,10 +53,7 @@ impl Drop for Timetable {
     }
 }
 
-/// Starts the thread if there is anything to do.
-///
-/// # Errors
-/// The system's, when it has no more threads.
+/// Starts the thread if any interval is set.
 pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Timetable> {
     let now = Instant::now();
     let duty = |sql, every, done, failed| Duty { sql, every, due: now + every, done, failed };
@@ -107,7 +104,7 @@ fn perform(handle: &Handle, duty: &Duty) {
             StatementResult::Failed(text) => Some(text),
             StatementResult::Written { .. } | StatementResult::Rows(_) => None,
         }),
-        // Somebody else's duty, or nobody's.
+        // Not a failure: only a leader that is ready does maintenance.
         Err(ProposeError::NotLeader | ProposeError::NotReady(_) | ProposeError::Stopped) => {
             return;
         }

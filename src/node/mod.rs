@@ -1,68 +1,74 @@
-//! The running node: the threads that join protocol, log, SQLite and the HTTP API.
+//! The running node: the threads that connect Raft, the log, SQLite and the HTTP API.
+//!
+//! # Terms
+//!
+//! * A *draft* is the leader's view of the database with its uncommitted changes.
+//! * A *detached body* is a file that a log entry refers to by SHA-256 instead of containing it.
+//! * The *mark* is the file that records which entry the database on disk corresponds to.
+//! * An *incarnation* is the random name of a data directory.
 //!
 //! # Threads
 //!
-//! | thread | owns | is told | tells |
+//! | thread | owns | receives | sends |
 //! |---|---|---|---|
-//! | `consensus` | the raft core, the members, proposals not yet saved | proposals, reads, messages, "saved up to", ticks | the writer what to save and what is committed; the links what to send; readers their index |
-//! | `writer` | the log's end, SQLite's write connection, the mark | append and apply, install, pin, checkpoint | "saved up to"; outcomes to whoever waits |
-//! | links (in `transport`, two a peer) | the connections to one other node | what to send | answers, and what could not be sent |
-//! | `joining` | the way into a cluster | | other nodes, by small questions: where this node is |
-//! | `clocks` | | other nodes, by small questions for the time | the board |
-//! | `maintenance` | its timetable | the time | proposals of VACUUM and PRAGMA optimize |
-//! | `scrub` | its timetable, and the exchange of a damaged database | orders to scrub or repair | the writer to pin and to hold; other nodes, by small questions |
-//! | callers (`api-N`, `node-N`) | a borrowed read connection, or a backup's pinned one | | events, orders to pin or to make a checkpoint; each waits for its own reply |
-//! | `dump`, `gzip-N` | what a backup in SQL or a packed one is made from | | its bytes, through bounded pipes |
+//! | `consensus` | the Raft core, the membership, unsaved proposals | proposals, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
+//! | `writer` | the log's end, SQLite's write connection, the mark | orders to append, apply, install, pin, checkpoint | sync progress; outcomes to callers |
+//! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
+//! | `joining` | the join state | | this node's addresses to peers |
+//! | `clocks` | | the peers' times | the clock skew to the board |
+//! | `maintenance` | its schedule | | proposals of VACUUM and PRAGMA optimize |
+//! | `scrub` | its schedule, running repairs | scrub and repair tasks | pin and hold orders to the writer; calls to peers |
+//! | callers (`api-N`, `node-N`) | a borrowed or pinned read connection | their own replies | events; pin and checkpoint orders |
+//! | `dump`, `gzip-N` | the input of an SQL or compressed backup | | backup data, through bounded pipes |
 //!
 //! # Files
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `answers` | what callers ask and are answered: read this first |
-//! | `handle`, `admission` | the door: every question a caller may ask; which writes are let in |
-//! | `reads` | what must be true before a read is served here |
-//! | `settings`, `directory`, `assembly`, `start` | what a node is told; what a data directory says; joining all parts; starting and stopping the threads |
-//! | `identity`, `peers_file`, `skipped` | whose promises a directory holds; members set, and entries passed over, by hand |
-//! | `survivors` | whether there is still a leader when members are set by hand |
-//! | `forget` | a damaged directory set aside, so that its node can join again as new |
-//! | `rescue/` | everything that a stopped node's disk has, as one SQLite file |
-//! | `consensus`, with `turns`, `proposing`, `peers`, `handing`, `changing` | its state and events; its thread, and the writer's turns; writes; other nodes; files handed to them; members and leadership |
-//! | `writer`, with `saving`, `pace`, `pending`, `applying`, `running`, `detaching`, `upkeep`, `room` | its thread: orders and the log; how quick the disk is; what waits to be applied; applying; clients' requests; changes too large for an entry; checkpoints, pins and limits; room on the disk |
-//! | `maintenance` | its thread |
-//! | `joining`, `founding`, `calls`, with `neighbours` | into a cluster; making one; small questions; their sockets |
-//! | `changes` | who may become a member, and in which order: pure |
-//! | `membership`, `memberships`, `moves` | the members, as entries hold them; which are in force; who is elsewhere by now |
-//! | `clocks` | whether this node's clock can be believed |
-//! | `inbox` | other nodes' requests, as events |
-//! | `copying` | members that are sent the whole database, with the log that they need next; this node, if it is sent one |
-//! | `board` | what the two owners let everybody see |
-//! | `status`, `pulse` | a picture of everything, for people; whether it lives, for machines |
-//! | `scrub/`, with `holding` | its thread: looking for what has rotted, and exchanging a damaged database for the leader's; the writer's part in that |
-//! | `backups`, `digest`; `loads`, `claims`, `named_bodies` | databases going out, and compared; databases coming in, and who needs their files |
-//! | `restoring` | the first database of a new cluster |
-//! | `flaw` | mistakes that only tests can plant |
+//! | `answers` | request, response and error types; read this first |
+//! | `handle`, `admission` | the interface for callers; admission of writes |
+//! | `reads` | read consistency levels |
+//! | `settings`, `directory`, `assembly`, `start` | configuration; opening the data directory; connecting the parts; starting and stopping threads |
+//! | `identity`, `peers_file`, `skipped` | the identity file; manual recovery; manually skipped entries |
+//! | `survivors` | checking for a live leader before a manual recovery |
+//! | `forget` | moving damaged data aside so that the node can rejoin |
+//! | `rescue/` | exporting a stopped node's data as one SQLite file |
+//! | `consensus`, with `turns`, `proposing`, `peers`, `handing`, `changing` | consensus state and events; its lock and thread; proposals; peer messages; sending bodies; membership and leadership changes |
+//! | `writer`, with `saving`, `pace`, `pending`, `applying`, `running`, `detaching`, `upkeep`, `room` | the writer thread; log writes; sync latency; unapplied entries; applying; client requests; oversized changes; checkpoints, pins and limits; disk space |
+//! | `maintenance` | scheduled VACUUM and PRAGMA optimize |
+//! | `joining`, `founding`, `calls`, with `neighbours` | joining a cluster; forming one; JSON calls between nodes; their transport |
+//! | `changes` | pure rules for membership changes |
+//! | `membership`, `memberships`, `moves` | the membership format; its history; addresses not yet in the log |
+//! | `clocks` | detecting clock skew |
+//! | `inbox` | turning peers' requests into events |
+//! | `copying` | database transfers and the log entries they need |
+//! | `board` | state published by the consensus and writer threads |
+//! | `status`, `pulse` | status reports; liveness checks |
+//! | `scrub/`, with `holding` | finding and repairing corruption; the writer's part in that |
+//! | `backups`, `digest`; `loads`, `claims`, `named_bodies` | backups and content digests; uploads and reference counts for their files |
+//! | `restoring` | restoring a backup into a new cluster |
+//! | `flaw` | bugs that tests inject |
 //!
-//! # The life of a write
+//! # The path of a write
 //!
-//! A caller's [`Handle::execute`] sends the parsed request to the writer, if this node leads. The writer
-//! runs all that wait in a draft of the database. Then it takes a turn with the consensus state: the core
-//! places the changed pages as one entry, which goes to the writer's own queue and to the links at once.
-//! The writer appends everything that has queued up and syncs; each follower's consensus thread has
-//! its own writer do the same, and says so in the answer to the append. As soon as a majority holds it,
-//! this node among them, the core says that it is committed, every node's writer writes the pages into
-//! its database, and this one's answers the callers.
+//! On the leader, [`Handle::execute`] sends the parsed request to the writer. The writer runs all
+//! queued requests in a draft. It then locks the consensus state and proposes the changed pages as
+//! one entry, which goes to its own queue and to the links at once. The writer appends all queued
+//! entries and syncs. Each follower does the same before it acknowledges the append. The entry is
+//! committed once a majority that includes the leader holds it. Every node's writer then writes the
+//! pages to its database, and the leader's writer responds to the callers.
 //!
-//! While a member is of the first releases, requests go into the log as SQL, and every node runs them.
+//! While any member runs a release without page support, the log holds SQL that every node runs.
 //!
 //! # Invariants
 //!
-//! * Nothing is answered before it is synced on a majority and applied here.
-//! * Whoever has a turn with the consensus state touches no disk, waits for no socket and runs no SQL.
-//! * Only the writer thread writes, to the log or to SQLite.
-//! * A panic in `consensus` or `writer` ends the process: what they own cannot be trusted, and
-//!   the next start recovers as after a power cut.
-//! * Entries of this node that cannot be applied for its own reasons are never answered for.
-//! * What may have been done is never answered as if it had not been.
+//! * A write is acknowledged only after it is synced on a majority and applied locally.
+//! * A thread that holds the consensus lock touches no disk, waits for no socket and runs no SQL.
+//! * Only the writer thread writes to the log or to SQLite.
+//! * A panic in `consensus` or `writer` ends the process, because their state cannot be trusted.
+//!   The next start recovers as after a power cut.
+//! * A local failure to apply an entry is never returned as that entry's outcome.
+//! * A write that may have taken effect is never reported as not done.
 
 mod assembly;
 mod board;

@@ -1,7 +1,6 @@
-//! The door for other nodes: what their requests become, and what is told of those to them.
+//! Turns requests and responses from other nodes into events for the consensus thread.
 //!
-//! It runs on threads of the listener and of the links. It decides nothing: it translates, and
-//! asks the consensus thread.
+//! This code runs on the threads of the listener and the links.
 
 use std::fs::File;
 use std::io;
@@ -24,7 +23,7 @@ use crate::transport::{
     BodySource, Events, Inbox, Known, ReceivedSnapshot, SnapshotSource, SnapshotStream,
 };
 
-/// What requests of other nodes are translated with.
+/// Connects the transport to the consensus thread.
 pub(super) struct Gate {
     pub(super) events: Sender<Event>,
     pub(super) board: Arc<Board>,
@@ -32,7 +31,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// Whoever is told nothing any more is stopping.
+    /// Sends an event. The receiver is gone only when the node is stopping.
     fn tell(&self, event: Event) {
         drop(self.events.send(event));
     }
@@ -73,8 +72,7 @@ impl Inbox for Gate {
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
         self.board.with_raft(|view| {
             let knows = view.membership.members.values().any(|one| one.node_id() == *sender);
-            // Who knows of later members than this node does may be one of them. Who hands over a
-            // body does not say.
+            // A sender with a newer membership may belong to it. Body transfers carry no index.
             let is_behind = (1..view.membership_index).contains(&membership_index);
             let is_settled = view.membership_index <= view.commit;
             if !knows && is_behind && is_settled {
@@ -104,7 +102,7 @@ impl Inbox for Gate {
     }
 
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
-        // It stays for as long as its leader may ask again.
+        // Keep the body for as long as the leader may retry.
         if !self.claims.visit(sha256) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -148,7 +146,7 @@ impl BodySource for Claims {
     }
 }
 
-/// Where copies of this node's database come from.
+/// Provides copies of the local database to the transport.
 pub(super) struct Copies {
     pub(super) orders: Sender<Order>,
     pub(super) readers: Arc<Readers>,
@@ -157,7 +155,7 @@ pub(super) struct Copies {
 
 impl SnapshotSource for Copies {
     fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
-        // Before the pin, so that no checkpoint in between drops what the copy will need.
+        // Register before pinning, so that no checkpoint drops the entries that follow the copy.
         self.board.copying().begin(to, self.board.disk().applied.index);
         self.open()
     }

@@ -1,7 +1,6 @@
-//! What a node is asked and what it answers: plain types, each variant another next move.
+//! Request, response and error types of a node.
 //!
-//! Kept apart from the threads so that the HTTP API can be read against this file alone. Nothing
-//! here does anything by itself.
+//! They are separate from the threads, so the HTTP API can be understood from this file alone.
 
 use std::fmt;
 use std::io::Read;
@@ -13,65 +12,64 @@ use crate::db::readers;
 use crate::db::snapshot::Snapshot;
 use crate::raft::{EntryId, Index};
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// Whatever this node has.
+    /// Reads the local database, which may be stale.
     None,
-    /// What a node has that believes to lead.
+    /// Reads from a node that believes it is the leader.
     Weak,
-    /// Everything acknowledged before the read began.
+    /// Sees every write acknowledged before the read began.
     Linearizable,
-    /// The same, through the log.
+    /// Like `Linearizable`, but goes through the log.
     Strong,
 }
 
 /// How stale a read at level none may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
-    /// Longest time since the leader was heard.
+    /// Maximum time since the last contact with the leader.
     pub staleness_max: Duration,
-    /// Also compare with the time at which the leader appended what was applied last.
+    /// Also checks when the leader appended the last applied entry.
     pub strict: bool,
 }
 
-/// A request that changes nothing.
+/// A read-only request.
 pub struct Query<'a> {
-    /// Run in order.
+    /// The statements, run in order.
     pub statements: &'a [Statement],
-    /// All in one read transaction.
+    /// Runs all statements in one read transaction.
     pub transaction: bool,
     /// Column names as `table.column`.
     pub qualify_columns: bool,
-    /// How fresh.
+    /// The consistency level.
     pub level: Level,
-    /// For level none only.
+    /// The staleness limit, for level none only.
     pub freshness: Option<Freshness>,
     /// Longest wait for the read index or for the strong read's entry.
     pub wait_max: Duration,
-    /// Longest run of one statement.
+    /// Timeout for each statement.
     pub statement_time_max: Option<Duration>,
-    /// Bytes of one statement's values, about; 0: no limit.
+    /// Approximate size limit of one statement's result; 0 means no limit.
     pub result_bytes_max: u64,
 }
 
-/// Gives the outcome of a request.
 pub(super) type AnswerSender = oneshot::Sender<Result<Answer, ProposeError>>;
 
-/// Waits for the outcome. Unlike crossbeam's, it does not spin first: with many clients that takes the
-/// core from the writer thread.
+/// Receives a request's outcome. Unlike a crossbeam channel it does not spin before blocking,
+/// because many spinning clients would take CPU time from the writer thread.
 pub(super) type AnswerReceiver = oneshot::Receiver<Result<Answer, ProposeError>>;
 
 /// Whether a write may use what is kept back of the disk for those who make room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allowance {
-    /// It is refused when there is little room.
+    /// The write is refused when disk space is low.
     Usual,
-    /// It is not.
+    /// The write is admitted even when disk space is low.
     Reserve,
 }
 
-/// What came of a request.
+/// The result of a request.
 #[derive(Debug)]
 pub struct Answer {
     /// The entry's index; 0 when the request made none.
@@ -80,37 +78,37 @@ pub struct Answer {
     pub outcomes: Vec<Outcome>,
 }
 
-/// Why a proposal has no outcome.
+/// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Not proposed: another node leads, or none. Safe to send there.
+    /// Not proposed: this node is not the leader. Safe to forward.
     NotLeader,
-    /// Proposed, but not known to be applied: it may yet be. The text says why.
+    /// Proposed, and may or may not be applied. The text gives the reason.
     OutcomeUnknown(String),
-    /// Not proposed, for a reason of this node's own (database unusable, too much in flight).
+    /// Not proposed, for a local reason (database unusable, too many bytes in flight).
     Refused(String),
-    /// Not proposed: there is no room on the disk. Safe to repeat when there is.
+    /// Not proposed: disk space is low. Safe to retry.
     NoRoom(String),
-    /// Not proposed: the node is not ready to write yet, and says why. Try again later.
+    /// Not proposed: the node is not ready for writes yet. Safe to retry.
     NotReady(String),
     /// Not proposed: the node is stopping.
     Stopped,
 }
 
-/// Why a read has no answer.
+/// Why a read failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// Another node leads, or none.
+    /// This node is not the leader.
     NotLeader,
-    /// Older than the freshness asked for.
+    /// The data is older than the requested freshness allows.
     Stale,
-    /// The read index was not confirmed, or the strong entry not applied, in time.
+    /// Timed out waiting for the read index or for the strong read's entry.
     TimedOut,
-    /// The client has gone: nobody waits for the answer.
+    /// The client disconnected.
     ClientGone,
-    /// As many queries run as may.
+    /// The limit on concurrent queries is reached.
     Busy(String),
-    /// The database cannot be read now, and why.
+    /// The database cannot be read now.
     Unavailable(String),
     /// The node is stopping.
     Stopped,
@@ -128,7 +126,7 @@ impl From<readers::ReadError> for ReadError {
     }
 }
 
-/// In which form a backup leaves.
+/// The format of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Format {
     /// The database file, WAL flag set (what `fmt=binary` gives).
@@ -137,36 +135,36 @@ pub enum Format {
     Delete,
     /// A vacuumed copy, in rollback-journal mode.
     Vacuum,
-    /// SQL text, of these tables only unless empty.
+    /// An SQL dump.
     Sql {
-        /// Exact names; empty means all.
+        /// Exact names of the tables to dump; empty means all.
         tables: Vec<String>,
     },
 }
 
 /// A backup about to be sent: pinned to one raft index.
 pub struct Backup {
-    /// What it stands for: the last entry applied.
+    /// The last entry that the backup includes.
     pub id: EntryId,
-    /// Names this content: equal tags mean that nothing has changed since (unquoted, header-safe).
+    /// Identifies the content: equal tags mean no change. Unquoted and safe in an HTTP header.
     pub tag: String,
-    /// Exact bytes, when known before the first one.
+    /// Exact size in bytes, if known in advance.
     pub length: Option<u64>,
-    /// The bytes; fails, rather than ends, when they cannot be had.
+    /// The backup data. A failure shows as a read error, never as an early end of file.
     pub source: Box<dyn Read + Send>,
 }
 
 /// The whole database as of one entry.
 pub struct Content {
-    /// Where it is read from. It keeps the WAL from starting over as long as it lives.
+    /// The snapshot to read. The WAL cannot be reset while it exists.
     pub snapshot: Snapshot,
-    /// Equal tags mean equal content, whatever the form of a copy.
+    /// Equal tags mean equal content, regardless of the backup format.
     pub tag: String,
 }
 
-/// What is known of a backup without making it.
+/// Backup metadata that is available without making the backup.
 pub struct BackupHead {
-    /// What it would stand for.
+    /// The last entry that the backup would include.
     pub id: EntryId,
     /// As in [`Backup`].
     pub tag: String,
@@ -174,35 +172,35 @@ pub struct BackupHead {
     pub length: Option<u64>,
 }
 
-/// Why there is no backup.
+/// Why a backup failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BackupError {
-    /// As many as allowed are running.
+    /// The limit on concurrent backups is reached.
     Busy(String),
     /// Not enough free disk for the temporary copy that `vacuum` needs.
     NoSpace(String),
-    /// The database of this node is damaged: a copy of it would pass for a good one.
+    /// The local database is damaged, and a backup of it could be mistaken for a good one.
     Damaged(String),
-    /// Anything else this node cannot do now.
+    /// Any other failure.
     Failed(String),
 }
 
-/// Why a database was not loaded; the old one is as it was, unless said otherwise.
+/// Why a load failed. The old database is unchanged unless the error says otherwise.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LoadError {
     /// The upload itself failed (client gone, cut short).
     Upload(String),
-    /// The file is no good, and what is wrong with it.
+    /// The file is invalid.
     BadFile(String),
-    /// No room for it.
+    /// There is not enough disk space.
     NoSpace(String),
     /// This node's disk has failed.
     Failed(String),
-    /// As for a write.
+    /// Proposing the load's entry failed.
     Propose(ProposeError),
 }
 
-/// What an upload may be.
+/// The formats accepted for an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accept {
     /// A SQLite file, or SQL text, either gzipped or not (`/db/load`).
@@ -211,14 +209,14 @@ pub enum Accept {
     File,
 }
 
-/// Why a member was not removed or leadership not handed over.
+/// Why a membership change or leadership transfer failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum MemberError {
-    /// Another node leads, or none.
+    /// This node is not the leader.
     NotLeader,
-    /// With the sentence that says why.
+    /// The request was refused for the given reason.
     Refused(String),
-    /// It may have been done, or may yet be; with the sentence that says why that is not known.
+    /// The change may or may not take effect. The text gives the reason.
     Unknown(String),
 }
 

@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! Node configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,27 +9,26 @@ use super::cluster::membership::Member;
 use crate::tls::Caller;
 use crate::transport::Secret;
 
-/// What a node is started with.
+/// The settings that a node starts with.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where everything is kept.
+    /// The data directory.
     pub directory: PathBuf,
-    /// The name given by the user; else the one in the directory, else the Raft address.
+    /// The node id. Defaults to the id stored in the directory, then to the Raft address.
     pub id: Option<String>,
     /// Advertised Raft address, host:port.
     pub raft_address: String,
     /// Advertised HTTP address, host:port.
     pub http_address: String,
-    /// Whether a new database enforces foreign keys; an old one keeps its own setting unless
-    /// this asks for it.
+    /// Turns on foreign key enforcement. If false, an existing database keeps its own setting.
     pub foreign_keys: bool,
-    /// Read connections at the most; 0 means no limit.
+    /// Maximum number of read connections; 0 means no limit.
     pub readers_max: usize,
-    /// Entries since the last checkpoint that make one due.
+    /// Number of new entries that triggers a checkpoint.
     pub checkpoint_entries: u64,
-    /// WAL bytes that make one due; 0 means that they do not count.
+    /// WAL size that triggers a checkpoint; 0 disables this threshold.
     pub checkpoint_wal_bytes: u64,
-    /// Time between looking at these two.
+    /// How often the checkpoint thresholds are checked.
     pub checkpoint_interval: Duration,
     /// Time without a leader after which a voter campaigns.
     pub election_timeout: Duration,
@@ -37,33 +36,32 @@ pub struct Settings {
     pub vacuum_interval: Duration,
     /// Time between two runs of PRAGMA optimize; zero means never.
     pub optimize_interval: Duration,
-    /// Backups sent at a time; more are refused.
+    /// Maximum number of concurrent backups.
     pub backups_max: usize,
-    /// Whether nothing may be written before [`super::Handle::end_restoring`] is called.
+    /// Refuses writes until [`super::Handle::end_restoring`] is called.
     pub restores: bool,
-    /// What ends the oldest backup.
+    /// Limits at which the oldest running backup is cancelled.
     pub backup_limits: crate::db::snapshot::Limits,
-    /// Looking for what has rotted.
+    /// Settings for background corruption checks.
     pub scrub: ScrubSettings,
-    /// What must stay free on the disk.
+    /// Disk space limits.
     pub disk: DiskLimits,
-    /// Other nodes.
+    /// Settings for joining and leaving a cluster.
     pub cluster: ClusterSettings,
 }
 
-/// How a node comes to other nodes, and how it leaves them. The default joins nobody, as a
-/// replica.
+/// Settings for joining and leaving a cluster. The default is a replica with no join addresses.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSettings {
     /// Raft addresses of nodes to join.
     pub join: Vec<String>,
     /// Attempts to join, for each address.
     pub join_attempts: u32,
-    /// Time between them.
+    /// Time between join attempts.
     pub join_interval: Duration,
-    /// Nodes that make the first members; 0 when they are not waited for.
+    /// Number of nodes that found the cluster together; 0 disables this.
     pub bootstrap_expect: usize,
-    /// Time to wait for them; `None` is no limit.
+    /// Time to wait for the expected nodes; `None` means no limit.
     pub bootstrap_expect_timeout: Option<Duration>,
     /// Whether this node is to count towards a quorum.
     pub is_voter: bool,
@@ -75,20 +73,19 @@ pub struct ClusterSettings {
     pub leaves_on_stop: bool,
     /// Silence after which a voter is removed; `None` is never.
     pub reap_voters_after: Option<Duration>,
-    /// The same for a read replica.
+    /// Silence after which a read replica is removed; `None` is never.
     pub reap_replicas_after: Option<Duration>,
-    /// Longest silence of another node that was asked something.
+    /// Idle timeout for calls to other nodes.
     pub connect_timeout: Duration,
-    /// What all nodes of the cluster know.
+    /// The secret shared by all nodes of the cluster.
     pub secret: Option<Secret>,
-    /// How other nodes are called; `None`: in clear.
+    /// TLS for connections to other nodes; `None` means plain text.
     pub tls: Option<Arc<Caller>>,
     /// The user this node joins as.
     pub join_as: Option<JoinAs>,
 }
 
-/// Gives the header by which a node says as whom it joins, or a sentence: each time anew, for its
-/// file of users may change.
+/// Returns the credentials header for joining. Called each time, because the users file may change.
 #[derive(Clone)]
 pub struct JoinAs(pub Arc<dyn Fn() -> Result<String, String> + Send + Sync>);
 
@@ -99,7 +96,7 @@ impl std::fmt::Debug for JoinAs {
 }
 
 impl Settings {
-    /// This node, as it is started now.
+    /// Describes this node as a member, using the current settings.
     pub(super) fn own_member(&self, identity: &IdentityFile) -> Member {
         Member {
             id: identity.id.clone(),

@@ -1,7 +1,4 @@
-//! From a data directory to a running node, and back.
-//!
-//! What the directory says is for `directory` to find out. Here it is decided how a node without
-//! members begins, and the threads are started and stopped, in order.
+//! Starts and stops a node's threads, and decides how a node without a membership begins.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -28,53 +25,49 @@ use crate::transport::{Inbound, Links, Outbound};
 /// process. Only what is used of it is memory.
 const WRITER_STACK_BYTES: usize = 16 << 20;
 
-/// Stack of the consensus thread, which calls nothing deep.
+/// Stack size of the consensus thread, which has no deep calls.
 const CONSENSUS_STACK_BYTES: usize = 2 << 20;
 
-/// Longest wait for the node to lead and to have applied its log, before the start goes on
-/// without: a log that takes longer is applied while `/readyz` says so.
+/// How long startup waits for a sole voter to lead and apply its log. After that, applying
+/// continues in the background and `/readyz` reports it.
 const READY_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Time between two looks at whether the node leads: short against a sync.
+/// Polling interval for leadership at startup, short compared with a sync.
 const LEAD_LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// How long a statement may go on once the node is to stop.
+/// How long a statement may keep running once shutdown begins.
 const STATEMENT_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long it may take to end once it is interrupted: SQLite looks up between instructions, and
-/// one on a text of hundreds of megabytes takes a while. A full disk or a last checkpoint too.
+/// How long the writer may take to exit after an interrupt. SQLite checks only between
+/// instructions, which are slow on values of hundreds of megabytes. A full disk or the last
+/// checkpoint adds time.
 const INTERRUPT_PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running node.
 pub struct Node {
     handle: Handle,
-    /// Answers other nodes.
     inbound: Arc<Inbound>,
     neighbours: Arc<Neighbours>,
-    /// Dropped, it ends the thread that joins.
+    /// Dropping this stops the `joining` and `clocks` threads.
     joining: Option<Sender<()>>,
     threads: Vec<JoinHandle<()>>,
     maintenance: Option<maintenance::Timetable>,
-    /// The thread that scrubs; it ends with the node's other threads.
     scrub: Option<JoinHandle<()>>,
-    /// Whether another node is to lead before this one stops.
+    /// Whether to transfer leadership before stopping.
     steps_down: bool,
-    /// Whether this one leaves the cluster then.
+    /// Whether to leave the cluster before stopping.
     leaves: bool,
-    /// Ends a statement that the writer is in.
+    /// Interrupts the writer's current statement.
     interrupter: Interrupter,
     /// Closed by the writer thread when it ends.
     writer_ended: Receiver<()>,
-    /// Held until everything has ended.
+    /// Held until the node has stopped.
     _lock: DirectoryLock,
 }
 
 impl Node {
-    /// Opens the data directory and starts the threads. Returns once the node leads and has
-    /// applied its log, or soon after if that takes long.
-    ///
-    /// # Errors
-    /// A sentence that says what is wrong with the directory, and what to do.
+    /// Opens the data directory and starts the threads. A sole voter also waits briefly until it
+    /// leads and has applied its log.
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
         let mut directory = Directory::open(settings)?;
         begin(settings, &mut directory)?;
@@ -89,33 +82,29 @@ impl Node {
         Ok(node)
     }
 
-    /// What answers other nodes, under `/raft/`.
+    /// Returns the handler for peers' requests under `/raft/`.
     pub fn inbound(&self) -> Arc<Inbound> {
         Arc::clone(&self.inbound)
     }
 
-    /// What answers other nodes' small questions, under `/node/`.
+    /// Returns the handler for peers' calls under `/node/`.
     pub fn neighbours(&self) -> Arc<Neighbours> {
         Arc::clone(&self.neighbours)
     }
 
-    /// Joins the cluster, if there is one to join. Other nodes must be able to reach this one by
-    /// now.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Starts joining the cluster in the background. Peers must already be able to reach this node.
     pub fn join(&mut self, settings: &Settings) -> Result<(), StartError> {
         let joining = self.neighbours.start_joining(settings.cluster.clone());
         self.joining = Some(joining.map_err(sentence)?);
         Ok(())
     }
 
-    /// A door to the node.
+    /// Returns a handle to the node.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Leaves the cluster before it stops, if it was told to; or lets another node lead, so that
+    /// Prepares for shutdown as configured: leaves the cluster, or transfers leadership so that
     /// clients need not wait for an election.
     pub fn hand_over(&self) {
         let has_others = self.handle.cluster().members.len() > 1;
@@ -135,15 +124,15 @@ impl Node {
         }
     }
 
-    /// Ends the threads, in order: nothing new is proposed, what was proposed is saved and
-    /// applied, and a last checkpoint makes the next start quick.
+    /// Stops the threads in order. New proposals stop, earlier ones are saved and applied, and a
+    /// final checkpoint speeds up the next start.
     pub fn stop(mut self) {
         drop(self.joining.take());
         self.handle.inner.board.post_stopping();
         if let Some(maintenance) = &mut self.maintenance {
             maintenance.begin_stop();
         }
-        // If its queue is full, it sees that the node stops.
+        // If the queue is full, the scrub thread sees the stopping flag instead.
         self.handle.inner.scrub.tasks.try_send(Task::Stop).ok();
         self.handle.inner.readers.stop();
         drop(self.handle.inner.events.send(Event::Stop));
@@ -153,15 +142,14 @@ impl Node {
                 log::error!("a thread of the node had panicked");
             }
         }
-        // Last: it may be waiting for a VACUUM that only the threads' end answers.
+        // Join maintenance last: it may wait for a VACUUM until the other threads have exited.
         drop(self.maintenance.take());
         if self.scrub.take().is_some_and(|scrub| scrub.join().is_err()) {
-            log::error!("the thread that scrubs had panicked");
+            log::error!("the scrub thread panicked");
         }
     }
 
-    /// A statement that goes on for longer than the patience of whoever stops the node is ended;
-    /// it is in the log, and the next start begins it again.
+    /// Interrupts a statement that delays shutdown. If it is in the log, the next start reruns it.
     fn interrupt_late_statement(&self) {
         let is_late = |wait| self.writer_ended.recv_timeout(wait) == Err(RecvTimeoutError::Timeout);
         if !is_late(STATEMENT_PATIENCE) {
@@ -169,12 +157,12 @@ impl Node {
         }
         self.interrupter.interrupt();
         if is_late(INTERRUPT_PATIENCE) {
-            os::die("a statement cannot be interrupted: stopping without its end, as in a crash");
+            os::die("a statement cannot be interrupted: exiting now; the next start recovers");
         }
     }
 }
 
-/// How a node begins that has no members yet: alone, or with nobody until it has joined others.
+/// Bootstraps a single-node cluster, unless the node has a membership or is going to join one.
 pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<(), StartError> {
     let ClusterSettings { join, bootstrap_expect, is_voter, .. } = &settings.cluster;
     let is_own = |address: &String| *address == settings.raft_address;
@@ -194,7 +182,7 @@ pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<()
                     or leave it out to begin a cluster of one";
         return Err(StartError(text.to_owned()));
     }
-    // Who has been told to which cluster it belongs begins no other.
+    // A node that is bound to a cluster must not start another.
     let waits = !join.is_empty() || *bootstrap_expect > 1 || directory.identity.cluster().is_some();
     if waits {
         log::info!("no members yet: waiting for a cluster to belong to");
@@ -238,7 +226,7 @@ fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
     })
 }
 
-/// The two sides of the node towards others: what it says, and what it hears.
+/// Creates the outbound and inbound sides of the transport.
 fn connect(ends: Ends) -> (Box<dyn Outbound>, Inbound) {
     let Ends { own, log, gate, copies, claims } = ends;
     let folder = claims.folder();
@@ -247,8 +235,7 @@ fn connect(ends: Ends) -> (Box<dyn Outbound>, Inbound) {
     (Box::new(links), Inbound::new(own, log, gate, folder))
 }
 
-/// Starts the two threads that own the node's state; what is returned beside them is closed when
-/// the writer has ended.
+/// Starts the consensus and writer threads. The returned channel closes when the writer exits.
 fn spawn(
     consensus: Turns,
     writer: Writer,
@@ -266,7 +253,7 @@ fn spawn(
     Ok((threads, writer_ended))
 }
 
-/// Waits until this node leads and has applied its log, and what it proposes as a new leader.
+/// Waits until this node leads and has applied its log, including its first entries as leader.
 fn await_lead(handle: &Handle) {
     let board = &handle.inner.board;
     let deadline = Instant::now() + READY_WAIT_MAX;

@@ -1,4 +1,4 @@
-//! A picture of the node, for people and monitors: plain numbers, copied when asked for.
+//! Status reports for operators and monitoring, collected on request.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,24 +10,24 @@ use crate::raft::{EntryId, Index, Term};
 /// Who there is, and who leads.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// This node's name.
+    /// This node's id.
     pub id: String,
-    /// Who leads, if known.
+    /// The leader's id, if known.
     pub leader: Option<String>,
     /// All members, by id.
     pub members: BTreeMap<String, Member>,
 }
 
-/// A picture of the node, for `/status` and `/metrics`.
+/// The node's status, for `/status` and `/metrics`.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// The members and who leads.
+    /// The members and the leader.
     pub cluster: Cluster,
     /// `Leader`, `Follower`, `Candidate` or `Shutdown`.
     pub role: &'static str,
     /// The current term.
     pub term: Term,
-    /// Index of the entry that made them members.
+    /// Log index of the current membership.
     pub membership_index: Index,
     /// Last entry in the log.
     pub last: EntryId,
@@ -43,13 +43,13 @@ pub struct Status {
     pub checkpoint: EntryId,
     /// Bytes of the Raft log on disk.
     pub log_bytes: u64,
-    /// Bytes of writes that were let in here and have no outcome yet.
+    /// Bytes of admitted writes that have no outcome yet.
     pub bytes_in_flight: u64,
-    /// Applied entries waiting for SQLite, with what is wrong; `None` when all is well.
+    /// The fault that prevents applying entries, if any.
     pub fault: Option<String>,
-    /// Reads that the disk has failed.
+    /// Reads that hit an I/O error or corruption.
     pub read_faults: ReadFaults,
-    /// Room on the disk.
+    /// Disk space.
     pub disk: DiskStatus,
     /// Whether everything committed before the start has been applied again.
     pub is_caught_up: bool,
@@ -59,7 +59,7 @@ pub struct Status {
     pub directory_bytes: u64,
     /// The data directory.
     pub directory: String,
-    /// Backups being sent: number, oldest's age, WAL bytes they pin.
+    /// Running backups and their limits.
     pub backups: BackupsStatus,
 }
 
@@ -74,7 +74,7 @@ pub struct PeerStatus {
     pub link: crate::transport::PeerStatus,
 }
 
-/// What `/status` shows of SQLite.
+/// The SQLite section of `/status`.
 #[derive(Clone, Debug, Default)]
 pub struct DatabaseStatus {
     /// Path of the main file.
@@ -97,30 +97,30 @@ pub struct DatabaseStatus {
     pub compile_options: Vec<String>,
     /// Whether foreign keys are enforced (replicated state).
     pub foreign_keys: bool,
-    /// How the write connection works.
+    /// Pragmas of the write connection.
     pub writer_pragmas: Pragmas,
-    /// How read connections work.
+    /// Pragmas of the read connections.
     pub reader_pragmas: Pragmas,
     /// Read connections that are open.
     pub readers_open: usize,
-    /// Of these, in use.
+    /// Read connections in use.
     pub readers_busy: usize,
 }
 
-/// What `/status` shows of backups being sent, with the limits that end the oldest.
+/// The backups section of `/status`.
 #[derive(Clone, Debug, Default)]
 pub struct BackupsStatus {
-    /// Being sent now.
+    /// Number of running backups.
     pub running: usize,
-    /// Age of the oldest.
+    /// Age of the oldest running backup.
     pub oldest_age: Duration,
-    /// Ended by a limit since the start.
+    /// Backups cancelled by a limit since startup.
     pub ended: u64,
-    /// WAL bytes at which the oldest is ended.
+    /// WAL size at which the oldest backup is cancelled.
     pub wal_bytes_max: u64,
-    /// Age at which one is ended.
+    /// Age at which a backup is cancelled.
     pub age_max: Duration,
-    /// Free disk below which the oldest is ended.
+    /// Free disk space below which the oldest backup is cancelled.
     pub free_bytes_min: u64,
 }
 

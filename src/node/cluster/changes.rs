@@ -1,25 +1,23 @@
-//! Who may become a member, and in which order: pure decisions of the leader.
+//! Pure functions with which the leader decides on membership changes.
 //!
-//! Each question is answered with the next membership to propose, or with why there is none. One
-//! membership differs from the one before it in one voter at the most (thesis, 4.1), and the next
-//! is only proposed once it is committed: whoever asks proposes, waits, and asks again until
-//! there is nothing left to do. So a question that came twice, or whose asker crashed in between,
-//! ends as if it had come once.
+//! A request yields the next membership to propose, or a refusal. Each step changes at most one
+//! voter (thesis, 4.1). The caller proposes the step, waits for the commit, and repeats the request
+//! until nothing is left to do. Requests are therefore idempotent, even across a crash.
 //!
-//! | asked | membership | then |
+//! | request | condition | result |
 //! |---|---|---|
-//! | join | does not know the node | added as a learner, `joining` if it is to vote |
-//! | join | knows it, with these addresses | nothing |
-//! | join | knows it by other addresses | addresses changed, role kept |
-//! | join | knows its id with another disk | that voter goes, a learner comes |
-//! | join | has another node at its Raft address | that one goes first |
-//! | remove | does not know the id | nothing |
-//! | remove | knows it | it goes, unless nobody who votes would be left |
-//! | any, not forced | has a majority that answers, and would have none | nothing: the cluster would stop |
-//! | promote | has it as a joining learner | it votes |
+//! | join | unknown node | added as a learner, marked `joining` if it wants to vote |
+//! | join | known node, same addresses | no change |
+//! | join | known node, other addresses | addresses updated, role kept |
+//! | join | known id, other data directory | the old member is replaced by a learner |
+//! | join | another member has its Raft address | that member is removed first |
+//! | remove | unknown id | no change |
+//! | remove | known id | removed, unless it is the last voter |
+//! | any, not forced | the new voters would lack a responsive majority | refused |
+//! | promote | joining learner | becomes a voter |
 //!
-//! A member that is heard is never pushed out by another that claims its id or its address: there
-//! are two of them then, and a person must say which one is meant.
+//! A responsive member is never replaced by a node that claims its id or address. The operator must
+//! resolve that conflict.
 
 use std::fmt;
 use std::time::Duration;
@@ -27,40 +25,39 @@ use std::time::Duration;
 use super::membership::{Member, Membership, is_address};
 use crate::transport::NAME_BYTES_MAX;
 
-/// A change of members that somebody asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum ChangeRequest {
     /// This node wants to belong to the cluster.
     Join {
-        /// As it is now; `is_voter` says whether it wants to count.
+        /// The joining node; `is_voter` says whether it wants to vote.
         member: Member,
-        /// The cluster that it belongs to already, if it does.
+        /// The cluster it already belongs to, if any.
         cluster: Option<String>,
     },
-    /// The member of this id is to go.
+    /// Removes a member.
     Remove {
-        /// As people know it.
+        /// The node id, without the incarnation.
         id: String,
-        /// Also when the others could not go on without it.
+        /// Removes the member even if the cluster loses its quorum.
         is_forced: bool,
     },
-    /// This member has caught up.
+    /// Turns a learner that has caught up into a voter.
     Promote {
-        /// As people know it.
+        /// The node id, without the incarnation.
         id: String,
     },
 }
 
-/// What comes of it.
+/// The next step for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Change {
     /// Things are as was asked.
     Nothing,
-    /// To be proposed; once it is committed, the same is to be asked again.
+    /// Propose this membership, and repeat the request once it is committed.
     Propose(Membership),
 }
 
-/// Why a change is not made: a sentence for whoever asked.
+/// The error message for a refused change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) struct Refused(pub(in crate::node) String);
 
@@ -70,7 +67,7 @@ impl fmt::Display for Refused {
     }
 }
 
-/// After which silence members are removed.
+/// How long members may be unreachable before they are removed. `None` disables removal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct ReapAfter {
     /// `None` is never.
@@ -106,8 +103,7 @@ pub(in crate::node) fn next(
     Ok(change)
 }
 
-/// More than half of those who vote after a change must answer: else it would be the last one, and
-/// the last write.
+/// Requires a responsive majority after the change, or the cluster could commit nothing more.
 fn check_majority(after: &Membership, is_heard: impl Fn(&Member) -> bool) -> Result<(), Refused> {
     let voters = after.members.values().filter(|member| member.is_voter);
     let silent: Vec<&str> =
@@ -140,7 +136,6 @@ pub(in crate::node) fn reap(
     Some(ChangeRequest::Remove { id: due.id.clone(), is_forced: false })
 }
 
-/// The members, whichever node they are asked of, are those of one cluster.
 fn check_cluster(
     membership: &Membership,
     member: &Member,
@@ -190,7 +185,7 @@ fn join(
              own with -node-id",
             known.id, known.raft_address
         ))),
-        // Its disk is gone, and with it what it had promised: it counts anew from here.
+        // The node lost its votes and log with its disk, so it must start again as a learner.
         Some(known) if known.is_voter && membership.voters() == 1 => Err(needs_voter()),
         Some(_) | None => {
             let learner = Member { is_voter: false, is_joining: member.is_voter, ..member.clone() };
@@ -199,7 +194,7 @@ fn join(
     }
 }
 
-/// What is no name or address would be in the log for good.
+/// Rejects invalid names and addresses, which would otherwise stay in the log permanently.
 fn check_sense(member: &Member) -> Result<(), Refused> {
     let is_empty = member.incarnation.is_empty() || member.id.is_empty();
     if is_empty || member.node_id().len() > NAME_BYTES_MAX {
@@ -211,7 +206,9 @@ fn check_sense(member: &Member) -> Result<(), Refused> {
     }
     match [&member.raft_address, &member.http_address].into_iter().find(|one| !is_address(one)) {
         None => Ok(()),
-        Some(wrong) => Err(Refused(format!("node {} cannot be found at {wrong:?}", member.id))),
+        Some(wrong) => {
+            Err(Refused(format!("node {} has an invalid address: {wrong:?}", member.id)))
+        }
     }
 }
 
@@ -251,7 +248,7 @@ fn with(membership: &Membership, member: Member) -> Change {
     Change::Propose(after)
 }
 
-/// What clients of rqlite know this by.
+/// Uses rqlite's wording, because clients match on it.
 fn needs_voter() -> Refused {
     Refused("need at least one voter in configuration: {[]}".to_owned())
 }
@@ -277,7 +274,7 @@ mod tests {
         Membership { cluster: "c".to_owned(), members: members.collect(), since: 4 }
     }
 
-    /// Asks until nothing is left to do, as a leader does; each step and its end, in short.
+    /// Repeats a request until it is done, as a leader does. Returns the steps and the result.
     fn story(
         before: &Membership,
         request: &ChangeRequest,
@@ -360,7 +357,7 @@ mod tests {
         let (steps, after) = story(&before, &joins(&taker), &["b/i"]);
         assert!(steps[0].contains("b:2 is that of node b, which is alive"), "{steps:?}");
         assert_eq!(after, before);
-        // A wiped voter at another voter's old address, and none of the two answers.
+        // A wiped voter takes another voter's address, and neither old member responds.
         let wiped = Member { raft_address: "c:2".to_owned(), ..member("b", "j", true) };
         let (steps, _) = story(&before, &joins(&wiped), &["a/i"]);
         assert!(steps[0].contains("only 1 of the 2 voters"), "{steps:?}");

@@ -1,19 +1,18 @@
-//! Who this data directory is: the file `identity`, one JSON object and its checksum.
+//! The `identity` file of a data directory: one JSON object and its checksum.
 //!
 //! ```text
 //! {"version":1,"id":"1","incarnation":"9a3e...","cluster":"5f0c...","forced":{...}}
 //! crc32c 0badc0de
 //! ```
 //!
-//! * `id` is what people call the node, and never changes.
-//! * `incarnation` was drawn when the directory was made. It is what votes are bound to.
-//! * `cluster` is there once the node belongs to one. It never changes either: whoever has promised
-//!   something to one cluster promises nothing to another. Only a cluster that was never founded is
-//!   forgotten (see `founding`).
-//! * `forced` is the membership of a recovery by hand (see `peers_file`).
+//! * `id` is the node id that users see. It never changes.
+//! * `incarnation` is chosen at random when the directory is created. Votes are tied to it.
+//! * `cluster` is set when the node joins one. It never changes, so a node cannot vote in two
+//!   clusters. It is cleared only if the cluster was never founded (see `founding`).
+//! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
-//! The file is written before anything is promised, and replaced whole. It must not be copied to
-//! another directory: two nodes would vote as one.
+//! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
+//! It must not be copied to another directory, because two nodes would then vote as one.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -25,16 +24,14 @@ use crate::os;
 use crate::raft::NodeId;
 use crate::storage::durable;
 
-/// The file's name, in the data directory.
 const NAME: &str = "identity";
 
-/// Version of the format; a higher one was written by a later program.
+/// Version of the file format.
 const VERSION: u64 = 1;
 
-/// Longest file that is read: a membership of a thousand nodes is a tenth of it.
+/// File size limit. A membership of a thousand nodes needs a tenth of it.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// The identity, as the file holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) struct IdentityFile {
     path: PathBuf,
@@ -44,12 +41,11 @@ pub(in crate::node) struct IdentityFile {
     forced: Option<Membership>,
 }
 
-/// Why there is none.
 #[derive(Debug)]
 pub(in crate::node) enum IdentityError {
     /// The file system's.
     Files(io::Error),
-    /// The bytes are not those that were written; why, in words.
+    /// The file is corrupt, for the given reason.
     Damaged(PathBuf, &'static str),
     /// The directory belongs to another cluster.
     OtherCluster { own: String, other: String },
@@ -189,9 +185,8 @@ impl fmt::Display for IdentityError {
             Self::Files(error) => write!(f, "{error}"),
             Self::Damaged(path, why) => write!(
                 f,
-                "{} is damaged: {why}; set the data aside by quorlited forget and the data \
-                 directory, and let the node join again by -join, or restore a backup into an \
-                 empty one",
+                "{} is damaged: {why}; run quorlited forget on the data directory and let the node \
+                 join again with -join, or restore a backup into an empty directory",
                 path.display()
             ),
             Self::OtherCluster { own, other } => write!(

@@ -1,17 +1,16 @@
-//! Who belongs to the cluster, as the log and the mark hold it.
+//! The cluster membership, as stored in the log and in the database's mark.
 //!
-//! People know a node by its id. The protocol knows it by its id and its incarnation, a name drawn
-//! when its data directory was made: a node that has lost its disk has forgotten what it promised,
-//! and must not vote as the one it was (thesis, 3.8). Addresses and the rest travel in the body of
-//! membership entries, as JSON that a person can read in the log:
+//! Users identify a node by its id. Raft identifies it by id and incarnation, a random name chosen
+//! when its data directory is created. This stops a node that lost its disk from voting as its
+//! former self (thesis, 3.8). The body of a membership entry is readable JSON:
 //!
 //! ```json
 //! {"cluster":"5f0c...","members":[{"id":"1","incarnation":"9a3e...","raft":"localhost:4002","http":"localhost:4001","voter":true}]}
 //! ```
 //!
-//! `"joining":true` marks a learner that is to become a voter once it has caught up, `"pages":true` a
-//! node that understands entries with pages, and `"since"`
-//! a membership that was forced upon the cluster, or came of one that was: see [`Membership::since`].
+//! `"joining":true` marks a learner that becomes a voter once it has caught up. `"pages":true`
+//! marks a node that supports page entries. `"since"` appears in a forced membership and in its
+//! successors; see [`Membership::since`].
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::raft::{Configuration, NodeId, Term};
 
-/// Longest address of a member: every entry that names members holds them all.
+/// Limit on an address's length, because every membership entry holds all addresses.
 const ADDRESS_BYTES_MAX: usize = 512;
 
 /// The members of a cluster, and the cluster's name.
@@ -47,7 +46,6 @@ impl Membership {
         Self::from_json(&value)
     }
 
-    /// The same from JSON.
     pub(super) fn from_json(value: &Value) -> Option<Self> {
         let mut members = BTreeMap::new();
         for member in value.get("members")?.as_array()? {
@@ -64,7 +62,6 @@ impl Membership {
         self.to_json().to_string()
     }
 
-    /// The same as JSON.
     pub(super) fn to_json(&self) -> Value {
         let members: Vec<Value> = self.members.values().map(member_to_json).collect();
         let mut value = json!({ "cluster": self.cluster, "members": members });

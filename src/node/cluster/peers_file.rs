@@ -1,37 +1,34 @@
-//! Recovery by hand: `raft/peers.json`, for a cluster whose majority is gone for good.
+//! Manual recovery with `raft/peers.json`, for a cluster that has permanently lost its majority.
 //!
-//! The operator stops all nodes, puts the same file into each survivor's data directory, and
-//! starts them:
+//! The operator stops all nodes, puts the same file in each survivor's directory, and starts them:
 //!
 //! ```json
 //! [{"id":"1","address":"10.0.0.1:4002","non_voter":false}]
 //! ```
 //!
-//! # Why it is no entry in the log
+//! # Why recovery appends no entry
 //!
-//! Survivors' logs differ. An entry that each puts behind its own would make the end of a short
-//! log as new as that of a long one, and the short one could win the election and cut off what
-//! was committed. So no log is touched: the members of the file are kept beside the log, in the
-//! identity, and take the place of those that the log names. Then the survivors elect as ever,
-//! by the ends of their own logs, and the best log wins. The leader puts the members into the log.
+//! The survivors' logs differ. If each appended an entry, a short log could look as recent as a
+//! long one, win the election and truncate committed entries. So the forced membership is stored in
+//! the identity file and overrides the log. A normal election then picks the best log, and the new
+//! leader appends the membership.
 //!
-//! Two things keep the past from coming back:
+//! Two rules keep the old state from returning:
 //!
-//! * **Terms leap.** The lost nodes may have voted in, and led, terms that no survivor has heard of.
-//!   Each survivor goes on from the next multiple of 2^20, which no election has reached.
-//! * **Memberships say since when.** That term is written into the forced membership and into all
-//!   that come of it. A membership by an entry of an older term, met in the log or in what another
-//!   survivor sends, is not in force.
+//! * **The term jumps.** The lost nodes may have voted or led in terms that no survivor has seen.
+//!   Each survivor continues from the next multiple of 2^20, which no election has reached.
+//! * **Memberships record that term.** The forced membership and its successors carry it.
+//!   Membership entries from older terms are ignored, both in the local log and from other
+//!   survivors.
 //!
-//! And two keep a second majority from going on beside the survivors, if it was not lost after all:
+//! Two more prevent a split brain if the majority was not lost after all:
 //!
-//! * **A living cluster is not recovered.** Each survivor asks the others first; see `survivors`.
-//! * **Who does not know of the recovery does not lead.** Survivors refuse its messages, and members
-//!   that the file has left out are told that they were removed, and vote no more. Where the file only
-//!   says new addresses, and the voters are the same, there is no second majority, and nothing to
-//!   refuse.
+//! * **A live cluster is not recovered.** Each survivor asks the others first; see `survivors`.
+//! * **A node that missed the recovery cannot lead.** Survivors reject its messages. Members left
+//!   out of the file learn that they were removed, and stop voting. If the voters are unchanged and
+//!   only addresses differ, no second majority can exist, so nothing is rejected.
 //!
-//! What the lost majority had committed and no survivor holds is lost: nobody could know of it.
+//! Committed entries that no survivor holds are lost.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -44,16 +41,15 @@ use crate::raft::Term;
 use crate::storage::durable;
 use crate::text;
 
-/// The file's name, beside the log.
+/// The file's name in the log directory.
 const NAME: &str = "peers.json";
 
-/// What it is called once it has been carried out.
+/// The file's name after the recovery.
 const DONE: &str = "peers.info";
 
-/// Distance between the terms at which recoveries begin: no cluster holds so many elections.
+/// Recoveries begin at multiples of this term. No cluster holds that many elections.
 const TERMS_PER_RECOVERY: Term = 1 << 20;
 
-/// Longest file that is read.
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Reads the file beside the log, if there is one.

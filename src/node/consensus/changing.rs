@@ -1,8 +1,6 @@
-//! Members come and go, and leadership moves: one change at a time, each to be committed before
-//! the next.
+//! Carries out membership changes and leadership transfers, one committed change at a time.
 //!
-//! What a request makes of the members is decided in `changes`, without any state; whether the
-//! protocol allows it now, in the core.
+//! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -19,31 +17,29 @@ use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os;
 use crate::raft::{EntryKind, Index, NodeId, Refusal};
 
-/// Requests that may wait for their turn: far more than a cluster has members.
+/// Limit on queued requests, far above the size of a cluster.
 const WAITING_MAX: usize = 64;
 
 type Reply = Sender<Result<(), MemberError>>;
 
-/// What is to be changed, and what is known for it.
+/// State of queued and running membership changes.
 pub(super) struct Changes {
     waiting: VecDeque<(ChangeRequest, Option<Reply>)>,
-    /// A step of a change, in the log and to be committed.
+    /// The step that is in the log but not yet committed.
     pending: Option<(Index, ChangeRequest, Option<Reply>)>,
-    /// Leadership on its way to another.
+    /// The caller waiting for a leadership transfer.
     handing_over: Option<Reply>,
-    /// Where the log ended at the latest ticks, for as long as an election takes.
+    /// The last log index at each recent tick, covering one election timeout.
     ends: VecDeque<Index>,
-    /// Since when the first of `waiting` waits for a word of every voter.
+    /// When the first queued request began waiting to hear from every voter.
     asked_at: Option<Instant>,
-    /// Since when a member has been silent.
     silent_since: BTreeMap<NodeId, Instant>,
     reap_after: ReapAfter,
     moves: Moves,
-    /// It has been said that this node was removed.
+    /// This node's removal has been logged.
     is_removed: bool,
-    /// The entry by which it was, as another node says; this one does not hold it.
+    /// Index of the entry that removed this node, as reported by a peer. The local log lacks it.
     removed_by: Option<Index>,
-    /// Whether to end the process then.
     stops_when_removed: bool,
 }
 
@@ -66,12 +62,12 @@ impl Changes {
 }
 
 impl Consensus {
-    /// Takes a request to change the members; it is answered once that is committed.
+    /// Queues a membership change. `reply` gets the result once the change is committed.
     pub(super) fn change(&mut self, request: ChangeRequest, reply: Reply) {
         if !self.core.is_leader() {
             drop(reply.try_send(Err(MemberError::NotLeader)));
         } else if self.changes.waiting.len() >= WAITING_MAX {
-            let text = "too many changes of members wait for their turn; try again later";
+            let text = "too many membership changes are queued; try again later";
             drop(reply.try_send(Err(MemberError::Refused(text.to_owned()))));
         } else {
             self.changes.waiting.push_back((request, Some(reply)));
@@ -79,7 +75,7 @@ impl Consensus {
         }
     }
 
-    /// Once a tick, and when something was asked: the next change, if it is time for one.
+    /// Proposes the next change, if possible. Called on every tick and for every new request.
     pub(super) fn go_on_with_changes(&mut self) {
         if !self.core.is_established() {
             self.changes.ends.clear();
@@ -109,7 +105,7 @@ impl Consensus {
                         let index = self.core.last().index;
                         self.changes.pending = Some((index, request, reply));
                     } else {
-                        // Not yet: what is in the log must be committed first.
+                        // Earlier entries must be committed first.
                         self.changes.waiting.push_front((request, reply));
                     }
                     return;
@@ -119,8 +115,8 @@ impl Consensus {
         }
     }
 
-    /// Whether every voter has been heard since this was first asked, or has had the time to answer:
-    /// one that has just died must not be taken for a part of the majority that is left.
+    /// Whether every voter has responded or timed out since the first call for this request. A
+    /// voter that has just died must not count towards the remaining majority.
     fn knows_who_lives(&mut self) -> bool {
         let elapsed = self.changes.asked_at.get_or_insert_with(Instant::now).elapsed();
         let voters = self.core.configuration().voters().iter();
@@ -129,7 +125,7 @@ impl Consensus {
             let silent = self.core.silent_ticks(id);
             silent.is_some_and(|ticks| self.tick * ticks.saturating_add(1) <= elapsed)
         };
-        // One tick more, for the one that has begun.
+        // Add one tick for the tick in progress.
         elapsed > self.tick * (TICKS_PER_ELECTION + 1) || others.all(is_heard)
     }
 
@@ -142,8 +138,7 @@ impl Consensus {
         changes::next(self.memberships.latest(), request, is_heard)
     }
 
-    /// What a leader changes by itself: members that have caught up begin to count, and those that
-    /// have been away for too long are removed.
+    /// Queues promotions for learners that have caught up, and removals for long-absent members.
     fn find_changes(&mut self) {
         let now = os::now();
         let before = std::mem::take(&mut self.changes.silent_since);
@@ -151,7 +146,7 @@ impl Consensus {
         let members = self.memberships.latest();
         for member in members.members.values() {
             let id = member.node_id();
-            // It is no further behind than an election takes (thesis, 4.2.1).
+            // Promote a learner that lags by at most an election timeout (thesis, 4.2.1).
             let matched = self.core.matched(&id).unwrap_or(0);
             let end = self.changes.ends.front();
             if member.is_joining && matched > 0 && end.is_some_and(|end| matched >= *end) {
@@ -174,7 +169,7 @@ impl Consensus {
         self.changes.silent_since = silent_since;
     }
 
-    /// Puts other members into the log; false: not now.
+    /// Proposes a membership. Returns false if the core does not allow it now.
     pub(super) fn propose_members(&mut self, members: Membership) -> bool {
         let body = members.encode().into_bytes();
         match self.core.reconfigure(members.configuration()) {
@@ -207,7 +202,7 @@ impl Consensus {
         drop(reply.try_send(result));
     }
 
-    /// Takes note of members named by entries that come from a leader.
+    /// Records the memberships in entries received from a leader.
     pub(super) fn note_members(&mut self, entries: &[NewEntry]) {
         let Some(first) = entries.first() else { return };
         let before = self.memberships.index();
@@ -227,7 +222,7 @@ impl Consensus {
         }
     }
 
-    /// Entries have left the log.
+    /// Forgets memberships whose entries were truncated from the log.
     pub(super) fn members_dropped(&mut self) {
         let before = self.memberships.index();
         self.memberships.drop_after(self.core.last().index);
@@ -236,7 +231,7 @@ impl Consensus {
         }
     }
 
-    /// Brings the links in line with the members in force.
+    /// Updates the peer links to match the current membership.
     pub(super) fn members_changed(&mut self) {
         self.memberships.forget_before(self.core.commit());
         let (index, members) = (self.memberships.index(), self.memberships.latest());
@@ -260,16 +255,16 @@ impl Consensus {
         self.peers.links.set_peers(&others);
     }
 
-    /// A member has introduced itself at another address than the log says. A majority may have
-    /// moved, and must find each other before any entry can say where.
+    /// Switches to an address that a member announced and the log does not have yet. If a majority
+    /// has moved, the nodes must reach each other before they can commit their new addresses.
     pub(super) fn met(&mut self, id: &NodeId, address: &str) {
         if self.changes.moves.note(self.memberships.latest(), id, address) {
-            log::info!("{id} is called at {address} from now on, where it says that it is");
+            log::info!("{id} announced a new address, {address}, which is used from now on");
             self.members_changed();
         }
     }
 
-    /// Answers those whose change is committed, or will not be by this node.
+    /// Responds to callers whose change is committed or can no longer be committed by this node.
     pub(super) fn finish_changes(&mut self) {
         let commit = self.core.commit();
         let is_leader = self.core.is_leader();
@@ -277,7 +272,7 @@ impl Consensus {
             self.changes.pending.take_if(|(index, ..)| *index <= commit)
         {
             match self.next_step(&request) {
-                // Also when this was the leader's own removal, and it leads no more.
+                // This includes a leader that removed itself and has stepped down.
                 Ok(Change::Nothing) => {
                     answer(reply, Ok(()));
                     self.note_own_removal();
@@ -309,7 +304,7 @@ impl Consensus {
         }
     }
 
-    /// Hands leadership to the node of this name, or to the voter that is best.
+    /// Transfers leadership to the named node, or to the most suitable voter.
     pub(super) fn hand_over(&mut self, name: Option<&str>, reply: Reply) {
         let result = self.choose_successor(name).and_then(|to| {
             self.core.transfer(&to).map_err(|refusal| match refusal {
@@ -344,7 +339,7 @@ impl Consensus {
         let own = self.own.node_id();
         let voters = members.values().filter(|member| member.is_voter);
         let others = voters.map(Member::node_id).filter(|id| *id != own);
-        // One that answers before one that does not, then the one that has the most.
+        // Prefer responsive voters, then the longest log.
         let best = others.max_by_key(|id| {
             let silent = self.core.silent_ticks(id).unwrap_or(u32::MAX);
             let is_live = silent < TICKS_PER_ELECTION / 2;
@@ -361,7 +356,7 @@ impl Consensus {
         }
     }
 
-    /// Another node says that this one is no member any more.
+    /// Handles a peer's report that the entry at `index` removed this node.
     pub(super) fn removed(&mut self, index: Index) {
         if index > self.memberships.index() {
             self.changes.removed_by = self.changes.removed_by.max(Some(index));
@@ -384,7 +379,7 @@ impl Consensus {
     }
 }
 
-/// Whoever asked may have gone.
+/// Sends the result, ignoring a caller that has stopped waiting.
 fn answer(reply: Option<Reply>, result: Result<(), MemberError>) {
     if let Some(reply) = reply {
         drop(reply.try_send(result));

@@ -1,4 +1,4 @@
-//! Detached bodies on their way to the other members, before their entry is proposed.
+//! Sends a detached body to the other members before its entry is proposed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,27 +10,26 @@ use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os;
 use crate::raft::NodeId;
 
-/// How long members that are there, but do not hold a body yet, are waited for at least.
+/// Minimum wait for the remaining responsive members once a majority holds a body.
 const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// Time after which members that hold a body are asked for it again while others are handed it: what
-/// nobody asks for they keep for ten minutes.
+/// Interval for asking holders about a body again. They delete it after ten idle minutes.
 const ASK_AGAIN_AFTER: Duration = Duration::from_mins(3);
 
-/// A body on its way to the others.
+/// A body that is being sent to the peers.
 pub(super) struct Handing {
     since: Instant,
-    /// When those who hold it were last asked for it.
+    /// When the holders were last asked about it.
     asked_at: Instant,
     holders: BTreeSet<NodeId>,
-    /// When a majority held it.
+    /// When a majority first held it.
     settled: Option<Instant>,
     reply: Sender<()>,
 }
 
 impl Handing {
-    /// Whether to wait no more for those who do not hold it yet: they would be sent the whole
-    /// database, which takes as long again.
+    /// Whether to stop waiting for slow members. They get as much extra time as the majority took,
+    /// because sending them the whole database instead would take about that long.
     fn is_overdue(&self) -> bool {
         self.settled.is_some_and(|settled| {
             let took = settled.duration_since(self.since);
@@ -40,7 +39,7 @@ impl Handing {
 }
 
 impl Consensus {
-    /// Hands a body to everybody, so that its entry can follow.
+    /// Starts sending a body to all peers.
     pub(super) fn hand_body(&mut self, sha256: String, reply: Sender<()>) {
         if !self.core.is_leader() {
             return;
@@ -61,7 +60,7 @@ impl Consensus {
             if os::since(handing.asked_at) >= ASK_AGAIN_AFTER {
                 handing.asked_at = os::now();
                 for id in &handing.holders {
-                    // This node itself is no peer, and is not asked.
+                    // The links ignore this node's own id.
                     self.peers.links.hand_body(id, sha256);
                 }
             }
@@ -80,7 +79,8 @@ impl Consensus {
         }
     }
 
-    /// A majority makes a load safe; the others are waited for a little, if they are there.
+    /// Replies for each body that a majority holds, after a short wait for other responsive
+    /// members.
     pub(super) fn answer_if_held(&mut self) {
         let configuration = self.core.configuration();
         let core = &self.core;
@@ -96,14 +96,14 @@ impl Consensus {
             let mut live = configuration.members().filter(|id| is_there(id));
             let is_over = live.all(|id| handing.holders.contains(id)) || handing.is_overdue();
             if is_over {
-                // Whoever loads may have gone.
+                // The caller may have stopped waiting.
                 handing.reply.try_send(()).ok();
             }
             !is_over
         });
     }
 
-    /// Those who wait for a body to be handed over see their channel close.
+    /// Abandons all transfers. Waiting callers see their channel close.
     pub(super) fn stop_handing(&mut self) {
         self.peers.handing.clear();
     }

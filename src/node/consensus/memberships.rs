@@ -1,17 +1,16 @@
-//! The members by every entry of the log that names some: a follower falls back to the ones
-//! before when an entry is dropped from its log (thesis, 4.1).
+//! Tracks the memberships in the log, so that truncation restores the previous one (thesis, 4.1).
 //!
-//! The core does the same by names; addresses are here.
+//! The Raft core does the same with ids only. This list also has the addresses.
 
 use crate::node::cluster::membership::Membership;
 use crate::raft::{EntryId, Index};
 
-/// Where each membership stands; never empty, indexes rise. The first may be nobody.
+/// Memberships by ascending log index. Never empty, but the first may have no members.
 #[derive(Clone, Debug)]
 pub(super) struct Memberships(Vec<(Index, Membership)>);
 
 impl Memberships {
-    /// What the directory says, in order; nobody if that is nothing.
+    /// Takes the memberships found at startup, in log order.
     pub(super) fn new(mut known: Vec<(Index, Membership)>) -> Self {
         if known.is_empty() {
             known.push((0, Membership::default()));
@@ -19,12 +18,11 @@ impl Memberships {
         Self(known)
     }
 
-    /// Those in force.
     pub(super) fn latest(&self) -> &Membership {
         &self.last().1
     }
 
-    /// The entry that put them in force.
+    /// Returns the log index of the latest membership.
     pub(super) fn index(&self) -> Index {
         self.last().0
     }
@@ -33,27 +31,27 @@ impl Memberships {
         self.0.last().expect("there is always one")
     }
 
-    /// A new entry, in place of any from there on. One from before a recovery by hand changes
-    /// nothing.
+    /// Adds an entry, replacing any from its index on. One that predates a manual recovery leaves
+    /// the members unchanged.
     pub(super) fn push(&mut self, id: EntryId, membership: Membership) {
         self.drop_after(id.index - 1);
         let membership = membership.after(self.latest(), id.term);
         self.0.push((id.index, membership));
     }
 
-    /// Falls back to those before entries that have left the log.
+    /// Drops the memberships after `index`, but always keeps the first.
     pub(super) fn drop_after(&mut self, index: Index) {
         while self.0.len() > 1 && self.index() > index {
             self.0.pop();
         }
     }
 
-    /// Begins anew, with the leader's state.
+    /// Restarts the list with the membership from a leader's database copy.
     pub(super) fn reset(&mut self, index: Index, membership: Membership) {
         self.0 = vec![(index, membership)];
     }
 
-    /// Forgets those that were superseded by what is committed.
+    /// Drops the memberships that a committed one has superseded.
     pub(super) fn forget_before(&mut self, commit: Index) {
         let superseded = self.0.iter().skip(1).take_while(|(index, _)| *index <= commit).count();
         self.0.drain(..superseded);

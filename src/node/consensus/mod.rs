@@ -1,9 +1,8 @@
-//! The consensus state: it alone owns the raft core, and does what the core decides.
+//! The consensus state, which owns the Raft core and carries out its decisions.
 //!
-//! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats flow
-//! while the writer spends ten minutes on one statement. What it does beside the core is in the
-//! files named after it: `proposing` (clients' writes), `peers` (other nodes), `changing`
-//! (members and leadership).
+//! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
+//! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
+//! nodes) and `changing` (membership and leadership).
 
 mod changing;
 mod handing;
@@ -36,8 +35,8 @@ use crate::stats::{self, Stat};
 
 pub(super) use turns::Turns;
 
-/// Ticks after which those who wait are told that leadership was lost: what was under way is
-/// mostly committed by the next leader before that, and then their answer is a good one.
+/// Ticks between losing leadership and failing the waiting callers. The next leader usually commits
+/// their writes sooner, and then they get a normal response.
 const GIVE_UP_TICKS: u32 = 20;
 
 /// The thread's state.
@@ -64,7 +63,7 @@ pub(super) struct Consensus {
     state: State,
 }
 
-/// What the thread keeps between turns.
+/// Working state kept between turns.
 #[derive(Default)]
 struct State {
     reads: BTreeMap<u64, Sender<Index>>,
@@ -77,9 +76,9 @@ struct State {
     introduction: Option<AnswerReceiver>,
     /// When leadership was lost with writes under way, until those who wait are told.
     gives_up_at: Option<Instant>,
-    /// What the writer was last told of commits, and of failures that are known.
+    /// The `commit`, `commit_once_durable` and `failures` last sent to the writer.
     said: (Index, Index, u64),
-    /// Led when the last ready was taken.
+    /// This node was the leader at the last `Ready`.
     has_led: bool,
     /// It was told to stop.
     is_over: bool,
@@ -88,7 +87,7 @@ struct State {
     posted: Option<Posted>,
 }
 
-/// What was last shown on the board.
+/// The values last posted on the board.
 #[derive(Clone, PartialEq, Eq)]
 struct Posted {
     term: Term,
@@ -176,7 +175,7 @@ impl Consensus {
             Event::SendCopy { to, reply } => self.send_copy(&to, &reply),
             Event::SetClockBack { reply } => self.set_clock_back(&reply),
             Event::StepDown { to, reply } => self.hand_over(to.as_deref(), reply),
-            // Seen before every event.
+            // Sync progress was already read above.
             Event::Saved | Event::Stop => {}
         }
     }
@@ -192,7 +191,7 @@ impl Consensus {
         let is_leading = self.core.is_established();
         let was_leading = self.state.posted.as_ref().is_some_and(|posted| posted.is_leading);
         if is_leading && !was_leading {
-            // The writer takes requests of a leader only.
+            // Post first, because the writer accepts requests only on a leader.
             self.post(is_leading);
             self.introduce();
             self.carry_out_all();
@@ -228,21 +227,21 @@ impl Consensus {
 
     fn carry_out(&mut self, ready: Ready) {
         if !self.core.is_leader() && self.state.has_led {
-            // Before the log is cut: nobody must be sent what takes the place of its entries.
+            // Suspend before the log is truncated, or the links could send the replacing entries.
             self.peers.links.suspend();
             self.stop_handing();
-            // What is not committed may never be: it is proposed again when this node leads next.
+            // An uncommitted introduction may be lost, so repeat it when this node next leads.
             self.state.introduced_at.take_if(|index| *index > self.core.commit());
         }
         self.state.has_led = self.core.is_leader();
         for (name, index) in ready.reads {
             if let Some(reply) = self.state.reads.remove(&name) {
-                // Whoever asked may have given up.
+                // The caller may have timed out.
                 reply.try_send(index).ok();
             }
         }
         for name in ready.reads_refused {
-            // The asker sees its channel close.
+            // The caller sees its channel close.
             self.state.reads.remove(&name);
         }
         let install = ready.install.map(|install| self.install(install.last));
@@ -310,7 +309,7 @@ impl Consensus {
             self.board.post_catch_up_to(self.core.commit());
         }
         let latest = self.memberships.latest();
-        // A leader that cannot yet say what is committed is none to those who ask.
+        // Do not report this node as leader until it knows the commit index.
         let leader = self.core.leader().filter(|_| is_leading || !self.core.is_leader());
         let leader = leader.map(|node| id_of(node).to_owned());
         self.board.post_raft(is_leading, |view| {

@@ -1,19 +1,18 @@
-//! Members that have said to be at other addresses than the log says.
+//! Tracks addresses that members have announced but that are not in the log yet.
 //!
-//! A new address counts for all as soon as an entry says so. Until then each node that was told
-//! calls the member there: else a majority that has moved at once would never elect the leader who
-//! could write that entry. Nothing of this is kept on the disk, for members go on telling.
+//! A node uses an announced address at once. Otherwise a majority that moved together could never
+//! elect a leader to record the new addresses. Nothing is persisted, because members keep
+//! announcing.
 
 use std::collections::BTreeMap;
 
 use crate::node::cluster::membership::{Member, Membership};
 use crate::raft::NodeId;
 
-/// Where members are that have moved.
 #[derive(Debug, Default)]
 pub(super) struct Moves(BTreeMap<NodeId, Move>);
 
-/// Holds as long as the members say `from`: what they say later is newer.
+/// An address override. It is valid only while the membership still lists `from`.
 #[derive(Debug, PartialEq, Eq)]
 struct Move {
     from: String,
@@ -21,7 +20,7 @@ struct Move {
 }
 
 impl Moves {
-    /// Notes where this member is; true: that is new.
+    /// Records a member's address, and returns whether it changed.
     pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
         self.0.retain(|id, known| {
             let member = members.members.values().find(|member| member.node_id() == *id);
@@ -38,7 +37,7 @@ impl Moves {
         true
     }
 
-    /// Where to call it.
+    /// Returns the address at which to contact `member`.
     pub(super) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
         let known = self.0.get(&member.node_id()).filter(|one| one.from == member.raft_address);
         known.map_or(&member.raft_address, |known| &known.to)

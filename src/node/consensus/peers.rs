@@ -1,7 +1,7 @@
-//! The other nodes, as the consensus thread sees them: what arrives, what is sent, who is there.
+//! Handles peer messages and peer liveness on the consensus thread.
 //!
-//! Bodies are matched here with the entries that the core places; the core itself never sees one.
-//! Nothing here waits for the network: the links have threads of their own.
+//! The Raft core never sees entry bodies, so this module matches them to its entries. Nothing here
+//! waits for the network, because the links have their own threads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,56 +26,54 @@ use crate::transport::{APPEND_BYTES_MAX, Outbound, Own};
 /// Bytes of the newest entries that are sent from memory. Older ones are read from the log.
 const RECENT_BYTES_MAX: usize = 4 << 20;
 
-/// Ticks without a word of the leader after which it is asked whether it is there at all: more
-/// than one heartbeat that is late, and far less than an election timeout.
+/// Ticks of leader silence before probing it. More than a late heartbeat, far less than an
+/// election.
 const PROBE_TICKS: u32 = 3;
 
-/// Ticks of silence after which a member is not waited for when the log is cut: some seconds.
+/// Ticks of silence (some seconds) after which log compaction treats a member as down.
 const LIVE_TICKS: u32 = 200;
 
-/// A disk stands still when it takes so many times longer than it has lately, and no less than an
-/// election does.
+/// A sync has stalled when it exceeds both this multiple of recent syncs and the election timeout.
 const SYNCS_TO_STALL: u32 = 4;
 
-/// The same as a time, for a member that is sent something large.
+/// Link silence after which a member that is receiving a copy counts as down.
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 
-/// Time after which a leader that cannot write asks again whether another could.
+/// Minimum interval between step-downs of a leader that cannot write.
 const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// Time after which it is said again that somebody is not believed: a liar must not fill the disk.
+/// Interval between log lines about impossible messages, so that a bad peer cannot fill the disk.
 const DOUBT_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
-/// The same for a member that lacks what it had confirmed.
+/// Interval between log lines about a member that lost acknowledged entries.
 const FORGETFUL_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
-/// Time after which a leader that can take no writes asks another node to lead; for each time it
-/// was asked in vain, the same again,
+/// Backoff step between transfer attempts by a leader that cannot accept writes.
 const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// up to so many times.
+/// Maximum backoff between transfer attempts, in multiples of `OFFER_AGAIN_AFTER`.
 const OFFER_PAUSES_MAX: u32 = 15;
 
-/// What the consensus thread keeps of other nodes.
+/// The consensus thread's state about its peers.
 pub(super) struct Peers {
     pub(super) own: Arc<Own>,
     pub(super) links: Box<dyn Outbound>,
     /// The newest entries, without gaps, ending with the log's last.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
-    /// Whoever waits for an answer to a request, by sender and by whether it was an append.
+    /// Reply channels of open requests, keyed by sender and by whether the request is an append.
     slots: BTreeMap<(NodeId, bool), Sender<Message>>,
-    /// Entries that have arrived since the last settling.
+    /// Bodies of the entries received since the last `settle`.
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
     copy: Option<Copy>,
     pub(super) handing: BTreeMap<String, Handing>,
-    /// When leadership was last given up for a reason of this node's own.
+    /// When this node last stepped down or offered leadership because of a local problem.
     left_at: Option<Instant>,
-    /// When it was last said that somebody is not believed.
+    /// When an impossible message was last logged.
     doubted_at: Option<Instant>,
-    /// When it was last said that a member has forgotten something.
+    /// When a member's loss of entries was last logged.
     forgetful_at: Option<Instant>,
-    /// How often others were asked to lead since there was room on the disk.
+    /// Transfer attempts since the local problem began.
     offers: u32,
 }
 
@@ -101,12 +99,12 @@ impl Peers {
         self.links.stop();
     }
 
-    /// The body of an entry that has just arrived; that of a no-op is empty.
+    /// Takes the body of a just received entry. A no-op has an empty body.
     pub(super) fn arrived(&mut self, id: EntryId) -> Arc<[u8]> {
         self.arrived.remove(&id).unwrap_or_else(|| Arc::from([]))
     }
 
-    /// What the core has not taken is not wanted by it.
+    /// Drops the received entries that the core did not take, and returns any unused copy.
     pub(super) fn forget_arrivals(&mut self) -> Option<Copy> {
         self.arrived.clear();
         self.copy.take()
@@ -116,7 +114,7 @@ impl Peers {
         self.forget_recent(entry.id.index - 1);
         self.recent_bytes += entry.body.len();
         self.recent.push_back(entry.clone());
-        // What the log does not hold yet can be had nowhere else.
+        // Entries that are not durable yet cannot be read from the log, so keep them.
         while self.recent_bytes > RECENT_BYTES_MAX
             && let Some(oldest) = self.recent.pop_front_if(|oldest| oldest.id.index <= durable)
         {
@@ -124,15 +122,14 @@ impl Peers {
         }
     }
 
-    /// Lets go of what is behind `index`: other entries take its place.
+    /// Drops the cached entries after `index`, which are being replaced.
     pub(super) fn forget_recent(&mut self, index: Index) {
         while let Some(last) = self.recent.pop_back_if(|last| last.id.index > index) {
             self.recent_bytes -= last.body.len();
         }
     }
 
-    /// The entries from `from` to `last` that are in memory, as many as one append takes; none
-    /// unless `from` is among them.
+    /// Returns cached entries in `from..=last` for one append, or none if `from` is not cached.
     fn recent_from(&self, from: Index, last: Index, bytes_max: usize) -> Vec<Entry> {
         let Some(first) = self.recent.front().map(|entry| entry.id.index) else {
             return Vec::new();
@@ -153,7 +150,7 @@ impl Peers {
 }
 
 impl Consensus {
-    /// Takes in what another node says.
+    /// Passes a peer's message to the core.
     pub(super) fn receive(&mut self, arrival: Arrival) {
         let Arrival { from, message, entries, reply } = arrival;
         if self.core.is_impossible(&from, &message) {
@@ -173,19 +170,20 @@ impl Consensus {
         self.heard(&from, commit);
     }
 
-    /// Says that a message was dropped that contradicts what is committed, or who leads.
+    /// Reports a dropped message that contradicts the committed log or the known leader.
     fn doubt(&mut self, from: &NodeId) {
         stats::add(Stat::TransportRefused, 1);
         if self.peers.doubted_at.is_none_or(|at| os::since(at) >= DOUBT_AGAIN_AFTER) {
             self.peers.doubted_at = Some(os::now());
             log::error!(
-                "{from} says what no node of this cluster can, and is not believed: a stranger who \
-                 passes for it (set -cluster-secret), or a node whose data was put back by hand"
+                "{from} sent a message that contradicts this cluster's state and is not believed: \
+                 it is an impostor (set -cluster-secret), or its data directory was restored by \
+                 hand"
             );
         }
     }
 
-    /// Takes in the database of a leader.
+    /// Passes a leader's database copy to the core as a snapshot message.
     pub(super) fn receive_copy(
         &mut self,
         from: &NodeId,
@@ -213,18 +211,18 @@ impl Consensus {
         self.board.expect_more();
     }
 
-    /// Sends a member the database because it has asked for it, whatever the core knows of it.
+    /// Sends the database to a member that requested it, regardless of its replication progress.
     pub(super) fn send_copy(&self, to: &NodeId, reply: &Sender<Result<(), String>>) {
         let is_member = self.core.configuration().members().any(|id| id == to);
         let answer = if !self.core.is_established() {
             Err("this node does not lead".to_owned())
         } else if !is_member {
-            Err(format!("{to} is no member"))
+            Err(format!("{to} is not a member"))
         } else {
             self.peers.links.snapshot(to, self.core.term(), self.memberships.index());
             Ok(())
         };
-        // Whoever asked may have gone.
+        // The caller may have stopped waiting.
         drop(reply.try_send(answer));
     }
 
@@ -254,7 +252,7 @@ impl Consensus {
         Install { file, standing }
     }
 
-    /// Sends a message: as the answer to a request if one waits, else by itself.
+    /// Sends a message as the response to an open request, or else over the link.
     pub(super) fn send(&mut self, to: &NodeId, message: Message) {
         let about_append =
             matches!(message.payload, Payload::Appended { .. } | Payload::Refused { .. });
@@ -262,17 +260,17 @@ impl Consensus {
         if let Some(slot) = self.peers.slots.remove(&(to.clone(), about_append)) {
             match slot.try_send(message) {
                 Ok(()) => return,
-                // Whoever waited has given up.
+                // The request is no longer waiting.
                 Err(error) => message = error.into_inner(),
             }
         }
         self.peers.links.send(to, message, self.memberships.index());
     }
 
-    /// Sends entries. If the last ones are still under way, the core says so again later.
+    /// Sends entries. If the previous append is still in flight, the core retries later.
     ///
-    /// All that is not on the disk yet is sent from memory. Where it is to stand, the log may still
-    /// hold what it takes the place of.
+    /// Entries that are not durable must come from memory, because the log may still hold the
+    /// entries that they replace.
     pub(super) fn send_append(&mut self, mut append: Append) {
         let from = append.prev.index + 1;
         let recent = self.peers.recent_from(from, append.last, APPEND_BYTES_MAX);
@@ -295,8 +293,7 @@ impl Consensus {
         }
     }
 
-    /// Says which members have lost what they had confirmed. They count for nothing then, and nobody
-    /// but a person knows why.
+    /// Logs a member that lost acknowledged entries. It no longer counts until an operator acts.
     fn note_forgetful(&mut self) {
         let is_due =
             self.peers.forgetful_at.is_none_or(|at| os::since(at) >= FORGETFUL_AGAIN_AFTER);
@@ -311,7 +308,7 @@ impl Consensus {
         self.peers.forgetful_at = Some(os::now());
     }
 
-    /// How the others are doing, as the links and, on a leader, the core see it.
+    /// Replies with each peer's link status and, on a leader, its match index.
     pub(super) fn show_peers(&self, reply: &Sender<Vec<PeerStatus>>) {
         let links = self.peers.links.status().into_iter();
         let peers = links.map(|link| PeerStatus {
@@ -319,7 +316,7 @@ impl Consensus {
             id: id_of(&link.id).to_owned(),
             link,
         });
-        // Whoever asked may have gone.
+        // The caller may have stopped waiting.
         drop(reply.try_send(peers.collect()));
     }
 
@@ -354,7 +351,7 @@ impl Consensus {
         needs
     }
 
-    /// A member does not answer. If it leads and its process is gone, waiting is of no use.
+    /// Handles an unreachable member. If the leader's process is gone, skips the election timeout.
     pub(super) fn lost_sight_of(&mut self, id: &NodeId, is_refused: bool) {
         let is_silent = self.core.ticks_without_leader() >= PROBE_TICKS;
         if is_refused && is_silent && self.core.leader() == Some(id) {
@@ -363,8 +360,8 @@ impl Consensus {
         }
     }
 
-    /// A leader whose disk does not answer, or that cannot apply what is committed, lets another
-    /// lead. If it is elected again, since the others are no better, it tries them again later.
+    /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
+    /// unfit. If it is re-elected because the others are no better, it tries again later.
     pub(super) fn leave_bad_disk(&mut self) {
         let sync_time = self.board.sync_time();
         let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
@@ -407,9 +404,9 @@ impl Consensus {
         self.core.step_down();
     }
 
-    /// A leader that can take no writes now, but is sound, asks the others, one after the other and
-    /// less and less often, to lead. It leads on until one does: who cannot either does not, reads
-    /// need a leader, and who is to follow it may have to catch up first.
+    /// Offers leadership to each voter in turn, with backoff, when this leader is intact but should
+    /// not take writes. It keeps leading until one takes over, because reads need a leader, the
+    /// others may be in the same trouble, and a successor may have to catch up first.
     fn offer_leadership(&mut self, why: &str) {
         let own = self.own.node_id();
         let pause = OFFER_AGAIN_AFTER * self.peers.offers.min(OFFER_PAUSES_MAX);

@@ -1,7 +1,6 @@
-//! Clients' writes on their way into the log, and what a leader proposes by itself.
+//! Proposes client writes and the leader's own entries.
 //!
-//! What is proposed is stamped here: the clock and the seed in an entry are the leader's, whoever
-//! applies it and whenever.
+//! Each entry is stamped with the leader's time and seed, so it applies identically on any node.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,7 +27,7 @@ pub(super) struct Placed {
 
 impl Consensus {
     pub(super) fn propose(&mut self, proposal: Proposal) {
-        // What was run here was let in before.
+        // The requests behind a page entry were admitted before they ran.
         if !matches!(proposal.command.work, Work::Pages(_))
             && let Err(error) = self.board.admit(&proposal)
         {
@@ -46,7 +45,8 @@ impl Consensus {
             Err(refusal) => proposal.refuse(refused(refusal)),
             Ok(id) => {
                 let stamp = if matches!(proposal.command.work, Work::Pages(_)) {
-                    // The writer has its own clock, which may have been set back since this one went on.
+                    // Follow the writer's clock, which may have been set back since this one
+                    // advanced.
                     self.clock = proposal.command.stamp.unix_milliseconds;
                     proposal.command.stamp
                 } else {
@@ -60,7 +60,7 @@ impl Consensus {
         }
     }
 
-    /// Has the writer run a request. It proposes what that has changed.
+    /// Sends a request to the writer, which runs it and proposes the changes.
     fn have_run(&mut self, proposal: Proposal) {
         if let Err(refusal) = self.core.check_leads() {
             return proposal.refuse(refused(refusal));
@@ -69,13 +69,13 @@ impl Consensus {
         self.order(Order::Run(Request::new(proposal, Some(stamp), &self.board)));
     }
 
-    /// Keeps the body of what the core has placed until it is to be written.
+    /// Keeps an accepted entry's body until the core asks for it to be written.
     pub(super) fn place(&mut self, id: EntryId, body: Vec<u8>, waiting: Option<Waiting>) {
         self.board.add_in_flight(body.len() as u64);
         self.state.placed.push_back(Placed { id, body, waiting });
     }
 
-    /// Leadership was lost in the very turn in which these were placed: nobody has seen them.
+    /// Refuses entries accepted in the turn in which leadership was lost. No peer has seen them.
     pub(super) fn refuse_unnamed(&mut self) {
         for Placed { body, waiting, .. } in std::mem::take(&mut self.state.placed) {
             self.board.settle(body.len() as u64);
@@ -85,10 +85,9 @@ impl Consensus {
         }
     }
 
-    /// An entry that the core wants written, with its body: one of those placed here, one that
-    /// has just arrived, or a no-op.
+    /// Attaches the body to an entry from a `Ready`: a local proposal, a received entry or a no-op.
     pub(super) fn entry(&mut self, id: EntryId, kind: EntryKind) -> NewEntry {
-        // They are named in the order in which they were placed.
+        // A `Ready` lists entries in the order in which they were proposed.
         let placed = self.state.placed.pop_front_if(|placed| placed.id == id);
         let new = if let Some(Placed { body, waiting, .. }) = placed {
             NewEntry { entry: Entry { id, kind, body: body.into() }, is_own: true, waiting }
@@ -97,9 +96,9 @@ impl Consensus {
             if kind == EntryKind::Command
                 && let Ok(outline) = Command::outline(&body)
             {
-                // When this node leads next, time goes on from here: also where it was set back. What
-                // is known of the clocks is then of the time before: the own one is believed until they
-                // are compared again.
+                // As leader, this node will continue from this time, even if it was set back. A
+                // reset makes the last clock comparison stale, so trust the local clock until the
+                // next one.
                 let time = outline.stamp.unix_milliseconds;
                 if clocks::is_set_back(self.clock, time) {
                     self.board.post_clock(Reading::of(clocks::own(), &[], time));
@@ -112,8 +111,8 @@ impl Consensus {
         new
     }
 
-    /// Proposes, as soon as this node leads, what its command line asks to be changed. As entries:
-    /// what a replay gives must not depend on how the node was started.
+    /// Proposes the changes that the command line asks for, once this node leads. They go through
+    /// the log, because a replay must not depend on how the node was started.
     pub(super) fn introduce(&mut self) {
         if !self.core.is_established() || self.state.introduced_at.is_some() {
             return;
@@ -140,7 +139,7 @@ impl Consensus {
         self.state.introduced_at = Some(self.core.last().index);
     }
 
-    /// The disk is full: what is behind `last` is gone, also what the writer has not seen yet.
+    /// Drops all entries after `last` when an append fails, even those the writer has not seen.
     pub(super) fn take_back(&mut self, last: EntryId) {
         self.core.append_failed(last);
         let (kept, gone): (_, VecDeque<Placed>) = std::mem::take(&mut self.state.placed)
@@ -161,24 +160,24 @@ impl Consensus {
         }
     }
 
-    /// Has time in SQL go on from now, though entries were stamped with a later one.
+    /// Resets SQL time to the present, even if entries have later stamps.
     pub(super) fn set_clock_back(&mut self, reply: &Sender<Result<(), MemberError>>) {
         let result = if self.core.is_established() {
             let now = self.board.now();
             let ahead = Duration::from_millis(self.clock.abs_diff(now));
             log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
             self.clock = now;
-            // Whoever leads next learns it from an entry.
+            // Append an entry so that later leaders learn the new time.
             drop(self.propose_by_itself(&statement("SELECT 1")));
             Ok(())
         } else {
             Err(MemberError::NotLeader)
         };
-        // Whoever asked may have gone.
+        // The caller may have stopped waiting.
         drop(reply.try_send(result));
     }
 
-    /// What was asked for is asked for again if nothing has come of it.
+    /// Checks the request that `introduce` submitted, and schedules a retry if it failed.
     pub(super) fn hear_of_introduction(&mut self) {
         let Some(answer) = &self.state.introduction else { return };
         match answer.try_recv() {
@@ -359,14 +358,14 @@ mod tests {
         let (mut consensus, _orders) = leader(folder.path());
         consensus.settle();
         assert_eq!(consensus.core.last().index, 3, "it has introduced itself");
-        // The writer's news comes when more has been placed that it has not even seen.
+        // The failure arrives after a further proposal that the writer has not seen.
         let answer = propose(&mut consensus);
         let before = consensus.board.bytes_in_flight();
         consensus.step(Event::AppendFailed { last: EntryId { term: 2, index: 2 } });
         assert!(matches!(answer.try_recv(), Ok(Err(ProposeError::NoRoom(_)))), "nobody waits");
         let one = before / 2;
         assert_eq!(consensus.board.bytes_in_flight(), one, "the rest is the writer's to settle");
-        // Nor is forgotten what the command line asked for.
+        // The changes from the command line are proposed again.
         consensus.introduce();
         assert_eq!(consensus.core.last().index, 3);
         assert_eq!(consensus.state.introduced_at, Some(3));

@@ -1,10 +1,10 @@
-//! Turns with the consensus state: those of its own thread, and those of the writer thread.
+//! Shares the consensus state between the consensus and writer threads. A turn is one hold of its
+//! lock.
 //!
-//! The writer thread places the entries that it has made by itself. Sending them through the consensus
-//! thread would wake two threads for each small write, while the writer waits.
+//! The writer proposes its entries directly. Going through the consensus thread would wake two
+//! threads for each small write while the writer waits.
 //!
-//! Events are taken out of their queue under the lock only. So whoever takes a turn finds them in the order
-//! in which they were sent.
+//! Events are dequeued only under the lock, so they are handled in the order they were sent.
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -20,7 +20,7 @@ use crate::node::settings::Settings;
 use crate::os;
 use crate::transport::{Outbound, Own};
 
-/// Events taken in one turn. More would make one write and one sync larger than it pays.
+/// Limit on events per turn. Larger batches for one write and sync would not pay off.
 const EVENTS_PER_TURN: usize = 1024;
 
 /// The consensus state, until its thread has ended.
@@ -50,7 +50,7 @@ impl Turns {
     /// Places what the writer thread has run. After the end, whoever waits for it sees the channel close.
     pub(in crate::node) fn place(&self, proposal: Proposal) {
         self.take(|consensus| {
-            // The node may have been told to stop: the consensus thread sees that in its next turn.
+            // If this takes a stop event, the consensus thread notices in its next turn.
             if consensus.take_events() {
                 consensus.step(Event::Propose(proposal));
             }
@@ -70,10 +70,10 @@ impl Turns {
         let mut next_tick = os::now();
         while let Some(Some(at)) = self.take(|consensus| consensus.turn(next_tick)) {
             next_tick = at;
-            // Whatever woke it shows in the next turn.
+            // The next turn handles the event or the tick.
             waiting.ready_timeout(next_tick.saturating_duration_since(os::now())).ok();
         }
-        // Ending the links may take a while, and they may need the writer thread for it.
+        // Stop the links outside the lock, because that can be slow and may need the writer.
         let consensus = os::lock(&self.0).take();
         if let Some(mut consensus) = consensus {
             consensus.peers.stop();
@@ -83,7 +83,7 @@ impl Turns {
 }
 
 impl Consensus {
-    /// Does what there is to do; when to tick next, unless it was told to stop.
+    /// Handles a due tick and queued events. Returns the time of the next tick, or `None` to stop.
     fn turn(&mut self, mut next_tick: Instant) -> Option<Instant> {
         if os::now() >= next_tick {
             self.on_tick();

@@ -1,9 +1,8 @@
-//! `quorlited forget DIR`: sets aside what a stopped node had, so that it can join again as new.
+//! `quorlited forget DIR` moves a stopped node's data aside so that it can rejoin as a new node.
 //!
-//! A node whose log or identity is damaged may have promised what it no longer knows: a vote, or
-//! entries that a majority counts on. It must not come back as if it knew. With an empty directory
-//! it draws a new identity, and under its old name it takes its old place only once the leader has
-//! taken the old one's promises out of the count. Nothing is deleted here.
+//! A node with a damaged log or identity may have lost a vote, or entries that a majority relies
+//! on. It must not return as the same voter. An empty directory gets a new incarnation, so the
+//! leader removes the old voter before the node votes again. Nothing is deleted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,17 +11,14 @@ use super::{StartError, sentence};
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 
-/// Beginning of the name of the folder that takes what was there.
+/// Name prefix of the directory that receives the old data.
 const ASIDE: &str = "forgotten-";
 
-/// What a data directory holds, in the order in which it goes: without its log but with its
-/// identity a node does not start, so a crash in between makes no node that has forgotten half.
+/// The files to move, in order. A node with an identity but no log refuses to start, so a crash
+/// midway cannot leave a node running on partial data.
 const CONTENT: [&str; 5] = ["raft", "db", "bodies", "damage", "identity"];
 
-/// Sets aside what is in the directory, and says in sentences what was done and what is next.
-///
-/// # Errors
-/// A sentence.
+/// Moves the directory's content aside and returns instructions for the operator.
 pub fn forget(directory: &Path) -> Result<String, StartError> {
     if !directory.is_dir() {
         return Err(StartError(format!("{} is no directory", directory.display())));

@@ -1,8 +1,7 @@
-//! What a data directory says: opened in an order in which each part can vouch for the next.
+//! Opens and validates a data directory. Starts no threads.
 //!
-//! First the lock, then the identity (whose promises these are), then the log (what was promised),
-//! then the database (what was applied). A directory that holds something unexpected stops the
-//! start with a sentence; nothing is ever guessed or repaired silently. No thread starts here.
+//! The order is lock, identity, log, database, so each part is checked against the earlier ones.
+//! Unexpected content fails the start with an error. Nothing is guessed or repaired silently.
 
 pub(super) mod forget;
 pub(super) mod skipped;
@@ -32,13 +31,13 @@ use crate::storage::reserve::Reserve;
 use crate::storage::{Entry, Log, Options, durable};
 use crate::transport::NAME_BYTES_MAX;
 
-/// Bytes of log read at one go when it is looked through at start.
+/// Bytes read at a time when scanning the log at startup.
 const SCAN_BYTES: usize = 4 << 20;
 
-/// Free bytes that a start does not lack for.
+/// Free disk space that is enough to start.
 const START_BYTES: u64 = 1 << 20;
 
-/// Why a node did not start: a sentence for the one who started it.
+/// A message that tells the operator why a node did not start.
 #[derive(Debug)]
 pub struct StartError(pub(super) String);
 
@@ -56,36 +55,33 @@ pub(super) fn sentence(error: impl fmt::Display) -> StartError {
 
 /// An opened data directory.
 pub(super) struct Directory {
-    /// Held until everything has ended.
+    /// Held until the node has stopped.
     pub(super) lock: DirectoryLock,
     pub(super) reserve: Reserve,
     pub(super) identity: IdentityFile,
     pub(super) log: Log,
     pub(super) machine: StateMachine,
-    /// Entries that are passed over by hand.
+    /// Entries that the operator has listed to be skipped.
     pub(super) skipped: BTreeSet<Index>,
     pub(super) claims: Arc<Claims>,
     pub(super) hard_state: HardState,
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
-    /// Detached bodies that entries of the log name.
+    /// Detached bodies that log entries refer to.
     pub(super) named_bodies: Vec<(Index, String)>,
-    /// The last stamp in the log, 0 without any. It may have been set back.
+    /// The last stamp in the log, or 0. After a clock reset it is not the highest.
     pub(super) clock: i64,
-    /// The members as of the log's start, and of each entry in it that names some: those that
-    /// count. Empty in a directory that has never had any.
+    /// The membership at the log's start, then each one in the log, except those superseded by a
+    /// manual recovery. Empty in a new directory.
     pub(super) memberships: Vec<(Index, Membership)>,
-    /// The members were set by hand, and no entry of the log says so yet.
+    /// The membership was forced by `peers.json` and is not in the log yet.
     pub(super) owes_members: bool,
-    /// They were, and those who vote are the same as before.
+    /// The forced membership has the same voters as the one before it.
     pub(super) keeps_voters: bool,
 }
 
 impl Directory {
-    /// Opens the directory, making an empty one where there is none.
-    ///
-    /// # Errors
-    /// A sentence that says what is wrong with it, and what to do.
+    /// Opens the directory, creating it if needed.
     pub(super) fn open(settings: &Settings) -> Result<Self, StartError> {
         let directory = &settings.directory;
         settings.id.as_ref().map_or(Ok(()), |id| check_length(id))?;
@@ -98,8 +94,8 @@ impl Directory {
         let (mut log, recovered) = Log::open(&folder, Options::default()).map_err(sentence)?;
         if let Some(cut) = &recovered.cut {
             log::warn!(
-                "{}: what stood behind byte {} was not written whole, as after a power cut, or \
-                 has rotted, and is dropped",
+                "{}: the data after byte {} was not written whole, as after a power cut, or is \
+                 corrupt, and is dropped",
                 cut.path.display(),
                 cut.offset
             );
@@ -149,12 +145,12 @@ impl Directory {
         Ok(opened)
     }
 
-    /// The members in force, and the entry that made them so; `None` before there were any.
+    /// Returns the current membership and the index of its entry, if any.
     pub(super) fn membership(&self) -> Option<&(Index, Membership)> {
         self.memberships.last()
     }
 
-    /// The same for the core: that at the log's start, then each that the log holds.
+    /// Returns the memberships as Raft configurations, beginning with the one at the log's start.
     pub(super) fn configurations(&self) -> Vec<(Index, Configuration)> {
         let configurations = self.memberships.iter();
         let mut all: Vec<_> = configurations
@@ -167,10 +163,7 @@ impl Directory {
         all
     }
 
-    /// Begins a cluster of one: the first entry of its log.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Writes the first log entry of a single-node cluster.
     pub(super) fn bootstrap(&mut self, member: Member) -> Result<(), StartError> {
         let cluster = os::random_name();
         let membership = Membership::alone(cluster.clone(), member);
@@ -185,10 +178,10 @@ impl Directory {
         self.identity.adopt(&cluster).map_err(sentence)
     }
 
-    /// What was decided before a recovery by hand does not count after it.
+    /// Drops the memberships that predate a manual recovery.
     fn drop_superseded(&mut self) {
         let Some(forced) = self.identity.forced() else { return };
-        // Of the first it is not known which entry named it.
+        // The entry that created the first membership is unknown.
         let start = self.log.start().index;
         let is_later = |index| {
             index > start && self.log.term_at(index).is_some_and(|term| term >= forced.since)
@@ -217,11 +210,11 @@ impl Directory {
         let own = settings.own_member(&self.identity);
         let term = self.hard_state.term.max(self.log.last().term);
         let mut forced = peers_file::membership(&text, &known, &own, term).map_err(StartError)?;
-        // After a crash in the middle of this: all survivors must count from the same term.
+        // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
         if self.identity.forced() == Some(&known) && known.members == forced.members {
             forced = known;
         } else if let Some(why) = survivors::living(&known, &forced, settings) {
-            let text = format!("{why}: remove the file, and start this node as ever");
+            let text = format!("{why}: remove the file, and start this node normally");
             return Err(StartError(peers_file::refusal(&text)));
         }
         self.identity.force(forced.clone()).map_err(sentence)?;
@@ -248,7 +241,8 @@ impl Directory {
         };
         let own = membership.members.get(&self.identity.id);
         if own.is_some_and(|own| own.incarnation != self.identity.incarnation) {
-            // Another directory has taken the name over; this one votes no more, and will be told.
+            // Another directory took over this id. This node no longer votes; its peers will tell
+            // it.
             log::warn!("node {} has another data directory by now", self.identity.id);
         }
         let cluster = membership.cluster.clone();
@@ -256,25 +250,25 @@ impl Directory {
     }
 }
 
-/// What the log says, looked through from end to end.
+/// The result of scanning the whole log.
 #[derive(Default)]
 struct LogContent {
     terms: Vec<Term>,
     memberships: Vec<(Index, Membership)>,
     bodies: Vec<(Index, String)>,
-    /// The entries among them that make theirs the database.
+    /// Entries whose body replaces the database.
     loads: Vec<Index>,
     /// The last stamp.
     clock: i64,
 }
 
-/// A start writes a little too: where there is not even room for that, the reserve makes some.
+/// Opens the disk reserve, and releases it if the disk is too full for the writes at startup.
 fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
     let directory = &settings.directory;
     let mut reserve = Reserve::open(directory, settings.disk.reserve_bytes).map_err(sentence)?;
     let is_full = os::free_bytes(directory).is_ok_and(|free| free < START_BYTES);
     if is_full && reserve.is_held() {
-        log::warn!("the disk is full: the reserve is given up to start with");
+        log::warn!("the disk is full: the reserve is given up so that the node can start");
         reserve.give_up().map_err(sentence)?;
     }
     Ok(reserve)
@@ -289,7 +283,7 @@ fn open_machine(settings: &Settings) -> Result<StateMachine, StartError> {
     StateMachine::open(&options).map_err(sentence)
 }
 
-/// A first start makes the log before the identity and the database, and it never goes away again.
+/// Detects a lost log. The log is created before the identity and the database, and never deleted.
 fn check_log_is_there(log: &Path, directory: &Path, is_known: bool) -> Result<(), StartError> {
     let mark = directory.join("db").join(mark::NAME);
     if (is_known || mark.exists()) && !Log::is_in(log).map_err(sentence)? {
@@ -307,8 +301,8 @@ fn check_log_is_there(log: &Path, directory: &Path, is_known: bool) -> Result<()
     Ok(())
 }
 
-/// The log must hold the very entry that the database stands for, or end before it because a
-/// leader's database has just taken the place of everything.
+/// Checks that the log holds the database's last applied entry. If the database was just installed
+/// from a leader, resets the log to that entry instead.
 fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<(), StartError> {
     let applied = machine.applied();
     let is_held = log.term_at(applied.index) == Some(applied.term);
@@ -323,7 +317,7 @@ fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<()
                 log.last().index
             )));
         }
-        log::info!("the log begins anew behind entry {}, as the database does", applied.index);
+        log::info!("the log restarts after entry {} to match the database", applied.index);
         log.reset(applied).map_err(sentence)?;
     }
     machine.note_log_begun();
@@ -344,8 +338,8 @@ fn look_through(log: &Log) -> Result<LogContent, StartError> {
 }
 
 impl LogContent {
-    /// The last entry up to `applied` that no other member can be given, since its body is not here
-    /// any more. That of a load has become the database.
+    /// Finds the last entry up to `applied` that cannot be replicated because its body is gone. The
+    /// body of a load counts as gone, because it has become the database.
     fn last_without_body(&self, bodies: &Bodies, applied: Index) -> Option<Index> {
         let is_gone = |(index, sha256): &&(Index, String)| {
             *index <= applied && (self.loads.contains(index) || bodies.path_of(sha256).is_none())
@@ -379,8 +373,8 @@ impl LogContent {
     }
 }
 
-/// The members as the database has them. They stand for those at the log's start: what is
-/// applied is committed, so no earlier ones ever come back.
+/// Reads the membership from the database's mark. It can serve as the membership at the log's
+/// start, because applied entries are committed and no earlier membership can return.
 fn membership_of_mark(
     log: &Log,
     machine: &StateMachine,
@@ -396,7 +390,7 @@ fn membership_of_mark(
     Ok(Some((log.start().index, membership)))
 }
 
-/// A directory without one is new, or an older program's, which knew clusters of one only.
+/// Creates the identity for a new directory, or for one from an older, single-node release.
 fn new_identity(
     settings: &Settings,
     membership: Option<&Membership>,
@@ -422,7 +416,7 @@ fn new_identity(
     IdentityFile::create(&settings.directory, id.clone(), incarnation).map_err(sentence)
 }
 
-/// Other nodes know it by its name and that of its directory, and take no longer ones.
+/// Checks that the id and incarnation together fit the name length that peers accept.
 fn check_length(id: &str) -> Result<(), StartError> {
     let bytes_max = NAME_BYTES_MAX - os::RANDOM_NAME_BYTES - 1;
     if id.len() <= bytes_max {
@@ -435,7 +429,7 @@ fn check_length(id: &str) -> Result<(), StartError> {
     )))
 }
 
-/// The name is what the directory says.
+/// Checks that the configured id matches the one stored in the directory.
 fn check_name(settings: &Settings, id: &str) -> Result<(), StartError> {
     match &settings.id {
         Some(wanted) if wanted != id => Err(StartError(format!(

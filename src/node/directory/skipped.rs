@@ -1,17 +1,16 @@
-//! Entries that no node can apply, passed over by hand: `raft/skip.json`.
+//! `raft/skip.json` lets an operator skip entries that no node can apply.
 //!
-//! In the log of a first release there may be a statement that takes more memory than any machine of
-//! the cluster has. It is committed, so each node tries again for ever, and nothing behind it is
-//! applied. Only a person can decide that it is not to be: all nodes are stopped, the same file is put
-//! into each data directory, and they are started again.
+//! A log from the first releases may hold a statement that needs more memory than any node has. It
+//! is committed, so every node retries it forever and applies nothing after it. To skip it, the
+//! operator stops all nodes, puts the same file in each data directory, and starts them:
 //!
 //! ```json
 //! [21]
 //! ```
 //!
-//! The file stays: until a checkpoint stands behind the entry, each start comes upon it again. A node
-//! that has applied the entry must not get the file, and one without the file differs from the
-//! others; `GET /db/digest` tells.
+//! The file stays, because every start replays the entry until a checkpoint covers it. A node that
+//! has applied the entry must not get the file. A node without the file diverges from the others,
+//! which `GET /db/digest` shows.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -38,7 +37,7 @@ pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, String> {
         read => read.map_err(|error| durable::at(&path, &error).to_string())?,
     };
     let entries: Vec<Index> = serde_json::from_slice(&text).map_err(|error| {
-        format!("{}: an array of numbers of entries is needed, as [21]: {error}", path.display())
+        format!("{}: expected an array of entry indexes, such as [21]: {error}", path.display())
     })?;
     log::warn!("entries {entries:?} are passed over, as {} says", path.display());
     Ok(entries.into_iter().collect())

@@ -1,4 +1,4 @@
-//! Data directories as a crash, a leader or a person may have left them.
+//! Tests opening data directories after a crash, a database install or manual changes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -116,7 +116,7 @@ fn members_set_by_hand_are_in_force_and_a_crash_in_between_does_no_harm() {
     }
     let mut directory = opened(folder.path()).unwrap();
     let forced = directory.membership().unwrap().1.clone();
-    // The leader has put it into the log: from here on it is an entry like others.
+    // Once the leader has appended the forced membership, it is an ordinary entry.
     let id = EntryId { term: forced.since + 1, index: 2 };
     let body = forced.encode().into_bytes().into();
     directory.log.append(&Entry { id, kind: EntryKind::Membership, body });

@@ -1,4 +1,4 @@
-//! Which writes are let in: those that memory and disk have room for.
+//! Admits a write only if there is enough memory and disk space.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl Inner {
         self.events.send(Event::Propose(proposal)).map_err(|_| ProposeError::Stopped)
     }
 
-    /// Whether what a leader runs is replicated by the pages that it changes.
+    /// Whether writes are replicated as changed pages rather than as SQL.
     pub(super) fn writes_pages(&self) -> bool {
         self.board.with_raft(|view| view.membership.write_pages())
     }

@@ -1,7 +1,7 @@
-//! Backups: a snapshot pinned by the writer, and the stream that is made of it.
+//! Streams backups from snapshots that the writer pins.
 //!
-//! The writer's part takes less than a millisecond; everything else runs on the caller's thread or
-//! on threads of the backup. One registry of pins keeps what slow downloads cost within limits.
+//! Pinning takes the writer less than a millisecond. The rest runs on the caller's thread or on the
+//! backup's own threads. A shared registry of pins limits the cost of slow downloads.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ use crate::node::status::BackupsStatus;
 use crate::os;
 use crate::raft::{EntryId, Index};
 
-/// Bytes that stay free on the disk while a vacuumed copy is made: the log must go on.
+/// Disk space kept free for the log while a vacuumed copy is made.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// What makes backups.
@@ -38,13 +38,12 @@ pub(in crate::node) struct Backups {
     /// Where temporary copies are made.
     folder: PathBuf,
     running: Arc<AtomicUsize>,
-    /// Each has threads and half a megabyte or so of memory; more are refused rather than let all
-    /// of them crawl.
+    /// Limit on concurrent backups. Each needs threads and about 0.5 MB, and slows the others.
     running_max: usize,
     next_name: AtomicU64,
 }
 
-/// One of the backups that may run; dropping it makes room for another.
+/// A permit for one running backup, released on drop.
 pub(super) struct Slot(Arc<AtomicUsize>);
 
 impl Drop for Slot {
@@ -83,7 +82,7 @@ impl Backups {
         }
     }
 
-    /// Pins a snapshot and starts to make a backup of it.
+    /// Pins a snapshot and starts streaming a backup of it.
     pub(super) fn start(
         &self,
         writer: &Sender<Order>,
@@ -103,7 +102,7 @@ impl Backups {
         Ok(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) })
     }
 
-    /// Pins a snapshot for a digest, at exactly an entry or now.
+    /// Pins a snapshot for a digest, either now or `at` an index with a deadline.
     pub(super) fn pin_for_digest(
         &self,
         writer: &Sender<Order>,
@@ -120,7 +119,7 @@ impl Backups {
         Ok((pinned.map_err(failed)?, slot))
     }
 
-    /// What a backup would be.
+    /// Returns a backup's metadata without making the backup.
     pub(super) fn head(
         &self,
         writer: &Sender<Order>,
@@ -143,14 +142,14 @@ impl Backups {
         Ok(Content { snapshot, tag })
     }
 
-    /// The tag of what is there now. To pin it would write to the disk: readers note in the WAL's
-    /// index where they stand.
+    /// Returns the current content tag without pinning. A pin would write to disk, because readers
+    /// record their position in the WAL index.
     pub(super) fn content_tag_now(&self) -> String {
         let disk = self.board.disk();
         self.content_tag(disk.changed, disk.changed_seed)
     }
 
-    /// Equal tags mean equal content: of the same cluster, after the same entry.
+    /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
     fn content_tag(&self, changed: EntryId, seed: u64) -> String {
         let cluster = self.board.with_raft(|view| view.membership.cluster.clone());
         let EntryId { term, index } = changed;
@@ -187,7 +186,7 @@ impl Backups {
         pin(&self.readers, writer).map_err(BackupError::Failed)
     }
 
-    /// The stream and, where it is known before the first byte, its length.
+    /// Returns the backup's length, if known in advance, and its stream.
     fn stream(
         &self,
         snapshot: snapshot::Snapshot,
@@ -215,7 +214,7 @@ impl Backups {
         Ok((Some(bytes), Box::new(Pages::new(snapshot, journal)?)))
     }
 
-    /// The tag of the content, and the form.
+    /// Returns the content tag followed by the format.
     fn tag(&self, standing: &Standing, format: &Format, compress: bool) -> String {
         let form = match format {
             Format::Binary => "binary",
@@ -237,10 +236,7 @@ impl Backups {
     }
 }
 
-/// Has the writer open the read transaction, on a connection that is ready for it.
-///
-/// # Errors
-/// A sentence.
+/// Opens a connection and asks the writer to begin a read transaction on it.
 pub(super) fn pin(readers: &Readers, writer: &Sender<Order>) -> Result<Pinned, String> {
     pin_by(readers, writer, |connection, reply| Order::Pin { connection, reply })
 }

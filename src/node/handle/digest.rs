@@ -1,9 +1,8 @@
-//! A digest of what the database holds, to compare nodes by.
+//! Computes a digest of the database content for comparing nodes.
 //!
-//! It is the SHA-256 of the database as SQL text, read from a snapshot that is pinned to one
-//! entry. So it depends on every row, name and setting, and on nothing that may differ between
-//! nodes: not on the place of a page, on free pages, on when a checkpoint was made, or on which
-//! requests were applied in one transaction. Memory is that of a dump.
+//! The digest is the SHA-256 of an SQL dump of a pinned snapshot, and needs as much memory as a
+//! dump. It covers every row, name and setting. It does not depend on page layout, free pages,
+//! checkpoints or transaction batching, which may differ between nodes.
 
 use std::io::{self, Read as _};
 use std::time::{Duration, Instant};
@@ -17,28 +16,23 @@ use crate::node::messages::Pinned;
 use crate::node::requests::{BackupError, DigestError};
 use crate::raft::{EntryId, Index};
 
-/// Bytes hashed at a time.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What the database holds after one entry.
+/// A digest of the database as of one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digest {
-    /// That entry.
+    /// The last applied entry.
     pub id: EntryId,
-    /// The last entry before it, or itself, that changed data: equal ones mean equal content.
+    /// The last entry up to `id` that changed data. Equal values mean equal content.
     pub changed: EntryId,
     /// SHA-256 of the database as SQL text, in hexadecimal digits.
     pub sha256: String,
-    /// Bytes of that text.
+    /// Size of the SQL text.
     pub bytes: u64,
 }
 
 impl Handle {
-    /// Digests the database as it is after the entry at `index`, or after a later one that has
-    /// been applied already. Waits for it no longer than `wait_max`.
-    ///
-    /// # Errors
-    /// See [`DigestError`].
+    /// Waits up to `wait_max` for `index` to be applied, then digests the current database.
     pub fn digest(&self, index: Index, wait_max: Duration) -> Result<Digest, DigestError> {
         let board = &self.inner.board;
         board.wait_applied(index, wait_max).map_err(|error| match error {

@@ -1,10 +1,8 @@
-//! Whether the two threads that own the node's state still live, for whoever watches over the
-//! process.
+//! Liveness checks of the consensus and writer threads, for a watchdog.
 //!
-//! Slow is not dead. The consensus thread waits for nothing, so that it answers whenever the
-//! machine lets it run. The writer may spend minutes within one statement, or waiting for a disk:
-//! when it does not answer, what the system says of the thread decides. Only one that stands still
-//! behind a lock or a channel, without having run at all between two looks, is taken for dead.
+//! The consensus thread never blocks, so it must respond in time. The writer may spend minutes in a
+//! statement or on disk I/O, so its OS thread state decides when it does not respond. It counts as
+//! dead only if it is blocked on a lock or channel and has not run between two checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,39 +14,35 @@ use crate::node::board::Board;
 use crate::node::messages::{Event, Order};
 use crate::os::Activity;
 
-/// Why the process is no good any more.
+/// The thread that failed a liveness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dead {
     /// The consensus thread has not answered in time.
     Consensus,
-    /// The writer thread stands still and answers nobody.
+    /// The writer thread is blocked and does not respond.
     Writer,
 }
 
-/// Looks at the threads again and again.
+/// Runs repeated liveness checks.
 pub struct Pulse {
     events: Sender<Event>,
     orders: Sender<Order>,
     board: Arc<Board>,
-    /// What the writer was asked and has not answered.
+    /// The reply channel of the writer's unanswered ping.
     asked: Option<Receiver<()>>,
-    /// What it was doing when it last failed to answer.
+    /// The writer's activity when it last failed to respond.
     seen: Option<Activity>,
 }
 
 impl Pulse {
-    /// Looks at this node.
+    /// Creates a checker for `node`.
     pub fn of(node: &Handle) -> Self {
         let Inner { events, orders, board, .. } = &*node.inner;
         let (events, orders, board) = (events.clone(), orders.clone(), Arc::clone(board));
         Self { events, orders, board, asked: None, seen: None }
     }
 
-    /// Looks, and waits for each of the two threads no longer than this. Those of a node that is
-    /// stopping count as alive.
-    ///
-    /// # Errors
-    /// The thread that shows no sign of life.
+    /// Checks both threads, waiting up to `wait_max` for each. A stopping node counts as alive.
     pub fn feel(&mut self, wait_max: Duration) -> Result<(), Dead> {
         let (reply, answer) = bounded(1);
         let asked = self.events.send_timeout(Event::Pulse { reply }, wait_max);
@@ -63,11 +57,11 @@ impl Pulse {
         Err(Dead::Writer)
     }
 
-    /// Asks one question at a time: a writer that is busy for an hour finds one.
+    /// Pings the writer. Only one ping is outstanding, so they do not pile up while it is busy.
     fn writer_answers(&mut self, wait_max: Duration) -> bool {
         let answer = self.asked.take().unwrap_or_else(|| {
             let (reply, answer) = bounded(1);
-            // A writer that has ended has dropped the other end of the answer.
+            // If the writer has exited, `reply` is dropped, which counts as a response.
             drop(self.orders.send(Order::Pulse { reply }));
             answer
         });
@@ -79,8 +73,8 @@ impl Pulse {
         true
     }
 
-    /// Whether the thread is where it was at the last look, and waits for another one. What the
-    /// system does not tell counts as a sign of life.
+    /// Whether the writer is blocked on another thread and has not run since the last check. False
+    /// if the OS gives no information.
     fn writer_stands_still(&mut self) -> bool {
         let now = Activity::of(self.board.writer_thread());
         let before = std::mem::replace(&mut self.seen, now);

@@ -1,7 +1,7 @@
-//! The door to the running node: what the HTTP API may ask of it.
+//! The interface through which the HTTP API uses a running node.
 //!
-//! A handle owns nothing: it sends a message to the thread that does and waits for the answer,
-//! or reads on the caller's own thread. It never waits for the writer to read.
+//! A handle either sends a message to the thread that owns the state and waits for the reply, or
+//! reads on the caller's thread. Reads do not queue behind the writer.
 
 mod admission;
 pub(super) mod backups;
@@ -41,17 +41,17 @@ use crate::db::outcome::{Rows, StatementResult};
 use crate::db::readers::{Gone, QueryOptions, Readers};
 use crate::raft::Index;
 
-/// Time between two looks at whether a proposal that takes long still has a prospect.
+/// How often a waiting caller checks whether its proposal has stalled.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Callers that wait for an answer.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
-/// How often a caller that waits alone looks for its answer before it sleeps. To wake it takes longer than
-/// a look. Between two looks the core is free for other threads.
+/// How many times a lone caller polls for its result before blocking. Polling is faster than being
+/// woken. The caller yields the CPU between polls.
 const LOOKS_ALONE: u32 = 200;
 
-/// Counts its caller for as long as it lives.
+/// Counts a caller in `WAITING` until dropped.
 struct Waiting {
     is_alone: bool,
 }
@@ -68,7 +68,7 @@ impl Drop for Waiting {
     }
 }
 
-/// A cloneable door to the running node.
+/// A cloneable handle to the running node.
 #[derive(Clone)]
 pub struct Handle {
     pub(super) inner: Arc<Inner>,
@@ -83,12 +83,12 @@ pub(super) struct Inner {
     pub(super) loads: Loads,
     pub(super) scrub: ScrubHandle,
     pub(super) identity: Identity,
-    /// How the write connection works, but for what entries change.
+    /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
 }
 
 impl Inner {
-    /// Runs queries of the node's own on one connection; fails in SQLite's words.
+    /// Runs internal queries on one read connection. An error is SQLite's message.
     pub(super) fn ask(&self, queries: &[Statement]) -> Result<Vec<Rows>, String> {
         let nobody: Gone = Arc::new(|| false);
         let outcomes = self.readers.query(queries, &QueryOptions::default(), &nobody);
@@ -103,12 +103,9 @@ impl Inner {
 }
 
 impl Handle {
-    /// Replicates and applies `batch`; `payload` is the request as JSON (an array of statements),
-    /// kept in the log for people. Long statements are waited for; when the node cannot apply
-    /// for longer than `wait_max`, the answer is `OutcomeUnknown`.
-    ///
-    /// # Errors
-    /// See [`ProposeError`].
+    /// Replicates and applies `batch`. `payload` is the request as a JSON array of statements,
+    /// which the log keeps for inspection. Long statements do not time out. Returns
+    /// `OutcomeUnknown` if a fault stalls the writer for longer than `wait_max`.
     pub fn execute(
         &self,
         batch: Batch,
@@ -119,10 +116,7 @@ impl Handle {
         self.propose(Work::Batch(batch), payload, wait_max)
     }
 
-    /// The same for a request that is to make room: it is let in where others are refused.
-    ///
-    /// # Errors
-    /// See [`ProposeError`].
+    /// Like `execute`, but admitted even when disk space is low. For requests that free space.
     pub fn execute_from_reserve(
         &self,
         batch: Batch,
@@ -141,7 +135,7 @@ impl Handle {
         self.propose_with(Work::Batch(batch), payload, wait_max, (Allowance::Reserve, None))
     }
 
-    /// Nothing is written before the copy that is to be restored.
+    /// Refuses writes until the initial restore is done.
     fn check_ready(&self) -> Result<(), ProposeError> {
         if !self.inner.board.is_restoring() {
             return Ok(());
@@ -154,20 +148,20 @@ impl Handle {
         Err(ProposeError::NotReady(text.to_owned()))
     }
 
-    /// Puts `work` into the log and waits for what comes of it.
+    /// Proposes `work` and waits for its outcome.
     pub(super) fn propose(
         &self,
         work: Work,
         payload: &[u8],
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
-        // A read leaves next to nothing in the log, and must not fail for what others may write.
+        // A read's entry is tiny, so low disk space must not fail it.
         let is_read = matches!(work, Work::Read);
         let allowance = if is_read { Allowance::Reserve } else { Allowance::Usual };
         self.propose_with(work, payload, wait_max, (allowance, None))
     }
 
-    /// The same; `staged` goes with the entry, whether it is waited for or not.
+    /// Like `propose`. The entry keeps `staged` alive even if the caller stops waiting.
     fn propose_with(
         &self,
         work: Work,
@@ -223,33 +217,24 @@ impl Handle {
         }
     }
 
-    /// Pins a snapshot and starts to make a backup of it.
-    ///
-    /// # Errors
-    /// See [`BackupError`].
+    /// Pins a snapshot and starts streaming a backup of it.
     pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
         self.refuse_damaged()?;
         self.inner.backups.start(&self.inner.orders, format, compress)
     }
 
-    /// What a backup would be, without making it.
-    ///
-    /// # Errors
-    /// See [`BackupError`].
+    /// Returns a backup's metadata without making the backup.
     pub fn backup_head(&self, format: &Format, compress: bool) -> Result<BackupHead, BackupError> {
         self.refuse_damaged()?;
         self.inner.backups.head(&self.inner.orders, format, compress)
     }
 
-    /// A copy of a damaged database would pass for a good one.
+    /// Fails if the database is damaged, because its backup could be mistaken for a good one.
     fn refuse_damaged(&self) -> Result<(), BackupError> {
         self.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
     }
 
-    /// Pins the database as it is now, for a copy that the caller makes.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Pins a snapshot of the current database for the caller to copy.
     pub fn pin(&self) -> Result<Content, String> {
         if let Some(damage) = self.damage() {
             return Err(damage);
@@ -262,16 +247,13 @@ impl Handle {
         self.inner.backups.content_tag_now()
     }
 
-    /// The name of the cluster, with which the tag of each copy begins.
+    /// Returns the cluster id, which is the prefix of every content tag.
     pub fn cluster_name(&self) -> String {
         self.inner.board.with_raft(|view| view.membership.cluster.clone())
     }
 
-    /// Takes an upload, checks it and loads it. Answers with the last outcome of SQL text, with
-    /// none for a file.
-    ///
-    /// # Errors
-    /// See [`LoadError`].
+    /// Receives, validates and loads an upload. The answer holds the last statement's outcome for
+    /// SQL text, and no outcome for a database file.
     pub fn load(
         &self,
         upload: &mut dyn Read,
@@ -308,7 +290,7 @@ impl Handle {
         answer.map_err(LoadError::Propose)
     }
 
-    /// Has a majority hold the file before its entry is proposed: writes go on meanwhile.
+    /// Sends the file to a majority before its entry is proposed. Writes continue meanwhile.
     fn hand_over(&self, staged: &Staged) -> Result<(), LoadError> {
         let (reply, held) = bounded(1);
         let sha256 = staged.sha256().to_owned();
@@ -331,18 +313,15 @@ impl Handle {
         }
         drop(self.inner.events.send(Event::KeepBody { sha256 }));
         let text = format!(
-            "no majority of the nodes has the whole file, and none has taken any more of it for {} s \
+            "no majority of the nodes has the whole file, and the transfer has stalled for {} s \
              (is a disk full?); nothing was changed",
             HAND_OVER_STILL_MAX.as_secs()
         );
         Err(LoadError::Propose(ProposeError::Refused(text)))
     }
 
-    /// Makes a checkpoint and drops the log behind it but for `trailing` entries. False: there
-    /// was nothing new.
-    ///
-    /// # Errors
-    /// A sentence that says what failed.
+    /// Makes a checkpoint and compacts the log, keeping `trailing` entries. Returns false if
+    /// nothing was applied since the last checkpoint.
     pub fn checkpoint(&self, trailing: u64) -> Result<bool, String> {
         let (reply, result) = bounded(1);
         let stopping = "the node is stopping";
@@ -350,16 +329,13 @@ impl Handle {
         result.recv().map_err(|_| stopping)?
     }
 
-    /// A picture of the node. Costs a walk through its folder and some queries: see
-    /// [`Self::cluster`] and the questions after it for what is asked often.
+    /// Returns the full status. This walks the data directory and runs queries, so frequent callers
+    /// should use cheaper methods such as [`Self::cluster`].
     pub fn status(&self) -> Status {
         Status::of(&self.inner)
     }
 
-    /// Waits until all that is committed now is applied.
-    ///
-    /// # Errors
-    /// A sentence when it took longer.
+    /// Waits up to `wait_max` until the current commit index is applied.
     pub fn wait_applied(&self, wait_max: Duration) -> Result<(), String> {
         let commit = self.inner.board.raft().commit;
         self.inner.board.wait_applied(commit, wait_max).map_err(|error| match error {
@@ -368,39 +344,36 @@ impl Handle {
         })
     }
 
-    /// One trivial read, to see that SQLite answers.
-    ///
-    /// # Errors
-    /// SQLite's words.
+    /// Runs a trivial query to check that SQLite responds.
     pub fn probe_database(&self) -> Result<(), String> {
         self.inner.ask(&[Statement::plain("SELECT 1")]).map(drop)
     }
 
-    /// The members and who leads.
+    /// Returns the members and the leader.
     pub fn cluster(&self) -> Cluster {
         Cluster::of(&self.inner, self.inner.board.raft())
     }
 
-    /// How the other members are doing; nothing when the node is stopping.
+    /// Returns the status of each peer, or an empty list if the node is stopping.
     pub fn peers(&self) -> Vec<PeerStatus> {
         let (reply, peers) = bounded(1);
         drop(self.inner.events.send(Event::Peers { reply }));
         peers.recv().unwrap_or_default()
     }
 
-    /// The whole database of another node, if this one is sent it. Costs nothing.
+    /// Returns the progress of an incoming database copy, if any. Cheap.
     pub fn incoming_copy(&self) -> Option<IncomingCopy> {
         self.inner.board.copying().incoming()
     }
 
-    /// The last entry known here to be committed, and the last one applied. Costs nothing.
+    /// Returns the commit index and the applied index. Cheap.
     pub fn progress(&self) -> (Index, Index) {
         let applied = self.inner.board.disk().applied.index;
-        // What is applied is committed, though the core may not have looked yet.
+        // The posted commit index can lag behind the applied index.
         (self.inner.board.with_raft(|view| view.commit).max(applied), applied)
     }
 
-    /// Whether this node leads and may serve reads and writes as the leader. Costs nothing.
+    /// Whether this node is the leader and may serve reads and writes. Cheap.
     pub fn is_leader(&self) -> bool {
         self.inner.board.is_leading()
     }
@@ -410,67 +383,54 @@ impl Handle {
         self.inner.board.has_leader()
     }
 
-    /// Whether everything committed before the start has been applied again. Costs nothing.
+    /// Whether every entry committed before startup is applied. Cheap.
     pub fn is_caught_up(&self) -> bool {
         self.inner.board.has_applied_all()
     }
 
-    /// Entries of this node's log that it has not applied, and that may hold acknowledged writes: what
-    /// it answers by itself lacks them. 0 when there are none. Costs nothing.
+    /// Counts unapplied entries that may hold acknowledged writes, which local reads miss. Cheap.
     pub fn unapplied(&self) -> u64 {
         self.inner.board.unapplied()
     }
 
-    /// Entries that this node's log held when it started, and that are not applied yet. As long as
-    /// there are any, its database may be far behind what was acknowledged. Costs nothing.
+    /// Counts the entries from before startup that are not applied yet. While there are any, the
+    /// database may be far behind the acknowledged writes. Cheap.
     pub fn unapplied_since_start(&self) -> u64 {
         self.inner.board.unapplied_since_start()
     }
 
-    /// Why entries wait to be applied; `None` when all is well.
+    /// Returns the fault that prevents applying entries, if any.
     pub fn fault(&self) -> Option<String> {
         self.inner.board.fault().map(|fault| fault.to_string())
     }
 
-    /// How much room the disk has.
+    /// Returns the disk space status.
     pub fn disk(&self) -> DiskStatus {
         self.inner.board.room()
     }
 
-    /// Removes a member; an unknown id is a success. Returns once that is committed.
-    ///
-    /// # Errors
-    /// See [`MemberError`].
+    /// Removes a member and waits for the commit. Succeeds for an unknown id.
     pub fn remove(&self, id: &str) -> Result<(), MemberError> {
         self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: false })
     }
 
-    /// Removes a member also when the voters that are left have no majority that answers: the
-    /// cluster stops then, until they do.
-    ///
-    /// # Errors
-    /// See [`MemberError`].
+    /// Removes a member even if most of the remaining voters are unreachable. The cluster is then
+    /// unavailable until they return.
     pub fn force_out(&self, id: &str) -> Result<(), MemberError> {
         self.change(ChangeRequest::Remove { id: id.to_owned(), is_forced: true })
     }
 
-    /// Has time in SQL go on from now, where a leader with a wrong clock has set it ahead.
-    ///
-    /// # Errors
-    /// See [`MemberError`].
+    /// Resets SQL time to the present after a leader with a wrong clock has advanced it.
     pub fn set_clock_back(&self) -> Result<(), MemberError> {
         self.ask_member(|reply| Event::SetClockBack { reply })
     }
 
-    /// Changes the members as asked, and returns once that is committed.
+    /// Changes the membership and waits for the commit.
     pub(super) fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
         self.ask_member(|reply| Event::Change { request, reply })
     }
 
-    /// Hands leadership to `target`, or to the voter that is best, and returns once it is taken.
-    ///
-    /// # Errors
-    /// See [`MemberError`].
+    /// Transfers leadership to `target` or the most suitable voter, and waits for the result.
     pub fn step_down(&self, target: Option<&str>) -> Result<(), MemberError> {
         let to = target.map(str::to_owned);
         self.ask_member(|reply| Event::StepDown { to, reply })

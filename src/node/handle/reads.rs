@@ -1,7 +1,7 @@
-//! Reads: what must be true before one may be served here, and the connection it is served from.
+//! Enforces read consistency levels and provides read connections.
 //!
-//! They run on the caller's own thread and never wait for the writer, but for entries that the
-//! level they ask for has them see.
+//! Reads run on the caller's thread. They wait for the writer only to apply the entries that their
+//! level requires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,8 @@ use crate::os;
 use crate::raft::{Index, Term};
 
 impl Handle {
-    /// Waits until statements that change nothing may be served here at their level, and borrows
-    /// a connection for them. `is_gone` is asked now and then whether the client has left.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
+    /// Waits until the query's consistency level is met, then borrows a read connection. `is_gone`
+    /// is polled to detect a disconnected client.
     pub fn begin_query(&self, query: &Query<'_>, is_gone: &Gone) -> Result<Reading, ReadError> {
         let index = self.await_level(query)?;
         let options = QueryOptions {
@@ -39,7 +36,7 @@ impl Handle {
         Ok(Reading { index, board, reading, options })
     }
 
-    /// Waits until a read at this level may be served; gives the index of the entry it made.
+    /// Waits until the query's level is met. Returns the index of a strong read's entry, or 0.
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let board = &self.inner.board;
         if query.level == Level::None
@@ -75,7 +72,7 @@ impl Handle {
         }
     }
 
-    /// What is committed, as a majority of the nodes confirms to the one that leads.
+    /// Returns the commit index after a majority has confirmed this node's leadership.
     fn read_index(&self, wait_max: Duration) -> Result<Index, ReadError> {
         let (reply, index) = bounded(1);
         self.send(Event::Read { reply })?;
@@ -85,11 +82,8 @@ impl Handle {
         })
     }
 
-    /// The term in which this node leads, as a majority confirms now. A node that was paused believes to
-    /// lead until it hears of another.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
+    /// Confirms leadership with a majority and returns the term. A node that was paused may
+    /// otherwise wrongly believe that it still leads.
     pub fn confirm_lead(&self, wait_max: Duration) -> Result<Term, ReadError> {
         let term = || self.inner.board.with_raft(|view| view.term);
         let before = term();
@@ -97,10 +91,7 @@ impl Handle {
         if term() == before { Ok(before) } else { Err(ReadError::NotLeader) }
     }
 
-    /// Whether what this node has is no staler than this; the leader's always is.
-    ///
-    /// # Errors
-    /// [`ReadError::Stale`].
+    /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader always does.
     pub fn is_fresh(&self, freshness: Freshness) -> Result<(), ReadError> {
         if self.inner.board.is_leading() {
             return Ok(());
@@ -108,7 +99,7 @@ impl Handle {
         self.check_freshness(freshness).map(drop)
     }
 
-    /// Whether the leader was heard, and what was applied last was appended, not too long ago.
+    /// Checks the last leader contact and, if strict and behind, the age of the last applied entry.
     fn check_freshness(&self, freshness: Freshness) -> Result<Index, ReadError> {
         let board = &self.inner.board;
         let silent_for = board.leader_silent_for().ok_or(ReadError::Stale)?;
@@ -126,7 +117,7 @@ impl Handle {
         Ok(0)
     }
 
-    /// Reads that the disk has failed.
+    /// Returns the reads that hit an I/O error or corruption.
     pub fn read_faults(&self) -> ReadFaults {
         self.inner.board.read_faults()
     }
@@ -135,11 +126,8 @@ impl Handle {
         self.inner.events.send(event).map_err(|_| ReadError::Stopped)
     }
 
-    /// Whether every statement's first SQL statement is read-only, by SQLite's own judgement; one
-    /// that does not compile counts as read-only (running it will say why).
-    ///
-    /// # Errors
-    /// See [`ReadError`].
+    /// Whether SQLite considers the first SQL statement of each text read-only. One that does not
+    /// compile counts as read-only, and reports its error when it runs.
     pub fn is_read_only(&self, statements: &[Statement]) -> Result<bool, ReadError> {
         for statement in statements {
             let is_read_only = self.inner.readers.is_read_only(statement);
@@ -150,17 +138,14 @@ impl Handle {
         Ok(true)
     }
 
-    /// Why SQLite would not compile this text; `None` when it does.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
+    /// Returns SQLite's error for `sql`, or `None` if it compiles.
     pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
         let error = self.inner.readers.syntax_error(sql);
         error.map_err(|error| self.inner.board.read_failed(error))
     }
 }
 
-/// A strong read as the log shows it: its statements, without what is bound to them.
+/// Formats a strong read's statements for the log, without their parameters.
 fn describe(statements: &[Statement]) -> String {
     let texts: Vec<&str> = statements.iter().map(|statement| statement.sql.as_str()).collect();
     serde_json::json!(texts).to_string()

@@ -1,9 +1,7 @@
-//! The first database of a new cluster: a copy that takes the place of nothing.
+//! Restores a backup as the first database of a new cluster.
 //!
-//! Any of the nodes that begin a cluster may have such a copy, and whichever leads loads it. An
-//! entry decides where it is applied, on each node alike: a copy only ever replaces an empty
-//! database. So it does no harm that two nodes try, that one of them does not learn what came of its
-//! attempt, or that somebody writes in between.
+//! Any founding node may have a backup, and the leader loads its own. Every node applies that entry
+//! only if the database is empty. So competing attempts, retries and concurrent writes are safe.
 
 use std::io::Read;
 use std::time::Duration;
@@ -14,23 +12,20 @@ use crate::db::outcome::StatementResult;
 use crate::node::loads::Replaces;
 use crate::node::requests::{Accept, LoadError, ProposeError};
 
-/// Asks for the same as the write connection does.
+/// The same emptiness test that the write connection uses.
 const IS_EMPTY: &str = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
 
-/// What came of it.
+/// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restored {
-    /// The copy is the database.
+    /// The backup is now the database.
     Loaded,
-    /// Something else was there already; nothing has changed.
+    /// The database was not empty and is unchanged.
     NotEmpty,
 }
 
 impl Handle {
-    /// Makes a database the first one of the cluster, if this node leads and there is none.
-    ///
-    /// # Errors
-    /// See [`LoadError`]. It may be tried again, even when the outcome is not known.
+    /// Loads `copy` if this node leads and the database is empty. Safe to retry after any error.
     pub fn restore(&self, copy: &mut dyn Read, wait_max: Duration) -> Result<Restored, LoadError> {
         let answer = self.load_over(copy, Accept::File, wait_max, Replaces::Nothing)?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
@@ -44,22 +39,19 @@ impl Handle {
         }
     }
 
-    /// Whether the database here, as far as it is applied, holds nothing at all.
-    ///
-    /// # Errors
-    /// SQLite's words.
+    /// Whether the local database has an empty schema.
     pub fn is_empty(&self) -> Result<bool, String> {
         let rows = self.inner.ask(&[Statement::plain(IS_EMPTY)])?;
         let first = rows.first().and_then(|rows| rows.values.first());
         Ok(matches!(first, Some(Value::Integer(1))))
     }
 
-    /// From now on this node may write.
+    /// Allows writes again.
     pub fn end_restoring(&self) {
         self.inner.board.post_restoring(false);
     }
 
-    /// Whether nothing may be written, because a copy is to be the first database.
+    /// Whether writes are refused because a restore is pending.
     pub fn is_restoring(&self) -> bool {
         self.inner.board.is_restoring()
     }

@@ -1,4 +1,4 @@
-//! A copy as the first database: of an empty node, and of no other.
+//! Tests that a restore replaces only an empty database.
 
 use std::io::Read as _;
 use std::path::Path;

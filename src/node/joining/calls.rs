@@ -1,29 +1,27 @@
-//! Small questions between nodes, under `/node/`: JSON in, JSON out.
+//! Handles small JSON calls between nodes, under `/node/`.
 //!
-//! | question | asks | is answered with |
+//! | call | request | response |
 //! |---|---|---|
 //! | `join` | `{"member":{..},"cluster":"...","known":false}` | `{"cluster":"..."}`, or `{"leader":"host:port"}` |
-//! | `notify` | the same: I am here | as `info` |
-//! | `claim` | the same and `"to":"<incarnation>"`: will you be in the cluster I found? | `{}` |
-//! | `leave` | `{"member":{..}}`: it goes | `{}`, or `{"leader":"host:port"}` |
-//! | `info` | nothing | `{"member":{..},"cluster":"...","leader":"host:port","members":3,"since":0,"time":0,"version":"..."}` |
+//! | `notify` | as `join`; announces the caller | as `info` |
+//! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
+//! | `leave` | `{"member":{..}}` | `{}`, or `{"leader":"host:port"}` |
+//! | `info` | empty | `{"member":{..},"cluster":"...","leader":"host:port","members":3,"since":0,"time":0,"version":"..."}` |
 //!
-//! Four more are answered elsewhere: `digest` (`compare`), `state` and `body`, please send me the
-//! whole database, or this body (`repair`), and `backups`, how old the last one is, and what there
-//! are (above this layer).
+//! Four more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
+//! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
+//! which lists the backups and the age of the latest.
 //!
-//! What is not there is left out. A refusal is a sentence. Whoever asks is taken at its word: that it
-//! may ask at all is for the listener to have checked. Nothing here decides who is a member; the
-//! leader does (`changes`).
+//! Absent values are omitted, and an error is a text message. The listener authorizes the caller,
+//! so this module trusts the request. The leader decides on membership (see `changes`).
 //!
-//! # Who may ask
+//! # Permissions
 //!
-//! Where there are users, whoever asks to change the members needs the right to, as [`Reach`] says:
-//! all but `info`. It is the same right for joining, for saying at which addresses a member is now
-//! (which is a `join`), for founding, and for leaving; a member that may have come may go. What
-//! counts is not only what a node says it is: a node that claims the id or the address of a voter
-//! would take its place, so that takes the right to be one. The leader's word counts, for it makes
-//! the change; a node that does not lead has only its address to give away.
+//! If users are configured, every call in the table except `info` needs the permission that
+//! [`Reach`] selects. One permission covers joining, changing addresses (also a `join`), founding
+//! and leaving. A node that claims a voter's id or address would replace that voter, so it needs
+//! the permission for voters. The leader's check is the decisive one, because other nodes only
+//! return the leader's address.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -39,10 +37,10 @@ use crate::node::requests::MemberError;
 use crate::os::lock;
 use crate::raft::Term;
 
-/// How long a node that has said it is here is looked for at its address.
+/// How long an address from a `notify` call is remembered.
 const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Nodes whose notices are kept; further ones are asked for by their own notices again.
+/// Limit on remembered addresses. Further nodes have to send `notify` again.
 const NOTICES_MAX: usize = 256;
 
 /// What calls and joining need of the node behind them.
@@ -50,7 +48,7 @@ pub(in crate::node) trait Door {
     /// The members in force; without any as long as this node has none.
     fn membership(&self) -> Membership;
 
-    /// The id of the node that leads, if it is known.
+    /// Returns the leader's id, if known.
     fn leader(&self) -> Option<String>;
 
     /// Makes a change of members on the leader, and waits until it is committed.
@@ -59,36 +57,32 @@ pub(in crate::node) trait Door {
     /// See [`MemberError`].
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError>;
 
-    /// Begins the log of a new cluster with these members, by [`crate::raft::Core::found`].
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Starts the log of a new cluster with these members, using [`crate::raft::Core::found`].
     fn found(&self, membership: Membership) -> Result<(), String>;
 
-    /// A node has said who it is, and where: if it is a member, it is called there from now on.
+    /// Records the address that a node announced. A member is contacted there from now on.
     fn met(&self, member: &Member);
 
-    /// This node belongs to a cluster from now on, or to none when the name is empty: messages of
-    /// others are strangers'.
+    /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
     fn adopted(&self, cluster: &str);
 }
 
-/// Whom a question concerns, and so what right it takes to ask it.
+/// The kind of member that a call affects, which determines the permission it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Nobody's membership.
+    /// The call does not affect membership.
     Nobody,
     /// Members that do not vote.
     Replicas,
     /// Members that vote.
     Voters,
-    /// The going of one that does not vote.
+    /// A non-voter is leaving.
     LeavingReplica,
-    /// The going of one that votes.
+    /// A voter is leaving.
     LeavingVoter,
 }
 
-/// Whether a question changes members, now or by what it leads to.
+/// Whether a call can lead to a membership change.
 pub(super) fn needs_rights(name: &str) -> bool {
     matches!(name, "join" | "notify" | "claim" | "leave")
 }
@@ -98,7 +92,7 @@ pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membersh
     if !needs_rights(name) {
         return Reach::Nobody;
     }
-    // Founders vote, and who says not who it is may be anybody.
+    // Founders are voters, and an unidentified caller could be one.
     let concerns_voter = name == "claim"
         || introduced(question).map_or(true, |(member, _)| {
             let members = membership.members.values();
@@ -126,37 +120,31 @@ impl Doorstep {
         Self { own, identity: Mutex::new(identity), notices: Mutex::default() }
     }
 
-    /// This node, as it was started.
+    /// Returns this node as configured at startup.
     pub(super) fn own(&self) -> &Member {
         &self.own
     }
 
-    /// The cluster it belongs to, once it does.
     pub(super) fn cluster(&self) -> Option<String> {
         lock(&self.identity).cluster().map(str::to_owned)
     }
 
-    /// Becomes part of a cluster, for good; durable before anybody is told.
-    ///
-    /// # Errors
-    /// A sentence: it belongs to another, or the disk's.
+    /// Binds this node to a cluster permanently, and syncs that to disk before announcing it. Fails
+    /// if the node belongs to another cluster.
     pub(super) fn adopt(&self, cluster: &str, door: &dyn Door) -> Result<(), String> {
         lock(&self.identity).adopt(cluster).map_err(|error| error.to_string())?;
         door.adopted(cluster);
         Ok(())
     }
 
-    /// Belongs to no cluster any more; see [`IdentityFile::take_back`].
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Undoes `adopt`; see [`IdentityFile::take_back`].
     pub(super) fn take_back(&self, door: &dyn Door) -> Result<(), String> {
         lock(&self.identity).take_back().map_err(|error| error.to_string())?;
         door.adopted("");
         Ok(())
     }
 
-    /// Raft addresses of nodes that have lately said to be here.
+    /// Returns the Raft addresses of nodes that sent `notify` recently.
     pub(super) fn noticed(&self) -> Vec<String> {
         let mut notices = lock(&self.notices);
         notices.retain(|_, since| since.elapsed() < NOTICE_AGE_MAX);
@@ -170,7 +158,7 @@ impl Doorstep {
         }
     }
 
-    /// What this node says of itself when it asks something.
+    /// Returns the JSON that identifies this node in a call.
     pub(super) fn introduction(&self) -> Value {
         let mut value = json!({ "member": member_to_json(&self.own) });
         if let Some(cluster) = self.cluster() {
@@ -180,23 +168,22 @@ impl Doorstep {
     }
 }
 
-/// What a node says of itself.
+/// A node's response to `info`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Info {
     pub(super) member: Member,
     /// The cluster it belongs to, or has promised to belong to.
     pub(super) cluster: Option<String>,
-    /// Where the leader is, if it knows.
+    /// The leader's Raft address, if known.
     pub(super) leader: Option<String>,
-    /// How many members it knows; 0 as long as it has none.
+    /// The number of members it knows; 0 before it has joined.
     pub(super) members: u64,
     pub(super) version: String,
-    /// Since when its members are in force; see [`Membership::since`]. Older versions do not say it.
+    /// See [`Membership::since`]. Older versions omit it.
     pub(super) since: Option<Term>,
 }
 
 impl Info {
-    /// Reads an answer; `None` when it is none.
     pub(super) fn from_json(value: &Value) -> Option<Self> {
         Some(Self {
             member: member_from_json(value.get("member")?)?,
@@ -230,12 +217,12 @@ pub(in crate::node) fn answer(
         }
         "claim" => claim(question, doorstep, door),
         "info" => Ok(info(doorstep, door)),
-        _ => Err(format!("this version knows no question {name}")),
+        _ => Err(format!("this version does not support the call {name}")),
     }
 }
 
-/// Lets a node in. Who is `known` to be a member, as far as it knows, only says where it is now: if it
-/// was removed meanwhile, it stays out.
+/// Adds a node to the cluster. A node that sets `known` believes it is a member and only updates
+/// its addresses. It is refused if it has been removed.
 fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, String> {
     let (member, cluster) = introduced(question)?;
     door.met(&member);
@@ -256,7 +243,7 @@ fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value,
     })
 }
 
-/// A member goes. Another that has its id by now stays.
+/// Removes the calling member, unless another incarnation has taken over its id.
 fn leave(question: &Value, door: &dyn Door) -> Result<Value, String> {
     let (member, _) = introduced(question)?;
     let known = door.membership().members.get(&member.id).cloned();
@@ -269,7 +256,7 @@ fn leave(question: &Value, door: &dyn Door) -> Result<Value, String> {
     })
 }
 
-/// Has the members changed if this node leads; else says who does.
+/// Changes the membership if this node leads, and otherwise returns the leader's address.
 fn change(
     door: &dyn Door,
     request: ChangeRequest,
@@ -292,11 +279,11 @@ fn change(
     }
 }
 
-/// A founder asks. Whoever says yes belongs to its cluster for good, so that no two founders
-/// can have the same node's promise; see `founding`.
+/// Handles a founder's claim. Accepting binds this node to that cluster permanently, so two
+/// founders cannot both count on it; see `founding`.
 fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, String> {
     let (founder, cluster) = introduced(question)?;
-    let cluster = cluster.ok_or("a claim names a cluster")?;
+    let cluster = cluster.ok_or("the claim has no cluster id")?;
     if text(question, "to").as_ref() != Some(&doorstep.own().incarnation) {
         return Err(format!("node {} has another data directory by now", doorstep.own().id));
     }
@@ -321,11 +308,11 @@ fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
     value
 }
 
-/// Who asks, and the cluster that it names.
+/// Parses the calling member and its cluster id.
 fn introduced(question: &Value) -> Result<(Member, Option<String>), String> {
     let member = question.get("member").and_then(member_from_json);
     let member = member.filter(|member| !member.incarnation.is_empty() && !member.id.is_empty());
-    let member = member.ok_or("whoever asks must say who it is")?;
+    let member = member.ok_or("the request has no valid member field")?;
     Ok((member, text(question, "cluster")))
 }
 

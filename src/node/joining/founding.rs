@@ -1,35 +1,32 @@
-//! How nodes without members make a cluster together (`-bootstrap-expect`).
+//! Forms a new cluster from nodes that have no membership yet (`-bootstrap-expect`).
 //!
-//! Each node asks those it was told of, again and again, who they are. As soon as as many as
-//! expected have answered in one round, itself included, none of them with members, the one with
-//! the smallest id founds the cluster; the others wait for it. It
+//! Each node polls the addresses it knows. When the expected number of nodes (itself included)
+//! respond in one round and none has a membership, the node with the smallest id is the founder.
+//! The others wait while the founder:
 //!
-//! 1. binds itself to a cluster named after its own incarnation, durably;
-//! 2. asks each of the others to bind itself too, durably, and goes on only when all have;
-//! 3. writes the first entry of the log: all of them, as voters.
+//! 1. durably binds itself to a cluster named after its own incarnation;
+//! 2. asks the others to bind themselves durably, and continues only when all have;
+//! 3. writes the first log entry, which lists them all as voters.
 //!
-//! # Why there are never two clusters
+//! # Why two clusters cannot form
 //!
-//! A node is bound to one cluster for good and takes messages of no other. The first entry makes
-//! nothing live by itself: a leader must be elected, by a majority of the nodes that the entry
-//! names, and all of these are bound to its cluster and to none besides. So two clusters would need
-//! two disjoint sets of nodes that are as many as expected, each: too many nodes were started.
-//! A node that has members, or had them when it was last running, answers with its cluster,
-//! and whoever asks joins that one instead of founding another. A node that is started again in
-//! between is the same as before; one that has lost its disk is another, and is asked anew.
-//! The name does not depend on who the others are, so a founder that crashed between two
-//! steps goes on, though one of the others may have been replaced.
+//! A node is bound to one cluster permanently and rejects messages from others. Electing a leader
+//! needs a majority of the nodes in the first entry, and they are all bound to that cluster. Two
+//! clusters would therefore need two disjoint sets of the expected size, which means that too many
+//! nodes were started. A node that has a membership reports its cluster, and the caller joins it
+//! instead of founding another. A restarted node keeps its binding. A node that lost its disk
+//! counts as new and is asked again. The cluster name depends only on the founder, so a crashed
+//! founder can resume even if another node was replaced.
 //!
 //! # More nodes than expected
 //!
-//! Two nodes may take their turn at once, each with others that the other one has not met. One of them
-//! founds its cluster. The other never can, for too many are bound by now: as soon as it sees members,
-//! it takes its own claim back, and joins them. Nobody else could have written the first entry of its
-//! cluster, and its log is empty. Whoever had promised to be in that cluster sees that its founder has
-//! given it up, and does the same.
+//! Two nodes that see different peers may act as founders at once. One succeeds. The other cannot,
+//! because too many nodes are bound. It drops its binding and joins as soon as it sees a
+//! membership. This is safe because only it could have written its cluster's first entry, and its
+//! log is empty. Nodes bound to that cluster see that the founder gave up, and do the same.
 //!
-//! What this costs: a founder that is lost for good between steps 2 and 3 leaves nodes behind that
-//! are bound to what never was. They hold no data, and say that they need an empty directory.
+//! If a founder is lost permanently between steps 2 and 3, the other nodes stay bound to a cluster
+//! that never existed. They hold no data, and report that they need an empty directory.
 
 use std::collections::BTreeMap;
 
@@ -39,18 +36,18 @@ use super::Caller;
 use super::calls::{Door, Doorstep, Info};
 use crate::node::cluster::membership::{Member, Membership, member_to_json};
 
-/// What a round of questions has come to.
+/// The result of one polling round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Round {
-    /// There are members now: this node's.
+    /// This node has a membership now.
     Done,
-    /// A node at this Raft address has members: join it.
+    /// Join the existing cluster through this Raft address.
     Join(String),
-    /// Not yet: why, in words for the log.
+    /// No cluster exists yet. The reason is for the log.
     Waits(String),
 }
 
-/// Asks everybody once, and founds the cluster if it is this node's turn.
+/// Polls every address once, and founds the cluster if this node is the founder.
 pub(super) fn round(
     expected: usize,
     addresses: &[String],
@@ -62,7 +59,7 @@ pub(super) fn round(
         return Round::Done;
     }
     let own = doorstep.own();
-    // By incarnation: one node may answer at several addresses.
+    // Keyed by incarnation, because one node may respond at several addresses.
     let mut found = BTreeMap::from([(own.incarnation.clone(), own.clone())]);
     let mut bound = BTreeMap::new();
     let mut living = Vec::new();
@@ -100,8 +97,7 @@ pub(super) fn round(
     }
 }
 
-/// Which of the nodes with members to join, by their clusters and addresses. Takes back what was
-/// promised to a cluster that will never be.
+/// Picks the address to join from `living`. Drops a binding to an abandoned cluster.
 fn join(
     living: &[(Option<String>, String)],
     bound: &BTreeMap<String, Option<String>>,
@@ -127,7 +123,7 @@ fn join(
     Ok(first)
 }
 
-/// Raft addresses to ask at, without the own one.
+/// Returns the configured and announced Raft addresses, except this node's.
 fn all_addresses(addresses: &[String], doorstep: &Doorstep) -> Vec<String> {
     let mut all = doorstep.noticed();
     all.extend(addresses.iter().cloned());
@@ -137,7 +133,7 @@ fn all_addresses(addresses: &[String], doorstep: &Doorstep) -> Vec<String> {
     all
 }
 
-/// The first voters, the founder before all others.
+/// Picks the initial voters, founder first.
 fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, String> {
     found.sort_by(|one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
@@ -155,7 +151,7 @@ fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, Stri
     Ok(found)
 }
 
-/// Steps 1 to 3.
+/// Carries out steps 1 to 3 of the module documentation.
 fn claim(
     voters: &[Member],
     bound: &BTreeMap<String, Option<String>>,

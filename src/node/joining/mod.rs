@@ -1,19 +1,18 @@
-//! The thread that brings this node to its cluster, and then sees to it that the members find it.
+//! The `joining` thread joins a cluster and then keeps this node's addresses up to date in it.
 //!
-//! | this node | does |
+//! | state of this node | action |
 //! |---|---|
-//! | has no members, `-join` | asks each address in turn, attempt by attempt, then gives up |
-//! | has no members, `-bootstrap-expect` | see `founding`; joins whoever has members already |
-//! | has members that know it by other addresses | tells them, for as long as it takes |
-//! | has heard of no leader for a while | tells them too: they may look for it elsewhere |
-//! | has members that do not know it, at its start | asks them by way of `-join`, if that was given |
-//! | has members that know it as it is | nothing |
+//! | no membership, `-join` | tries each address in turn, up to the attempt limit |
+//! | no membership, `-bootstrap-expect` | founds a cluster (see `founding`) or joins an existing one |
+//! | listed with other addresses | announces its addresses until they are updated |
+//! | no leader for a while | announces its addresses, in case the peers use old ones |
+//! | not listed at startup | asks to join through `-join`, if given |
+//! | listed correctly | none |
 //!
-//! `-join` is for nodes without members: one that has some needs it no more, and the same command
-//! line starts it for all its life.
+//! A member no longer needs `-join`, but can keep the same command line.
 //!
-//! It asks by [`Caller`] and knows no sockets. Asking twice does no harm: a node that is a member
-//! as it says is answered as if it had just become one.
+//! All calls go through [`Caller`]. Joining is idempotent: an existing member gets a success
+//! response.
 
 pub(super) mod calls;
 mod founding;
@@ -35,36 +34,31 @@ use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
 use super::settings::ClusterSettings;
 
-/// Times that a join is sent on to another node: the leader may change meanwhile, but not forever.
+/// Limit on redirects for one join, since the leader may change meanwhile.
 const HOPS_MAX: usize = 5;
 
-/// Time between two rounds of asking who is here.
+/// Interval between bootstrap polling rounds.
 const ROUND_EVERY: Duration = Duration::from_millis(500);
 
-/// Rounds between two lines in the log about what is waited for.
+/// Rounds between progress messages in the log.
 const ROUNDS_PER_LINE: u32 = 10;
 
-/// Time between two looks at how the members know this node. An entry that says it right may yet
-/// leave the log, and an older one may come: one look is not enough.
+/// Interval between checks of this node's membership record. One check is not enough, because a
+/// correct entry may be truncated or an older one may arrive.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Time without a leader after which the members are told where this node is: longer than most
-/// elections take.
+/// Time without a leader before this node announces its addresses. Longer than most elections.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 
-/// Failures that are logged while there is no leader: two that take turns would fill the disk.
+/// Limit on distinct failures logged while there is no leader, so that they cannot fill the disk.
 const COMPLAINTS_MAX: usize = 16;
 
-/// How questions reach other nodes.
+/// Sends calls to other nodes.
 pub(super) trait Caller {
-    /// Asks the node at `address`.
-    ///
-    /// # Errors
-    /// A sentence: its own, or why there is no answer.
+    /// Calls the node at `address`. An error is that node's message or a transport failure.
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String>;
 }
 
-/// What the thread works with.
 pub(super) struct Joining<'a> {
     pub(super) settings: &'a ClusterSettings,
     pub(super) doorstep: &'a Doorstep,
@@ -74,16 +68,16 @@ pub(super) struct Joining<'a> {
     pub(super) stop: &'a Receiver<()>,
 }
 
-/// How the members know this node.
+/// How the membership lists this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
-    /// By its addresses.
+    /// With its current addresses.
     AsItIs,
-    /// By other addresses, or as it was before it was upgraded.
+    /// With other addresses, or as it was before an upgrade.
     Elsewhere,
-    /// By another data directory, which has taken its place: this one is not wanted any more.
+    /// With another incarnation, which has replaced this one.
     Replaced,
-    /// Not at all, or there are none yet.
+    /// Not at all, or there is no membership yet.
     Not,
 }
 
@@ -104,14 +98,14 @@ impl Known {
     }
 }
 
-/// What the thread remembers between two looks.
+/// State kept between membership checks.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// The members have known this node, or have let it in.
+    /// This node has been listed or admitted since startup.
     has_belonged: bool,
-    /// Since when there has been no leader, or since it was last told then where this node is.
+    /// When the leader was lost. Restarts after each announcement.
     lost_since: Option<Instant>,
-    /// What was said of failures since all was well.
+    /// Failures logged since a leader was last known.
     complaints: BTreeSet<String>,
 }
 
@@ -129,9 +123,9 @@ impl Watch {
         is_lost
     }
 
-    /// Says each thing once: it may be tried for days.
+    /// Logs each failure once, because retries may go on for days.
     fn complain(&mut self, address: &str, why: &str) {
-        let text = format!("the node at {address} was not told where this node is: {why}");
+        let text = format!("cannot announce this node's addresses to {address}: {why}");
         if self.complaints.len() < COMPLAINTS_MAX && !self.complaints.contains(&text) {
             log::warn!("{text}");
             self.complaints.insert(text);
@@ -140,10 +134,7 @@ impl Watch {
 }
 
 impl Joining<'_> {
-    /// Runs until this node is to stop.
-    ///
-    /// # Errors
-    /// See [`Joining::arrive`].
+    /// Runs until the node stops. Fails only if [`Joining::arrive`] does.
     pub(super) fn run(&self) -> Result<(), String> {
         let is_new = !self.has_members();
         self.arrive()?;
@@ -156,10 +147,7 @@ impl Joining<'_> {
         }
     }
 
-    /// Returns when this node belongs to its cluster, or is to stop.
-    ///
-    /// # Errors
-    /// A sentence that is fatal to the process: it has no members, and found none to join.
+    /// Joins or founds a cluster, unless the node stops first. An error is fatal to the process.
     pub(super) fn arrive(&self) -> Result<(), String> {
         if self.has_members() {
             return Ok(());
@@ -168,21 +156,21 @@ impl Joining<'_> {
             return self.gather();
         }
         if self.settings.join.is_empty() {
-            // It was told once to which cluster it belongs, and waits to hear from it.
+            // The node is already bound to a cluster and waits for its leader.
             return Ok(());
         }
         if self.doorstep.cluster().as_ref() == Some(&self.doorstep.own().incarnation) {
-            // It was to found a cluster, has not, and is told now to join one.
+            // The node did not finish founding a cluster and is now configured to join one.
             self.doorstep.take_back(self.door)?;
         }
         let mut attempts = 0;
         loop {
-            // A leader may have made it a member while it asked others.
+            // A leader may have added this node while it was calling others.
             if self.join_any(&self.settings.join) || self.has_members() {
                 return Ok(());
             }
             attempts += 1;
-            // Whoever was let in once is a member, though it has heard nothing since.
+            // A node that was admitted once is a member, so it keeps trying.
             if attempts >= self.settings.join_attempts && self.doorstep.cluster().is_none() {
                 return Err(
                     "clustering failure: failed to join cluster: failed to join cluster".to_owned()
@@ -198,7 +186,7 @@ impl Joining<'_> {
         !self.door.membership().members.is_empty()
     }
 
-    /// Asks round by round who is here, until there is a cluster.
+    /// Runs bootstrap rounds until a cluster exists.
     fn gather(&self) -> Result<(), String> {
         let settings = self.settings;
         let begun = Instant::now();
@@ -214,7 +202,7 @@ impl Joining<'_> {
                         return Ok(());
                     }
                     Round::Join(address) => {
-                        format!("{address} has members and does not let it join")
+                        format!("{address} is in a cluster, but joining it failed")
                     }
                     Round::Waits(why) => why,
                 };
@@ -234,7 +222,7 @@ impl Joining<'_> {
         }
     }
 
-    /// Looks once how the members know this node, and tells them if that is wrong.
+    /// Checks this node's membership record and asks for a correction if needed.
     pub(super) fn look(&self, watch: &mut Watch) {
         let own = self.doorstep.own();
         let membership = self.door.membership();
@@ -247,7 +235,7 @@ impl Joining<'_> {
             }
             Known::Replaced => return,
             Known::AsItIs | Known::Elsewhere => self.addresses_of_others(&membership),
-            // Whoever removes it while it runs means it.
+            // A node that was removed while running must not rejoin.
             Known::Not if watch.has_belonged || membership.members.is_empty() => return,
             Known::Not => self.settings.join.clone(),
         };
@@ -276,7 +264,7 @@ impl Joining<'_> {
         addresses
     }
 
-    /// Whether one of these has let this node in.
+    /// Tries the addresses in turn, and returns whether a join succeeded.
     fn join_any(&self, addresses: &[String]) -> bool {
         let question = self.doorstep.introduction();
         addresses.iter().any(|address| match self.join_by_way_of(address, &question) {
@@ -291,7 +279,7 @@ impl Joining<'_> {
         })
     }
 
-    /// Asks one node, and the leader that it names. Returns who has said yes.
+    /// Sends a join and follows redirects. Returns the address of the leader that accepted it.
     fn join_by_way_of(&self, address: &str, question: &Value) -> Result<String, String> {
         let own = self.doorstep.own();
         let mut address = address.to_owned();
@@ -304,12 +292,12 @@ impl Joining<'_> {
                 self.doorstep.adopt(cluster, self.door)?;
                 return Ok(address);
             }
-            answer["leader"].as_str().ok_or("its answer makes no sense")?.clone_into(&mut address);
+            answer["leader"].as_str().ok_or("its response is invalid")?.clone_into(&mut address);
         }
         Err(format!("the leader was not found at {HOPS_MAX} nodes"))
     }
 
-    /// Waits; true when the node is to stop.
+    /// Sleeps for `wait`, or returns true as soon as the node stops.
     fn is_stopped(&self, wait: Duration) -> bool {
         !matches!(self.stop.recv_timeout(wait), Err(RecvTimeoutError::Timeout))
     }

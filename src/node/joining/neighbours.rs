@@ -1,7 +1,4 @@
-//! The thread that joins, and the answers to other nodes' small questions, tied to this node.
-//!
-//! What is asked and answered is decided in `calls`, `joining` and `founding`; here are only the
-//! sockets and the handle that they need.
+//! Connects the logic in `calls`, `joining` and `founding` to the network and the running node.
 
 use std::sync::Arc;
 use std::thread;
@@ -23,12 +20,12 @@ use crate::node::settings::{ClusterSettings, JoinAs};
 use crate::os;
 use crate::transport::{self, Own};
 
-/// What answers other nodes' questions.
+/// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
     handle: Handle,
     own: Arc<Own>,
     doorstep: Doorstep,
-    /// Longest silence of a node that was asked. A join is answered once it is committed.
+    /// Idle timeout of a call. A join gets its response only after the commit.
     silence_max: Duration,
     join_as: Option<JoinAs>,
     digests: Arc<Digests>,
@@ -58,7 +55,7 @@ impl Neighbours {
         }
         let leader = self.leader().ok_or("leader not found")?;
         let membership = self.membership();
-        let leader = membership.members.get(&leader).ok_or("the leader is no member")?;
+        let leader = membership.members.get(&leader).ok_or("the leader is not a member")?;
         let answer = self.call(&leader.raft_address, "leave", &self.doorstep.introduction())?;
         match answer.get("leader") {
             None => Ok(()),
@@ -66,10 +63,7 @@ impl Neighbours {
         }
     }
 
-    /// Answers the question called `name`.
-    ///
-    /// # Errors
-    /// A sentence for whoever asked.
+    /// Handles the call `name`. An error is a message for the calling node.
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
         match name {
             "digest" => self.digests.answer(&self.handle, question),
@@ -97,12 +91,12 @@ impl Neighbours {
         self.doorstep.introduction()
     }
 
-    /// What a question would change.
+    /// Returns the kind of member that a call affects, for the permission check.
     pub fn reach(&self, name: &str, question: &Value) -> Reach {
         calls::reach(name, question, &self.membership())
     }
 
-    /// Who may ask: the header that carries the cluster's secret.
+    /// Checks the header that carries the cluster secret.
     pub fn admits(&self, header: Option<&str>) -> bool {
         self.own.admits(header)
     }
@@ -116,7 +110,7 @@ impl Neighbours {
         self: &Arc<Self>,
         mut settings: ClusterSettings,
     ) -> std::io::Result<Sender<()>> {
-        // All nodes may be started with one list.
+        // All nodes may share one `-join` list, so skip this node's address.
         settings.join.retain(|address| *address != self.doorstep.own().raft_address);
         let (running, stop): (Sender<()>, Receiver<()>) = bounded(0);
         let (neighbours, stops) = (Arc::clone(self), stop.clone());
@@ -139,7 +133,7 @@ impl Neighbours {
 }
 
 impl Neighbours {
-    /// Compares this node's clock with those of the others until it is to stop.
+    /// Compares the local clock with the peers' clocks until the node stops.
     fn compare_clocks(&self, stop: &Receiver<()>) {
         let mut is_told = false;
         loop {
@@ -147,12 +141,12 @@ impl Neighbours {
             if let Some(reading) = reading {
                 let fault = reading.fault();
                 if let Some(fault) = fault.as_ref().filter(|_| !is_told) {
-                    log::error!("{fault}: set it right; another node is to lead until then");
+                    log::error!("{fault}: correct the clock; this node avoids leading until then");
                 }
                 is_told = fault.is_some();
                 self.handle.inner.board.post_clock(reading);
             }
-            // Alone it costs nothing, and others may come.
+            // A single node checks often, because that is free and peers may join.
             let is_compared = reading.is_some() && self.membership().members.len() > 1;
             let wait =
                 if is_compared { clocks::COMPARE_EVERY } else { clocks::FIRST_COMPARE_EVERY };
@@ -162,13 +156,13 @@ impl Neighbours {
         }
     }
 
-    /// Asks all others for the time; `None` when there are some and none answers.
+    /// Asks all peers for the time. Returns `None` if there are peers and none responds.
     fn read_clocks(&self) -> Option<Reading> {
         let members = self.membership().members;
         let own = &self.doorstep.own().id;
         let others: Vec<&Member> = members.values().filter(|one| one.id != *own).collect();
         let way = transport::Way { secret: self.own.secret(), tls: self.own.tls(), user: None };
-        // Time goes on while they answer: by less than counts.
+        // The round trip is negligible compared with the allowed skew.
         let ask = |one: &Member| {
             transport::call(&one.raft_address, "info", &Value::Null, way, clocks::ASK_MAX).ok()
         };
@@ -179,7 +173,7 @@ impl Neighbours {
         if answers.is_empty() && !others.is_empty() {
             return None;
         }
-        // Older versions do not say it.
+        // Older versions omit the time.
         let times: Vec<i64> = answers.iter().filter_map(|info| info["time"].as_i64()).collect();
         let stamped = self.handle.inner.board.disk().applied_unix_milliseconds;
         Some(Reading::of(clocks::own(), &times, stamped))
@@ -227,7 +221,7 @@ impl Door for Neighbours {
 
 impl Caller for Neighbours {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
-        // A password goes to nobody who does not want it.
+        // Send credentials only with calls that need them.
         let join_as = self.join_as.as_ref().filter(|_| calls::needs_rights(name));
         let user = join_as.map(|join_as| (join_as.0)()).transpose()?;
         let way = transport::Way {

@@ -1,8 +1,7 @@
-//! Whether the cluster lives that is to be recovered by hand.
+//! Checks that a cluster is really down before a manual recovery.
 //!
-//! A recovery is for a majority that is gone for good. While there is one, the nodes that have the
-//! file `peers.json` would begin a second history beside it. So a node that finds the file asks the
-//! others first, and leaves everything as it is if they have a leader.
+//! If the old majority still runs, recovering with `peers.json` would cause a split brain. So a
+//! node that finds the file asks the others first, and changes nothing if they have a leader.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -15,7 +14,7 @@ use crate::node::cluster::membership::Membership;
 use crate::node::settings::Settings;
 use crate::transport::{self, Way};
 
-/// Longest silence of a node that is asked: most are gone, and a start waits for this.
+/// Timeout per node. It is short because most nodes are gone and startup waits for it.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// Says which node has a leader that does not know of the recovery `forced`; `None` when nobody who
@@ -42,7 +41,7 @@ pub(in crate::node) fn living(
     })
 }
 
-/// The leader that a node of the same cluster has, which does not know of the recovery.
+/// Returns the leader from an `info` response of the same cluster that predates the recovery.
 fn leader_beside(answer: &Value, forced: &Membership) -> Option<String> {
     let info = Info::from_json(answer)?;
     let is_beside = info.cluster.as_ref() == Some(&forced.cluster)

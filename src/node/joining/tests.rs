@@ -1,5 +1,5 @@
-//! Nodes that meet, in one thread: calls go straight from one to the other, and the log is
-//! played by a membership that all who belong to a cluster see at once.
+//! Single-threaded tests of joining and founding. Calls are direct, and a membership shared by all
+//! nodes of a cluster stands in for the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -30,9 +30,9 @@ struct Fake {
 struct World {
     nodes: Mutex<Vec<Arc<Fake>>>,
     clusters: Mutex<Vec<Membership>>,
-    /// By incarnation, the cluster it was first bound to.
+    /// The cluster that each incarnation was first bound to.
     bound: Mutex<BTreeMap<String, String>>,
-    /// When not 0, where chance stands: other nodes have a turn between two questions of one.
+    /// Random generator state. If not 0, other nodes act between one node's calls.
     chance: Mutex<u64>,
 }
 
@@ -68,7 +68,7 @@ impl World {
         self.put(Fake { doorstep, directory, is_up: true });
     }
 
-    /// Starts it again with what its directory holds, or leaves it down.
+    /// Reloads a node from its directory, as running or down.
     fn restart(&self, id: &str, is_up: bool) {
         let old = self.take(id);
         let identity = IdentityFile::read(old.directory.path()).unwrap().unwrap();
@@ -100,7 +100,7 @@ impl World {
         usize::try_from((*state >> 33) % below).unwrap()
     }
 
-    /// What happens to another node in the midst of a round of `id`.
+    /// Applies a random event to another node during a round of `id`.
     fn meddle(&self, id: &str) {
         let other = ["a", "b", "c", "d"][self.draw(4)];
         let is_idle = Arc::strong_count(&self.at(other).1) == 2;
@@ -130,7 +130,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a majority of its voters is there and bound to it.
+    /// Whether a majority of the cluster's voters exist and are bound to it.
     fn is_live(&self, cluster: &Membership) -> bool {
         let nodes = lock(&self.nodes);
         let is_bound = |member: &&Member| {
@@ -150,7 +150,7 @@ impl Door for At<'_> {
         let of_own = |one: &&Membership| Some(&one.cluster) == own.as_ref();
         let clusters = lock(&self.0.clusters).clone();
         let found = clusters.iter().find(of_own).cloned().unwrap_or_default();
-        // The founder's log holds it at once, that of others when they are sent it.
+        // The founder has the membership at once. The others get it by replication.
         let founder = found.members.values().find(|one| one.incarnation == found.cluster);
         let is_founder = founder.is_some_and(|founder| *founder == *self.1.doorstep.own());
         if is_founder || self.0.is_live(&found) { found } else { Membership::default() }
@@ -173,7 +173,7 @@ impl Door for At<'_> {
         }
         loop {
             let membership = self.membership();
-            // Whoever asks is not there as the one whose place it takes.
+            // Compare incarnations, so that a new node does not count as the one it replaces.
             let nodes = lock(&self.0.nodes).clone();
             let is_heard = |member: &Member| {
                 let mut up = nodes.iter().filter(|one| one.is_up);
@@ -274,7 +274,7 @@ fn as_many_as_expected_make_one_cluster_and_the_next_one_joins_it() {
 #[test]
 fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     let world = World::of(&["a", "b", "c"]);
-    // b is bound, c is gone before it can be: nothing is founded.
+    // b gets bound, but c goes down first, so no cluster is founded.
     let at = world.at("b");
     let question = serde_json::json!({
         "member": crate::node::cluster::membership::member_to_json(world.at("a").1.doorstep.own()),
@@ -356,7 +356,7 @@ fn members_learn_of_new_addresses_and_of_nothing_else() {
     assert!(at.call("a:2", "join", &Value::Null).is_err(), "nobody");
 }
 
-/// Two take their turn at once: b with c and d, before it has met a; a with c, which is taken.
+/// Two founders race: b has not seen a and claims c and d, while a also needs c.
 #[test]
 fn one_founder_too_many_joins_the_cluster_of_the_other() {
     let world = World::of(&["b", "c", "d"]);
@@ -372,15 +372,14 @@ fn one_founder_too_many_joins_the_cluster_of_the_other() {
     assert_eq!(world.joined("a", &settings(&["b:2"], 3)), Ok(()));
     assert_eq!(world.at("a").membership().members.len(), 4, "it is one of them");
     assert_eq!(lock(&world.clusters).len(), 1);
-    // So it is when it is told to join, and not to found.
+    // The same holds for a founder that is restarted with only `-join`.
     world.start("e");
     let at = world.at("e");
     at.1.doorstep.adopt(&at.1.doorstep.own().incarnation.clone(), &at).unwrap();
     assert_eq!(world.joined("e", &settings(&["b:2"], 0)), Ok(()));
 }
 
-/// Rounds, each amid others, crashes, starts and lost disks: never two clusters that live, though
-/// there are more nodes than are waited for.
+/// Interleaves rounds, crashes, restarts and lost disks, with more nodes than expected.
 #[test]
 fn two_clusters_never_live_at_once() {
     let mut founded = 0;

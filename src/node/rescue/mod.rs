@@ -1,15 +1,11 @@
-//! `quorlited rescue DIR FILE`: everything that the disk of a stopped node has, as one SQLite file.
+//! `quorlited rescue DIR FILE` exports all data of a stopped node as one SQLite file.
 //!
-//! It is for the hour in which the other nodes are lost. What one node has applied may lack writes that
-//! were acknowledged, since only a leader says which entries at the log's end are committed. So all
-//! entries are applied here, also those that were never acknowledged.
+//! It is meant for when the other nodes are lost. A node's database may lack acknowledged writes,
+//! because only a leader knows which of the last entries are committed. So rescue applies every
+//! entry, including those that were never acknowledged.
 //!
-//! | file | is for |
-//! |---|---|
-//! | `scratch` | a copy of the node's files, since SQLite and the log write where they read |
-//! | `replay` | the entries of the log, into the copied database |
-//!
-//! The data directory is only read.
+//! The data directory is only read. `scratch` copies its files, because opening SQLite or the log
+//! writes to them. `replay` applies the log to the copied database.
 
 mod replay;
 mod scratch;
@@ -34,30 +30,27 @@ use crate::storage::{copies, durable};
 /// Permissions of the file: databases are private.
 const MODE: u32 = 0o600;
 
-/// What SQLite would take for a part of the new file.
+/// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 
-/// Nobody reads the copy, so a checkpoint has nobody to wait for.
+/// Checkpoint timeout. The copy has no readers to wait for.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What was written.
+/// The result of a rescue.
 pub struct Rescued {
-    /// What the file holds, in sentences.
+    /// A report for the operator.
     pub text: String,
-    /// Whether that is all that the disk has.
+    /// Whether all data on the disk was recovered.
     pub is_whole: bool,
 }
 
-/// Writes the database of the last checkpoint and all entries of the log into a new file.
-///
-/// # Errors
-/// A sentence; there is no new file then.
+/// Writes the last checkpoint plus all later log entries to a new file. Creates none on error.
 pub fn rescue(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
     check_target(directory, file)?;
     let _lock = DirectoryLock::take_to_read(directory).map_err(sentence)?;
     let scratch = Scratch::copy(directory, file)?;
     let rescued = write(directory, file, &scratch);
-    // The person knows the files by the names that they have in the data directory.
+    // Report the original paths, not those of the copies.
     rescued.map_err(|error| StartError(scratch.in_words_of(directory, &error.to_string())))
 }
 
@@ -92,7 +85,7 @@ fn with_ending(file: &Path, ending: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Makes the file of what was copied.
+/// Builds the output file from the scratch copy.
 fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, StartError> {
     let (log, flaw) = scratch.open_log()?;
     let backup_limits =
@@ -103,7 +96,7 @@ fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, St
     let stopped = if log.term_at(checkpoint.index) == Some(checkpoint.term) {
         Replay::new(directory, scratch, &mut machine)?.run(&log)?
     } else if machine.standing().begins_log || flaw.is_some() {
-        // A leader's database has taken the place of the whole log, or of the log too little is left.
+        // Either a leader's database replaced the whole log, or too little of the log is left.
         None
     } else {
         let (first, last) = (log.start().index + 1, log.last().index);
@@ -111,7 +104,7 @@ fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, St
     };
     let done = machine.checkpoint(PATIENCE).map_err(sentence)?;
     if !done.complete {
-        return Err(StartError("SQLite has not taken over its whole WAL: try again".to_owned()));
+        return Err(StartError("SQLite did not checkpoint the whole WAL: try again".to_owned()));
     }
     let applied = machine.applied();
     let database = machine.readers().path();
@@ -124,7 +117,7 @@ fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, St
     Ok(Rescued { text, is_whole: troubles.is_empty() })
 }
 
-/// Checks the database, and gives it its name once it is on the disk.
+/// Checks and syncs the database, then renames it to `file`. Returns the check's warnings.
 fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
     replace::end_wal_mode(database).map_err(sentence)?;
     let warnings = load::check(database, || true).map_err(|error| {
@@ -153,7 +146,7 @@ fn report(
          checkpoint stood at entry {checkpoint}."
     )];
     if applied > checkpoint {
-        let text = "One node alone does not know which entries behind the checkpoint were committed: \
+        let text = "One node alone does not know which entries after the checkpoint were committed: \
                     some may hold writes that were never acknowledged.";
         lines.push(text.to_owned());
     }

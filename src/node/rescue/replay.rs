@@ -1,4 +1,4 @@
-//! The entries of a log into a database, one after the other, whether they are committed or not.
+//! Applies log entries to a database in order, whether or not they are committed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,17 +17,15 @@ use crate::raft::{EntryKind, Index};
 use crate::storage::bodies::Bodies;
 use crate::storage::{Entry, Log, durable};
 
-/// Bytes of log read at one go.
 const READ_BYTES: usize = 4 << 20;
 
-/// A database that is not what an entry was made from.
-const DIFFERS: &str = "the database is not the one that it was made from";
+const DIFFERS: &str = "the entry was made from a different database";
 
 /// Why an entry was not applied.
 enum Trouble {
-    /// It cannot be, here or by any other run.
+    /// The entry can never be applied.
     Entry(String),
-    /// SQLite or the disk would not.
+    /// SQLite or the disk failed.
     Fault(Fault),
 }
 
@@ -46,36 +44,31 @@ impl fmt::Display for Trouble {
     }
 }
 
-/// A database on its way to the end of the log.
 pub(super) struct Replay<'a> {
     machine: &'a mut StateMachine,
     scratch: &'a Scratch,
-    /// The node's own, which are only read; `None` where it has none.
+    /// The node's original bodies, which are only read. `None` if the directory is missing.
     bodies: Option<Bodies>,
     skipped: BTreeSet<Index>,
 }
 
 impl<'a> Replay<'a> {
-    /// # Errors
-    /// A sentence about what was set by hand.
+    /// Prepares a replay. Fails if `skip.json` is invalid.
     pub(super) fn new(
         directory: &Path,
         scratch: &'a Scratch,
         machine: &'a mut StateMachine,
     ) -> Result<Self, StartError> {
         let folder = directory.join("bodies");
-        // Opening makes the folder where there is none.
+        // `Bodies::open` would create a missing directory.
         let bodies = if folder.is_dir() { Some(Bodies::open(&folder)) } else { None };
         let bodies = bodies.transpose().map_err(sentence)?;
         let skipped = skipped::read(&directory.join("raft")).map_err(StartError)?;
         Ok(Self { machine, scratch, bodies, skipped })
     }
 
-    /// Applies all entries behind the database, up to the first that cannot be applied, and says why
-    /// that one cannot.
-    ///
-    /// # Errors
-    /// A sentence when the trouble is not with an entry, but with the disk that is written to.
+    /// Applies entries until one fails, and returns the reason for that failure. Returns `Err` if
+    /// the problem is the output disk rather than an entry.
     pub(super) fn run(&mut self, log: &Log) -> Result<Option<String>, StartError> {
         let mut next = self.machine.applied().index + 1;
         while next <= log.last().index {
@@ -123,12 +116,12 @@ impl<'a> Replay<'a> {
                 self.machine.skip(id, Some(stamp));
             }
             Work::Load { sha256, .. } => {
-                // It becomes the database, and is written to from then on.
+                // Copy the body, because it becomes the database and gets modified.
                 let copy = self.scratch.beside(sha256);
                 let body = self.body(sha256)?;
                 fs::copy(&body, &copy)
                     .map_err(|error| Fault::unwritable(&durable::at(&copy, &error)))?;
-                // A file that is no database changes nothing, on any node.
+                // An invalid database file changes nothing, as on every node.
                 let replaced = self.machine.replace(id, stamp, &copy);
                 fs::remove_file(&copy).ok();
                 drop(replaced?);
@@ -167,7 +160,7 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Where a body is that is what its name says.
+    /// Verifies a body's hash and returns its path.
     fn body(&self, sha256: &str) -> Result<PathBuf, Trouble> {
         let bodies = self.bodies.as_ref();
         let is_whole = bodies.is_some_and(|bodies| bodies.is_whole(sha256).unwrap_or(false));

@@ -1,4 +1,4 @@
-//! A copy of a stopped node's files, beside the file that is to be written.
+//! A temporary copy of a stopped node's files, next to the output file.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -15,26 +15,23 @@ use crate::storage::{Log, OpenError, Options, durable};
 const DATABASE: &str = "db";
 const LOG: &str = "raft";
 
-/// Ending of the name of the folder.
+/// Suffix of the scratch directory's name.
 const ENDING: &str = ".rescue";
 
-/// The folder with the copy; it goes when this is dropped.
+/// The scratch directory, which is deleted on drop.
 pub(super) struct Scratch {
     folder: PathBuf,
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What cannot be removed is named by the next run.
+        // The next run reports a leftover directory.
         fs::remove_dir_all(&self.folder).ok();
     }
 }
 
 impl Scratch {
-    /// Copies what the node has, if there is room for all that is made of it.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Copies the node's files, if there is enough disk space for the whole rescue.
     pub(super) fn copy(directory: &Path, file: &Path) -> Result<Self, StartError> {
         let mut name = OsString::from(".");
         name.push(file.file_name().unwrap_or_default());
@@ -61,20 +58,16 @@ impl Scratch {
         Ok(scratch)
     }
 
-    /// The folder of the database.
     pub(super) fn database(&self) -> PathBuf {
         self.folder.join(DATABASE)
     }
 
-    /// A place for one more file.
+    /// Returns a path in the scratch directory.
     pub(super) fn beside(&self, name: &str) -> PathBuf {
         self.folder.join(name)
     }
 
-    /// Opens the log as far as it is whole, and says where it is not.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Opens the log, truncating it at the first damage. Also returns a description of the damage.
     pub(super) fn open_log(&self) -> Result<(Log, Option<String>), StartError> {
         let folder = self.folder.join(LOG);
         if !Log::is_in(&folder).map_err(sentence)? {
@@ -88,7 +81,7 @@ impl Scratch {
                 Err(OpenError::Damaged { path, offset, flaw }) => {
                     let is_cut =
                         damage.as_ref().is_some_and(|(cut, at, _)| (cut, *at) == (&path, offset));
-                    // What a segment begins with cannot be missing.
+                    // If truncating did not help, the segment's start is damaged, so delete it.
                     let keeps = if is_cut { 0 } else { offset };
                     cut(&folder, &path, keeps).map_err(sentence)?;
                     let text = format!("{} is damaged at byte {offset}: {flaw}", path.display());
@@ -99,15 +92,15 @@ impl Scratch {
         }
     }
 
-    /// A sentence about a copied file, as one about the file that it was copied from.
+    /// Replaces scratch paths in a message with the original paths.
     pub(super) fn in_words_of(&self, directory: &Path, text: &str) -> String {
         text.replace(&self.folder.display().to_string(), &directory.display().to_string())
     }
 }
 
-/// The files that are copied, from the data directory on, with their bytes.
+/// Lists the files to copy, relative to the data directory, with their sizes.
 fn files_of(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
-    // What a load has replaced is no part of the database.
+    // Skip the old database that a load has replaced.
     let undo = Mark::read(&directory.join(DATABASE)).ok().and_then(|mark| mark.undo);
     let is_undone = |name: &str| undo.as_ref().is_some_and(|undo| name.starts_with(undo));
     let mut files = Vec::new();
@@ -131,7 +124,7 @@ fn files_of(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
     Ok(files)
 }
 
-/// The log is copied, and what it says goes into the WAL of the copy and from there into the database.
+/// Checks that there is space for the copies and for replaying the log into the WAL and database.
 fn check_room(directory: &Path, file: &Path, files: &[(PathBuf, u64)]) -> Result<(), StartError> {
     let all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
     let database = files.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
@@ -147,14 +140,14 @@ fn check_room(directory: &Path, file: &Path, files: &[(PathBuf, u64)]) -> Result
     )))
 }
 
-/// The mark of a database knows when its file was written last.
+/// Copies a file with its modification time, which the database's mark records.
 fn copy_with_time(from: &Path, to: &Path) -> io::Result<()> {
     fs::copy(from, to)?;
     let modified = File::open(from)?.metadata()?.modified()?;
     OpenOptions::new().write(true).open(to)?.set_modified(modified)
 }
 
-/// Ends a copied log at this byte of this segment.
+/// Truncates the copied log after `keeps` bytes of `segment`.
 fn cut(folder: &Path, segment: &Path, keeps: u64) -> io::Result<()> {
     for found in fs::read_dir(folder)? {
         let path = found?.path();

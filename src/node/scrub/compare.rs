@@ -1,10 +1,8 @@
-//! Whether all nodes hold the same: each is asked for a digest of its database after one entry,
-//! and who differs from the majority has something else on its disk than what was applied.
+//! Compares database digests across nodes. A node that differs from the majority is damaged.
 //!
-//! The entry is one that is yet to come, so that a busy node can stop for a moment exactly there;
-//! on an idle one it never comes, and all digest what they have. Digests are compared only where
-//! the last change of both is of the same entry. The answer takes as long as reading the whole
-//! database, so it is asked for again and again until it is there.
+//! The nodes digest at a future entry, so that a busy node can pin a snapshot exactly there. Idle
+//! nodes never reach it and digest their current state. Two digests are compared only if their last
+//! change is the same entry. A digest reads the whole database, so the caller polls for the result.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -24,46 +22,46 @@ const ENTRY_WAIT: Duration = Duration::from_secs(3);
 /// Time over which the rate of entries is measured.
 const RATE_OVER: Duration = Duration::from_millis(300);
 
-/// Time between two questions whether a digest is there.
+/// Polling interval for a peer's digest.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Longest wait for the digest of another node.
 const DIGEST_MAX: Duration = Duration::from_secs(6 * 3600);
 
-/// Attempts to meet at one entry.
+/// Attempts to get digests at the same entry.
 const ATTEMPTS: u64 = 5;
 
 /// How a node's database compares with those of the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Comparison {
-    /// There are no others.
+    /// There are no other nodes.
     Alone,
-    /// All who could be compared hold the same.
+    /// All compared nodes have the same data.
     Same {
         /// The other nodes.
         with: Vec<String>,
-        /// The entry.
+        /// The log index of the comparison.
         index: Index,
     },
-    /// A majority holds the same, and these do not.
+    /// A majority agrees, and some nodes differ from it.
     Differ {
-        /// The nodes, this one among them if it is one.
+        /// The differing nodes, possibly including this one.
         nodes: Vec<String>,
-        /// The entry.
+        /// The log index of the comparison.
         index: Index,
     },
-    /// No two that make a majority hold the same: nobody can tell who is right.
+    /// The nodes differ and no majority agrees, so the correct data is unknown.
     Split {
         /// The nodes that were compared.
         nodes: Vec<String>,
-        /// The entry.
+        /// The log index of the comparison.
         index: Index,
     },
-    /// Nobody could be compared with, and why.
+    /// No comparison was possible, for the given reason.
     Unknown(String),
 }
 
-/// The digest that was asked for last by another node.
+/// The latest digest job that a peer requested.
 #[derive(Default)]
 pub(in crate::node) struct Digests {
     job: Mutex<Option<Job>>,
@@ -75,21 +73,18 @@ struct Job {
     result: Option<Result<Digest, String>>,
 }
 
-/// How to ask another node something.
+/// Calls a peer, given its address, the call's name and the request.
 pub(in crate::node) type Ask<'a> = &'a dyn Fn(&str, &str, &Value) -> Result<Value, String>;
 
 impl Digests {
-    /// Answers the question for a digest: begins one, or says what came of it.
-    ///
-    /// # Errors
-    /// A sentence for whoever asked.
+    /// Handles a `digest` call: starts a job, or reports its state.
     pub(in crate::node) fn answer(
         self: &Arc<Self>,
         handle: &Handle,
         question: &Value,
     ) -> Result<Value, String> {
-        let session = question["session"].as_str().ok_or("a digest is asked for by a session")?;
-        let index = question["index"].as_u64().ok_or("a digest is asked for at an index")?;
+        let session = question["session"].as_str().ok_or("the digest request has no session")?;
+        let index = question["index"].as_u64().ok_or("the digest request has no index")?;
         let mut slot = lock(&self.job);
         if let Some(job) = slot.as_ref().filter(|job| job.session == session) {
             return match &job.result {
@@ -100,7 +95,7 @@ impl Digests {
         }
         let is_busy = |job: &Job| job.result.is_none() && job.since.elapsed() < DIGEST_MAX;
         if slot.as_ref().is_some_and(is_busy) {
-            return Err("another node has this one digest its database: ask again".to_owned());
+            return Err("this node is computing another digest; try again later".to_owned());
         }
         let (digests, handle, name) = (Arc::clone(self), handle.clone(), session.to_owned());
         os::spawn("digest", move || {
@@ -180,7 +175,7 @@ fn compare_once(
     judge(own_id, &digests, others.len() + 1, own.id.index)
 }
 
-/// An entry that no node has applied yet, and that a busy cluster comes to soon.
+/// Picks an index that no node has applied yet and that a busy cluster reaches soon.
 fn meeting_place(board: &Board, attempt: u64) -> Index {
     let before = board.disk().applied.index;
     std::thread::sleep(RATE_OVER);
@@ -209,7 +204,7 @@ fn is_stopping(handle: &Handle) -> bool {
     handle.inner.board.is_stopping()
 }
 
-/// Who differs, of `members` nodes in all.
+/// Finds the nodes that differ from a majority of all `members`.
 fn judge(
     own_id: &str,
     digests: &BTreeMap<String, String>,

@@ -1,8 +1,8 @@
-//! What is known to be wrong with the database, kept over restarts.
+//! Persists known database damage across restarts.
 //!
-//! A flipped bit shows to whoever compares, and to nobody else: after a restart the node would
-//! serve it as good again. So the file `damage` says which database file was found damaged, and
-//! how. It counts for that file alone: a database that was exchanged is another one.
+//! A flipped bit shows only in a comparison, so a restarted node would serve it as good again. The
+//! `damage` file names the damaged database file and the problem. It does not apply to a
+//! replacement.
 
 use std::path::{Path, PathBuf};
 
@@ -12,22 +12,19 @@ use crate::storage::durable;
 
 const NAME: &str = "damage";
 
-/// Bytes of a sentence that are kept.
+/// Bytes of the description that are stored.
 const WORDS_MAX: usize = 1000;
 
-/// What an operator of a single node can do.
+/// Advice for the operator of a single node.
 pub(in crate::node) const REMEDY_ALONE: &str = "nobody else has its data: stop it, keep a copy of its data \
      directory (sqlite3's .recover may save what a backup lacks), and restore a backup into an \
      empty one";
 
-/// The same in a cluster.
+/// Advice for the operator of a cluster.
 pub(in crate::node) const REMEDY_WITH_OTHERS: &str = "repair it from the others by POST /repair to this \
      node, or quorlite repair";
 
-/// Writes that the database file of this name is damaged.
-///
-/// # Errors
-/// The disk's.
+/// Records that the file named `database` is damaged.
 pub(in crate::node) fn write(directory: &Path, database: &str, what: &str) -> std::io::Result<()> {
     let end = what.char_indices().map(|(at, _)| at).find(|at| *at >= WORDS_MAX);
     let what = &what[..end.unwrap_or(what.len())];
@@ -35,12 +32,12 @@ pub(in crate::node) fn write(directory: &Path, database: &str, what: &str) -> st
     durable::replace(&path(directory), format!("{line}\n").as_bytes())
 }
 
-/// What is wrong with the database file of this name, if it is known. A file that speaks of
-/// another one goes; one that cannot be read says that something was.
+/// Returns the damage recorded for `database`. Deletes a record about another file. A record that
+/// does not parse counts as damage.
 pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> {
     let bytes = std::fs::read(path(directory)).ok()?;
     let Ok(value) = serde_json::from_slice::<Value>(&bytes) else {
-        return Some(format!("{} says so, and is damaged itself", path(directory).display()));
+        return Some(format!("the damage record {} is itself corrupt", path(directory).display()));
     };
     if value["database"] == database {
         return Some(value["what"].as_str().unwrap_or_default().to_owned());
@@ -49,10 +46,9 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
     None
 }
 
-/// Nothing is wrong any more.
 pub(in crate::node) fn clear(directory: &Path) {
     if let Err(error) = durable::remove(&path(directory)) {
-        log::warn!("a file that counts no more stays until the next start: {error}");
+        log::warn!("cannot delete the outdated damage record: {error}");
     }
 }
 

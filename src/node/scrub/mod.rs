@@ -1,19 +1,18 @@
-//! The thread that reads the whole database now and then, slowly, to find what has rotted.
+//! The `scrub` thread periodically reads the whole database to find corruption.
 //!
-//! Each page is compared with its checksum, each table is looked at by SQLite, and the whole is
-//! compared with the other nodes. It reads at a low priority and at a bounded rate, in read
-//! transactions of some milliseconds, and writes nothing, unless it finds something: then that is
-//! remembered over restarts, and the node makes no copies of its database any more, lets others
-//! lead, and says that it is not ready.
+//! It verifies each page's checksum, has SQLite check each table, and compares the content with the
+//! other nodes. It reads at low priority and a limited rate, in transactions of a few milliseconds.
+//! It writes only to record damage. A damaged node refuses to copy its database, gives up
+//! leadership and reports that it is not ready.
 //!
-//! The same thread repairs: there is never a scrub of what is being exchanged.
+//! Repairs run on the same thread, so they never overlap with a scrub.
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `door` | what others see of the thread, and by what they tell it something |
-//! | `compare` | whether all nodes hold the same |
-//! | `damage` | what is known to be wrong, kept over restarts |
-//! | `repair` | a damaged database, exchanged for the leader's |
+//! | `door` | the thread's tasks, settings and status |
+//! | `compare` | comparing digests across nodes |
+//! | `damage` | persisting known damage across restarts |
+//! | `repair` | replacing a damaged database with the leader's |
 
 mod compare;
 mod damage;
@@ -43,26 +42,24 @@ pub(super) use repair::{answer as answer_repair, answer_body};
 pub(super) use state::{ScrubHandle, TASKS_MAX};
 pub use state::{ScrubReport, ScrubStatus};
 
-/// Time from the start to the first scrub, if the interval is not shorter: a machine that has just
-/// come up has other things to do.
+/// Delay of the first scrub, unless the interval is shorter. A machine is busy just after boot.
 const FIRST_AFTER: Duration = Duration::from_secs(3600);
 
 /// Most bytes read in one transaction: some milliseconds from a slow card.
 const SLICE_BYTES_MAX: u64 = 4 << 20;
 
-/// Slices a second when the rate is small: each opens a connection.
+/// Read transactions (slices) per second at a low rate. Each opens a connection.
 const SLICES_PER_SECOND: u64 = 2;
 
-/// Attempts at a slice that was ended by somebody else's limits.
+/// Attempts per slice, because the limits on pinned snapshots can cancel one.
 const ATTEMPTS: u32 = 5;
 
-/// Time between them.
 const ATTEMPT_EVERY: Duration = Duration::from_secs(1);
 
-/// Findings that are kept; a thousand more help nobody.
+/// Limit on the findings kept per scrub.
 const FINDINGS_MAX: usize = 100;
 
-/// The thread's own.
+/// The scrub thread's state.
 pub(in crate::node) struct Scrub {
     pub(in crate::node) handle: Handle,
     pub(in crate::node) neighbours: Arc<Neighbours>,
@@ -77,14 +74,14 @@ pub(in crate::node) struct Scrub {
 
 /// Why a scrub was not finished.
 enum Ended {
-    /// The node stops, or repairs itself first.
+    /// The node is stopping, or another task interrupted the scrub.
     Told,
     /// The database cannot be opened at all.
     Damaged(String),
     Failed(String),
 }
 
-/// What was read so far.
+/// Running totals of a scrub.
 #[derive(Default)]
 struct Tally {
     pages: u64,
@@ -94,9 +91,6 @@ struct Tally {
 }
 
 /// Starts the thread.
-///
-/// # Errors
-/// The system's: there is no room for a thread.
 pub(in crate::node) fn start(
     handle: Handle,
     neighbours: Arc<Neighbours>,
@@ -138,7 +132,7 @@ impl Scrub {
                         log::error!("this node was not repaired: {why}");
                     }
                     if let Some(reply) = reply {
-                        // Whoever waits may have gone.
+                        // The caller may have stopped waiting.
                         reply.try_send(result).ok();
                     }
                 }
@@ -174,19 +168,19 @@ impl Scrub {
                 log::warn!("the scrub of the database was not finished: {why}");
                 Err(why)
             }
-            Err(Ended::Told) => Err("the node is stopping, or is repaired first".to_owned()),
+            Err(Ended::Told) => Err("the node is stopping, or a repair runs first".to_owned()),
         };
         self.show(|state| {
             state.status.running = None;
             state.status.failure = result.clone().err();
         });
         for reply in self.waiting.drain(..) {
-            // Whoever waits may have gone.
+            // The caller may have stopped waiting.
             reply.try_send(result.clone()).ok();
         }
     }
 
-    /// Tells the writer whether a majority holds the same, or everybody that this node does not.
+    /// Compares with the peers, and posts either a match with the majority or the damage.
     fn compare_and_tell(&self) {
         let comparison = self.compare();
         match self.verdict(&comparison) {
@@ -196,7 +190,6 @@ impl Scrub {
         }
     }
 
-    /// How this node compares with the others.
     pub(in crate::node) fn compare(&self) -> Comparison {
         let ask = |address: &str, name: &str, question: &serde_json::Value| {
             self.neighbours.ask(address, name, question)
@@ -245,7 +238,7 @@ impl Scrub {
                 let is_other = !database.is_empty();
                 database = name;
                 if is_other {
-                    // It was exchanged meanwhile: all is new.
+                    // The database was replaced meanwhile, so start over.
                     *tally = Tally::default();
                     first = 1;
                     continue;
@@ -266,12 +259,12 @@ impl Scrub {
         }
     }
 
-    /// Reads a page again: memory and cables err too.
+    /// Rereads a bad page, because faulty memory or cables can cause transient errors.
     fn confirm(&mut self, finding: Finding, tally: &mut Tally) -> Result<(), Ended> {
         let Some(page) = finding.page else { return Ok(()) };
         let again = self.with_slice(|slice| slice.read(page, 1))?;
         if again.findings.is_empty() {
-            log::warn!("{finding}; read again, it is as it was: is the memory or a cable bad?");
+            log::warn!("{finding}; a second read was correct, so check the memory and cables");
         } else if tally.findings.len() < FINDINGS_MAX {
             tally.findings.push(finding);
         }
@@ -299,7 +292,7 @@ impl Scrub {
         self.rest(0, Instant::now())
     }
 
-    /// Does something in a short read transaction, again if that was ended by others' limits.
+    /// Runs `work` in a short read transaction, and retries if that fails or is cancelled.
     fn with_slice<T>(&mut self, work: impl Fn(&Slice) -> std::io::Result<T>) -> Result<T, Ended> {
         let mut why = String::new();
         for _ in 0..ATTEMPTS {
@@ -316,7 +309,7 @@ impl Scrub {
         Err(Ended::Failed(why))
     }
 
-    /// Rests for as long as so many bytes may take.
+    /// Sleeps long enough to keep within the rate limit.
     fn rest(&mut self, bytes: u64, began: Instant) -> Result<(), Ended> {
         let rate = self.settings.rate.map(|rate| rate.max(1));
         let time = rate.map_or(Duration::ZERO, |rate| {
@@ -325,7 +318,7 @@ impl Scrub {
         self.wait(time.saturating_sub(began.elapsed()))
     }
 
-    /// Lets time pass, and hears what there is to do meanwhile.
+    /// Sleeps while handling incoming tasks. Fails if the scrub must end.
     fn wait(&mut self, time: Duration) -> Result<(), Ended> {
         let until = Instant::now() + time;
         while !self.handle.inner.board.is_stopping() {
@@ -359,7 +352,7 @@ impl Scrub {
         });
     }
 
-    /// What the others say of this node, and what is to be said of them.
+    /// Returns a finding if this node differs from the majority, and logs any other problem.
     pub(in crate::node) fn verdict(&self, comparison: &Comparison) -> Option<Finding> {
         let own = self.handle.cluster().id;
         match comparison {
@@ -398,7 +391,7 @@ impl Scrub {
         let path = self.handle.inner.readers.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if let Err(error) = damage::write(&self.directory, &name, &what) {
-            log::error!("after a restart this will not be known: {error}");
+            log::error!("cannot record the damage, so a restart will forget it: {error}");
         }
         if is_news {
             let sentence = self.handle.damage().unwrap_or_default();

@@ -1,10 +1,9 @@
-//! Exchanging a damaged database for the leader's, on request.
+//! Replaces a damaged database with the leader's.
 //!
-//! The log and the votes of this node are good: only what was made of the log is not. So nothing
-//! is promised anew and nobody votes twice: the writer stops applying, the leader is asked for its
-//! database, which it sends as it would to a node that has fallen too far behind, and the writer
-//! goes on from the entry that the copy stands for (`holding`). A node that leads lets another lead
-//! first. Afterwards the content is compared with the others' once more.
+//! The node's log and vote are intact and are kept, so it cannot vote twice. A leader first
+//! transfers leadership. The writer then stops applying, the leader sends its database as it would
+//! to a lagging follower, and the writer resumes from the copy's entry (`holding`). Finally the
+//! content is compared with the other nodes again.
 
 use std::time::{Duration, Instant};
 
@@ -18,26 +17,23 @@ use crate::node::handle::Handle;
 use crate::node::messages::{Event, Hold, Order};
 use crate::raft::EntryId;
 
-/// Time between two questions to the leader, which also says how far it is.
+/// Interval between requests to the leader. Each response reports the progress.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
-/// Time without any progress after which it is given up.
+/// Time without progress after which a repair fails.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Longest wait for another node to lead.
 const LEAD_MAX: Duration = Duration::from_secs(30);
 
-/// Time between two looks at that.
+/// Polling interval while waiting for a new leader or for the copy.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Answers a member that asks for this node's database.
-///
-/// # Errors
-/// A sentence for it.
+/// Handles a member's request for this node's database.
 pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value, String> {
     let member = question.get("member").and_then(member_from_json);
-    let member = member.ok_or("whoever asks must say who it is")?;
-    let applied = question["applied"].as_u64().ok_or("and where its own database stands")?;
+    let member = member.ok_or("the request has no valid member field")?;
+    let applied = question["applied"].as_u64().ok_or("the request has no applied index")?;
     let inner = &handle.inner;
     if let Some(damage) = inner.board.damage() {
         return Err(format!("the database of the leader is damaged too: {damage}"));
@@ -56,14 +52,11 @@ pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value
     Ok(json!({ "sent": sent.map_or(0, |(sent, _)| sent) }))
 }
 
-/// Answers a member that asks for a body.
-///
-/// # Errors
-/// A sentence for it.
+/// Handles a member's request for a body.
 pub(in crate::node) fn answer_body(handle: &Handle, question: &Value) -> Result<Value, String> {
     let member = question.get("member").and_then(member_from_json);
-    let to = member.ok_or("whoever asks must say who it is")?.node_id();
-    let sha256 = question["sha256"].as_str().ok_or("and which body it wants")?.to_owned();
+    let to = member.ok_or("the request has no valid member field")?.node_id();
+    let sha256 = question["sha256"].as_str().ok_or("the request has no sha256")?.to_owned();
     if !handle.inner.loads.holds(&sha256) {
         return Err("this node does not hold it".to_owned());
     }
@@ -73,7 +66,7 @@ pub(in crate::node) fn answer_body(handle: &Handle, question: &Value) -> Result<
 }
 
 impl Scrub {
-    /// Asks all others for a body until one hands it over.
+    /// Asks each peer for a body until one agrees to send it.
     pub(in crate::node) fn fetch_body(&self, sha256: &str) {
         let cluster = self.handle.cluster();
         let mut question = self.neighbours.introduction();
@@ -89,10 +82,8 @@ impl Scrub {
         }
     }
 
-    /// Exchanges the database, and compares it.
-    ///
-    /// # Errors
-    /// A sentence. The database is the old one, unless the sentence says otherwise.
+    /// Replaces the database and compares the result with the peers. After an error the old
+    /// database remains, unless the message says otherwise.
     pub(in crate::node) fn repair(&mut self) -> Result<(), String> {
         self.let_another_lead()?;
         let inner = &self.handle.inner;
@@ -140,7 +131,7 @@ impl Scrub {
         Err(why)
     }
 
-    /// Asks the leader until the copy is in its place.
+    /// Polls the leader until the copy is installed.
     fn fetch(
         &self,
         stands_at: EntryId,
@@ -161,7 +152,7 @@ impl Scrub {
                 None => {}
             }
         }
-        Err(format!("the leader's database has not come: {why}"))
+        Err(format!("the leader's database did not arrive: {why}"))
     }
 
     fn wait_for(
@@ -185,7 +176,7 @@ impl Scrub {
         &self.handle.inner.board
     }
 
-    /// How many bytes it has sent so far.
+    /// Requests the leader's database, and returns the bytes sent so far.
     fn ask_leader(&self, stands_at: EntryId) -> Result<u64, String> {
         let cluster = self.handle.cluster();
         let leader = cluster.leader().ok_or("no leader is known")?;

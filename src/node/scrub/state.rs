@@ -1,4 +1,4 @@
-//! What others see of the thread that scrubs, and by what they tell it something.
+//! The scrub thread's interface: its tasks, settings and status.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,36 +13,36 @@ use crate::node::messages::{Task, TaskReply};
 use crate::node::settings::ScrubSettings;
 use crate::os::lock;
 
-/// Orders that may wait; further ones are refused.
+/// Capacity of the task queue. Further tasks are refused.
 pub(in crate::node) const TASKS_MAX: usize = 16;
 
 /// What is known of scrubs.
 #[derive(Clone, Debug, Default)]
 pub struct ScrubStatus {
-    /// Pages read, and pages in all, of the one that is running.
+    /// Pages read and total pages of the running scrub.
     pub running: Option<(u64, u64)>,
-    /// Whether the database is being exchanged for the leader's.
+    /// Whether the database is being replaced with the leader's.
     pub is_repairing: bool,
     /// Why the last repair failed, if it did.
     pub repair_failure: Option<String>,
     /// Scrubs finished since the start.
     pub finished: u64,
-    /// The last of them.
+    /// The report of the last finished scrub.
     pub last: Option<ScrubReport>,
-    /// Why the last attempt was not finished, if it was not.
+    /// Why the last scrub did not finish, if it failed.
     pub failure: Option<String>,
-    /// What is wrong with the database, as far as is known.
+    /// Any known damage to the database.
     pub damage: Option<String>,
-    /// Time until the next one; `None`: never.
+    /// Time until the next scrub, if one is scheduled.
     pub next: Option<Duration>,
-    /// When, and how fast.
+    /// The schedule and rate limit.
     pub settings: ScrubSettings,
 }
 
-/// What one scrub has found.
+/// The result of one scrub.
 #[derive(Clone, Debug)]
 pub struct ScrubReport {
-    /// When it ended, since 1970.
+    /// The end time, since the Unix epoch.
     pub ended: Duration,
     /// How long it took.
     pub took: Duration,
@@ -50,11 +50,11 @@ pub struct ScrubReport {
     pub pages: u64,
     /// Bytes read.
     pub bytes: u64,
-    /// What is wrong.
+    /// The problems found.
     pub findings: Vec<Finding>,
-    /// Tables that SQLite has not looked at, and why.
+    /// Tables that SQLite did not check, with the reason.
     pub skipped: Vec<(String, String)>,
-    /// The other nodes.
+    /// The result of the comparison with the other nodes.
     pub comparison: Comparison,
 }
 
@@ -71,19 +71,13 @@ pub(in crate::node) struct State {
 }
 
 impl Handle {
-    /// Reads the whole database and compares it, beginning now. With `waits` it returns when that
-    /// is done.
-    ///
-    /// # Errors
-    /// A sentence. What was found is in [`Self::scrub_status`].
+    /// Starts a scrub, and waits for it if `waits`. The findings are in [`Self::scrub_status`].
     pub fn scrub(&self, waits: bool) -> Result<(), String> {
         self.tell_scrub(waits, Task::Scrub)
     }
 
-    /// Exchanges the database for the leader's. With `waits` it returns when that is done.
-    ///
-    /// # Errors
-    /// A sentence; the database is then the old one.
+    /// Replaces the database with the leader's, and waits for that if `waits`. After an error the
+    /// old database remains, unless the message says otherwise.
     pub fn repair(&self, waits: bool) -> Result<(), String> {
         if self.cluster().members.len() < 2 {
             let why = damage::REMEDY_ALONE;
@@ -93,7 +87,7 @@ impl Handle {
         self.tell_scrub(waits, Task::Repair)
     }
 
-    /// Says at once that it is under way, so that whoever looks does not take it for done.
+    /// Marks the repair as running at once, so that a polling client does not think it is done.
     fn note_repair(&self) {
         lock(&self.inner.scrub.state).status.is_repairing = true;
     }
@@ -101,7 +95,7 @@ impl Handle {
     fn tell_scrub(&self, waits: bool, task: fn(Option<TaskReply>) -> Task) -> Result<(), String> {
         let (reply, result) = bounded(1);
         let task = task(waits.then_some(reply));
-        let busy = |_| "too many wait for a scrub or a repair already".to_owned();
+        let busy = |_| "too many scrubs or repairs are queued; try again later".to_owned();
         self.inner.scrub.tasks.try_send(task).map_err(busy)?;
         if !waits {
             return Ok(());
@@ -109,7 +103,7 @@ impl Handle {
         result.recv().unwrap_or_else(|_| Err("the node is stopping".to_owned()))
     }
 
-    /// What is known of scrubs.
+    /// Returns the status of scrubs and repairs.
     pub fn scrub_status(&self) -> ScrubStatus {
         let state = lock(&self.inner.scrub.state);
         let next = state.due.map(|due| due.saturating_duration_since(Instant::now()));
@@ -117,7 +111,7 @@ impl Handle {
         ScrubStatus { next, damage, ..state.status.clone() }
     }
 
-    /// What is wrong with the database, and what to do; `None` as far as anybody knows.
+    /// Describes any known damage to the database and how to fix it.
     pub fn damage(&self) -> Option<String> {
         let damage = self.inner.board.damage()?;
         let remedy = if self.cluster().members.len() > 1 {

@@ -1,7 +1,7 @@
-//! The writer's third step: committed entries into SQLite, each exactly once and in order.
+//! Applies committed entries to SQLite on the writer thread, exactly once and in order.
 //!
-//! An entry that cannot be applied for a reason of this node's own (its disk is full) is not
-//! answered and not skipped: the writer keeps it, says so, and tries again.
+//! An entry that fails for a local reason, such as a full disk, is neither answered nor skipped.
+//! The writer reports the fault and retries.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -23,50 +23,47 @@ use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::stats::{self, Stat};
 
-/// Entries in one SQLite transaction: enough to spread the cost of a commit, few enough that the
-/// first of them is answered soon.
+/// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;
 
-/// Errors of the disk in a row, some of a second apart, after which it is not tried again.
+/// Consecutive I/O errors after which the process exits instead of retrying.
 const TROUBLES_MAX: u32 = 5;
 
-/// Bytes of changes in one SQLite transaction, for the same reasons.
+/// Bytes of changes per SQLite transaction. Trades the cost of commits against latency.
 const PAGES_BYTES_PER_TRANSACTION: usize = 1 << 20;
 
-/// Time until what this node could not do is tried again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Bytes read at a time of changes that are in a body.
+/// Buffer size for reading changes from a detached body.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Why a database is not restored.
 const NOT_EMPTY: &str = "the database is not empty";
 
-/// What came of entries that were applied.
+/// The result of applying consecutive entries.
 struct Done {
-    /// Of each of them.
+    /// The outcomes of each entry.
     outcomes: Vec<Vec<Outcome>>,
-    /// The last one's time.
+    /// The stamp of the last entry.
     stamp: Option<Stamp>,
-    /// Which of them were made from a draft that has come to nothing; empty: none.
+    /// For each entry, whether it had no effect because its draft was outdated. Empty means none.
     void: Vec<bool>,
 }
 
 impl Done {
-    /// One entry that has changed nothing.
+    /// The result of one entry that changed nothing.
     fn nothing(outcomes: Vec<Outcome>) -> Self {
         Self { outcomes: vec![outcomes], stamp: None, void: Vec::new() }
     }
 }
 
 impl Writer {
-    /// Whether something waits to be applied that was committed amid a statement.
+    /// Whether entries are ready to apply. They can be committed while a statement runs.
     pub(super) fn can_apply(&self) -> bool {
         let is_stalled = self.hold.is_some() || self.retry_at.is_some();
         !is_stalled && self.saver().commit > self.machine.applied().index
     }
 
-    /// Applies all that is committed, as far as this node can.
+    /// Applies committed entries until none is left or one fails.
     pub(super) fn apply_committed(&mut self) {
         if self.is_held() {
             return;
@@ -84,7 +81,7 @@ impl Writer {
             self.pin_due();
             match self.apply_next(next, entries_max.min(self.entries_before_pin())) {
                 Ok(()) => self.recover(),
-                // One entry must not keep those before it from being applied.
+                // Retry one by one, so that a failing entry does not block earlier ones.
                 Err(fault)
                     if entries_max > 1
                         && !fault.needs_restart
@@ -100,9 +97,9 @@ impl Writer {
         }
     }
 
-    /// Applies the entry at `next`, or as many from there on as fit into one transaction.
+    /// Applies as many entries from `next` on as fit into one transaction.
     fn apply_next(&mut self, next: Index, entries_max: usize) -> Result<(), Fault> {
-        // Taken out, since more may be saved while they are applied.
+        // Take the entries out of the saver, because it may save more while they are applied.
         let mut run = self.saver().take_run(next, entries_max);
         let began = os::now();
         let done = self.apply_run(&run);
@@ -142,12 +139,12 @@ impl Writer {
         }
     }
 
-    /// Whether it is passed over by hand.
+    /// Whether the operator has listed the entry to be skipped.
     fn is_skipped(&self, index: Index, command: &Command) -> bool {
         skipped::names(&self.skipped, index, &command.work)
     }
 
-    /// Runs the SQL of entries that the first releases have made.
+    /// Runs entries that hold SQL, the format of the first releases.
     fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<Done, Fault> {
         let tasks: Vec<Task<'_>> = commands
             .iter()
@@ -162,7 +159,7 @@ impl Writer {
         Ok(Done { outcomes, stamp, void: Vec::new() })
     }
 
-    /// Writes what leaders' transactions have changed.
+    /// Writes the pages that a leader's transactions changed.
     fn write_pages(
         &mut self,
         run: &VecDeque<NewEntry>,
@@ -203,8 +200,7 @@ impl Writer {
         })
     }
 
-    /// What this node has made of the log must be what the others have. If it is not, nothing of it is
-    /// shown any more, and the leader's database is to take its place.
+    /// Marks a diverged database as damaged, which stops reads, and requests the leader's copy.
     fn found_different(&mut self) -> Fault {
         let next: Index = self.machine.applied().index + 1;
         let what = format!("its pages are not those that entry {next} was made from");
@@ -228,7 +224,7 @@ impl Writer {
             return Ok(Done::nothing(Vec::new()));
         };
         if self.is_skipped(id.index, &command) {
-            log::warn!("entry {} is passed over, as {} says", id.index, skipped::NAME);
+            log::warn!("entry {} is skipped because {} lists it", id.index, skipped::NAME);
             self.machine.skip(id, None);
             return Ok(Done::nothing(vec![failed(skipped::SKIPPED.to_owned())]));
         }
@@ -238,8 +234,7 @@ impl Writer {
                 self.machine.skip(id, Some(stamp));
                 Vec::new()
             }
-            // Decided here, where every node decides alike: whatever was written before the entry
-            // counts, whoever wrote it.
+            // Check at apply time, so that every node sees the same earlier writes and agrees.
             Work::Load { only_if_empty: true, .. } if !self.machine.is_empty()? => {
                 self.machine.skip(id, Some(stamp));
                 vec![failed(NOT_EMPTY.to_owned())]
@@ -261,7 +256,7 @@ impl Writer {
         Ok(Done { outcomes: vec![outcomes], stamp: Some(stamp), void: Vec::new() })
     }
 
-    /// Makes a body the database; no outcome is a good one.
+    /// Replaces the database with a detached body. An empty result means success.
     fn load(&mut self, id: EntryId, stamp: Stamp, sha256: &str) -> Result<Vec<Outcome>, Fault> {
         let file = self.saver().bodies.use_up(sha256, id.index)?;
         let replaced = self.machine.replace(id, stamp, file.path());
@@ -270,14 +265,14 @@ impl Writer {
             return Ok(vec![failed(unusable)]);
         }
         stats::add(Stat::NumRestores, 1);
-        // First, so that whoever learns of the load may load the same file again.
+        // Do this before responding, so that the client can load the same file again at once.
         self.after_load(id);
-        // What was wrong with the old file is not wrong with the new one.
+        // Any known damage was in the old file.
         self.board.post_damage(None);
         Ok(Vec::new())
     }
 
-    /// Lets go of the entries that were applied, and answers whoever waits for them.
+    /// Removes the applied entries from `run` and responds to their callers.
     fn finish(&mut self, done: Done, run: &mut VecDeque<NewEntry>) {
         let Done { outcomes, stamp, void } = done;
         let applied = self.machine.applied();
@@ -325,14 +320,13 @@ impl Writer {
         self.retry_at = Some(os::now() + RETRY_AFTER);
         self.board.post_fault(Some(fault.clone()));
         if fault.kind == FaultKind::DiskFull {
-            // It may take as much room as what is to be written.
+            // The draft may occupy as much disk space as the entry needs.
             self.machine.drop_draft();
             self.met_full_disk();
         }
     }
 
-    /// Ends the process where trying again cannot help, or has not: a disk that gives errors, or
-    /// that the system has made read-only, is not one to go on with.
+    /// Exits the process if a retry cannot help, or if the disk keeps failing or stays read-only.
     pub(super) fn end_if_hopeless(&mut self, fault: &Fault) {
         self.troubles += u32::from(fault.kind == FaultKind::InputOutput);
         if fault.needs_restart || self.troubles >= TROUBLES_MAX {
@@ -343,18 +337,18 @@ impl Writer {
     fn recover(&mut self) {
         self.troubles = 0;
         if self.retry_at.take().is_some() {
-            log::info!("applying goes on at entry {}", self.machine.applied().index);
+            log::info!("applying resumes at entry {}", self.machine.applied().index);
             self.board.post_fault(None);
         }
     }
 }
 
-/// Whether entries like this one can share a transaction.
+/// Whether entries of this kind can share a transaction.
 fn can_share(work: &Work) -> bool {
     matches!(work, Work::Batch(_) | Work::Pages(Pages { changes: Changes::Here(_), .. }))
 }
 
-/// What an entry asks for; `None` when it is not for the state machine.
+/// Returns an entry's command, or `None` if the entry is not for the state machine.
 fn command_of(pending: &NewEntry) -> Option<Cow<'_, Command>> {
     let entry = &pending.entry;
     if entry.kind != EntryKind::Command {
@@ -372,7 +366,6 @@ fn command_of(pending: &NewEntry) -> Option<Cow<'_, Command>> {
     }
 }
 
-/// What is answered for a file that every node finds unusable.
 fn failed(text: String) -> Outcome {
     Outcome { result: StatementResult::Failed(text), seconds: None }
 }

@@ -1,7 +1,6 @@
-//! Changes that are too much for an entry of the log: the others are handed them first, as a detached
-//! body, and the entry names it.
+//! Sends changes that are too large for a log entry as a detached body, ahead of their entry.
 //!
-//! Nothing else is run meanwhile, since its entry would have to wait for this one.
+//! No other request runs meanwhile, because its entry would have to wait for this one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,18 +15,18 @@ use crate::node::requests::ProposeError;
 use crate::node::status::PeerStatus;
 use crate::os;
 
-/// Time between two looks at whether a majority holds it.
+/// How often to check whether a majority holds the body.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Time between two looks at how far the others are.
+/// How often to check the peers' progress.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// An entry whose changes are on their way to the others.
+/// An entry whose changes are being sent to the peers.
 pub(super) struct Detaching {
     made: Made,
     staged: Arc<Staged>,
     held: Receiver<()>,
-    /// Bytes that the others have taken, and when they last took some.
+    /// Body bytes sent to the peers, as of `moved_at`.
     taken: u64,
     moved_at: Instant,
     asked_at: Instant,
@@ -35,7 +34,7 @@ pub(super) struct Detaching {
 }
 
 impl Writer {
-    /// Hands the changes of an entry to the others, and has it placed when a majority holds them.
+    /// Starts sending an entry's changes. The entry is proposed once a majority holds them.
     pub(super) fn detach(&mut self, made: Made, staged: Staged) {
         let (reply, held) = bounded(1);
         let sha256 = staged.sha256().to_owned();
@@ -47,7 +46,7 @@ impl Writer {
         self.detaching = Some(detaching);
     }
 
-    /// Whether an entry still waits for its changes to be held by a majority.
+    /// Proposes or fails the entry if its transfer has ended. Returns true while it still runs.
     pub(super) fn is_detaching(&mut self) -> bool {
         let Some(mut detaching) = self.detaching.take() else { return false };
         let error = match detaching.held.try_recv() {
@@ -64,8 +63,8 @@ impl Writer {
                 let sha256 = detaching.staged.sha256().to_owned();
                 self.saver().tell(Event::KeepBody { sha256 });
                 ProposeError::Refused(format!(
-                    "no majority of the nodes has what this changes, and none has taken any more of \
-                     it for {} s (is a disk full?); nothing was changed",
+                    "no majority of the nodes has received the changes, and the transfer has \
+                     stalled for {} s (is a disk full?); nothing was changed",
                     HAND_OVER_STILL_MAX.as_secs()
                 ))
             }
@@ -75,7 +74,7 @@ impl Writer {
         false
     }
 
-    /// Whether nobody has taken any more of it for too long.
+    /// Whether the transfer has made no progress for too long.
     fn is_still(&self, detaching: &mut Detaching) -> bool {
         if let Some(peers) = detaching.peers.take() {
             match peers.try_recv() {

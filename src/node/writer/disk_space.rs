@@ -1,17 +1,15 @@
-//! Room on the disk: how much there is, what is refused for want of it, and how more is made.
+//! Monitors disk space, refuses writes when it is low, and frees space.
 //!
-//! Three lines of defence, each for when the one before did not hold:
+//! There are three lines of defence:
 //!
-//! 1. A leader refuses what is new as soon as less than `-disk-free-min` is free, so that what is
-//!    in the log already can be applied and checkpointed; it hands leadership to others (`peers`).
-//!    A follower takes no more of its leader's entries below half of that.
-//! 2. Whoever is short of room makes a checkpoint at once and gives back what only makes later
-//!    writes quicker: the length of the WAL, the log behind it.
-//! 3. What finds the disk full all the same gives up the reserve, so that the second can be done.
+//! 1. Below `-disk-free-min`, a leader refuses new writes so that it can still apply and checkpoint
+//!    its log, and offers leadership to others (`peers`). A follower refuses entries below half of
+//!    that limit.
+//! 2. A node that is low on space makes a checkpoint at once, and shrinks the WAL and the log.
+//! 3. If the disk fills up anyway, the node releases its reserve so that step 2 can run.
 //!
-//! All of it ends by itself when there is room again. Pages that deletes have freed inside of the
-//! database count as room up to a half: what is written next goes there, and only the log and the
-//! WAL need any of the disk.
+//! Writes resume automatically when there is space. Free pages in the database count as space, up
+//! to half of the limit, because new data reuses them and only the log and the WAL grow.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -29,7 +27,7 @@ use crate::storage::reserve::Reserve;
 /// Time between two attempts at making room, and at taking up the reserve again.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// How long making room waits for readers that stand in its way: writes are refused anyhow.
+/// How long freeing space waits for readers. Writes are being refused anyway.
 const PATIENCE: Duration = Duration::from_millis(200);
 
 /// The writer's view of the disk.
@@ -37,12 +35,12 @@ pub(super) struct DiskSpace {
     folder: PathBuf,
     reserve: Reserve,
     status: DiskStatus,
-    /// When the reserve was last given up, or could not be taken up.
+    /// When the reserve was last released or could not be created.
     given_up_at: Option<Instant>,
     tried_at: Option<Instant>,
-    /// The last entry when all was done that makes room.
+    /// The applied index when freeing space last completed.
     relieved_at: Option<Index>,
-    /// Whether it was said that the disk is full.
+    /// Whether the full disk has been logged.
     has_said: bool,
 }
 
@@ -68,17 +66,17 @@ impl DiskSpace {
         self.status.free_bytes_min
     }
 
-    /// Whether hardly anything is left.
+    /// Whether the disk is full or nearly so.
     pub(super) fn is_full(&self) -> bool {
         self.status.free_bytes < self.status.free_bytes_min / 4 || self.has_said
     }
 
-    /// Whether so much was appended that what is known of the disk is old.
+    /// Whether enough was appended to make the last measurement stale.
     fn is_stale(&self, unseen_bytes: u64) -> bool {
         unseen_bytes.saturating_mul(BYTES_EACH) > self.status.free_bytes_min / 8
     }
 
-    /// What cannot be asked is no reason to refuse anything.
+    /// Measures free space. If that fails, space counts as unlimited.
     fn look(&mut self, pending_bytes: u64, spare_bytes: impl FnOnce() -> u64) {
         let free_bytes = os::free_bytes(&self.folder).unwrap_or(u64::MAX);
         self.status.free_bytes = free_bytes.saturating_sub(pending_bytes);
@@ -92,7 +90,7 @@ impl DiskSpace {
         at.is_none_or(|at| os::since(at) >= AGAIN_AFTER)
     }
 
-    /// Takes up the reserve where that leaves enough, so that it need not be given up at once.
+    /// Creates the reserve if that leaves enough space to avoid releasing it again at once.
     fn keep_reserve(&mut self) {
         let DiskStatus { free_bytes, free_bytes_min, reserve_bytes, .. } = self.status;
         let enough = reserve_bytes.saturating_mul(2).saturating_add(free_bytes_min / 2 * 3);
@@ -100,7 +98,7 @@ impl DiskSpace {
             return;
         }
         if let Err(error) = self.reserve.make() {
-            log::warn!("there is no reserve on the disk: {error}");
+            log::warn!("cannot create the disk reserve: {error}");
             self.given_up_at = Some(os::now());
         }
         self.status.is_reserve_held = self.reserve.is_held();
@@ -121,7 +119,7 @@ impl DiskSpace {
 }
 
 impl Writer {
-    /// Looks how much room there is, and does what that calls for.
+    /// Measures free space, then frees more or recreates the reserve as needed.
     pub(super) fn look_at_room(&mut self) {
         let was_short = self.room.status.is_short;
         self.look();
@@ -143,7 +141,7 @@ impl Writer {
         self.post_room();
     }
 
-    /// After a write has found no room: the reserve is for this. Whether to say so.
+    /// Releases the reserve and frees space after a full-disk error. Returns whether to log it.
     pub(super) fn met_full_disk(&mut self) -> bool {
         let is_news = !std::mem::replace(&mut self.room.has_said, true);
         if self.room.give_up_reserve() {
@@ -155,10 +153,10 @@ impl Writer {
         is_news
     }
 
-    /// After what was ordered has been saved, or has not.
+    /// Handles any lack of space that the last save ran into.
     pub(super) fn note_shortage(&mut self, shortage: Shortage) {
         if shortage.has_refused && !std::mem::replace(&mut self.room.has_said, true) {
-            log::error!("no entries of the leader are taken until there is room on the disk");
+            log::error!("entries from the leader are refused until there is free disk space");
         }
         if let Some(error) = shortage.is_full {
             if self.met_full_disk() {
@@ -173,7 +171,7 @@ impl Writer {
         }
     }
 
-    /// Gives up the reserve if what is to be written now may not find room without.
+    /// Releases the reserve if the next write might not fit otherwise.
     pub(super) fn open_reserve(&mut self) {
         self.look_at_room();
         if self.room.status.free_bytes < self.room.status.free_bytes_min / 2 {
@@ -182,7 +180,7 @@ impl Writer {
         }
     }
 
-    /// Makes room by writing: a checkpoint, so that WAL and log can be given back.
+    /// Frees space by making a checkpoint and shrinking the WAL and the log.
     pub(super) fn relieve(&mut self) {
         let applied = self.machine.applied().index;
         let is_done = self.room.relieved_at == Some(applied);
@@ -213,7 +211,7 @@ impl Writer {
         self.room.look(pending_bytes, || machine.spare_bytes().unwrap_or(0));
     }
 
-    /// False: a reader needs what is in the WAL.
+    /// Makes one attempt to free space. Returns false if a reader still needs the WAL.
     fn make_room(&mut self) -> Result<bool, Fault> {
         let trailing = self.tail_when_short();
         let is_complete = self.checkpoint(trailing, PATIENCE)?;
@@ -228,7 +226,7 @@ impl Writer {
         }
     }
 
-    /// Shows how much room there is, and how large that lets the database become.
+    /// Posts the disk status and the resulting database size limit.
     pub(super) fn post_room(&mut self) {
         self.board.post_room(self.room.status);
         self.post_database_bytes_max();

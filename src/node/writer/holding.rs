@@ -1,10 +1,8 @@
-//! The writer's pauses: a snapshot at exactly one entry, and a database that is exchanged for the
-//! leader's while the log goes on.
+//! Pauses applying, either to pin a snapshot at an exact entry or to repair the database.
 //!
-//! For the exchange nothing is applied from the moment it was asked for until the copy is there:
-//! so the copy, which is of a later entry or the same, never takes the database back. The log and
-//! what was promised stay as they are; entries behind the copy are applied from the log. It must
-//! hold the very entry that the copy stands for, committed.
+//! A repair applies nothing until the leader's copy arrives, so the copy never moves the database
+//! backwards. The log and the vote are kept, and entries after the copy are applied from the log.
+//! The log must hold the copy's last entry, and that entry must be committed.
 
 use super::Writer;
 use crate::node::bodies::discard;
@@ -13,7 +11,7 @@ use crate::os;
 use crate::raft::{EntryId, Index};
 
 impl Writer {
-    /// Whether nothing may be applied. Puts the copy in its place if it can be.
+    /// Installs the copy if its entry is committed, and returns whether applying is still paused.
     pub(super) fn is_held(&mut self) -> bool {
         let commit = self.saver().commit;
         let copy = self
@@ -26,7 +24,7 @@ impl Writer {
         self.hold.is_some()
     }
 
-    /// A copy of the leader's database has come that the core has no need of.
+    /// Keeps a received copy if a repair is waiting for one, and otherwise deletes it.
     pub(super) fn take_copy(&mut self, copy: Copy) {
         let file = copy.file.clone();
         match &mut self.hold {
@@ -35,17 +33,17 @@ impl Writer {
         }
     }
 
-    /// Nobody waits for a copy any more.
+    /// Cancels the hold and deletes any unused copy.
     pub(super) fn go_on(&mut self) {
         if let Some(copy) = self.hold.take().and_then(|hold| hold.copy) {
             discard(&copy.file);
         }
     }
 
-    /// Says how the exchange has ended, if one was asked for.
+    /// Ends the hold, if any, and reports the result.
     pub(super) fn end_hold(&mut self, result: Result<EntryId, String>) {
         if let Some(hold) = self.hold.take() {
-            // Whoever asked may have gone.
+            // The caller may have stopped waiting.
             hold.done.try_send(result).ok();
         }
     }
@@ -83,8 +81,7 @@ impl Writer {
         self.end_hold(Ok(last));
     }
 
-    /// Pins for those whose entry is the one applied last, or who come too late for it, or have
-    /// waited for long enough.
+    /// Serves the pin requests whose index or deadline has been reached.
     pub(super) fn pin_due(&mut self) {
         if self.pins_at.is_empty() {
             return;
@@ -98,7 +95,7 @@ impl Writer {
         }
     }
 
-    /// How many entries may be applied at one go before somebody wants to look.
+    /// Returns how many entries may be applied before the next requested pin.
     pub(super) fn entries_before_pin(&self) -> usize {
         let applied = self.machine.applied().index;
         let left = |index: Index| usize::try_from(index.saturating_sub(applied)).unwrap_or(1);

@@ -1,16 +1,16 @@
-//! The writer thread: the only one that writes, to the Raft log and to SQLite.
+//! The writer thread, the only thread that writes to the Raft log and to SQLite.
 //!
-//! Whatever has queued up while it was busy is one batch: one log write, one sync, one SQLite
-//! transaction. So a slow disk makes larger batches, and nothing needs tuning. It must never
-//! answer for an entry that its own log does not hold durably, and never apply one.
+//! All orders that queue up while it is busy form one batch: one log write, one sync and one SQLite
+//! transaction. A slow disk thus gets larger batches without tuning. The writer must never
+//! acknowledge or apply an entry that is not durable in its own log.
 //!
-//! One turn, in the one safe order:
+//! Each turn must run these steps in order:
 //!
-//! 1. gather: take every order that waits (`saving`);
-//! 2. save: append to the log, sync once, tell the consensus thread (`saving`);
-//! 3. apply: write what is committed into the database, answer whoever waits (`applying`);
-//! 4. run: what clients ask of a leader, whose changes become entries (`running`);
-//! 5. attend: pin snapshots, make checkpoints when they are due (`upkeep`).
+//! 1. gather: take the queued orders (`saving`);
+//! 2. save: append to the log, sync once, notify the consensus thread (`saving`);
+//! 3. apply: write committed entries to the database and respond to callers (`applying`);
+//! 4. run: on a leader, run client requests and propose their changes (`running`);
+//! 5. attend: pin snapshots and make due checkpoints (`upkeep`).
 
 mod applying;
 mod detaching;
@@ -47,10 +47,8 @@ use crate::db::state_machine::StateMachine;
 use crate::os;
 use crate::raft::Index;
 
-/// The thread's state.
 pub(super) struct Writer {
-    /// Written to amid a statement, too: nothing may hold it while SQLite is at work, but where the
-    /// log must not move.
+    /// Also used during statements. Hold this lock across a SQLite call only to freeze the log.
     saver: Arc<Mutex<Saver>>,
     machine: StateMachine,
     board: Arc<Board>,
@@ -129,7 +127,7 @@ impl Writer {
         self.end();
     }
 
-    /// Before the first turn.
+    /// Posts the initial state before the first turn.
     pub(super) fn begin(&mut self) {
         self.post();
         self.look_at_room();
@@ -146,7 +144,7 @@ impl Writer {
         os::lock(&self.saver)
     }
 
-    /// One batch, for which it waits so long; true: there will be no other.
+    /// Waits up to `wait_max` for orders and processes one batch. Returns true if it was the last.
     pub(super) fn turn(&mut self, wait_max: Duration) -> bool {
         let wait_max = if self.can_apply() { Duration::ZERO } else { wait_max };
         self.saver().await_orders(wait_max);
@@ -163,7 +161,7 @@ impl Writer {
         self.saver().is_over()
     }
 
-    /// How long nothing may happen before upkeep looks around, or a fault is tried again.
+    /// Returns how long the writer may sleep before housekeeping or a retry is due.
     fn idle_max(&self) -> Duration {
         if self.detaching.is_some() {
             return detaching::LOOK_EVERY;
@@ -173,7 +171,7 @@ impl Writer {
         self.retry_at.map_or(upkeep, |at| upkeep.min(until(at)))
     }
 
-    /// Makes everything durable that was ordered.
+    /// Makes all queued appends and installs durable.
     fn save(&mut self) {
         loop {
             let install = self.saver().save(true);
@@ -184,12 +182,12 @@ impl Writer {
         self.note_shortage(shortage);
     }
 
-    /// Puts the leader's database in the place of the own one, and begins the log behind it. The
-    /// mark comes first and says that the log begins there, should a crash come between.
+    /// Installs the leader's database and restarts the log after it. The mark is written first and
+    /// records the log's new start, in case of a crash between the two steps.
     fn install(&mut self, install: Install) {
         let last = install.standing.applied;
         let Install { file, standing } = install;
-        // What is ordered next belongs behind the copy: nothing may be written to the log before.
+        // Hold the lock, because later appends must not reach the log before it is reset.
         let mut saver = os::lock(&self.saver);
         if let Err(fault) = self.machine.install(&file, standing) {
             os::die_of_disk(&format!(

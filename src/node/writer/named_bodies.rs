@@ -1,4 +1,4 @@
-//! The detached bodies that entries in the log name: a restart may need them again.
+//! Keeps the detached bodies that log entries refer to, because a restart may need them again.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -15,24 +15,24 @@ use crate::os;
 use crate::raft::Index;
 use crate::storage::durable;
 
-/// Time between two questions for a body that is not here any more.
+/// Interval between requests for a missing body.
 const WANT_EVERY: Duration = Duration::from_secs(5);
 
 /// The writer's view of the bodies.
 pub(super) struct NamedBodies {
     claims: Arc<Claims>,
-    /// By the index of the entry that names each; a claim each.
+    /// Entry indexes and their bodies. Each holds a claim.
     named: VecDeque<(Index, String)>,
-    /// Has others asked for bodies that are not here any more.
+    /// Asks the scrub thread to fetch missing bodies.
     tasks: Sender<Task>,
     wanted_at: Option<Instant>,
 }
 
 /// A file that is to become the database.
 pub(super) enum UsedUp {
-    /// A body, which no other entry needs.
+    /// The body itself, because no later entry needs it.
     Body(PathBuf),
-    /// A copy of one.
+    /// A copy of the body.
     Copy(PathBuf),
 }
 
@@ -45,7 +45,7 @@ impl UsedUp {
 }
 
 impl NamedBodies {
-    /// `named` are those that entries of the log name, which `claims` knows of.
+    /// Takes over the bodies in `named`, which must already be claimed.
     pub(super) fn new(
         claims: Arc<Claims>,
         named: Vec<(Index, String)>,
@@ -54,47 +54,46 @@ impl NamedBodies {
         Self { claims, named: named.into(), tasks, wanted_at: None }
     }
 
-    /// All bodies of this node.
     pub(super) fn claims(&self) -> &Arc<Claims> {
         &self.claims
     }
 
-    /// Claims a body for an entry that is to be written; false: it is not held.
+    /// Claims a body for an entry about to be appended. Returns false if the body is missing.
     pub(super) fn claim(&self, sha256: &str) -> bool {
         self.claims.claim(sha256)
     }
 
-    /// That entry was not written.
+    /// Releases the claim of an entry that was not appended.
     pub(super) fn release(&self, sha256: &str) {
         self.claims.release(sha256);
     }
 
-    /// Entries that are now in the log name these, which are claimed for them.
+    /// Records the already claimed bodies of newly appended entries.
     pub(super) fn name(&mut self, named: Vec<(Index, String)>) {
         self.named.extend(named);
     }
 
-    /// Entries up to `last` have left the log.
+    /// Releases the bodies of compacted entries up to `last`.
     pub(super) fn forget_up_to(&mut self, last: Index) {
         while let Some((_, sha256)) = self.named.pop_front_if(|(index, _)| *index <= last) {
             self.claims.release(&sha256);
         }
     }
 
-    /// Entries from `first` on have left the log.
+    /// Releases the bodies of truncated entries from `first` on.
     pub(super) fn forget_from(&mut self, first: Index) {
         while let Some((_, sha256)) = self.named.pop_back_if(|(index, _)| *index >= first) {
             self.claims.release(&sha256);
         }
     }
 
-    /// Lets go of bodies that other nodes have handed over, and whose entry has not come.
+    /// Releases received bodies whose entry did not arrive in time.
     pub(super) fn end_visits(&self) {
         self.claims.end_visits();
     }
 
-    /// Where a body is; every node that holds an entry holds its body.
-    /// One that is not what it was is asked for again.
+    /// Returns a body's path. A node that holds an entry must hold its body, so a missing or
+    /// corrupt one is requested from the peers.
     pub(super) fn path(&mut self, sha256: &str) -> Result<PathBuf, Fault> {
         let path = self.claims.path_to_use(sha256);
         if let Some(path) = path.map_err(|error| Fault::unreadable(&error))? {
@@ -102,14 +101,13 @@ impl NamedBodies {
         }
         if self.wanted_at.is_none_or(|at| os::since(at) >= WANT_EVERY) {
             self.wanted_at = Some(os::now());
-            // When too much else is to be done, it is asked for again.
+            // If the queue is full, a later attempt asks again.
             self.tasks.try_send(Task::FetchBody(sha256.to_owned())).ok();
         }
         Err(Fault::missing_file(sha256))
     }
 
-    /// The same for a file that is to become the database by entry `index`. Where a later entry
-    /// needs the body too, it is a copy.
+    /// Returns the file that entry `index` loads. Copies the body if a later entry needs it too.
     pub(super) fn use_up(&mut self, sha256: &str, index: Index) -> Result<UsedUp, Fault> {
         let path = self.path(sha256)?;
         if !self.named.iter().any(|(later, name)| *later > index && name == sha256) {
@@ -118,7 +116,7 @@ impl NamedBodies {
         Claims::copy(&path).map(UsedUp::Copy).map_err(|error| Fault::unwritable(&error))
     }
 
-    /// That file has become the database, or never will.
+    /// Cleans up after `use_up`. `has_become` says whether the file is now the database.
     pub(super) fn end_use(&self, sha256: &str, used: &UsedUp, has_become: bool) {
         let removed = match used {
             UsedUp::Copy(copy) => durable::remove(copy),
@@ -128,7 +126,7 @@ impl NamedBodies {
             UsedUp::Body(_) => Ok(()),
         };
         if let Err(error) = removed {
-            os::die_of_disk(&format!("a file that has become the database stays a body: {error}"));
+            os::die_of_disk(&format!("cannot remove a loaded file from bodies/: {error}"));
         }
     }
 }

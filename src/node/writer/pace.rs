@@ -1,23 +1,23 @@
-//! How long a sync takes on this node's disk, lately.
+//! Tracks how long recent syncs took.
 //!
-//! An SD card may take seconds for what it did in milliseconds a moment ago. An election, and the
-//! judgement that a disk stands still, must allow for that.
+//! An SD card can go from milliseconds to seconds per sync without warning. Election timeouts and
+//! stall detection must allow for that.
 
 use std::time::{Duration, Instant};
 
-/// Time after which a long sync counts for half: a card that tidies up does so now and then.
+/// Half-life of a slow sync's weight. A card's garbage collection makes slow syncs recur.
 const HALF_LIFE: Duration = Duration::from_mins(1);
 
-/// The longest sync that still counts.
+/// A decaying maximum of sync durations.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     longest: Duration,
-    /// When it was noted, or halved last.
+    /// When `longest` was last set or halved.
     since: Option<Instant>,
 }
 
 impl Pace {
-    /// A sync, or a step of a long one, has ended at `now`.
+    /// Records a sync, or one step of a long sync, that ended at `now`.
     pub(super) fn note(&mut self, took: Duration, now: Instant) {
         while let Some(since) = self.since.filter(|since| now >= *since + HALF_LIFE) {
             self.longest /= 2;

@@ -1,8 +1,7 @@
-//! Saved entries that wait to be applied.
+//! Caches saved entries until they are applied, to avoid reading them back from the log.
 //!
-//! The log holds all of them; those in memory spare reading them back. What is in memory may have
-//! gaps: after a start, and where a follower had to let go of some. So entries are only ever given
-//! out one behind the other, from the one that is due.
+//! The cache can have gaps after startup or after a follower evicts entries. So it returns only
+//! consecutive entries, beginning with the next one to apply.
 
 use std::collections::VecDeque;
 
@@ -22,8 +21,8 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    /// Takes entries that are in the log now, behind all others. Of those that come faster than
-    /// they are committed, on a node that follows, the log's own copy will do.
+    /// Adds newly saved entries. Clears an overfull cache unless it holds this node's own
+    /// proposals.
     pub(super) fn push(&mut self, entries: Vec<NewEntry>) {
         self.bytes += bytes_of(&entries);
         self.entries.extend(entries);
@@ -38,8 +37,7 @@ impl Pending {
         self.entries.front().is_none_or(|new| new.entry.id.index != index)
     }
 
-    /// Takes entries that were read back from the log, in front of all others: as many as are not
-    /// here yet.
+    /// Prepends entries read from the log, skipping those already cached.
     pub(super) fn put_back(&mut self, entries: Vec<Entry>) {
         let first = self.entries.front().map_or(Index::MAX, |new| new.entry.id.index);
         for entry in entries.into_iter().rev().filter(|entry| entry.id.index < first) {
@@ -48,7 +46,7 @@ impl Pending {
         }
     }
 
-    /// Takes out the entries from `first` on that follow each other, up to `last`, and as many.
+    /// Takes up to `entries_max` consecutive entries in `first..=last`.
     pub(super) fn take_run(
         &mut self,
         first: Index,
@@ -63,7 +61,7 @@ impl Pending {
         run
     }
 
-    /// Puts back what is left of such a run.
+    /// Puts back the unapplied rest of a `take_run`.
     pub(super) fn put_front(&mut self, run: VecDeque<NewEntry>) {
         self.bytes += bytes_of(&run);
         for new in run.into_iter().rev() {
@@ -71,19 +69,18 @@ impl Pending {
         }
     }
 
-    /// Takes out the first entry.
     pub(super) fn pop(&mut self) -> Option<NewEntry> {
         self.pop_up_to(Index::MAX)
     }
 
-    /// Takes out the first entry, unless it stands behind `last`.
+    /// Takes the first entry if its index is at most `last`.
     pub(super) fn pop_up_to(&mut self, last: Index) -> Option<NewEntry> {
         let new = self.entries.pop_front_if(|new| new.entry.id.index <= last)?;
         self.bytes -= new.entry.body.len();
         Some(new)
     }
 
-    /// Takes out the entries from `first` on, which have left the log.
+    /// Takes the entries from `first` on, after the log was truncated.
     pub(super) fn split_off(&mut self, first: Index) -> VecDeque<NewEntry> {
         let kept = self.entries.partition_point(|new| new.entry.id.index < first);
         let gone = self.entries.split_off(kept);
@@ -91,7 +88,7 @@ impl Pending {
         gone
     }
 
-    /// The entries behind `index`.
+    /// Returns the entries after `index`.
     pub(super) fn behind(&mut self, index: Index) -> impl Iterator<Item = &mut NewEntry> {
         self.entries.iter_mut().filter(move |new| new.entry.id.index > index)
     }
@@ -115,7 +112,7 @@ mod tests {
         NewEntry { entry: entry(index, bytes), is_own: false, waiting: None }
     }
 
-    /// Which entries would be given out.
+    /// Returns the indexes that `take_run` would yield.
     fn run(pending: &mut Pending, first: Index) -> Vec<Index> {
         let run = pending.take_run(first, 100, 50);
         let indexes = run.iter().map(|new| new.entry.id.index).collect();
@@ -123,8 +120,8 @@ mod tests {
         indexes
     }
 
-    /// After a start the log is read back in parts, while new entries come: what lies between the
-    /// two must not be passed over.
+    /// After startup the log is read in parts while new entries arrive. The gap must not be
+    /// skipped.
     #[test]
     fn entries_are_given_out_without_gaps() {
         let mut pending = Pending::default();

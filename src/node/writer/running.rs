@@ -1,11 +1,10 @@
-//! Requests run by the node that leads, ahead of the log.
+//! Runs client requests on the leader before they are in the log.
 //!
-//! They are run in the draft of the database, as many as wait in one batch. What they have changed
-//! becomes one entry, and whoever asked is answered when it has been committed and written here like
-//! on every other node. So the next batch need not wait for that.
+//! Queued requests run as one batch in the draft, and their changes become one entry. Callers get
+//! their response once that entry is committed and applied. The next batch does not wait for that.
 //!
-//! An entry may turn out to be made from a draft that has come to nothing: another node has led
-//! meanwhile, or a database was loaded. It changes nothing then, and the requests are run again.
+//! A draft becomes outdated if another node leads or a database is loaded meanwhile. Its entry then
+//! changes nothing, and the requests run again.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -27,20 +26,19 @@ use crate::node::requests::{Allowance, ProposeError};
 use crate::os;
 use crate::raft::EntryId;
 
-/// Requests in one entry: enough to spread its cost, few enough that the first of them is answered
-/// soon.
+/// Requests per entry. Trades the cost of an entry against the first request's latency.
 const REQUESTS_PER_ENTRY: usize = 512;
 
-/// Entries that may be under way at a time. While some are synced the next are made.
+/// Limit on entries in flight. New entries are built while earlier ones are synced.
 const ENTRIES_AHEAD_MAX: usize = 16;
 
-/// Bytes of changes that an entry holds. More would be in memory several times.
+/// Changes above this size go into a detached body, because an entry is in memory several times.
 const CHANGES_IN_ENTRY_MAX: u64 = 4 << 20;
 
-/// Bytes on the disk from which it is looked whether there are as many.
+/// Writes that need at least this much disk space get their own free-space check.
 const LARGE_BYTES: u64 = 4 << 20;
 
-/// Bytes of a long text that the log shows.
+/// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;
 
 /// An entry that is to be placed, and the requests that were run for it.
@@ -50,14 +48,14 @@ pub(super) struct Made {
     ran: Vec<Ran>,
 }
 
-/// Changes on their way into the log.
+/// Where an entry's changes are stored.
 enum Kept {
     Here(Vec<u8>),
     InBody(Staged),
 }
 
 impl Writer {
-    /// Runs what waits, as far ahead of the log as it may be.
+    /// Runs queued requests, up to the limit on entries in flight.
     pub(super) fn run_requests(&mut self) {
         if self.is_detaching() {
             return;
@@ -89,11 +87,11 @@ impl Writer {
         !self.saver().requests.is_empty() && self.is_free()
     }
 
-    /// Whether this node may run something now.
+    /// Whether the writer may run a request now.
     fn is_free(&self) -> bool {
         let commit = self.saver().commit;
         let under_way = Arc::strong_count(&self.under_way) - 1;
-        // A new draft begins with the database, which must have all that was placed by then.
+        // A new draft starts from the database, so all proposed entries must be applied first.
         let is_ready = if self.machine.has_draft() {
             under_way < ENTRIES_AHEAD_MAX
         } else {
@@ -102,7 +100,7 @@ impl Writer {
         is_ready && self.retry_at.is_none() && self.hold.is_none()
     }
 
-    /// Those that can share an entry: a text of any size stands alone.
+    /// Takes the next requests that can share an entry. A script runs alone.
     fn next_requests(&self) -> Vec<Request> {
         let mut saver = self.saver();
         let is_batch = |request: &&Request| matches!(request.job, Job::Batch(_));
@@ -111,9 +109,9 @@ impl Writer {
         saver.requests.drain(..count.max(1)).collect()
     }
 
-    /// The first transaction whose pages are replicated needs all nodes to have the same by then. Those
-    /// that do not are sent this node's database, so a majority must have the same as this one: a node of
-    /// the first releases may lack rows without knowing. Until then SQL goes into the log.
+    /// Proposes the switch to page replication, which needs identical pages on all nodes. Nodes
+    /// that differ get this node's database, so it must first match a majority: a node from the
+    /// first releases may lack rows without knowing it. Until then, requests are replicated as SQL.
     fn begin_pages(&mut self) {
         let changed = self.machine.standing().changed.index;
         let is_due = changed > 0 || !self.saver().requests.is_empty();
@@ -139,7 +137,7 @@ impl Writer {
         self.place(Made { command, body, ran: Vec::new() }, None);
     }
 
-    /// Has requests put into the log as they are, for every node to run.
+    /// Proposes the queued requests as SQL for every node to run.
     fn place_as_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
         for Request { job, payload, reply, bytes, .. } in requests {
@@ -185,7 +183,7 @@ impl Writer {
         let drafted = match drafted {
             Ok(drafted) => drafted,
             Err(fault) => {
-                // Which of them has met it shows when they are run one by one.
+                // Run them one by one to find the request that caused the fault.
                 let is_one = requests.len() == 1;
                 self.careful = if is_one { self.careful } else { requests.len() };
                 self.put_back(requests);
@@ -211,8 +209,8 @@ impl Writer {
         }
     }
 
-    /// Refuses what the disk has no room for. Once it is in the log it must be written, and nothing else
-    /// is until then.
+    /// Refuses changes that do not fit on the disk. Once committed, they would block all later
+    /// writes.
     fn check_room_for(&mut self, drafted: Drafted) -> Result<Drafted, Fault> {
         let needed = drafted.room_needed;
         if needed < LARGE_BYTES || self.room_without_draft() >= needed {
@@ -253,7 +251,7 @@ impl Writer {
         self.machine.draft(&tasks)
     }
 
-    /// Puts an entry on its way into the log.
+    /// Proposes an entry.
     pub(super) fn place(&mut self, made: Made, staged: Option<Arc<Staged>>) {
         let Made { command, body, ran } = made;
         for Ran { request, .. } in &ran {
@@ -265,14 +263,14 @@ impl Writer {
         self.consensus.place(proposal);
     }
 
-    /// Says that nothing of an entry was done.
+    /// Fails all requests of an entry that was never proposed.
     pub(super) fn refuse(&self, made: Made, error: &ProposeError) {
         for Ran { request, .. } in made.ran {
             request.refuse(&self.board, error.clone());
         }
     }
 
-    /// Has requests run again whose entry has come to nothing.
+    /// Requeues requests whose entry had no effect.
     pub(super) fn run_again(&mut self, runs: Runs) {
         let requests = runs.ran.into_iter().map(|ran| ran.request).collect::<Vec<_>>();
         for request in &requests {
@@ -288,7 +286,7 @@ impl Writer {
         }
     }
 
-    /// Nothing of the first request was done. The others may fare better.
+    /// Fails the first queued request. The others may still succeed.
     fn refuse_first(&mut self, fault: &Fault) {
         let Some(request) = self.saver().requests.pop_front() else { return };
         if fault.kind == FaultKind::DiskFull {
@@ -305,7 +303,7 @@ impl Writer {
     }
 }
 
-/// The entry for what was run. The changes are in it, or in the body of this name.
+/// Builds the entry for a batch. `changes` is the changes (`Ok`) or their body's hash (`Err`).
 fn made(requests: Vec<Request>, drafted: Drafted, changes: Result<&[u8], &str>) -> Made {
     let Drafted { applied, checksums, has_changes, .. } = drafted;
     let returns_rows = |request: &Request| match &request.job {
@@ -329,7 +327,7 @@ fn made(requests: Vec<Request>, drafted: Drafted, changes: Result<&[u8], &str>) 
     Made { command, body, ran }
 }
 
-/// What people are to find in the log.
+/// Summarizes a request and its row counts for people who inspect the log.
 fn asked((request, applied): (&Request, &Applied)) -> Asked {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
@@ -346,13 +344,13 @@ fn asked((request, applied): (&Request, &Applied)) -> Asked {
     Asked { payload, outcomes }
 }
 
-/// A text of any size, as people find it in the log.
+/// Returns the start of a script as a JSON array, for the log entry.
 fn beginning_of(staged: &Staged) -> Vec<u8> {
     let mut beginning = Vec::new();
     let read = File::open(staged.path())
         .and_then(|file| file.take(SCRIPT_BYTES_SHOWN).read_to_end(&mut beginning));
     if let Err(error) = read {
-        log::warn!("the log does not say what was run: {error}");
+        log::warn!("cannot read the script to quote it in its log entry: {error}");
     }
     json!([String::from_utf8_lossy(&beginning)]).to_string().into_bytes()
 }

@@ -1,9 +1,8 @@
-//! The writer's first steps: orders come in, and what they want kept goes into the log.
+//! Receives the writer's orders and saves entries and votes to the log.
 //!
-//! A statement may take minutes. Votes, the leader's entries and this node's word for them must not
-//! wait for it. So SQLite looks in here between its instructions (`db::meanwhile`), on the writer's
-//! own thread, and the log is written while the statement goes on. Whatever needs the database
-//! waits for its end.
+//! A statement may take minutes, and votes, appends and acknowledgements must not wait for it. So
+//! SQLite calls back here between instructions (`db::meanwhile`), on the writer thread, to write
+//! the log. Orders that need the database wait until the statement ends.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,14 +26,14 @@ use crate::storage::{Entry, Log, LogError};
 /// Orders taken at one go; the consensus thread already gathers proposals into few of them.
 const ORDERS_PER_TURN: usize = 64;
 
-/// Bytes of entries read back from the log at one go.
+/// Bytes of entries read from the log at a time.
 const REPLAY_BYTES: usize = 4 << 20;
 
-/// How long SQLite is at work before the log is written in between. Less, and a busy node would
-/// sync more often than it need; more, and an election would wait for it.
+/// Interval between log writes during a statement. A shorter one would cause needless syncs, and a
+/// longer one would delay elections.
 const LOOK_IN_AFTER: Duration = Duration::from_millis(50);
 
-/// The log's end, and all that waits for the log or behind it.
+/// Owns the log and the writer's queues.
 pub(super) struct Saver {
     pub(super) log: Log,
     /// Saved entries that are not applied yet.
@@ -42,23 +41,22 @@ pub(super) struct Saver {
     /// Everything up to here may be applied.
     pub(super) commit: Index,
     pub(super) bodies: NamedBodies,
-    /// Bytes appended since somebody last looked at the disk.
+    /// Bytes appended since free space was last measured.
     pub(super) unseen_bytes: u64,
     orders: Receiver<Order>,
-    /// What is to be saved, in order.
     unsaved: VecDeque<Append>,
-    /// What needs the database.
+    /// Orders that need the database.
     visits: VecDeque<Order>,
-    /// What clients want run.
+    /// Client requests waiting to run.
     pub(super) requests: VecDeque<Request>,
-    /// Writes that have failed for want of room: what the core asked for before it knew is refused.
+    /// Count of failed appends. Appends that the core issued before it knew of one are refused.
     failures: u64,
-    /// What comes behind a database that is being installed, with the bodies that it names. It is not
-    /// refused any more: the core and the disk would know of different logs.
+    /// The append that follows a database being installed, with its bodies. It must not be refused,
+    /// or the core and the disk would disagree about the log.
     installed: Option<(Append, Vec<(Index, String)>)>,
-    /// When the log was last attended to.
+    /// When `save` last ran.
     looked_in_at: Instant,
-    /// No order comes any more.
+    /// No more orders will arrive.
     is_over: bool,
     shortage: Shortage,
     pace: Pace,
@@ -66,28 +64,28 @@ pub(super) struct Saver {
     board: Arc<Board>,
 }
 
-/// What was not written for want of room, since this was last asked.
+/// Disk space failures since the last `take_shortage`.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
-    /// What the system said.
+    /// The error from a log write that hit a full disk.
     pub(super) is_full: Option<LogError>,
-    /// A leader's entries were not taken, since little is left.
+    /// A leader's entries were refused because space is low.
     pub(super) has_refused: bool,
 }
 
-/// What goes to the disk in one write.
+/// The content of one log write.
 struct Batch {
     number: u64,
-    /// What may be applied once it is there.
+    /// The commit index once the batch is durable.
     commit: Index,
-    /// The log is as it was up to here, should it fail.
+    /// The last index that stays intact if the write fails.
     common: Index,
     entries: Vec<NewEntry>,
-    /// The bodies that these name, claimed for them.
+    /// The bodies claimed for `entries`.
     bodies: Vec<(Index, String)>,
-    /// A database has taken the place of everything just before.
+    /// A leader's database was installed just before this batch.
     follows_install: bool,
-    /// Somebody waits for it.
+    /// The consensus thread must be woken after the sync.
     matters: bool,
 }
 
@@ -132,7 +130,7 @@ impl Saver {
         self.take_orders();
     }
 
-    /// Takes what has queued up.
+    /// Takes queued orders without blocking.
     pub(super) fn take_orders(&mut self) {
         for _ in 0..ORDERS_PER_TURN {
             if self.is_over {
@@ -152,7 +150,6 @@ impl Saver {
         }
     }
 
-    /// Whether something has been ordered that was not taken yet.
     #[cfg(test)]
     pub(super) fn has_orders(&self) -> bool {
         !self.orders.is_empty()
@@ -163,12 +160,12 @@ impl Saver {
         self.visits.pop_front()
     }
 
-    /// Whether all that was ordered is done, and nothing more will be.
+    /// Whether all orders are done and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
         self.is_over && self.unsaved.is_empty() && self.visits.is_empty()
     }
 
-    /// Called by SQLite, amid a statement.
+    /// Saves new entries while a statement runs. Called by SQLite.
     pub(super) fn look_in(&mut self) {
         if os::since(self.looked_in_at) >= LOOK_IN_AFTER {
             self.take_orders();
@@ -176,8 +173,8 @@ impl Saver {
         }
     }
 
-    /// Makes what was ordered durable: one write, one sync. Stops at a database that takes the place
-    /// of everything, and gives it out if it can be installed now.
+    /// Saves the queued appends with one write and one sync. Stops at an append that installs a
+    /// database, and returns that database if `can_install`.
     pub(super) fn save(&mut self, can_install: bool) -> Option<Install> {
         let mut batch = self.begin();
         if let Some((append, bodies)) = self.installed.take() {
@@ -191,7 +188,7 @@ impl Saver {
                     self.unsaved.push_front(append);
                     break;
                 }
-                // Should this fail, the core has the database sent again.
+                // If this write fails, the database is sent again.
                 self.finish(batch);
                 batch = self.begin();
             }
@@ -224,7 +221,7 @@ impl Saver {
         install
     }
 
-    /// The database is a copy of the leader's as of `last`: the log begins behind it.
+    /// Restarts the log after `last`, once the leader's database is installed.
     pub(super) fn begin_behind(&mut self, last: EntryId) {
         if let Err(error) = self.log.reset(last) {
             os::die_of_disk(&error.to_string());
@@ -237,8 +234,7 @@ impl Saver {
         self.bodies.forget_from(0);
     }
 
-    /// Drops what a checkpoint covers from the log, but for its last `trailing` entries; how many
-    /// bytes the log has then.
+    /// Compacts the log up to `trailing` entries before the checkpoint. Returns its size in bytes.
     pub(super) fn compact(&mut self, checkpoint: EntryId, trailing: u64) -> u64 {
         let start = self.log.start();
         let index = checkpoint.index.saturating_sub(trailing).max(start.index);
@@ -252,7 +248,6 @@ impl Saver {
         self.log.bytes_on_disk()
     }
 
-    /// What was not written for want of room.
     pub(super) fn take_shortage(&mut self) -> Shortage {
         std::mem::take(&mut self.shortage)
     }
@@ -277,7 +272,7 @@ impl Saver {
         }
     }
 
-    /// Puts what a ready asks for into the log's next write.
+    /// Adds an append to the next log write.
     fn gather(&mut self, append: Append, bodies: Vec<(Index, String)>, batch: &mut Batch) {
         if let Some(hard_state) = append.hard_state {
             self.log.set_hard_state(&hard_state);
@@ -289,7 +284,7 @@ impl Saver {
                 self.replace_from(index, batch);
             }
             self.log.append(&new.entry);
-            // What the core waits for, or what others must be told, is worth waking it.
+            // Wake the consensus thread only if the core or a peer waits for this entry.
             batch.matters |=
                 new.entry.kind != EntryKind::Command || index > append.commit_once_durable;
             batch.entries.push(new);
@@ -300,7 +295,7 @@ impl Saver {
         batch.number = batch.number.max(append.number);
     }
 
-    /// Drops entries that conflict with the leader's. They may yet be committed by way of others.
+    /// Drops entries that conflict with the leader's. Other nodes may still commit them.
     fn replace_from(&mut self, index: Index, batch: &mut Batch) {
         self.log.truncate_from(index);
         batch.common = batch.common.min(index - 1);
@@ -316,7 +311,7 @@ impl Saver {
         }
     }
 
-    /// Syncs, and has everybody see how the disk gets on.
+    /// Syncs the log and posts the progress and duration on the board.
     fn timed_sync(&mut self) -> Result<(), LogError> {
         let (board, pace) = (&self.board, &mut self.pace);
         let mut began = os::now();
@@ -354,7 +349,7 @@ impl Saver {
             }
             Err(error @ LogError::Full { .. }) if batch.follows_install => {
                 os::die_of_disk(&format!(
-                    "{error}, behind the leader's copy of the database; the next start goes on with that"
+                    "{error}, after installing the leader's database; the next start resumes from it"
                 ))
             }
             Err(error @ LogError::Full { .. }) => {
@@ -375,8 +370,7 @@ impl Saver {
         }
     }
 
-    /// Takes out committed entries from `next` on, as many as are in memory, and at least one: after
-    /// a start they are only in the log.
+    /// Takes at least one committed entry from `next` on, reading the log if it is not cached.
     pub(super) fn take_run(&mut self, next: Index, entries_max: usize) -> VecDeque<NewEntry> {
         if self.pending.lacks(next) {
             let found = self.log.entries(next, REPLAY_BYTES);
@@ -390,7 +384,7 @@ impl Saver {
         run
     }
 
-    /// Tells those whose entry is not committed that it may yet be, or not.
+    /// Returns an unknown outcome to the callers of all uncommitted entries.
     pub(super) fn give_up_waiting(&mut self) {
         for new in self.pending.behind(self.commit) {
             let why = "leadership was lost before it was committed; it may be done yet, or not";
@@ -398,8 +392,8 @@ impl Saver {
         }
     }
 
-    /// Whether what another node sends must not be taken, for want of room. What this node itself
-    /// has placed was let in by the leader it is, and votes and the like are small and needed.
+    /// Whether to refuse a leader's commands because space is low. This node's own entries were
+    /// already admitted. Votes and other entries are small and essential.
     fn lacks_room_for(&self, append: &Append) -> bool {
         let foreign = append.entries.iter().filter(|new| !new.is_own);
         let mut commands = foreign.filter(|new| new.entry.kind == EntryKind::Command).peekable();
@@ -410,8 +404,8 @@ impl Saver {
         self.board.room().lacks_room_to_follow(bytes + self.unseen_bytes)
     }
 
-    /// Claims the bodies that entries name, so that whoever brought them may let go. `None`: one is
-    /// not here. The entry must not be written then: who holds an entry holds its body.
+    /// Claims the entries' bodies, so that their uploaders can release them. Returns `None` if one
+    /// is missing. The append must then be refused: a node that holds an entry must hold its body.
     fn claim_bodies(&self, append: &Append) -> Option<Vec<(Index, String)>> {
         let mut claimed: Vec<(Index, String)> = Vec::new();
         for Entry { id, kind, body } in append.entries.iter().map(|new| &new.entry) {
@@ -431,7 +425,7 @@ impl Saver {
         Some(claimed)
     }
 
-    /// Lets go of what a ready asked for and will not be written.
+    /// Fails the entries of an append that will not be written, and deletes its database copy.
     fn drop_append(&self, append: Append, why: &str) {
         for new in append.entries {
             new.refuse(&self.board, why);
@@ -441,8 +435,7 @@ impl Saver {
         }
     }
 
-    /// Takes nothing of this, as if the disk had been full: the core hears that, and whoever sent
-    /// it sends it again.
+    /// Refuses an append as if the disk were full. The core is notified, and the sender retries.
     fn refuse_append(&mut self, append: Append, why: &str) {
         self.failures += 1;
         self.drop_append(append, why);
@@ -450,7 +443,7 @@ impl Saver {
         self.tell(Event::AppendFailed { last });
     }
 
-    /// The consensus thread ends before this one only when the node stops.
+    /// Sends an event. The receiver is gone only when the node is stopping.
     pub(super) fn tell(&self, event: Event) {
         drop(self.events.send(event));
     }

@@ -1,8 +1,7 @@
-//! The writer's fourth step: what must not run while a batch does.
+//! The writer's housekeeping between batches.
 //!
-//! Checkpoints when the log or the WAL has grown, snapshots pinned between two batches, and the
-//! limits that keep a slow reader from growing the WAL without end. When a limit is reached the
-//! oldest backup or read ends, never a write.
+//! It makes checkpoints when the log or the WAL has grown, pins snapshots, and keeps slow readers
+//! from growing the WAL without bound. A limit cancels the oldest backup or read, never a write.
 
 use std::time::{Duration, Instant};
 
@@ -18,56 +17,51 @@ use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::stats::{self, Stat};
 
-/// Time between two looks at the size of WAL and log: short enough that a fast writer does not
-/// outrun the limits by much, long enough to cost nothing.
+/// Interval between size checks: cheap, yet a fast writer cannot overshoot the limits by much.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Longest sleep of an idle writer.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// WAL bytes that make a checkpoint due at once. Twice this and a checkpoint takes noticeably
-/// long; half of it and a busy writer makes them all the time.
+/// WAL size that triggers an immediate checkpoint. Twice this makes checkpoints noticeably slow,
+/// and half of it makes them too frequent under load.
 const WAL_BYTES_AT_ONCE: u64 = 64 << 20;
 
-/// Bytes of log written since the last checkpoint that make one due at once: they are what a
-/// restart has to apply again.
+/// Log growth that triggers an immediate checkpoint, to bound the replay after a restart.
 const LOG_BYTES_AT_ONCE: u64 = 128 << 20;
 
-/// Time spent on applying entries since the last checkpoint that makes one due at once: a restart
-/// spends it again.
+/// Total apply time that triggers an immediate checkpoint, because a restart spends it again.
 const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
 
-/// WAL bytes at which reads that stand in the way of a checkpoint are ended.
+/// WAL size at which reads that block a checkpoint are cancelled.
 const WAL_BYTES_BEFORE_READS_END: u64 = 512 << 20;
 
-/// WAL bytes at which a checkpoint waits a little for readers that overlap, each of which alone
-/// would let the WAL start over.
+/// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
 const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_AT_ONCE;
 
-/// How long it waits: writes stand still meanwhile.
+/// How long a checkpoint waits for readers. Writes are blocked meanwhile.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// Time without an entry after which memory is given back: past the pauses of a busy client.
+/// Idle time before memory is returned to the OS. Longer than the pauses of a busy client.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// Age a read must have to be ended for the WAL's sake.
+/// Minimum age of a read that is cancelled to limit the WAL.
 const READ_AGE_MIN: Duration = Duration::from_secs(1);
 
-/// Entries kept behind a checkpoint in a cluster: a member that was away for a moment, or a new
-/// leader's followers, get them instead of the whole database.
+/// Entries kept before a checkpoint in a cluster, so that a briefly absent member or a new leader's
+/// followers do not need the whole database.
 const TAIL_ENTRIES: u64 = 10_000;
 
-/// Bytes of log up to which members that do not answer are waited for; beyond, they will be sent
-/// the database.
+/// Log size up to which entries are kept for unresponsive members. Beyond it they need a copy.
 const TAIL_BYTES: u64 = 64 << 20;
 
-/// Bytes of log up to which members that answer, but are behind, are waited for.
+/// Log size up to which entries are kept for responsive members that lag.
 const TAIL_BYTES_FOR_LIVE: u64 = 512 << 20;
 
-/// Time between two attempts to exchange a database that is not the others'.
+/// Interval between attempts to repair a diverged database.
 const REPAIR_EVERY: Duration = Duration::from_mins(1);
 
-/// Time between two comparisons with others before pages can be replicated.
+/// Interval between comparisons while waiting to start page replication.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
 /// Time between two attempts at a checkpoint that a reader made partial.
@@ -76,33 +70,32 @@ const PARTIAL_RETRY: Duration = Duration::from_secs(1);
 /// When a checkpoint is due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Policy {
-    /// Entries since the last one.
+    /// Entries since the last checkpoint.
     pub(super) entries_max: u64,
-    /// WAL bytes; 0 means that they do not count.
+    /// WAL size; 0 disables this threshold.
     pub(super) wal_bytes_max: u64,
-    /// Time between looking at these two.
+    /// How often the thresholds are checked.
     pub(super) interval: Duration,
 }
 
-/// What upkeep remembers.
 pub(super) struct Upkeep {
     policy: Policy,
     checkpoint: EntryId,
     /// Log bytes when the last checkpoint was made.
     log_bytes: u64,
-    /// Time spent on applying entries since then.
+    /// Time spent applying entries since the last checkpoint.
     applying: Duration,
     looked_at: Instant,
     policy_looked_at: Instant,
     tried_at: Option<Instant>,
-    /// When the leader's database was last asked for.
+    /// When a repair was last requested.
     repaired_at: Option<Instant>,
-    /// When the others' databases were last asked about.
+    /// When a comparison was last requested.
     compared_at: Option<Instant>,
-    /// The entry applied last when this was looked at, and since when it has been.
+    /// The applied index at the last check, used to detect idleness.
     seen_index: Index,
     quiet_since: Option<Instant>,
-    /// Has the database looked at.
+    /// The scrub thread's task queue.
     tasks: Sender<Task>,
 }
 
@@ -129,7 +122,6 @@ impl Upkeep {
         self.applying += time;
     }
 
-    /// Has the database compared with the others'.
     pub(super) fn ask_for_comparison(&mut self) {
         if self.compared_at.is_none_or(|at| os::since(at) >= COMPARE_EVERY) {
             self.compared_at = Some(os::now());
@@ -137,11 +129,10 @@ impl Upkeep {
         }
     }
 
-    /// Has the database exchanged for the leader's.
     pub(super) fn ask_for_repair(&mut self) {
         if self.repaired_at.is_none_or(|at| os::since(at) >= REPAIR_EVERY) {
             self.repaired_at = Some(os::now());
-            // When too much else is to be done, it is asked again.
+            // If the queue is full, a later call asks again.
             self.tasks.try_send(Task::Repair(None)).ok();
         }
     }
@@ -152,7 +143,7 @@ impl Upkeep {
 }
 
 impl Writer {
-    /// Does what somebody waits for.
+    /// Carries out an order that must run between batches.
     pub(super) fn attend(&mut self, order: Order) {
         match order {
             Order::Pin { connection, reply } => self.pin(connection, &reply),
@@ -185,7 +176,7 @@ impl Writer {
             }
             Order::OpenReserve { reply } => {
                 self.open_reserve();
-                // Whoever asked may have given up.
+                // The caller may have timed out.
                 reply.try_send(()).ok();
             }
             Order::GiveUp => self.saver().give_up_waiting(),
@@ -207,7 +198,7 @@ impl Writer {
         drop(reply.try_send(pinned.map_err(|error| error.to_string())));
     }
 
-    /// Looks at sizes now and then, and does what they call for.
+    /// Runs the periodic checks of disk space, WAL size and checkpoint thresholds.
     pub(super) fn keep_up(&mut self) {
         if os::since(self.upkeep.looked_at) < LOOK_EVERY {
             return;
@@ -217,13 +208,13 @@ impl Writer {
         self.return_memory_when_quiet();
         self.saver().bodies.end_visits();
         if self.machine.take_alarm() {
-            // What is wrong, and where, is for a scrub to find; one that is under way will do.
+            // Let a scrub locate the damage. One that is already running is enough.
             self.upkeep.tasks.try_send(Task::Scrub(None)).ok();
         }
         self.look_at_room();
         let wal = self.machine.wal().unwrap_or_default();
         self.machine.end_costly_backups(wal.bytes);
-        // Behind a member's copy the WAL could not start over without these reads either.
+        // Cancelling reads is pointless while a copy for a member also pins the WAL.
         if wal.bytes > WAL_BYTES_BEFORE_READS_END && !self.machine.pins().has_member_copy() {
             self.machine.readers().expel(READ_AGE_MIN);
         }
@@ -240,14 +231,15 @@ impl Writer {
         }
     }
 
-    /// Shows how large the disk lets the database become, in blocks and rounded down.
+    /// Posts the database size that the disk allows, rounded down to blocks.
     pub(super) fn post_database_bytes_max(&mut self) {
         let bytes_max = self.machine.bytes_max(self.room.free_bytes_min());
         let blocks = bytes_max.map_or(0, |bytes| bytes / BLOCK_BYTES);
         self.board.post_database_blocks_max(blocks.min(BLOCKS_MAX));
     }
 
-    /// Bursts leave freed memory with the allocator; a small machine has better use for it.
+    /// Returns memory that a burst left in the allocator to the OS, which matters on small
+    /// machines.
     fn return_memory_when_quiet(&mut self) {
         let applied = self.machine.applied().index;
         if applied != self.upkeep.seen_index {
@@ -282,8 +274,7 @@ impl Writer {
             || (policy.wal_bytes_max > 0 && to_copy >= policy.wal_bytes_max)
     }
 
-    /// Folds the WAL into the database file and drops the log behind it. False: a reader needs some
-    /// of the WAL.
+    /// Checkpoints the WAL and compacts the log. Returns false if a reader still needs the WAL.
     pub(super) fn checkpoint(&mut self, trailing: u64, patience: Duration) -> Result<bool, Fault> {
         match self.machine.checkpoint(patience) {
             Ok(checkpoint) => {
@@ -303,7 +294,7 @@ impl Writer {
         }
     }
 
-    /// Entries to keep behind a checkpoint, so that other members need not be sent the database.
+    /// Returns how many checkpointed entries to keep, so that peers do not need a database copy.
     fn tail(&self) -> u64 {
         let needs = self.board.needs();
         if !needs.has_others {
@@ -317,23 +308,22 @@ impl Writer {
         live.max(all).max(self.tail_for_copies())
     }
 
-    /// Entries to keep for members that are sent the database, so that they can go on from there.
-    /// When the disk is nearly full their copies are ended, and this with them.
+    /// Returns how many entries to keep for members that are receiving a copy. Returns 0 if the
+    /// disk is nearly full, because their copies are then cancelled.
     fn tail_for_copies(&self) -> u64 {
         let has_room = self.board.room().free_bytes >= self.machine.pins().free_bytes_min();
         let from = self.board.copying().kept_from().filter(|_| has_room);
         from.map_or(0, |from| self.machine.applied().index.saturating_sub(from))
     }
 
-    /// The same when there is no room on the disk: what members need that keep up, and nothing once
-    /// the disk is full.
+    /// Like `tail` when space is low. Covers only responsive members, and none if the disk is full.
     pub(super) fn tail_when_short(&self) -> u64 {
         let needs = self.board.needs();
         let held = needs.held_by_live.filter(|_| needs.has_others && !self.room.is_full());
         held.map_or(0, |held| self.machine.applied().index.saturating_sub(held))
     }
 
-    /// Drops what a checkpoint covers from the log, but for its last `trailing` entries.
+    /// Records a checkpoint and compacts the log, keeping `trailing` entries before it.
     fn compact(&mut self, checkpoint: EntryId, trailing: u64) {
         self.upkeep.checkpoint = checkpoint;
         self.upkeep.applying = Duration::ZERO;
@@ -342,12 +332,12 @@ impl Writer {
         self.post();
     }
 
-    /// After a load the mark stands at its entry: nothing before it is needed again.
+    /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
     pub(super) fn after_load(&mut self, id: EntryId) {
         self.compact(id, 0);
     }
 
-    /// The database is a copy of the leader's as of `last`, and the log begins there.
+    /// Updates the state after the leader's database as of `last` replaced both database and log.
     pub(super) fn after_install(&mut self, last: EntryId) {
         self.board.copying().end_incoming();
         self.board.post_damage(None);
@@ -358,7 +348,7 @@ impl Writer {
         self.board.catch_up(last.index);
     }
 
-    /// The database is a copy of the leader's as of `last`, and the log is as it was.
+    /// Updates the state after a repair replaced the database as of `last` and kept the log.
     pub(super) fn after_exchange(&mut self, last: EntryId) {
         self.board.copying().end_incoming();
         self.board.post_damage(None);
@@ -367,8 +357,8 @@ impl Writer {
         self.board.catch_up(last.index);
     }
 
-    /// Makes the next start quick. What others need of the log stays: they would be sent the whole
-    /// database else, as often as this node is restarted.
+    /// Makes a checkpoint at shutdown to speed up the next start. Keeps the entries that peers
+    /// need, or every restart would force a database transfer.
     pub(super) fn last_checkpoint(&mut self) {
         if self.machine.applied() > self.upkeep.checkpoint
             && let Err(fault) = self.checkpoint(self.tail(), Duration::ZERO)
@@ -377,7 +367,7 @@ impl Writer {
         }
     }
 
-    /// Shows what is on the disk.
+    /// Posts the state of the database and the log on the board.
     pub(super) fn post(&self) {
         let applied = self.machine.applied();
         let standing = self.machine.standing().clone();
