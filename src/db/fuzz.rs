@@ -37,7 +37,7 @@ pub(crate) fn mark(data: &[u8]) {
     }
 }
 
-/// Gives one byte at a time.
+/// A reader that returns one byte at a time.
 struct Slow<'d>(&'d [u8]);
 
 impl Read for Slow<'_> {
@@ -51,7 +51,7 @@ pub(crate) fn sql(data: &[u8]) {
     let mut text = Vec::new();
     let decoded = Utf8::new(data).read_to_end(&mut text).map(|_| String::from_utf8(text));
     let Ok(Ok(text)) = decoded else {
-        // It must be refused, not cut.
+        // Invalid text must be rejected, not truncated.
         let mut source = data;
         let mut statements = Statements::new(&mut source);
         while let Some(found) = statements.next().transpose() {
@@ -64,7 +64,7 @@ pub(crate) fn sql(data: &[u8]) {
     let tokens: String = Tokens::of(&text).map(|token| token.text).collect();
     assert_eq!(tokens, text, "tokens are the text");
     let pieces = Splitter::pieces(&text);
-    // A stream may have commands of the sqlite3 shell, which a text has not, and some are refused.
+    // Only the streaming reader handles shell commands, NULs and carriage returns specially.
     let is_other = text.contains(['\0', '\r'])
         || pieces.iter().any(|piece| {
             scan::first_word(piece).is_some_and(|begin| piece[begin..].starts_with('.'))
@@ -79,14 +79,14 @@ pub(crate) fn sql(data: &[u8]) {
     let connection = Connection::open_in_memory().expect("there is memory");
     for piece in pieces {
         assert!(!scan::is_blank(piece), "{piece:?}");
-        // Only compiled. What SQLite takes for two statements must have been cut.
+        // Compile without running. SQLite must see only one statement in each piece.
         let compiled = connection.prepare(piece);
         let is_cut = !matches!(compiled, Err(Error::MultipleStatement));
         assert!(is_cut, "SQLite sees several statements in {piece:?}");
     }
 }
 
-/// Reads an upload to its end: what it is, and its bytes.
+/// Reads a whole upload and returns its kind and bytes.
 fn unpack(source: impl Read, room: &Room) -> Result<(Kind, Vec<u8>), LoadError> {
     let mut upload = Upload::new(source, room.clone())?;
     let mut staged = Vec::new();
@@ -98,7 +98,7 @@ pub(crate) fn upload(data: &[u8]) {
     let folder = Scratch::new();
     let room = Room { folder: folder.path().to_owned(), reserve: 0 };
     let is_packed = may_be_file(data) && !data.starts_with(BEGINNING);
-    // Of several faults of a packed file, the one that is met first depends on how it comes.
+    // With several defects in a compressed file, read sizes decide which is found first.
     let explain = |error: LoadError| match error {
         LoadError::NoSpace { .. } => "no space".to_owned(),
         _ if is_packed => "packed".to_owned(),
@@ -126,8 +126,7 @@ pub(crate) fn upload(data: &[u8]) {
     }
 }
 
-/// An uploaded file that was accepted is every node's database: whatever is done with it, none
-/// may find it damaged, or all would stop.
+/// Checks that using an accepted file never reports corruption, which would stop every node.
 fn serves(path: &Path) {
     let elements = inventory::elements(path).unwrap_or_default();
     let settings = WriterSettings { foreign_keys: false };
@@ -140,7 +139,7 @@ fn serves(path: &Path) {
             .map(|sql| sql.replace('?', &name))
             .to_vec()
     });
-    // First a table more, which takes what is free.
+    // First create a table, to exercise the free list.
     let fill = vec!["CREATE TABLE \"made here\" AS SELECT hex(zeroblob(8192))".to_owned()];
     for (index, texts) in (1..).zip(std::iter::once(fill).chain(look_and_drop)) {
         let statements = texts.iter().map(|sql| Statement::plain(sql.clone()));

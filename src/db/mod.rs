@@ -1,52 +1,51 @@
-//! SQLite: the state machine, and the only folder that names `rusqlite`.
+//! The SQLite state machine. This is the only module that uses `rusqlite`.
 //!
-//! One connection writes the pages that entries of the log hold, in the writer thread, where another runs
-//! the SQL of a leader's clients in a draft; many read, each on the thread of whoever asks; copies are
-//! made from read transactions pinned to one entry.
-//! Nothing here knows how an entry came to be committed or how its outcome reaches a client.
+//! The writer thread has two connections. One applies pages from log entries. On the leader, the
+//! other runs client SQL in a copy-on-write overlay, the draft. Reads run on the caller's thread.
+//! Backups use read transactions pinned to one entry. Consensus and responses live elsewhere.
 //!
 //! ```text
 //! data directory
 //!   db/
-//!     mark                     which file is the database, and what it stands for   mark
-//!     database-1.sqlite        the database: the snapshot that the log goes on from
-//!     database-1.sqlite-wal    what was applied since the last checkpoint; never synced alone
+//!     mark                     names the database file and its last durable entry
+//!     database-1.sqlite        the database, which is also the Raft snapshot
+//!     database-1.sqlite-wal    changes since the last checkpoint; synced only by checkpoints
 //! ```
 //!
 //! # Files
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `state_machine` | one database, moved from entry to entry: joins what follows |
-//! | `drafting`, `draft/`, `base`, `changes` | transactions as pages: run by a leader, written by every node; what a leader has in mind; the database itself; what has changed, as bytes |
-//! | `apply`, `execute`, `script` | requests; one text of SQL; texts of any size |
-//! | `outcome`, `fault` | what came of a statement; which errors are outcomes and which are not |
-//! | `rows` | where the rows of a running statement go |
-//! | `readers`, `reading`, `watch` | the pool of read-only connections; one at work; what ends it early |
-//! | `connection`, `raw` | how connections are opened; calls that `rusqlite` does not wrap |
-//! | `clock`, `random`, `work` | what comes with a request: time, chance, limits |
-//! | `meanwhile` | what the writer's thread does amid a statement |
-//! | `guard` | what SQL of users may do |
-//! | `lexer`, `scan`, `splitter` | SQL as tokens, what kind of statements they are, and where they end |
-//! | `incomplete` | whether SQL lacks its end, by SQLite's own parser |
-//! | `mark`, `checkpoint`, `recovery`, `replace` | what the files stand for, moved on, recovered, replaced |
-//! | `header`, `wal` | the two file formats, as bytes |
-//! | `snapshot`, `copy`, `pages`, `vacuum`, `dump` | a pinned read transaction, and the copies made from it |
-//! | `sums`, `scrub` | a checksum of every page; reading all of them to find those that nobody wrote |
-//! | `compress`, `pipe` | copies on their way out |
-//! | `upload`, `load`, `ownership` | databases on their way in, and what is checked of them |
-//! | `rehearse`, `inventory` | a text run where it can harm nothing; what a file holds |
+//! | `state_machine` | applies log entries, using the modules below |
+//! | `drafting`, `draft/`, `base`, `changes` | page replication; overlay; page writer; encoding |
+//! | `apply`, `execute`, `script` | run requests, one SQL text, and scripts of any size |
+//! | `outcome`, `fault` | statement results; failures local to this node |
+//! | `rows` | sinks for result rows |
+//! | `readers`, `reading`, `watch` | read connection pool; running queries; cancellation |
+//! | `connection`, `raw` | connection setup; calls that `rusqlite` does not wrap |
+//! | `clock`, `random`, `work` | per-request time, random numbers and instruction limit |
+//! | `meanwhile` | the writer's callback during long statements |
+//! | `guard` | the authorizer for user SQL |
+//! | `lexer`, `scan`, `splitter` | tokenize, classify and split SQL |
+//! | `incomplete` | detects unfinished SQL |
+//! | `mark`, `checkpoint`, `recovery`, `replace` | crash-safe handling of the database files |
+//! | `header`, `wal` | SQLite's file formats |
+//! | `snapshot`, `copy`, `pages`, `vacuum`, `dump` | pinned read transactions and backup formats |
+//! | `sums`, `scrub` | page checksums; scans for corruption |
+//! | `compress`, `pipe` | stream backups |
+//! | `upload`, `load`, `ownership` | validate uploaded databases |
+//! | `rehearse`, `inventory` | dry-run a script; list a file's content |
 //!
 //! # Invariants
 //!
-//! * **All nodes have the same pages.** Each entry carries a checksum of what it changes, before and
-//!   after, and a node with another one writes nothing.
-//! * **An error of this node's own is never an outcome**: `fault` decides, and nobody else.
-//! * **The mark on the disk is true at every moment**: whatever it names as applied is in the files
-//!   that it names, synced, and a crash between any two steps leaves one of the two states.
-//! * **Reads never wait for the writer, and the writer waits for no read** but when the WAL has
-//!   grown past a limit; then reads end, and writes go on.
-//! * **No SQL of a user touches a file**, another database or a setting that others rely on.
+//! * **All nodes have the same pages.** Each entry carries a checksum of the pages it changes,
+//!   before and after. A node that computes a different one writes nothing.
+//! * **A local failure is never a statement's outcome.** Only `fault` makes this distinction.
+//! * **The mark on disk is always accurate.** Every entry it reports as applied is synced in the
+//!   files it names. A crash at any point leaves either the old or the new state.
+//! * **Reads never wait for the writer.** The writer waits for reads only when the WAL exceeds a
+//!   limit. Those reads are then aborted.
+//! * **User SQL cannot touch a file**, another database or a setting that others rely on.
 
 mod check;
 mod copies;

@@ -1,4 +1,4 @@
-//! How much room the database takes: in its file, in the WAL, and on the disk as it grows.
+//! Disk usage of the database and its WAL, and how far the database may grow.
 
 use super::files::{checkpoint, mark, wal};
 use super::run::fault::Fault;
@@ -6,10 +6,7 @@ use super::state_machine::{StateMachine, Wal};
 use crate::os;
 
 impl StateMachine {
-    /// How much the WAL holds.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Returns the WAL's size.
     pub fn wal(&mut self) -> Result<Wal, Fault> {
         let counted = self.on_base(|writer| -> rusqlite::Result<Wal> {
             let (frames, copied) = checkpoint::count(writer)?;
@@ -21,10 +18,7 @@ impl StateMachine {
         counted.map_err(|error| Fault::of(&error))
     }
 
-    /// Bytes of pages that hold nothing: what is added goes there first.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Returns the total size of free pages, which SQLite reuses before growing the file.
     pub fn spare_bytes(&mut self) -> Result<u64, Fault> {
         let pages = self.number("freelist_count").map_err(|error| Fault::of(&error))?;
         let page = self.number("page_size").map_err(|error| Fault::of(&error))?;
@@ -38,18 +32,16 @@ impl StateMachine {
         self.on_base(asked).map(u64::from)
     }
 
-    /// Gives back the room of a WAL that a checkpoint has copied to its end.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Truncates a fully checkpointed WAL to free disk space.
     pub fn shrink_wal(&mut self) -> Result<(), Fault> {
         let shrunk = self.on_base(checkpoint::shrink);
         shrunk.map_err(|error| Fault::of(&error))
     }
 
-    /// How large the database may become on this disk: with what is not in the main file yet, half
-    /// of what is free beyond `free_bytes_min`, for whatever is added is written to the WAL first;
-    /// and a little of that too, since deleting may add some pages. `None` if unknown.
+    /// Returns the size that the database may grow to on this disk, or `None` if unknown.
+    ///
+    /// After pending growth, it may use half of the free space above `free_bytes_min`, because new
+    /// data goes to the WAL first. It also gets some of that reserve, as deletes can add pages.
     pub fn bytes_max(&mut self, free_bytes_min: u64) -> Option<u64> {
         let free = os::free_bytes(self.marked.folder()).ok()?;
         let (bytes, main) = self.sizes()?;

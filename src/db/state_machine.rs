@@ -1,8 +1,7 @@
-//! The state machine: one database, moved from entry to entry.
+//! The state machine, which applies log entries to the database. The writer thread owns it.
 //!
-//! It joins the two halves of this folder: the applier, which runs SQL, and the mark, which says
-//! what the files stand for. The writer thread owns it. It must never let an entry be applied
-//! while a mark on the disk would have it undone by a crash.
+//! It coordinates SQL execution with the mark, which records the durable state. It must never apply
+//! an entry while that could invalidate the mark on disk.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -32,51 +31,47 @@ use crate::os;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
-/// How long the last checkpoint of a database that is being replaced waits for its readers:
-/// without it the undo point keeps a WAL beside it, and with more of it writes would stand still.
+/// How long the checkpoint before a replacement waits for readers. If it cannot finish, the undo
+/// point keeps its WAL. A longer wait would stall writes.
 const UNDO_PATIENCE: Duration = Duration::from_millis(50);
 
-/// What a state machine is opened with.
+/// Options for opening a state machine.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Where the database file and its mark are.
     pub directory: PathBuf,
-    /// Read connections at the most; 0 means no limit.
+    /// Maximum number of read connections. 0 means no limit.
     pub readers_max: usize,
-    /// What ends the oldest backup.
+    /// Limits at which the oldest backup is aborted.
     pub backup_limits: Limits,
 }
 
-/// How much the WAL holds.
+/// The size of the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wal {
-    /// Bytes in use: it grows until it can start over.
+    /// Bytes in use. This grows until the WAL restarts.
     pub bytes: u64,
-    /// Of these, bytes that the main file does not hold.
+    /// Bytes not yet copied into the main file.
     pub to_copy: u64,
 }
 
-/// One database and what it stands for.
+/// A database and its position in the log.
 pub struct StateMachine {
-    /// The database itself.
+    /// The committed database.
     pub(super) base: Arc<Mutex<Base>>,
-    /// Where SQL runs, once there is any to run.
+    /// The draft in which SQL runs, created on demand.
     pub(super) drafting: Option<Drafting>,
     pub(super) marked: Marked,
     pub(super) standing: Standing,
     pub(super) readers: Arc<Readers>,
     pins: Pins,
     pub(super) interrupter: Interrupter,
-    /// A checkpoint failed when it may have been finished but for the mark: that is to be looked
-    /// into before anything is applied.
+    /// Set after a failed checkpoint, whose mark may have to be written before the next entry.
     owes_checkpoint: bool,
 }
 
 impl StateMachine {
-    /// Recovers the database as its mark says and opens it, or makes an empty one.
-    ///
-    /// # Errors
-    /// A sentence for the one who starts the node.
+    /// Recovers and opens the database, or creates an empty one.
     pub fn open(options: &Options) -> Result<Self, OpenError> {
         durable::create_folder(&options.directory).map_err(RecoveryError::Files)?;
         let marked = recovery::recover(&options.directory)?;
@@ -101,23 +96,23 @@ impl StateMachine {
         })
     }
 
-    /// Runs batches and commits them: all, or those before one that met a fault.
+    /// Runs and commits SQL entries in order, up to the first one that hits a fault.
     ///
     /// # Errors
-    /// This node's own trouble, met in the first of them; nothing of it is left.
+    /// A local fault before any entry was committed. Nothing has changed.
     ///
     /// # Panics
-    /// When they do not follow the entry applied last: what lies between would be lost.
+    /// If the entries do not directly follow the last applied one, because a gap would lose data.
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         for (task, place) in tasks.iter().zip(1..) {
             self.expect(task.id, place);
         }
         self.pay_checkpoint()?;
         let applied = self.level_drafting()?.applier().apply(tasks);
-        // What a part of a request has done goes with the draft.
+        // Dropping the draft discards a partly executed request.
         let applied = applied.inspect_err(|_| self.drop_draft())?;
         self.write_draft()?;
-        // A checkpoint or a backup may come next: what is committed is what they stand for.
+        // Update the standing now, because a checkpoint or backup may come next.
         let last = applied.len().checked_sub(1).and_then(|at| tasks.get(at));
         if let (Some(task), Some(last)) = (last, applied.last()) {
             self.standing.settings.foreign_keys = last.foreign_keys;
@@ -128,10 +123,7 @@ impl StateMachine {
         Ok(applied)
     }
 
-    /// Runs the SQL text in a file: all of it or nothing.
-    ///
-    /// # Errors
-    /// This node's own trouble; nothing is answered.
+    /// Runs the SQL script in a file atomically.
     ///
     /// # Panics
     /// As for [`Self::apply`].
@@ -149,20 +141,17 @@ impl StateMachine {
         Ok(outcome)
     }
 
-    /// Whether the database holds nothing at all: no table, no view.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Whether the schema is empty.
     pub fn is_empty(&mut self) -> Result<bool, Fault> {
         let sql = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
         let empty = self.on_base(|writer| writer.query_row(sql, [], |row| row.get(0)));
         empty.map_err(|error| Fault::of(&error))
     }
 
-    /// Makes the file the database. The inner error is a result: every node would find it so.
+    /// Replaces the database with `file`. The inner error means that every node rejects the file.
     ///
     /// # Errors
-    /// This node's own trouble; the old database is in place.
+    /// A local fault. The old database is still in place, unless the fault needs a restart.
     ///
     /// # Panics
     /// As for [`Self::apply`].
@@ -176,7 +165,7 @@ impl StateMachine {
         self.pay_checkpoint()?;
         let before = self.standing.clone();
         self.advance(id, Some(stamp), true);
-        // All nodes have the very same file.
+        // All nodes now have identical files, so a new chain can start.
         self.standing.chain = Some(Chain::begun_by(id).0);
         let after = std::mem::replace(&mut self.standing, before);
         let old = self.run_checkpoint(UNDO_PATIENCE)?;
@@ -192,12 +181,10 @@ impl StateMachine {
         Ok(Ok(()))
     }
 
-    /// Makes a copy of another node's database this node's own. The old one is not kept: what
-    /// it stood for is behind the new one.
+    /// Installs a copy of another node's database and deletes the outdated local one.
     ///
     /// # Errors
-    /// This node's own trouble. Unless it says that only a restart helps, the old database is in
-    /// place, and this may be tried again.
+    /// Unless the fault needs a restart, the old database is in place and the caller may retry.
     pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
         let path = replace::replace(&mut self.marked, None, file, standing.clone())
             .map_err(|error| error.fault())?;
@@ -205,11 +192,11 @@ impl StateMachine {
         self.switch_to(&path, standing)
     }
 
-    /// Goes on with another file, which the mark names by now.
+    /// Switches to the file that the mark now names.
     fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
         self.standing = standing;
         self.drafting = None;
-        // The old database is no longer what the mark names: only a restart can go on from here.
+        // The mark no longer names the old database, so a failure here needs a restart.
         let base = Base::open(path).map_err(|fault| Fault { needs_restart: true, ..fault })?;
         self.base = Arc::new(Mutex::new(base));
         self.readers.switch(path);
@@ -217,7 +204,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Passes over an entry that changes nothing.
+    /// Skips an entry that changes no data.
     ///
     /// # Panics
     /// As for [`Self::apply`].
@@ -226,21 +213,18 @@ impl StateMachine {
         self.advance(id, stamp, false);
     }
 
-    /// Notes the members as of the next entry.
+    /// Sets the membership as of the next entry.
     pub fn set_membership(&mut self, membership: String) {
         self.standing.membership = membership;
     }
 
-    /// Notes that the log holds what the database stands for: later marks ask nothing of it.
+    /// Records that the log has reached the database's position, so it needs no reset.
     pub fn note_log_begun(&mut self) {
         self.standing.begins_log = false;
     }
 
-    /// Folds the WAL into the main file, as far as readers allow, and marks how far. With
-    /// `patience` it waits that long for readers, so that the WAL can start over.
-    ///
-    /// # Errors
-    /// This node's own trouble; the mark on the disk is a true one.
+    /// Copies the WAL into the main file as far as readers allow, and updates the mark. Waits up to
+    /// `patience` for readers so that the WAL can restart. The mark stays valid on error.
     pub fn checkpoint(&mut self, patience: Duration) -> Result<Checkpoint, Fault> {
         self.run_checkpoint(patience)
     }
@@ -248,32 +232,26 @@ impl StateMachine {
     fn run_checkpoint(&mut self, patience: Duration) -> Result<Checkpoint, Fault> {
         let (marked, standing) = (&mut self.marked, &self.standing);
         let done = marked.checkpoint(os::lock(&self.base).connection(), standing, patience);
-        // Whatever failed, all may have been copied by then, and the mark does not say so.
+        // After any failure, the WAL may be fully copied without the mark recording it.
         self.owes_checkpoint = done.is_err();
         done.map_err(|error| error.fault())
     }
 
-    /// Opens the read transaction of a backup at exactly the entry applied last.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Opens a snapshot at the last applied entry.
     pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
         let connection = connection.to(&self.marked.database())?;
         let witness = self.witness()?;
         connection.pin(self.standing.applied, &self.pins).map(|pinned| pinned.witnessed(witness))
     }
 
-    /// The same for a look at the main file's pages, a few at a time.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Like `pin`, but for one slice of a corruption scan.
     pub fn pin_slice(&mut self, connection: Unpinned) -> Result<Slice, Fault> {
         let connection = connection.to(&self.marked.database())?;
         let witness = self.witness()?;
         Ok(Slice::new(connection.pin(self.standing.applied, &self.pins)?, witness))
     }
 
-    /// Knows the main file's pages as they are now.
+    /// Creates a checksum verifier for the current state of the main file.
     fn witness(&mut self) -> Result<Arc<Witness>, Fault> {
         let counted = self.on_base(|writer| checkpoint::count(writer));
         let (frames, copied) = counted.map_err(|error| Fault::of(&error))?;
@@ -281,19 +259,19 @@ impl StateMachine {
         Ok(Arc::new(Witness::new(self.marked.database(), frames, self.marked.sums().clone())))
     }
 
-    /// Whether somebody has copied a page, since this was last asked, that is not what it was.
+    /// Whether a copy has found a corrupt page since the last call.
     pub fn take_alarm(&self) -> bool {
         self.marked.sums().take_alarm()
     }
 
-    /// Keeps what is known of the main file's pages for the next start, and learns the rest where there
-    /// is little of it: a file that was loaded.
+    /// Saves the page checksums for the next start. For a small database, it first computes any
+    /// that are missing, as they are after a load.
     pub fn save_sums(&self) {
         if let State::Whole(_) = self.marked.mark().state {
             os::lock(&self.base).learn_sums(self.marked.sums(), &self.marked.mark().database);
         }
         if let Err(error) = self.marked.save_sums() {
-            log::warn!("the checksums of pages are not kept: {error}; they will be learned anew");
+            log::warn!("cannot save the page checksums: {error}; they will be recomputed");
         }
     }
 
@@ -302,15 +280,12 @@ impl StateMachine {
         self.standing.applied
     }
 
-    /// What the database stands for.
+    /// The database's position in the log.
     pub fn standing(&self) -> &Standing {
         &self.standing
     }
 
-    /// How the write connection works.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Returns the write connection's settings.
     pub fn pragmas(&mut self) -> Result<Pragmas, Fault> {
         let pragmas = self.on_base(|writer| connection::pragmas(writer));
         pragmas.map_err(|error| Fault::of(&error))
@@ -331,9 +306,9 @@ impl StateMachine {
         self.pins.clone()
     }
 
-    /// Ends the oldest backup if what it pins costs too much.
+    /// Aborts the oldest backup if it exceeds a limit.
     pub fn end_costly_backups(&self, wal_bytes: u64) {
-        // What cannot be asked is no reason to end anything.
+        // If free space is unknown, assume there is enough.
         let free_bytes = || os::free_bytes(self.marked.folder()).unwrap_or(u64::MAX);
         if self.pins.status().pinned > 0
             && let Some(breach) = self.pins.enforce(wal_bytes, free_bytes())
@@ -342,12 +317,12 @@ impl StateMachine {
         }
     }
 
-    /// Ends what the write connection is doing, for good.
+    /// Returns a handle that permanently interrupts the write connection.
     pub fn interrupter(&self) -> Interrupter {
         self.interrupter.clone()
     }
 
-    /// The connection to the database, between transactions.
+    /// Runs `work` on the committed database, between transactions.
     pub(super) fn on_base<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
         work(os::lock(&self.base).connection())
     }
@@ -362,7 +337,7 @@ impl StateMachine {
         paid.map_err(|error| error.fault())
     }
 
-    /// Entries are applied one behind the other, and none is passed over without a word.
+    /// Asserts that `id` is exactly `place` entries after the last applied one.
     pub(super) fn expect(&self, id: EntryId, place: u64) {
         let applied = self.standing.applied.index;
         assert!(
@@ -379,7 +354,7 @@ impl StateMachine {
             self.standing.changed_seed = stamp.map_or(0, |stamp| stamp.seed);
         }
         if let Some(stamp) = stamp {
-            // The leader's clock, which only a person sets back.
+            // Follow the leader's clock, which only an operator sets back.
             self.standing.clock = stamp.unix_milliseconds;
         }
     }
@@ -388,13 +363,13 @@ impl StateMachine {
 /// Why the database cannot be opened.
 #[derive(Debug)]
 pub enum OpenError {
-    /// What the files are is not what they should be.
+    /// Recovery of the files failed.
     Recovery(RecoveryError),
-    /// SQLite cannot open them.
+    /// SQLite cannot open the database.
     Fault {
         /// The database file.
         database: PathBuf,
-        /// Why.
+        /// The cause.
         fault: Fault,
     },
 }
@@ -406,8 +381,8 @@ impl std::fmt::Display for OpenError {
             Self::Fault { database, fault } if fault.kind == FaultKind::Damaged => write!(
                 f,
                 "{}: {fault}; restore a backup into an empty data directory, or, in a cluster, set \
-                 this node's data aside by quorlited forget and the data directory, and let it \
-                 join again by -join",
+                 this node's data aside with `quorlited forget DIR`, and let it \
+                 join again with -join",
                 database.display()
             ),
             Self::Fault { database, fault } => write!(f, "{}: {fault}", database.display()),
@@ -462,14 +437,13 @@ mod tests {
         if tasks.is_empty() { Ok(()) } else { machine.apply(&tasks).map(drop) }
     }
 
-    /// A checkpoint may come while the disk is full, and make room; what it marks must be exactly
-    /// what the files hold.
+    /// A checkpoint may run on a full disk to free space. Its mark must match the files exactly.
     #[test]
     fn a_checkpoint_amid_a_fault_does_not_have_entries_applied_twice() {
         let batches = [
             batch("CREATE TABLE t(a)"),
             batch("INSERT INTO t VALUES(1)"),
-            // Runs alone, so that what is before it has been committed when the last one fails.
+            // This runs alone, so earlier entries are committed when the last one fails.
             batch("PRAGMA user_version=7"),
             batch("INSERT INTO t VALUES(zeroblob(100000))"),
         ];

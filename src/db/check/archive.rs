@@ -1,20 +1,20 @@
-//! Recognises archives and packed files that must be unpacked before they can be loaded.
+//! Recognises archives and compressed files that the user must extract before loading.
 
 use std::fmt;
 
-/// Bytes of a file that tell.
+/// Number of leading bytes needed to recognise a format.
 pub(super) const HEAD_BYTES: usize = 512;
 
-/// A kind of archive or packed file that is not unpacked here.
+/// An unsupported archive or compression format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Archive {
-    /// Where its mark is,
+    /// Offset of the magic bytes.
     at: usize,
-    /// the mark,
+    /// The magic bytes.
     mark: &'static [u8],
-    /// its name with an article,
+    /// Completes the phrase "the file is ...".
     name: &'static str,
-    /// and what unpacks it.
+    /// The shell command that extracts it.
     command: &'static str,
 }
 
@@ -28,7 +28,7 @@ const ARCHIVES: &[Archive] = &[
 ];
 
 impl Archive {
-    /// What a file is that begins like this.
+    /// Detects the format from a file's first bytes.
     pub(super) fn of(head: &[u8]) -> Option<Archive> {
         let has = |archive: &&Archive| {
             head.get(archive.at..).is_some_and(|rest| rest.starts_with(archive.mark))
@@ -39,6 +39,6 @@ impl Archive {
 
 impl fmt::Display for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: unpack it with `{}`, and send what was in it", self.name, self.command)
+        write!(f, "{}: unpack it with `{}`, and send the extracted file", self.name, self.command)
     }
 }

@@ -1,7 +1,7 @@
-//! What a database file holds: the numbers of its header, its schema, and how many rows.
+//! Lists a database file's header fields, schema and row counts.
 //!
-//! The file may be hostile: it is opened as a stranger's, and its views and triggers do not run.
-//! The same queries, sent to a server, tell what is live, so that both lists can be compared.
+//! The file is untrusted, so its views and triggers do not run. The same queries can be sent to a
+//! server to compare the file with the live database.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -11,29 +11,28 @@ use super::load::{self, LoadError};
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
 
-/// Everything in a schema but SQLite's own tables and the shadow tables of virtual ones: type,
-/// name, table, and the CREATE text.
+/// Selects the schema, without SQLite's internal tables and shadow tables.
 pub const SCHEMA_SQL: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema \
      WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND tbl_name NOT IN \
      (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow') \
      ORDER BY name, type";
 
-/// What the header of a database says.
+/// The header fields of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Form {
-    /// Bytes of a page.
+    /// Page size in bytes.
     pub page_bytes: u32,
     /// Pages in the file.
     pub pages: u64,
     /// How text is stored, as `PRAGMA encoding` names it.
     pub encoding: &'static str,
-    /// Whether it is to be opened with a WAL.
+    /// Whether the database is in WAL mode.
     pub is_wal: bool,
     /// `PRAGMA user_version`.
     pub user_version: i32,
     /// `PRAGMA application_id`.
     pub application_id: i32,
-    /// The SQLite that wrote last, such as 3.51.3; `None` in a file without any content.
+    /// The last writer's SQLite version, such as 3.51.3. `None` in an empty database.
     pub sqlite_version: Option<String>,
 }
 
@@ -46,7 +45,7 @@ pub struct Element {
     pub name: String,
     /// The CREATE statement.
     pub sql: String,
-    /// Of a table; `None` for all else, and for a virtual table that cannot be read.
+    /// The row count. `None` for non-tables and unreadable virtual tables.
     pub rows: Option<u64>,
 }
 
@@ -55,10 +54,7 @@ pub fn count_sql(table: &str) -> String {
     format!("SELECT count(*) FROM main.{}", quote_name(table))
 }
 
-/// Reads the header of the database in a file.
-///
-/// # Errors
-/// What is wrong with it.
+/// Reads the header of a database file.
 pub fn form(path: &Path) -> Result<Form, LoadError> {
     let mut head = [0; HEADER_BYTES];
     let mut file = File::open(path).map_err(LoadError::Read)?;
@@ -84,10 +80,7 @@ pub fn form(path: &Path) -> Result<Form, LoadError> {
     })
 }
 
-/// Reads the schema of the database in a file that nobody writes to, and counts all rows.
-///
-/// # Errors
-/// What is wrong with the file.
+/// Reads a database file's schema and counts all rows. The file must not change meanwhile.
 pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     let connection = load::open_untrusted(path)?;
     let damaged = |error: rusqlite::Error| LoadError::Damaged(error.to_string());
@@ -103,7 +96,7 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
         let is_virtual = is_virtual(&element.sql);
         match count {
             Ok(count) => element.rows = u64::try_from(count).ok(),
-            // What it is made from may be missing; the file can be used all the same.
+            // Its module or content table may be missing. The file is still usable.
             Err(_) if is_virtual => {}
             Err(error) => return Err(damaged(error)),
         }

@@ -1,7 +1,7 @@
-//! Checks of an uploaded file, before anything is proposed: a bad file changes nothing anywhere.
+//! Validates an uploaded file before it is proposed, so a bad file changes nothing.
 //!
-//! What streams by is looked at in `upload`; here SQLite looks at the staged file, as a stranger:
-//! read-only, with nothing of the file's own schema trusted or run.
+//! `upload` checks the incoming stream. Here SQLite checks the staged file, read-only and without
+//! trusting its schema.
 
 use std::fmt::{self, Write as _};
 use std::io;
@@ -15,37 +15,37 @@ use super::soundness::{self, Depth};
 use crate::db::copies::dump::Module;
 use crate::db::run::authorizer;
 
-/// Instructions between two questions whether to go on: some milliseconds.
+/// SQLite instructions between cancellation checks: a few milliseconds of work.
 const CHECK_INSTRUCTIONS: i32 = 100_000;
 
-/// Why an uploaded file is not taken. All but the first two are the file's fault.
+/// Why an upload was rejected. All but the first three variants are defects of the file.
 #[derive(Debug)]
 pub enum LoadError {
-    /// The upload broke off, or this node's disk failed: nothing is said about the file.
+    /// The upload was interrupted or the local disk failed. The file may be valid.
     Read(io::Error),
-    /// The disk has no room for the file: free some and try again.
+    /// There is not enough disk space for the file.
     NoSpace {
         /// Bytes that are free.
         free: u64,
-        /// Bytes that must be.
+        /// Bytes required.
         needed: u64,
     },
     /// The check was stopped by its caller.
     Stopped,
-    /// A packed stream that ends too early.
+    /// The compressed stream is truncated.
     PackShort(Pack),
-    /// A packed stream that is damaged; the reason in words.
+    /// The compressed stream is corrupt, for the given reason.
     PackDamaged(Pack, String),
-    /// What has the database in it, or has packed it in a way that is not read here.
+    /// The file has an unsupported archive or compression format.
     Archive(Archive),
-    /// Text that is not in its own encoding.
+    /// The text is invalid in its detected encoding.
     Text(String),
     /// Neither a database nor gzip nor SQL text.
     Unknown {
-        /// Where the first byte is that no text has.
+        /// Offset of the first byte that is not valid text.
         at: u64,
     },
-    /// A database's header that cannot be; the field in words.
+    /// The database header has an invalid field, which the message names.
     Header(String),
     /// A database that ends within its header.
     HeaderShort {
@@ -54,27 +54,27 @@ pub enum LoadError {
     },
     /// A database with fewer bytes than its header promises.
     Short {
-        /// Pages promised.
+        /// Page count according to the header.
         pages: u32,
-        /// Bytes of each.
+        /// Page size in bytes.
         page_bytes: u32,
         /// The file's length.
         found: u64,
     },
-    /// A database of an old program that is not a number of whole pages.
+    /// The header has no page count, and the file is not a whole number of pages.
     Ragged {
-        /// Bytes of a page.
+        /// Page size in bytes.
         page_bytes: u32,
         /// The file's length.
         found: u64,
     },
-    /// It has a virtual table, of this name, that would show other rows on each node.
+    /// The named virtual table exposes the page layout, which can differ between nodes.
     OfPages(String),
-    /// SQLite found the database damaged; its words.
+    /// The database is corrupt, as the message describes.
     Damaged(String),
 }
 
-/// How an upload is packed.
+/// The compression format of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pack {
     /// RFC 1952.
@@ -92,12 +92,12 @@ impl fmt::Display for Pack {
     }
 }
 
-/// Looks at every page of a staged database, about a gigabyte a second from memory. `goes_on` is asked
-/// every few milliseconds. What is no damage, and may surprise whoever uses the database, comes back as
-/// sentences.
+/// Checks every page of a staged database, at about 1 GB/s if cached. Returns warnings about
+/// oddities that are not corruption.
 ///
 /// # Errors
-/// [`LoadError::Damaged`], or [`LoadError::Stopped`] as soon as `goes_on` says no.
+/// [`LoadError::Damaged`], or [`LoadError::Stopped`] once `goes_on` returns false. It is polled
+/// every few milliseconds.
 pub fn check(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
@@ -105,12 +105,8 @@ pub fn check(
     look(path, Depth::Pages, goes_on)
 }
 
-/// The same for a file that is to become a database here, and looks up each row in each index
-/// besides, which takes some ten times as long. A row that an index lacks cannot be deleted: SQLite
-/// calls the database damaged then.
-///
-/// # Errors
-/// As for [`check`].
+/// Like [`check`], but also verifies indexes, which takes about ten times as long. Use it before
+/// loading a file, because deleting a row that an index lacks fails as corruption.
 pub fn check_stranger(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
@@ -130,17 +126,14 @@ fn look(
     foreign.map_or(Ok(warnings), |table| Err(LoadError::OfPages(table)))
 }
 
-/// Checks that SQLite opens a database and understands its schema.
-///
-/// # Errors
-/// [`LoadError::Damaged`].
+/// Checks that SQLite can open a database and parse its schema.
 pub fn check_opens(path: &Path) -> Result<(), LoadError> {
     let connection = open_untrusted(path)?;
     Ok(connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?)
 }
 
-/// Opens a file that nobody else uses and that may be hostile. `immutable` keeps SQLite from
-/// making files beside it, and from asking for locks.
+/// Opens an untrusted file that no other connection uses. `immutable` keeps SQLite from taking
+/// locks and creating side files.
 pub fn open_untrusted(path: &Path) -> Result<Connection, LoadError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
         | OpenFlags::SQLITE_OPEN_URI
@@ -157,7 +150,7 @@ pub fn open_untrusted(path: &Path) -> Result<Connection, LoadError> {
     Ok(connection)
 }
 
-/// A virtual table that shows how pages lie in the file.
+/// Finds a virtual table that exposes the page layout.
 fn find_table_of_pages(connection: &Connection) -> rusqlite::Result<Option<String>> {
     let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
     let mut statement = connection.prepare(sql)?;
@@ -187,7 +180,7 @@ fn immutable_uri(path: &Path) -> String {
 }
 
 impl From<rusqlite::Error> for LoadError {
-    /// Tells the file's fault from this machine's.
+    /// Separates defects of the file from local failures.
     fn from(error: rusqlite::Error) -> Self {
         match error.sqlite_error_code() {
             Some(rusqlite::ErrorCode::OperationInterrupted) => Self::Stopped,
@@ -203,7 +196,7 @@ impl From<rusqlite::Error> for LoadError {
 }
 
 impl From<io::Error> for LoadError {
-    /// Takes the error of reading an upload apart.
+    /// Extracts the `LoadError` wrapped in an upload's read error, if any.
     fn from(error: io::Error) -> Self {
         match error.downcast::<Self>() {
             Ok(inner) => inner,
@@ -223,9 +216,9 @@ impl fmt::Display for LoadError {
             Self::PackShort(pack) => {
                 write!(f, "the file is cut short: its {pack} stream has no end")
             }
-            Self::PackDamaged(pack, how) => write!(f, "the file is damaged {pack}: {how}"),
+            Self::PackDamaged(pack, how) => write!(f, "the file is damaged {pack} data: {how}"),
             Self::Archive(archive) => write!(f, "the file is {archive}"),
-            Self::Text(how) => write!(f, "the file is no SQL text: {how}"),
+            Self::Text(how) => write!(f, "the file is not SQL text: {how}"),
             Self::Unknown { at } => write!(
                 f,
                 "the file is neither a SQLite database nor gzip nor SQL text: byte {at} is not \

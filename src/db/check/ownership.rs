@@ -1,40 +1,35 @@
-//! Whether each page of a database belongs to exactly one thing.
+//! Checks that each page of a database has exactly one owner.
 //!
-//! SQLite's integrity check asks this too, but where it comes upon a view or a virtual table
-//! before any other, it takes itself for the check of a single table and leaves it out (seen in
-//! 3.51.3). A file can then be called sound whose list of free pages has one that a table uses: the
-//! next row that is inserted destroys the table.
+//! SQLite's integrity check skips this if the first table it visits is a view or virtual table,
+//! because it then acts like a single-table check (seen in 3.51.3). It can thus accept a free list
+//! that contains a page in use. The next insert would destroy that page's table.
 //!
-//! The trees must have been found sound before: they are not judged here.
+//! The b-trees must already have passed the integrity check.
 
 use rusqlite::{Connection, OptionalExtension as _};
 
 use super::load::LoadError;
 
-/// Where the header has the number of bytes at the end of each page that SQLite leaves alone,
+/// Header offset of the number of reserved bytes per page (fileformat2.html, section 1.3).
 const RESERVED_AT: usize = 20;
 
-/// the first page of the list of free ones,
+/// Header offset of the first free-list trunk page.
 const FREE_AT: usize = 32;
 
-/// and with `auto_vacuum`, else 0, the last page that is a root (fileformat2.html, section 1.3).
+/// Header offset of the largest root page, which is 0 without `auto_vacuum`.
 const LAST_ROOT_AT: usize = 52;
 
 /// SQLite locks at this byte.
 const LOCK_BYTE: u32 = 1 << 30;
 
-/// Bytes that the map has for a page (fileformat2.html, section 1.8).
+/// Size of a pointer map entry (fileformat2.html, section 1.8).
 const MAP_ENTRY_BYTES: u32 = 5;
 
-/// Those of the root of a tree, which has no parent.
+/// The pointer map entry of a root page, which has no parent.
 const MAP_ROOT: [u8; MAP_ENTRY_BYTES as usize] = [1, 0, 0, 0, 0];
 
-/// Looks at what SQLite may have left out of its check, and at everything where that was not of the
-/// whole database. Reads every page once more.
-///
-/// # Errors
-/// [`LoadError::Damaged`], or [`LoadError::Stopped`] when the connection's progress handler says
-/// so.
+/// Checks page ownership if SQLite may have skipped it. This reads every page again. `was_whole`
+/// says whether the integrity check covered the whole database in one run.
 pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), LoadError> {
     let sql = "SELECT 1 FROM sqlite_schema WHERE rootpage = 0 AND type IN ('table', 'view')";
     if was_whole && connection.query_row(sql, [], |_| Ok(())).optional()?.is_none() {
@@ -55,12 +50,12 @@ pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), Load
     pages.check_all(&layout)
 }
 
-/// Goes through the list of free pages: each of its trunks has the number of the next, a count,
-/// and as many numbers of pages (fileformat2.html, section 1.5).
+/// Claims all pages on the free list. Each trunk page holds the next trunk's number, a count, and
+/// that many leaf page numbers (fileformat2.html, section 1.5).
 fn claim_free(connection: &Connection, head: &Page, pages: &mut Pages) -> Result<(), LoadError> {
     let mut trunk = head.word(FREE_AT);
     while trunk != 0 {
-        // One that comes again ends this, however the list goes.
+        // Claiming a page twice fails, so a cycle ends the loop.
         pages.claim(trunk)?;
         let page = Page::read(connection, trunk)?;
         for leaf in 0..page.word(4) as usize {
@@ -79,14 +74,14 @@ impl Page {
         connection.prepare_cached(sql)?.query_row([number], |row| row.get(0).map(Self))
     }
 
-    /// The number at a byte; 0 behind the end, where no page begins.
+    /// Reads a big-endian word. Out of range it returns 0, which is not a valid page number.
     fn word(&self, at: usize) -> u32 {
         let bytes = self.0.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
         bytes.map_or(0, u32::from_be_bytes)
     }
 }
 
-/// With `auto_vacuum` the header names the last root, and the map every root but the schema's.
+/// Checks the root pages of an `auto_vacuum` database against its header and pointer map.
 fn check_roots(connection: &Connection, head: &Page, layout: &Layout) -> Result<(), LoadError> {
     let sql = "SELECT rootpage FROM sqlite_schema WHERE rootpage > 1 ORDER BY rootpage";
     let mut statement = connection.prepare(sql)?;
@@ -105,11 +100,11 @@ fn check_roots(connection: &Connection, head: &Page, layout: &Layout) -> Result<
     Ok(())
 }
 
-/// Which pages may belong to nothing.
+/// Locates the reserved pages, which have no owner.
 struct Layout {
-    /// The one that holds the byte at which SQLite locks (fileformat2.html, section 1.2).
+    /// The lock-byte page (fileformat2.html, section 1.2).
     lock_page: u32,
-    /// With `auto_vacuum`: how many pages one page of the map is about, and itself.
+    /// With `auto_vacuum`, the distance between pointer map pages.
     map_stride: Option<u32>,
 }
 
@@ -123,7 +118,7 @@ impl Layout {
         }
     }
 
-    /// The page of the map that is about this one, or is this one.
+    /// Returns the pointer map page that covers `page`. A map page maps to itself.
     fn map_of(&self, page: u32) -> Option<u32> {
         let stride = self.map_stride?;
         let map = page.checked_sub(2)? / stride * stride + 2;
@@ -135,7 +130,7 @@ impl Layout {
     }
 }
 
-/// Which pages belong to something, a bit for each.
+/// A bitmap of the pages that have an owner.
 struct Pages {
     count: u32,
     claimed: Vec<u64>,
@@ -166,7 +161,7 @@ impl Pages {
         for page in 1..=self.count {
             match (layout.is_kept(page), self.is_claimed(page)) {
                 (true, true) => {
-                    return damaged(format!("page {page} is used, which it may not be"));
+                    return damaged(format!("page {page} is reserved but in use"));
                 }
                 (false, false) => return damaged(format!("page {page} is never used")),
                 _ => {}

@@ -1,7 +1,6 @@
-//! A rehearsal: a text is run as the server would run it, into a database made for that.
+//! Dry-runs a SQL script in a scratch database.
 //!
-//! What a text does to an empty database is known only by running it, so a dump is checked with
-//! the very code that loads one, and an error here is the sentence that the server would give.
+//! Only running a dump can verify it. This uses the server's load code, so the errors match.
 
 use std::fmt;
 use std::io::Read;
@@ -16,32 +15,28 @@ use crate::db::run::outcome::StatementResult;
 use crate::db::write::apply::Applier;
 use crate::os;
 
-/// Why a rehearsal did not come to its end.
+/// Why a dry run failed.
 #[derive(Debug)]
 pub enum RehearsalError {
-    /// The text is bad: the server's sentence, with the number of the statement.
+    /// The script is invalid. Holds the server's error message, with the statement number.
     Failed(String),
-    /// The text could not be read, or the scratch database not be written.
+    /// Reading the script or writing the scratch database failed.
     Fault(Fault),
 }
 
-/// The files that a rehearsal into `path` may make, for whoever has to remove them.
+/// Lists the files that a dry run at `path` may create, so the caller can remove them.
 pub fn files(path: &Path) -> [PathBuf; 4] {
     let mut journal = path.as_os_str().to_owned();
     journal.push("-journal");
     [path.to_owned(), wal::path_of(path), wal::shared_memory_of(path), PathBuf::from(journal)]
 }
 
-/// Runs a text into a new database at `path`, in one transaction. Afterwards nothing but that
-/// file is left, which has no WAL; it is never synced, and worth nothing when this fails.
-///
-/// # Errors
-/// See [`RehearsalError`].
+/// Runs a script in one transaction in a new database at `path`. Leaves a single unsynced file
+/// without a WAL. On error, discard the file.
 pub fn rehearse(source: &mut dyn Read, path: &Path) -> Result<(), RehearsalError> {
     let settings = WriterSettings::default();
     let mut applier = Applier::open(path, settings, Interrupter::default())?;
-    // All pages are new, so there is next to nothing to undo: the file is written once, and not
-    // a WAL of the same size beside it.
+    // All pages are new, so the journal stays tiny. A WAL would write everything twice.
     applier
         .unguarded(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))
         .map_err(|error| Fault::of(&error))?;

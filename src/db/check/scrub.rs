@@ -1,7 +1,7 @@
-//! Looking for pages that have changed though nobody wrote them, and for pages that make no sense.
+//! Scans the database for silently changed pages and structural corruption. Never writes.
 //!
-//! A slice is a short read transaction, pinned by the writer between two batches, in which some
-//! pages are read and compared with their checksums (`witness`). Nothing here writes.
+//! The scan works in slices. A slice is a short read transaction that the writer pins between
+//! batches. Its pages are compared with their checksums (see `witness`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,31 +14,30 @@ use crate::db::copies::snapshot::Snapshot;
 use crate::db::files::page_check::Witness;
 use crate::db::files::wal;
 
-/// Faults of one table that are named: more say nothing new.
+/// Maximum findings taken from one `quick_check` message.
 const FAULTS_MAX: usize = 20;
 
-/// Steps of SQLite's own check between two pauses: one step looks at about one page, so this is
-/// some milliseconds of work.
+/// Steps of SQLite's check between pauses. At about a page each, they take a few milliseconds.
 const STEPS_PER_PAUSE: i32 = 500;
 
-/// A check of a whole table rests this many times as long as it works.
+/// Ratio of sleep time to work time during a table check.
 const RESTS_PER_WORK: u32 = 3;
 
-/// Longest single rest: whoever stops the node waits for it.
+/// Maximum single pause, because shutdown has to wait for it.
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// Growth of the WAL at which the check of a table is given up: a checkpoint waits for it, and
-/// the table's pages are compared with their checksums anyway.
+/// WAL growth in bytes that aborts a table check, because the check blocks checkpoints. The table's
+/// page checksums are verified anyway.
 const WAL_GROWTH_MAX: u64 = 64 << 20;
 
-/// A read transaction in which some pages are looked at.
+/// A read transaction for checking part of the database.
 #[derive(Debug)]
 pub struct Slice {
     snapshot: Snapshot,
     witness: Arc<Witness>,
 }
 
-/// Something that is wrong with the database.
+/// A defect found in the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The page, where it is known.
@@ -49,25 +48,25 @@ pub struct Finding {
     pub what: String,
 }
 
-/// What came of reading some pages.
+/// The result of checking a range of pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Read {
     /// Pages read.
     pub pages: u32,
     /// Bytes read.
     pub bytes: u64,
-    /// Pages that are not what they were, or that cannot be read.
+    /// Pages that are unreadable or do not match their checksum.
     pub findings: Vec<Finding>,
-    /// The page to go on from; `None`: that was the last.
+    /// The page to resume at, or `None` at the end.
     pub next: Option<u32>,
 }
 
-/// What came of the check of one table.
+/// The result of checking one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Structure {
-    /// It was looked at.
+    /// The check ran and produced these findings.
     Checked(Vec<Finding>),
-    /// It was not, for this reason.
+    /// The check was skipped for this reason.
     Skipped(String),
 }
 
@@ -76,7 +75,7 @@ impl Slice {
         Self { snapshot, witness }
     }
 
-    /// Name of the database file that is looked at.
+    /// The name of the database file.
     pub fn database(&self) -> &str {
         self.witness.name()
     }
@@ -86,10 +85,8 @@ impl Slice {
         self.snapshot.pages()
     }
 
-    /// Reads pages from `first` on, about as many bytes as this, and compares them.
-    ///
-    /// # Errors
-    /// The limit that ended the transaction, or the system's: nothing is said of the database.
+    /// Verifies the checksums of about `bytes_max` bytes of pages, starting at `first`. An error
+    /// means that the check could not run, not that the database is damaged.
     pub fn read(&self, first: u32, bytes_max: u64) -> io::Result<Read> {
         let page_bytes = self.snapshot.page_bytes();
         let last = self.snapshot.pages();
@@ -117,10 +114,7 @@ impl Slice {
         Ok(Read { pages, bytes, findings, next: (behind <= last).then_some(behind) })
     }
 
-    /// The tables that have pages of their own.
-    ///
-    /// # Errors
-    /// As for [`Self::read`]. A schema that cannot be read is a finding.
+    /// Lists the non-virtual tables. An unreadable schema is returned as a finding.
     pub fn tables(&self) -> io::Result<Result<Vec<String>, Finding>> {
         self.snapshot.read(|connection| {
             let read = || -> rusqlite::Result<Vec<String>> {
@@ -136,11 +130,8 @@ impl Slice {
         })
     }
 
-    /// Has SQLite look at a table and its indexes (`PRAGMA quick_check`), with rests. `goes_on` is
-    /// asked in between.
-    ///
-    /// # Errors
-    /// As for [`Self::read`].
+    /// Runs a throttled `PRAGMA quick_check` on a table and its indexes. Polls `goes_on` after each
+    /// pause.
     pub fn check(
         &self,
         table: &str,
@@ -179,7 +170,7 @@ fn read_page<T>(
 }
 
 fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Finding>> {
-    // A name of digits is taken for a number of faults: then the whole database is looked at.
+    // SQLite reads an all-digit name as an error limit, and then checks the whole database.
     let sql = format!("PRAGMA main.quick_check('{}')", table.replace('\'', "''"));
     let mut statement = connection.prepare(&sql)?;
     let mut rows = statement.query([])?;
@@ -198,14 +189,14 @@ fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Fin
     Ok(findings)
 }
 
-/// The page in SQLite's words: "Tree 2 page 7: ..." or "... page 7 ...".
+/// Extracts the page number from a SQLite message such as "Tree 2 page 7: ...".
 fn page_named(line: &str) -> Option<u32> {
     let words: Vec<&str> = line.split([' ', ':']).collect();
     let named = words.windows(2).find(|pair| pair[0] == "page").map(|pair| pair[1]);
     named.and_then(|number| number.parse().ok())
 }
 
-/// What an error of a check says of the table.
+/// Classifies a check's error as damage or as a reason to skip the table.
 fn judge_error(table: &str, error: &rusqlite::Error) -> Structure {
     let what = error.to_string();
     match error.sqlite_error_code() {
@@ -213,7 +204,7 @@ fn judge_error(table: &str, error: &rusqlite::Error) -> Structure {
             Structure::Checked(vec![Finding { page: None, table: Some(table.to_owned()), what }])
         }
         Some(ErrorCode::OperationInterrupted) => {
-            Structure::Skipped("too much was written meanwhile, or the node stops".to_owned())
+            Structure::Skipped("too much was written meanwhile, or the node is stopping".to_owned())
         }
         _ => Structure::Skipped(what),
     }

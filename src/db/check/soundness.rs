@@ -1,18 +1,18 @@
-//! Whether the pages and indexes of a database are sound.
+//! Checks a database's pages and indexes for corruption.
 //!
-//! SQLite's integrity check says more than that: of rows that a constraint would refuse today, and of
-//! full-text indexes behind their content. It also stops where the schema needs what an application
-//! adds to SQLite, as a collation of its own. None of this is damage, and each is a warning here.
+//! SQLite's integrity check also reports constraint violations and stale full-text indexes. It
+//! fails if the schema needs an application's extension, such as a collation. These cases are not
+//! corruption and become warnings.
 
 use rusqlite::{Connection, ErrorCode};
 
 use super::load::LoadError;
 use super::ownership;
 
-/// Faults of a damaged file that are named, and warnings; a hundred more help nobody.
+/// Maximum number of errors, and of warnings, to report.
 const FINDINGS_MAX: usize = 3;
 
-/// What begins SQLite's messages about rows (SQLite: pragma.html, integrity_check).
+/// Prefixes of SQLite's messages about row content (SQLite: pragma.html, integrity_check).
 const OF_ROWS: &[&str] = &[
     "CHECK constraint failed in ",
     "In RTree ",
@@ -29,19 +29,19 @@ const OF_ROWS: &[&str] = &[
     "unable to validate the inverted index for ",
 ];
 
-/// What is said of an index that is sound, and whose number differs in the last digit.
+/// Part of the message for a valid index whose float differs in the last digit.
 const IMPRECISE: &str = " stores an imprecise floating-point value for row ";
 
-/// How closely a database is looked at.
+/// How thorough the check is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
     /// Each page (`PRAGMA quick_check`): about a gigabyte a second from memory.
     Pages,
-    /// Each row in each index besides (`PRAGMA integrity_check`): some ten times as long.
+    /// Also each index entry (`PRAGMA integrity_check`): about ten times slower.
     Indexes,
 }
 
-/// What SQLite said.
+/// The messages from the integrity check.
 #[derive(Default)]
 struct Findings {
     faults: Vec<String>,
@@ -51,7 +51,7 @@ struct Findings {
 impl Findings {
     fn add(&mut self, message: &str) {
         let list = if is_of_rows(message) { &mut self.warnings } else { &mut self.faults };
-        // A column is named for each of its rows.
+        // SQLite repeats a column's message for every affected row.
         if list.len() < FINDINGS_MAX && !list.iter().any(|said| said == message) {
             list.push(message.to_owned());
         }
@@ -64,10 +64,7 @@ pub(super) fn is_of_rows(message: &str) -> bool {
         || (message.starts_with("index ") && message.contains(IMPRECISE))
 }
 
-/// Looks at a whole database. What is no damage comes as sentences.
-///
-/// # Errors
-/// [`LoadError::Damaged`], or [`LoadError::Stopped`] when the connection's progress handler says so.
+/// Checks the whole database and returns warnings. Corruption yields [`LoadError::Damaged`].
 pub(super) fn check(connection: &Connection, depth: Depth) -> Result<Vec<String>, LoadError> {
     let mut found = Findings::default();
     let mut is_whole = true;
@@ -80,12 +77,12 @@ pub(super) fn check(connection: &Connection, depth: Depth) -> Result<Vec<String>
         Err(error) => return Err(error.into()),
     }
     if found.faults.is_empty() && !found.warnings.is_empty() && is_whole {
-        // The rows may have used up the number of messages. All trees were looked at before them.
+        // Row warnings may have used up the message limit. The b-trees were checked before them.
         ask(connection, depth, &i32::MAX.to_string(), &mut found)?;
     }
     if found.faults.is_empty() {
-        // Where SQLite comes upon a view before any table, it leaves out the list of free pages, which
-        // it looks at with the schema too. See `ownership`.
+        // SQLite skips the free list if it visits a view first. Checking `sqlite_schema` covers the
+        // free list. See `ownership`.
         ask(connection, depth, "sqlite_schema", &mut found)?;
     }
     if !found.faults.is_empty() {
@@ -95,7 +92,7 @@ pub(super) fn check(connection: &Connection, depth: Depth) -> Result<Vec<String>
     Ok(found.warnings)
 }
 
-/// Looks at one table after the other, as the schema has something that this program does not know.
+/// Checks tables one by one, for a schema that needs an unavailable extension.
 fn check_each(connection: &Connection, depth: Depth, found: &mut Findings) -> rusqlite::Result<()> {
     let sql = "SELECT name, rootpage > 0 FROM sqlite_schema WHERE type = 'table'";
     let mut statement = connection.prepare(sql)?;
@@ -112,7 +109,7 @@ fn check_each(connection: &Connection, depth: Depth, found: &mut Findings) -> ru
             Err(error) => return Err(error),
         }
     }
-    // Pages can be looked at without knowing the order of an index.
+    // The page check ignores index order, so any collation will do.
     connection.collation_needed(|connection, name| connection.create_collation(name, str::cmp))?;
     for table in unknown {
         match ask(connection, Depth::Pages, &quoted(table), found) {
@@ -123,7 +120,7 @@ fn check_each(connection: &Connection, depth: Depth, found: &mut Findings) -> ru
     Ok(())
 }
 
-/// Has SQLite check what `argument` says.
+/// Runs the check pragma. `argument` is a table name or a message limit.
 fn ask(
     connection: &Connection,
     depth: Depth,
@@ -148,7 +145,7 @@ fn ask(
     Ok(())
 }
 
-/// Whether a check failed for a function, a collation or a tokenizer that is not here.
+/// Whether the error indicates a missing function, collation or tokenizer.
 fn needs_an_application(error: &rusqlite::Error) -> bool {
     match error {
         rusqlite::Error::SqlInputError { .. } => true,

@@ -1,5 +1,4 @@
-//! The bytes of an uploaded file as they stream by: recognised, unpacked, and refused as soon as
-//! the header or the length rules them out.
+//! Detects an upload's format, decompresses it, and rejects a bad header or length early.
 //!
 //! Works in bounded memory: nothing is sized by a number in the file. It writes nothing and opens
 //! nothing; the caller stages what it reads here, and [`super::load::check`] looks at that.
@@ -18,29 +17,29 @@ use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::os;
 use crate::text::{self, Malformed, Utf8};
 
-/// Bytes by which gzip is recognised (RFC 1952, section 2.3.1).
+/// The gzip magic bytes (RFC 1952, section 2.3.1).
 pub const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// Bytes by which zstd is recognised (RFC 8878, section 3.1.1).
+/// The zstd magic bytes (RFC 8878, section 3.1.1).
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-/// The largest window of zstd, as a power of two, for which memory is spent: what level 19 takes.
+/// Base-2 logarithm of the largest zstd window accepted. Enough for level 19.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
-/// Packed bytes read from the source at a time.
+/// Buffer size for compressed input.
 const READ_BYTES: usize = 128 << 10;
 
-/// How often the free space is looked at: this much may be written in between.
+/// Bytes of output between checks of free disk space.
 const SPACE_CHECK_BYTES: u64 = 16 << 20;
 
-/// What an uploaded file is.
+/// The kind of an uploaded file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A SQLite database.
     Database,
     /// SQL text.
     Script,
-    /// Nothing at all.
+    /// An empty file.
     Empty,
 }
 
@@ -53,13 +52,13 @@ pub struct Room {
     pub reserve: u64,
 }
 
-/// An upload, unpacked: reading it yields the bytes to stage.
+/// A reader that yields an upload's decompressed bytes.
 ///
-/// A database is handed on as a WAL database, so that the staged file needs no change to become
-/// the node's. Errors of reading carry a [`LoadError`]: see [`LoadError::from`].
+/// It sets a database's header to WAL mode, so the staged file can be installed unchanged. Read
+/// errors wrap a [`LoadError`]: see [`LoadError::from`].
 pub struct Upload<'a> {
     source: Box<dyn Read + 'a>,
-    /// The source's own error, which a decoder would dress up as its own.
+    /// The source's error, kept separately to distinguish it from a decoder error.
     source_error: Arc<Mutex<Option<io::Error>>>,
     pack: Option<Pack>,
     kind: Kind,
@@ -73,10 +72,7 @@ pub struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// Reads the beginning of `source`, recognises it, and checks a database's header.
-    ///
-    /// # Errors
-    /// What the first bytes already rule out.
+    /// Reads the start of `source`, detects its format, and validates a database's header.
     pub fn new(source: impl Read + 'a, room: Room) -> Result<Self, LoadError> {
         let source_error = Arc::new(Mutex::new(None));
         let mut source = Noted { source, error: Arc::clone(&source_error) };
@@ -116,17 +112,17 @@ impl<'a> Upload<'a> {
         Ok(upload)
     }
 
-    /// What the file is.
+    /// The kind of file detected.
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Whether it is a database that is to be opened with a WAL.
+    /// Whether the upload was a database in WAL mode.
     pub fn is_wal(&self) -> bool {
         self.is_wal
     }
 
-    /// Whether it came packed.
+    /// Whether the upload was compressed.
     pub fn is_packed(&self) -> bool {
         self.pack.is_some()
     }
@@ -169,7 +165,7 @@ impl<'a> Upload<'a> {
         if self.handed_on >= self.room_check_at {
             self.check_room()?;
         }
-        // What follows the last page is room for more: it is read, and left out.
+        // Bytes after the last page are preallocated space. Read and discard them.
         let promised = self.header.and_then(|header| header.bytes()).unwrap_or(u64::MAX);
         let wanted = promised - self.handed_on;
         if wanted == 0 {
@@ -193,7 +189,7 @@ impl<'a> Upload<'a> {
         Ok(count)
     }
 
-    /// Tells a broken upload from a broken file.
+    /// Distinguishes a failed transfer from a corrupt file.
     fn explain(&self, error: io::Error) -> LoadError {
         let noted = os::lock(&self.source_error).take();
         if let Some(malformed) = error.get_ref().and_then(|inner| inner.downcast_ref::<Malformed>())
@@ -229,7 +225,7 @@ impl fmt::Debug for Upload<'_> {
     }
 }
 
-/// A reader that keeps its error aside.
+/// A reader that saves its error for later inspection.
 struct Noted<R> {
     source: R,
     error: Arc<Mutex<Option<io::Error>>>,
@@ -248,10 +244,10 @@ impl<R: Read> Read for Noted<R> {
     }
 }
 
-/// Whether bytes, in pieces, may be SQL text: UTF-8 without NUL.
+/// Checks incrementally that a stream is UTF-8 without NUL.
 #[derive(Default)]
 struct Text {
-    /// A character's bytes so far: 3 at most.
+    /// The bytes of an incomplete character, at most 3.
     partial: Vec<u8>,
     checked: u64,
 }
@@ -294,7 +290,7 @@ impl Text {
     }
 }
 
-/// Whether bytes may begin a SQLite file, plain or packed, rather than SQL text.
+/// Whether `start` begins a SQLite or compressed file rather than plain SQL.
 pub fn may_be_file(start: &[u8]) -> bool {
     start.starts_with(BEGINNING) || pack_of(start).is_some()
 }
@@ -307,7 +303,7 @@ fn pack_of(start: &[u8]) -> Option<Pack> {
     }
 }
 
-/// Why a file that begins like this cannot have this many bytes; `None` when it can.
+/// Returns an error if a length of `bytes` contradicts the database header in `start`.
 pub fn judge_length(start: &[u8], bytes: u64) -> Option<LoadError> {
     let header = Header::parse(start.first_chunk::<HEADER_BYTES>()?).ok()?;
     header.check_length(bytes).err()

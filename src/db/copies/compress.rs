@@ -1,8 +1,7 @@
-//! gzip around any stream, on as many threads as help.
+//! Parallel gzip compression of a stream.
 //!
-//! The stream is cut into blocks, each a gzip member of its own: members one after the other are
-//! one gzip file (RFC 1952, section 2.2), and blocks can be packed side by side. The order of the
-//! blocks is that of the stream, and a source that fails makes the packed stream fail.
+//! Each block is compressed independently as one gzip member. The members, concatenated in order,
+//! form one gzip file (RFC 1952, section 2.2). A source error fails the compressed stream.
 
 use std::io::{self, Read, Write as _};
 
@@ -13,22 +12,19 @@ use flate2::write::GzEncoder;
 use super::pipe::{Pipe, Sink};
 use crate::os;
 
-/// Bytes of a block. A member costs some thirty bytes and the loss of the 32 KiB window.
+/// Block size. Each member costs about 30 bytes and resets the 32 KiB window.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// Threads that pack. Two outrun a disk's worth of network and leave cores to the writer.
+/// Compression threads. Two keep up with disk and network and leave cores for the writer.
 const PACKERS: usize = 2;
 
-/// A block to pack, and where its packed bytes go.
+/// A block to compress and the channel for its result.
 struct Job {
     block: Vec<u8>,
     packed: Sender<io::Result<Vec<u8>>>,
 }
 
-/// Packs `source` at the fastest level.
-///
-/// # Errors
-/// The source's, if it fails at once; or the system's when it has no thread to give.
+/// Compresses `source` at the fastest level.
 pub fn compress(source: impl Read + Send + 'static) -> io::Result<Pipe> {
     let (jobs, queue) = bounded::<Job>(PACKERS);
     for number in 1..=PACKERS {
@@ -38,7 +34,7 @@ pub fn compress(source: impl Read + Send + 'static) -> io::Result<Pipe> {
     Pipe::start("gzip", move |sink| feed(source, &jobs, sink))
 }
 
-/// Reads blocks, has them packed, and hands them on in their order.
+/// Sends blocks to the compression threads and writes the results in order.
 fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Result<()> {
     let mut under_way = std::collections::VecDeque::new();
     let mut is_over = false;
@@ -68,7 +64,7 @@ fn pack_all(queue: &Receiver<Job>) {
     for job in queue {
         let mut encoder = GzEncoder::new(Vec::with_capacity(BLOCK_BYTES / 2), Compression::fast());
         let packed = encoder.write_all(&job.block).and_then(|()| encoder.finish());
-        // Nobody waits for it once the reader is gone.
+        // The send fails only if the reader is gone.
         drop(job.packed.send(packed));
     }
 }

@@ -1,8 +1,7 @@
-//! A snapshot as a file, made by SQLite's own backup API.
+//! Copies a snapshot to a file with SQLite's backup API.
 //!
-//! The connection that is copied from stands in a read transaction, so nothing that is written
-//! meanwhile makes the copy start over; it is taken in pieces only to be ended soon when it must.
-//! The copy is a database in rollback-journal mode: one file, which any program opens.
+//! The source holds a read transaction, so concurrent writes never restart the copy. It runs in
+//! steps only so that it can be cancelled. The result is a single file in rollback-journal mode.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read as _};
@@ -18,23 +17,19 @@ use crate::db::check::load;
 use crate::db::files::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::storage::durable;
 
-/// Read at a time.
 const READ_BYTES: usize = 256 << 10;
 
-/// Pages between two questions whether to go on: some milliseconds.
+/// Pages between cancellation checks: a few milliseconds of work.
 const PIECE_PAGES: i32 = 1024;
 
-/// SQLite's instructions between two such questions while it vacuums.
+/// SQLite instructions between cancellation checks during VACUUM.
 const VACUUM_INSTRUCTIONS: i32 = 100_000;
 
-/// How long a step is put off that finds the copy busy, which nobody else uses.
+/// Delay before retrying a busy step. This is unexpected, as the destination is private.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Copies `snapshot` into a new, private file. `goes_on` is asked every few milliseconds.
-///
-/// # Errors
-/// SQLite's or the system's, the limit that ended the snapshot, or that it was given up. A file that
-/// was begun is left to the caller.
+/// Copies `snapshot` into a new, private file. Polls `goes_on` every few milliseconds and cancels
+/// if it returns false. On error, the caller removes the partial file.
 pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool) -> io::Result<()> {
     let file = OpenOptions::new()
         .write(true)
@@ -63,8 +58,7 @@ pub fn copy(snapshot: &Snapshot, path: &Path, mut goes_on: impl FnMut() -> bool)
         .map_err(|error| durable::at(path, &error))
 }
 
-/// Whether each page of the copy is what it must be. The first one has a time and a version of its
-/// own.
+/// Verifies the copy's page checksums. Skips page 1, whose counters and version differ.
 fn compare(snapshot: &Snapshot, path: &Path, goes_on: &mut impl FnMut() -> bool) -> io::Result<()> {
     let mut copy = BufReader::with_capacity(READ_BYTES, File::open(path)?);
     let mut bytes = vec![0; snapshot.page_bytes() as usize];
@@ -79,7 +73,7 @@ fn compare(snapshot: &Snapshot, path: &Path, goes_on: &mut impl FnMut() -> bool)
     Ok(())
 }
 
-/// The copy is of no use until it is whole: it needs neither journal nor syncs.
+/// Opens the destination without journal or syncs, because a partial copy is useless anyway.
 fn open(path: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags)?;
@@ -87,10 +81,7 @@ fn open(path: &Path) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
-/// Writes a copy of a database without free pages and holes into a new file.
-///
-/// # Errors
-/// SQLite's, or that it was given up. A file that was begun is left to the caller.
+/// Writes a compacted copy of a database. On error, the caller removes the partial file.
 pub fn vacuum_into(
     from: &Path,
     to: &Path,

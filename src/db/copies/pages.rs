@@ -1,7 +1,7 @@
-//! The database file as a stream of bytes, read page by page from a snapshot.
+//! Streams a snapshot as a database file, without a temporary file or an extra thread.
 //!
-//! No temporary file, no thread, a few pages of memory: whoever sends the bytes pulls them. It
-//! must yield exactly [`Pages::length`] bytes or fail; an end before that would pass for a backup.
+//! The stream must yield exactly [`Pages::length`] bytes or fail. A silently truncated stream could
+//! be mistaken for a valid backup.
 
 use std::io::{self, Read};
 
@@ -11,7 +11,7 @@ use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 /// Bytes read at a time, while the snapshot is locked: some tens of microseconds of work.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// What the copy says of itself in its header.
+/// The journal mode written to the copy's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Journal {
     /// A WAL database, as the node's own file.
@@ -31,10 +31,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// Begins at the first page, which is read to see that it can be.
-    ///
-    /// # Errors
-    /// SQLite's, or the limit that ended the snapshot.
+    /// Creates the stream and reads the first chunk, so that errors show early.
     pub fn new(snapshot: Snapshot, journal: Journal) -> io::Result<Self> {
         let chunk = Vec::with_capacity(CHUNK_BYTES.max(snapshot.page_bytes() as usize));
         let mut pages = Self { snapshot, journal, next_page: 1, chunk, chunk_at: 0 };
@@ -52,7 +49,7 @@ impl Pages {
         &self.snapshot
     }
 
-    /// Reads the next chunk; none is left when it stays empty.
+    /// Reads the next chunk. The chunk is empty at the end of the database.
     fn fill(&mut self) -> io::Result<()> {
         let page_bytes = self.snapshot.page_bytes() as usize;
         let chunk_pages = u32::try_from((CHUNK_BYTES / page_bytes).max(1)).unwrap_or(1);

@@ -1,8 +1,7 @@
-//! A pipe from a thread that makes bytes to the one that sends them: bounded memory, reused
-//! chunks, and an end that is an end only when the maker said so.
+//! A bounded pipe of reusable chunks from a producer thread to a reader.
 //!
-//! A maker that fails makes the reading end fail, a reader that goes away stops the maker at its
-//! next chunk, and a maker that panics is no clean end either.
+//! The reader sees EOF only if the producer succeeds. A producer's error or panic becomes a read
+//! error. Dropping the reader stops the producer at its next chunk.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -11,16 +10,16 @@ use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 
 use crate::os;
 
-/// Bytes of a chunk: large against a system call, small against a node's memory.
+/// Chunk size: large enough to amortise system calls, small enough for any node's memory.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Chunks on the way: one is filled, one is sent, one waits.
+/// Queued chunks, in addition to the one being filled and the one being read.
 const CHUNKS_WAITING: usize = 1;
 
-/// How long a maker waits for its reader before it looks whether it should go on at all.
+/// How often a blocked producer checks for cancellation.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What goes through.
+/// A message from the producer.
 enum Piece {
     Chunk(Vec<u8>),
     Failed(io::Error),
@@ -37,7 +36,7 @@ pub struct Pipe {
     is_over: bool,
 }
 
-/// The making end, given to the maker's work.
+/// The writing end.
 #[derive(Debug)]
 pub(super) struct Sink {
     pieces: Sender<Piece>,
@@ -46,11 +45,7 @@ pub(super) struct Sink {
 }
 
 impl Pipe {
-    /// Starts `work` in a thread of this name and waits for its first chunk, so that what fails
-    /// at once fails here.
-    ///
-    /// # Errors
-    /// The work's, or the system's when it has no thread to give.
+    /// Runs `work` in a new thread. Waits for its first chunk, so early errors are returned here.
     pub(super) fn start(
         name: &str,
         work: impl FnOnce(&mut Sink) -> io::Result<()> + Send + 'static,
@@ -61,7 +56,7 @@ impl Pipe {
         os::spawn(name, move || {
             let result = work(&mut sink).and_then(|()| sink.hand_on());
             let last = result.map_or_else(Piece::Failed, |()| Piece::End);
-            // A reader that is gone needs no last word.
+            // The send fails only if the reader is gone.
             drop(sink.pieces.send(last));
         })?;
         let mut pipe = Self {
@@ -81,7 +76,7 @@ impl Pipe {
             Ok(Piece::Chunk(chunk)) => {
                 let empty = std::mem::replace(&mut self.chunk, chunk);
                 self.chunk_at = 0;
-                // One that a large value has stretched is not kept, nor one too many.
+                // Recycle the buffer, unless a large value has grown it or enough are queued.
                 if empty.capacity() <= 2 * CHUNK_BYTES {
                     drop(self.empties.try_send(empty));
                 }
@@ -110,15 +105,13 @@ impl Read for Pipe {
 }
 
 impl Sink {
-    /// The chunk being filled; [`Sink::turn`] hands it on once it is full.
+    /// The chunk being filled. [`Sink::turn`] sends it once it is full.
     pub(super) fn chunk(&mut self) -> &mut Vec<u8> {
         &mut self.chunk
     }
 
-    /// Hands the chunk on if it is full. While the reader is slow, `may_go_on` is asked.
-    ///
-    /// # Errors
-    /// `may_go_on`'s, or that the reader is gone.
+    /// Sends the chunk if it is full, polling `may_go_on` while blocked. Fails if `may_go_on` fails
+    /// or the reader is gone.
     pub(super) fn turn(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
         if self.chunk.len() < CHUNK_BYTES {
             return Ok(());
@@ -126,7 +119,7 @@ impl Sink {
         self.hand_on_while(may_go_on)
     }
 
-    /// Hands on what there is.
+    /// Sends the chunk even if it is not full.
     pub(super) fn hand_on(&mut self) -> io::Result<()> {
         self.hand_on_while(|| Ok(()))
     }

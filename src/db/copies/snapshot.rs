@@ -1,14 +1,11 @@
-//! A snapshot: a read transaction that stands at exactly one entry, from which everything that
-//! copies the database starts.
+//! Snapshots: read transactions pinned to one log entry. Every database copy starts from one.
 //!
-//! The writer opens it between two batches, which takes less than a millisecond, and goes on. It
-//! never holds up a write, but it pins the WAL, which cannot start over below it: so every
-//! snapshot is known to [`Pins`], which ends the oldest when a limit is reached. A copy that was
-//! ended fails; it must never look like a whole one.
+//! The writer opens a snapshot between batches in under a millisecond. A snapshot never blocks
+//! writes, but it keeps the WAL from restarting. [`Pins`] therefore tracks all snapshots and aborts
+//! the oldest at a limit. An aborted copy must fail and never look complete.
 //!
-//! A copy for another member of the cluster has no limit of time or of WAL bytes: it would begin
-//! anew, and never end on a slow link. Its sender gives it up when it makes no progress. Only a
-//! disk that is nearly full ends it here.
+//! A copy for another member has no age or WAL limit, because on a slow link it would restart
+//! forever. Its sender aborts it if it stalls. This module aborts it only for low disk space.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,28 +21,28 @@ use crate::db::run::fault::Fault;
 use crate::os;
 use crate::raft::EntryId;
 
-/// Page cache of a snapshot's connection: pages pass by once, so little is worth keeping.
+/// Page cache size of a snapshot. It is small because each page is read once.
 const CACHE_KIBIBYTES: i32 = 512;
 
-/// A WAL below this is no reason to end a copy when the disk is nearly full: ending it would free
-/// nothing to speak of, and a copy may be just what is wanted then.
+/// Low disk space aborts a copy only if the WAL is larger than this. Otherwise aborting would free
+/// little, just when a backup may be needed.
 pub const WAL_BYTES_WORTH_FREEING: u64 = 8 << 20;
 
-/// How much a snapshot may cost before it is ended, never a write.
+/// Limits at which a snapshot is aborted, so that writes can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of the WAL while anything is pinned.
+    /// Maximum WAL size while a snapshot is open.
     pub wal_bytes_max: u64,
-    /// Age of a pin.
+    /// Maximum age of a snapshot.
     pub age_max: Duration,
-    /// Bytes that stay free on the disk while anything is pinned.
+    /// Minimum free disk space while a snapshot is open.
     pub free_bytes_min: u64,
 }
 
-/// For whom a snapshot is.
+/// The use of a snapshot, which decides its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// Somebody outside of the cluster: all of [`Limits`] apply.
+    /// A backup: all of [`Limits`] apply.
     Backup,
     /// Another member: only [`Limits::free_bytes_min`] applies.
     Member,
@@ -58,11 +55,11 @@ pub enum Breach {
     WalBytes,
     /// The pin is older than [`Limits::age_max`].
     Age,
-    /// Less is free than [`Limits::free_bytes_min`].
+    /// Free disk space is below [`Limits::free_bytes_min`].
     FreeBytes,
 }
 
-/// What is pinned now, and what was ended so far.
+/// Statistics on open and aborted snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The limits in force.
@@ -89,7 +86,7 @@ pub struct Snapshot {
     at: EntryId,
     page_bytes: u32,
     pages: u32,
-    /// Knows what the pages must be, where anybody does.
+    /// Verifies page checksums, if set.
     witness: Option<Arc<Witness>>,
 }
 
@@ -111,10 +108,7 @@ struct Pin {
     connection: Mutex<Option<Connection>>,
 }
 
-/// Opens a connection that can become a snapshot, with the schema read, so that pinning is quick.
-///
-/// # Errors
-/// SQLite's.
+/// Opens a connection for a snapshot. Loads the schema now, so that pinning is fast.
 pub fn connect(database: &Path) -> Result<Unpinned, Fault> {
     let connection = open(database).map_err(|error| Fault::of(&error))?;
     Ok(Unpinned { connection, purpose: Purpose::Backup })
@@ -128,7 +122,7 @@ pub struct Unpinned {
 }
 
 impl Unpinned {
-    /// The same for a copy that another member is sent: it takes as long as it takes.
+    /// Marks the snapshot as a copy for another member, exempt from the age and WAL limits.
     #[must_use]
     pub fn for_member(self) -> Self {
         Self { purpose: Purpose::Member, ..self }
@@ -148,10 +142,7 @@ impl Unpinned {
         Ok(Self { purpose: self.purpose, ..connect(database)? })
     }
 
-    /// Pins what is committed, which is the state at `at`. Called by the writer between batches.
-    ///
-    /// # Errors
-    /// SQLite's; nothing is pinned then.
+    /// Pins the committed state, which must be that of `at`. The writer calls it between batches.
     pub fn pin(self, at: EntryId, pins: &Pins) -> Result<Snapshot, Fault> {
         Snapshot::begin(self, at, pins).map_err(|error| Fault::of(&error))
     }
@@ -193,15 +184,12 @@ impl Snapshot {
         self
     }
 
-    /// Fails for a page that is to be copied, and is not what it was.
-    ///
-    /// # Errors
-    /// See [`Witness::check`].
+    /// Fails if a page does not match its checksum. See [`Witness::check`].
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         self.witness.as_ref().map_or(Ok(()), |witness| witness.check(page, bytes))
     }
 
-    /// The entry after which the database is as seen here.
+    /// The last entry included in the snapshot.
     pub fn at(&self) -> EntryId {
         self.at
     }
@@ -248,10 +236,7 @@ impl Snapshot {
         }
     }
 
-    /// Whether the snapshot still may be used; asked between pieces of long work.
-    ///
-    /// # Errors
-    /// The sentence that says which limit ended it.
+    /// Fails if a limit has aborted the snapshot. Long operations call this periodically.
     pub(super) fn check(&self) -> io::Result<()> {
         let Some(breach) = self.pin.breach.get() else {
             return Ok(());
@@ -273,8 +258,8 @@ impl Pins {
         Self { shared: Arc::new(Shared { limits, ended: AtomicU64::new(0), open }) }
     }
 
-    /// Ends the oldest snapshot that a limit is reached for, and says which limit. Called by the
-    /// writer now and then; it never waits for a reader.
+    /// Aborts the oldest snapshot that exceeds a limit, and returns which limit. The writer calls
+    /// this periodically. It never waits for a reader.
     pub fn enforce(&self, wal_bytes: u64, free_bytes: u64) -> Option<Breach> {
         let open = self.lock();
         for pin in open.iter() {
@@ -286,7 +271,7 @@ impl Pins {
         let is_backup = |pin: &&Arc<Pin>| pin.purpose == Purpose::Backup;
         let oldest_backup = Some(oldest).filter(is_backup).or_else(|| live.find(is_backup));
         let (pin, breach) = if is_backup(&oldest) && wal_bytes > limits.wal_bytes_max {
-            // Behind a member's copy it would give nothing back.
+            // Aborting a backup frees no WAL space while an older member copy is open.
             (oldest, Breach::WalBytes)
         } else if let Some(backup) = oldest_backup
             && backup.since.elapsed() > limits.age_max
@@ -305,18 +290,18 @@ impl Pins {
         Some(breach)
     }
 
-    /// Whether a member is sent a copy: the WAL cannot start over until that ends.
+    /// Whether a copy is being sent to a member. The WAL cannot restart until it finishes.
     pub fn has_member_copy(&self) -> bool {
         let is_live = |pin: &Arc<Pin>| pin.breach.get().is_none();
         self.lock().iter().any(|pin| pin.purpose == Purpose::Member && is_live(pin))
     }
 
-    /// Bytes that stay free on the disk while anything is pinned.
+    /// Minimum free disk space while a snapshot is open.
     pub fn free_bytes_min(&self) -> u64 {
         self.shared.limits.free_bytes_min
     }
 
-    /// What is pinned now, and what was ended so far.
+    /// Returns statistics on open and aborted snapshots.
     pub fn status(&self) -> Status {
         let open = self.lock();
         Status {
@@ -333,8 +318,8 @@ impl Pins {
 }
 
 impl Pin {
-    /// Closes an ended snapshot whose owner is elsewhere, as in a write to a slow client. An owner
-    /// that is reading just now closes it itself.
+    /// Closes an aborted snapshot whose owner is not reading, for example while blocked on a slow
+    /// client. An owner that is reading closes it itself.
     fn release_if_ended(&self) {
         if self.breach.get().is_none() {
             return;

@@ -1,9 +1,8 @@
-//! A copy of a snapshot without free pages and holes (`VACUUM INTO`).
+//! Makes a compacted copy of a snapshot with `VACUUM INTO`.
 //!
-//! SQLite vacuums no connection that holds a transaction, and a snapshot is one. So the snapshot
-//! is first copied to a file, which takes about a second a gigabyte and then pins the WAL no
-//! longer, and the copy is vacuumed into a second one, which has lost its name by the time it is
-//! sent. Nothing is left behind; what a crash leaves ends with `.tmp`.
+//! SQLite cannot vacuum inside a transaction, so the snapshot is first copied to a file. That takes
+//! about a second per gigabyte and then releases the WAL. The copy is vacuumed into a second file,
+//! which is unlinked before it is sent. Files left by a crash end in `.tmp`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write as _};
@@ -16,25 +15,23 @@ use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 
-/// Copied at a time.
 const COPY_BYTES: usize = 256 << 10;
 
-/// A vacuumed copy; its file disappears with it.
+/// A vacuumed copy. Its file is deleted on drop.
 #[derive(Debug)]
 pub struct Vacuumed {
     file: File,
     bytes: u64,
 }
 
-/// A file that is removed when it is no longer needed, whatever happens.
+/// A file that is removed on drop.
 struct Scratch(PathBuf);
 
-/// Copies and vacuums `snapshot` in `folder`. `name` must be of this call alone; while the work is
-/// done, `goes_on` is asked every few milliseconds.
+/// Copies and vacuums `snapshot` in `folder`. `name` must be unique to this call. `goes_on` is
+/// polled every few milliseconds.
 ///
 /// # Errors
-/// `StorageFull` before any work, if there is no room for both copies and `reserve`; else what
-/// went wrong. The folder is as it was.
+/// `StorageFull` up front if both copies plus `reserve` do not fit. Errors leave no files.
 pub fn vacuum(
     snapshot: Snapshot,
     folder: &Path,

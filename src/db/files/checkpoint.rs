@@ -1,16 +1,16 @@
-//! Checkpoints: moving what the WAL holds into the main file, without ever losing track of what
-//! the files on the disk stand for.
+//! Checkpoints: copying the WAL into the main file while keeping the mark accurate.
 //!
-//! The writer runs one between two batches. The order of the steps is the whole point of this
-//! file; nothing here may run while a transaction is open.
+//! The writer runs a checkpoint between batches, never inside a transaction. Crash safety depends
+//! on this order:
 //!
-//! 1. note the WAL's frames and salts, and the entry up to which they are the database;
-//! 2. sync the WAL;
-//! 3. write the mark `Draining`: from here on the log may drop what is before that entry;
-//! 4. copy the WAL into the main file, as far as readers allow, and sync that; what is written is
-//!    noted page by page (`sums`);
-//! 5. if all was copied, write the mark `Whole`: the next transaction starts the WAL over, and its
-//!    unsynced frames could come back from a crash in any mixture.
+//! 1. Record the WAL's frame count and salts, and the last applied entry.
+//! 2. Sync the WAL.
+//! 3. Write the mark as `Draining`. The log may now drop everything before that entry.
+//! 4. Copy the WAL into the main file as far as readers allow, sync it, and update `sums`.
+//! 5. If everything was copied, write the mark as `Whole`.
+//!
+//! Step 5 is needed because the next transaction restarts the WAL. A crash could then leave any mix
+//! of old and unsynced frames.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,21 +31,20 @@ pub struct Marked {
     folder: PathBuf,
     mark: Mark,
     sums: Sums,
-    /// The folder was synced since the WAL was made.
+    /// Whether the folder has been synced since the WAL was created.
     has_synced_name: bool,
 }
 
-/// What a checkpoint has reached.
+/// The result of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The entry the files on the disk stand for: a crash now loses nothing up to it.
+    /// The last entry that is durable in the database files.
     pub compacted_to: EntryId,
-    /// Whether the WAL is copied to its end. If not, a reader needs an older state, and the next
-    /// checkpoint goes on.
+    /// Whether the whole WAL was copied. If a reader prevented that, the next checkpoint resumes.
     pub complete: bool,
-    /// Frames in the WAL when it began.
+    /// Frames in the WAL when the checkpoint began.
     pub frames: u32,
-    /// Frames of them that are copied.
+    /// Frames copied into the main file so far.
     pub copied: u32,
 }
 
@@ -54,15 +53,14 @@ pub struct Checkpoint {
 pub enum CheckpointError {
     /// A sync failed: the kernel may have dropped the pages. The process must end.
     Sync(io::Error),
-    /// SQLite failed, as on a full disk. The mark on the disk is a true one; try again later.
+    /// SQLite failed, for example on a full disk. The mark on disk is valid. Retry later.
     Database(rusqlite::Error),
     /// The WAL was copied, but the mark does not say so: no transaction may begin before a
     /// checkpoint has succeeded.
     Unmarked(io::Error),
-    /// Frames of the WAL are not what was written. The process must end: the next start makes the
-    /// WAL anew from the log.
+    /// WAL frames are corrupt. The process must exit. The next start rebuilds them from the log.
     Damaged(io::Error),
-    /// The mark could not be written, or a file not be looked at. Try again later.
+    /// Writing the mark or reading a file failed. Retry later.
     Files(io::Error),
 }
 
@@ -99,15 +97,12 @@ impl Marked {
         &self.folder
     }
 
-    /// Where the database file is.
+    /// The path of the database file.
     pub fn database(&self) -> PathBuf {
         self.mark.path(&self.folder)
     }
 
-    /// Replaces the mark on the disk.
-    ///
-    /// # Errors
-    /// Any step's; the mark in memory is then still the old one.
+    /// Replaces the mark on disk. On error, the mark in memory is unchanged.
     pub fn replace(&mut self, mark: Mark) -> io::Result<()> {
         mark.write(&self.folder)?;
         if mark.database != self.mark.database {
@@ -118,13 +113,12 @@ impl Marked {
         Ok(())
     }
 
-    /// Runs a checkpoint over all that the writer has committed, which is `standing`.
+    /// Checkpoints everything the writer has committed, which `standing` describes.
     ///
-    /// With `patience` zero it never waits. Otherwise it waits that long, at most, for readers of
-    /// older states, so that the WAL can start over in spite of readers that overlap.
+    /// Waits up to `patience` for older readers, so the WAL can restart even if reads overlap.
     ///
     /// # Errors
-    /// See the variants: one ends the process, one forbids transactions.
+    /// Some variants require the process to exit, and one forbids new transactions.
     pub fn checkpoint(
         &mut self,
         writer: &mut Connection,
@@ -139,15 +133,18 @@ impl Marked {
         let path = wal::path_of(&self.database());
         let header = wal::header(&path).map_err(CheckpointError::Files)?;
         let header = header.ok_or_else(|| {
-            CheckpointError::Files(io::Error::other(format!("{}: no good WAL", path.display())))
+            CheckpointError::Files(io::Error::other(format!(
+                "{}: missing or invalid WAL",
+                path.display()
+            )))
         })?;
         durable::sync_file(&path).map_err(CheckpointError::Sync)?;
         if !self.has_synced_name {
-            // Else a power cut could leave the mark that names this WAL, and not the WAL.
+            // Otherwise a power cut could keep the mark but lose the WAL that it refers to.
             durable::sync_folder_of(&path).map_err(CheckpointError::Sync)?;
             self.has_synced_name = true;
         }
-        // While the mark says nothing of these frames, a restart makes them anew from the log.
+        // Verify the frames before marking them, while a restart can still rebuild them.
         let written = wal::read_frames(&path, &header, copied, frames);
         let written = written.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => CheckpointError::Damaged(error),
@@ -159,7 +156,7 @@ impl Marked {
         let copied = copy(writer, patience);
         match copied {
             Ok(copied) if copied == frames => self.sums.learn(&written),
-            // Again: somebody may have read a page just before it was written.
+            // Forget them again: a reader may have checksummed a page just before it was written.
             Ok(_) | Err(_) => self.sums.forget(&written),
         }
         let copied = copied.map_err(CheckpointError::Database)?;
@@ -169,11 +166,8 @@ impl Marked {
         Ok(Checkpoint::at(standing, frames, copied))
     }
 
-    /// Writes the mark that a checkpoint owes if it copied everything before it failed. Until then
-    /// no transaction may begin: it would start the WAL over.
-    ///
-    /// # Errors
-    /// As for a checkpoint.
+    /// Writes the `Whole` mark if a failed checkpoint had already copied everything. No transaction
+    /// may begin before this succeeds, because it would restart the WAL.
     pub fn mark_if_copied(
         &mut self,
         writer: &Connection,
@@ -189,7 +183,7 @@ impl Marked {
     fn write_whole(&mut self, standing: &Standing) -> io::Result<()> {
         let stamp = Stamp::of(&self.database())?;
         self.write_state(standing, State::Whole(stamp))?;
-        // For whoever copies the disk of a node that was killed. Nothing else depends on it.
+        // Best effort: this lets a copy of a killed node's data directory pass recovery.
         self.sums.save_if_few(&self.folder).ok();
         Ok(())
     }
@@ -211,12 +205,12 @@ impl Checkpoint {
     }
 }
 
-/// Frames in the WAL and how many of them the main file holds; asks, and does nothing.
+/// Returns the number of WAL frames and how many are already copied. Changes nothing.
 pub fn count(connection: &Connection) -> rusqlite::Result<(u32, u32)> {
     run(connection, "PRAGMA main.wal_checkpoint(NOOP)")
 }
 
-/// Copies, with syncs, and returns how many frames the main file holds.
+/// Copies WAL frames with syncing on, and returns how many the main file holds.
 fn copy(writer: &mut Connection, patience: Duration) -> rusqlite::Result<u32> {
     writer.pragma_update(None, "synchronous", "NORMAL")?;
     let result = if patience.is_zero() {
@@ -245,7 +239,7 @@ pub(in crate::db) fn shrink(writer: &mut Connection) -> rusqlite::Result<()> {
 fn run(connection: &Connection, pragma: &str) -> rusqlite::Result<(u32, u32)> {
     let (frames, copied): (i64, i64) =
         connection.query_row(pragma, [], |row| Ok((row.get(1)?, row.get(2)?)))?;
-    // SQLite says -1 where there is no WAL.
+    // SQLite returns -1 if there is no WAL.
     Ok((u32::try_from(frames).unwrap_or(0), u32::try_from(copied).unwrap_or(0)))
 }
 
@@ -268,9 +262,9 @@ impl fmt::Display for CheckpointError {
             Self::Sync(error) => write!(f, "cannot sync the WAL: {error}"),
             Self::Database(error) => write!(f, "cannot checkpoint: {error}"),
             Self::Unmarked(error) => {
-                write!(f, "cannot mark a finished checkpoint: {error}")
+                write!(f, "cannot write the mark file after a checkpoint: {error}")
             }
-            Self::Damaged(error) => write!(f, "the WAL has changed by itself: {error}"),
+            Self::Damaged(error) => write!(f, "the WAL is corrupt: {error}"),
             Self::Files(error) => write!(f, "cannot checkpoint: {error}"),
         }
     }

@@ -1,6 +1,4 @@
-//! The first 100 bytes of a SQLite file: what they promise, and whether that can be true.
-//!
-//! Pure: bytes in, a header or a reason out. What the rest of a file holds is not judged here.
+//! Parses and validates the 100-byte header of a SQLite file. Does no I/O.
 
 use crate::db::check::load::LoadError;
 
@@ -17,28 +15,26 @@ const MAGIC: &[u8] = b"SQLite format 3\0";
 pub(in crate::db) enum Encoding {
     /// UTF-8.
     Utf8,
-    /// UTF-16, little-endian.
     Utf16Little,
-    /// UTF-16, big-endian.
     Utf16Big,
 }
 
-/// What a file's header promises.
+/// A parsed database header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) struct Header {
     /// Bytes of a page: a power of two from 512 to 65,536.
     pub page_bytes: u32,
-    /// Pages in the file; `None` when a program too old to keep this field wrote last.
+    /// Page count. `None` if the last writer was too old to maintain this field.
     pub pages: Option<u32>,
     /// How text is stored.
     pub encoding: Encoding,
-    /// Whether it is to be opened with a WAL.
+    /// Whether the database is in WAL mode.
     pub is_wal: bool,
     /// `PRAGMA user_version`.
     pub user_version: i32,
     /// `PRAGMA application_id`.
     pub application_id: i32,
-    /// The SQLite that wrote last, as 3051003 for 3.51.3; 0 in a file without any content.
+    /// The last writer's SQLite version, such as 3051003 for 3.51.3. 0 in an empty database.
     pub sqlite_version: u32,
 }
 
@@ -72,7 +68,7 @@ impl Header {
             return wrong(format!("its schema format is {}, not 1 to 4", word(bytes, 44)));
         }
         let encoding = match word(bytes, 56) {
-            // 0 stands in a database without any content.
+            // An empty database has 0 here.
             0 | 1 => Encoding::Utf8,
             2 => Encoding::Utf16Little,
             3 => Encoding::Utf16Big,
@@ -95,8 +91,8 @@ impl Header {
         self.pages.map(|pages| u64::from(pages) * u64::from(self.page_bytes))
     }
 
-    /// Judges the length of a whole file. There may be more than the header says: SQLite then leaves the
-    /// end alone, which is room for pages to come (SQLite: c3ref/c_fcntl_begin_atomic_write.html,
+    /// Checks that the file is not truncated. It may be longer than the header says, because SQLite
+    /// can preallocate space (SQLite: c3ref/c_fcntl_begin_atomic_write.html,
     /// `SQLITE_FCNTL_CHUNK_SIZE`).
     ///
     /// # Errors

@@ -1,11 +1,10 @@
-//! The mark: what the database file stands for.
+//! The mark: a small file that records which log entry the database files correspond to.
 //!
-//! The file `mark` beside the database is the only thing that says which file is the database, up
-//! to which entry it holds what was applied, and whether its WAL still counts. Whoever recovers
-//! believes it or stops: a mark that is damaged or gone is an error, never a guess. This file
+//! It is the only record of the current database file, the last entry applied to it, and whether
+//! its WAL is needed. If it is damaged or missing, recovery fails rather than guess. This module
 //! must not open a database.
 //!
-//! It is text: one JSON object on the first line, then its checksum. It is always replaced whole.
+//! The file holds one line of JSON and a checksum line. It is always replaced atomically.
 //!
 //! ```text
 //! {"version":1,"database":"database-1.sqlite",...,"state":{"whole":{...}}}
@@ -26,56 +25,54 @@ pub const NAME: &str = "mark";
 /// Version of the format; a higher one was written by a later program.
 const VERSION: u64 = 1;
 
-/// Longest mark that is read: a membership of a thousand nodes is a tenth of it.
+/// Maximum size of a mark. A membership of a thousand nodes needs a tenth of this.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// Replicated settings that are no part of SQLite's file.
+/// Replicated settings that SQLite does not store in its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// `PRAGMA foreign_keys`.
     pub foreign_keys: bool,
 }
 
-/// What a database stands for: the state after one entry.
+/// A database's position in the log, and the replicated metadata at that position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     /// The last entry applied.
     pub applied: EntryId,
     /// The last entry that changed data; never after `applied`.
     pub changed: EntryId,
-    /// That entry's seed. Terms and indexes come again where a data directory is put back from a copy,
-    /// seeds do not. 0: a version that did not note it made the mark.
+    /// The seed of `changed`. Unlike terms and indexes, seeds do not repeat after a data directory
+    /// is restored from a copy. 0 if the mark has no such field.
     pub changed_seed: u64,
-    /// The latest stamp of an entry applied, milliseconds since 1970: time does not go back
-    /// behind it.
+    /// The last applied timestamp, in Unix milliseconds. It is the lower bound for new stamps.
     pub clock: i64,
-    /// The members as of `applied`: text of the layer above, not looked into here.
+    /// The membership as of `applied`. Opaque to this module.
     pub membership: String,
     /// The settings as of `applied`.
     pub settings: Settings,
-    /// The checksum of all changes of its pages since they began to be replicated; `None` while SQL is
-    /// run on every node.
+    /// The running checksum of replicated page changes. `None` while every node runs the SQL.
     pub chain: Option<u64>,
-    /// The database came from a leader, and the log on this disk may not reach as far: if it does
-    /// not hold `applied`, it is to begin anew behind it. False as soon as the log does.
+    /// Set when the database came from a leader. If the local log lacks `applied`, it must restart
+    /// after that entry. Cleared once the log has reached it.
     pub begins_log: bool,
 }
 
-/// Whether the WAL counts.
+/// Whether recovery needs the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The database is the main file and exactly the first frames of its WAL, which are synced.
     Draining {
-        /// Frames that count; at least 1.
+        /// Number of valid frames, at least 1.
         frames: u32,
         /// The salts in the WAL's header.
         salts: [u32; 2],
     },
-    /// The database is the main file alone. Its WAL, if there is one, does not count.
+    /// The main file holds the whole database. Recovery discards any WAL.
     Whole(Stamp),
 }
 
-/// By what a change of the main file by another program is noticed.
+/// File metadata used to detect that another program changed the main file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// The file's length.
@@ -84,32 +81,32 @@ pub struct Stamp {
     pub modified: i128,
 }
 
-/// The mark.
+/// The content of the mark file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// Name of the database file, in the mark's folder.
     pub database: String,
     /// Name of the database file before the last replacement, if it is kept.
     pub undo: Option<String>,
-    /// What the database stands for.
+    /// The database's position in the log.
     pub standing: Standing,
-    /// Where that is to be found.
+    /// Which files hold the data up to that position.
     pub state: State,
 }
 
-/// Why a mark cannot be had.
+/// Why the mark could not be read.
 #[derive(Debug)]
 pub enum MarkError {
-    /// The file cannot be read: a matter of the disk or of rights.
+    /// An I/O or permission error.
     Read(io::Error),
     /// The file is not there.
     Missing,
-    /// The file's bytes are not those that were written; the reason in words.
+    /// The file is corrupt, for the given reason.
     Damaged(String),
 }
 
 impl Standing {
-    /// As another node takes it, with a copy of the database.
+    /// Serializes the standing, to send with a database copy to another node.
     pub fn encode(&self) -> Vec<u8> {
         json!({
             "applied": entry_to_json(self.applied),
@@ -124,7 +121,7 @@ impl Standing {
         .into_bytes()
     }
 
-    /// Reads what [`Standing::encode`] gave; `None` when it is something else.
+    /// Parses the output of [`Standing::encode`]. Returns `None` for invalid input.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         Self::from_json(&serde_json::from_slice(bytes).ok()?)
     }
@@ -138,17 +135,14 @@ impl Standing {
             membership: value["membership"].as_str()?.to_owned(),
             settings: Settings { foreign_keys: value["settings"]["foreign_keys"].as_bool()? },
             chain: value["chain"].as_u64(),
-            // Marks from before there were other nodes do not say.
+            // Older marks and the output of `encode` lack this field.
             begins_log: value.get("begins_log").map_or(Some(false), Value::as_bool)?,
         })
     }
 }
 
 impl Stamp {
-    /// Looks at a file without opening it: closing it would drop SQLite's locks on it.
-    ///
-    /// # Errors
-    /// The system's, with `path` in it.
+    /// Stats a file without opening it, because closing it would drop SQLite's POSIX locks.
     pub fn of(path: &Path) -> io::Result<Self> {
         let status = rustix::fs::stat(path).map_err(|error| durable::at(path, &error.into()))?;
         Ok(Self {
@@ -177,15 +171,12 @@ impl Mark {
         Self::from_text(&bytes).map_err(MarkError::Damaged)
     }
 
-    /// Replaces the mark of a folder: after a crash the old or the new one is there.
-    ///
-    /// # Errors
-    /// Any step's. Which of the two is there is then not known until it is written again.
+    /// Atomically replaces a folder's mark. A crash or error leaves either the old or the new one.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
         durable::replace(&folder.join(NAME), self.to_text().as_bytes())
     }
 
-    /// Where the database file is.
+    /// The path of the database file.
     pub fn path(&self, folder: &Path) -> PathBuf {
         folder.join(&self.database)
     }
@@ -228,7 +219,7 @@ impl Mark {
         let value: Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
         match value["version"].as_u64() {
             Some(VERSION) => {}
-            Some(later) => return Err(format!("version {later} is of a later program")),
+            Some(later) => return Err(format!("version {later} needs a newer Quorlite")),
             None => return Err("it has no version".to_owned()),
         }
         Self::from_json(&value).ok_or_else(|| "a field is missing".to_owned())
@@ -279,7 +270,7 @@ fn number_u32(value: &Value) -> Option<u32> {
     u32::try_from(value.as_u64()?).ok()
 }
 
-/// A name within the folder: the mark must not lead anywhere else.
+/// Accepts only a plain file name, so the mark cannot point outside its folder.
 fn file_name(value: &Value) -> Option<String> {
     let name = value.as_str()?;
     (!name.is_empty() && !name.contains('/') && name != "..").then(|| name.to_owned())

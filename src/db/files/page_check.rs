@@ -1,8 +1,7 @@
-//! What the main file's pages must be for whoever reads them in one read transaction.
+//! Verifies the pages read in one read transaction against the main file's checksums.
 //!
-//! Pages of which the WAL holds a version are left out: they will be compared once a checkpoint has
-//! written them. In a read transaction no checkpoint can write the others, so what differs was
-//! written by nobody.
+//! Pages with a version in the WAL are skipped until they are checkpointed. No checkpoint can write
+//! the other pages during the transaction, so a mismatch means corruption.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,14 +10,14 @@ use std::sync::OnceLock;
 use super::page_sums::{self, Sums, Verdict};
 use super::wal;
 
-/// Knows the pages of one database file, from the moment at which a read transaction was opened.
+/// A page verifier for one database file, as of the start of a read transaction.
 #[derive(Debug)]
 pub(in crate::db) struct Witness {
     path: PathBuf,
     name: String,
     /// Frames of the WAL that the main file may lack.
     frames: u32,
-    /// Pages that these hold a version of, in order.
+    /// The sorted page numbers in those frames.
     unsettled: OnceLock<Vec<u32>>,
     sums: Sums,
 }

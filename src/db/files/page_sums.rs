@@ -1,16 +1,15 @@
-//! A checksum of every page of the main file, by which a page is found that nobody wrote.
+//! Checksums of the main file's pages, used to detect silent corruption. SQLite keeps none.
 //!
-//! SQLite keeps no checksums of pages, and the main file changes only in checkpoints. Those tell
-//! here which pages they are about to write, and what they have written; whoever reads all pages
-//! now and then learns the rest, and compares. Nothing here reads the main file.
+//! Only checkpoints change the main file. They report pages before and after writing them. Scans
+//! fill in the other checksums and verify known ones. This module never reads the main file.
 //!
-//! Sums are kept in memory, four bytes a page. When the node stops, and after each checkpoint if they are
-//! few, they are written to the file `sums`, which counts only beside the very mark that it was written for: every checkpoint
-//! writes another mark before it touches the main file, so no crash can leave sums that are wrong.
+//! Checksums take four bytes of memory per page. They are saved to the file `sums` at shutdown, and
+//! after each checkpoint for a small database. That file is valid for one mark only. A checkpoint
+//! changes the mark before the main file, so a crash cannot leave wrong checksums.
 //!
 //! ```text
-//! {"version":1,"mark":123,"pages":2}      the CRC32C of the mark's file
-//! 8 bytes                                 a CRC32C a page, little-endian; 0 is not known
+//! {"version":1,"mark":123,"pages":2}      "mark" is the CRC32C of the mark file
+//! 8 bytes                                 one CRC32C per page, little-endian; 0 means unknown
 //! 4 bytes                                 the CRC32C of all of the above
 //! ```
 
@@ -35,41 +34,41 @@ const VERSION: u64 = 1;
 /// Longest first line.
 const LINE_BYTES_MAX: usize = 256;
 
-/// Sums that are written after each checkpoint: a megabyte, for a database of one gigabyte.
+/// Maximum checksums to save after every checkpoint: 1 MiB, for a 1 GiB database.
 const FEW: usize = 1 << 18;
 
-/// Pages that a node reads before it stops: a quarter of a gigabyte, less than a second for most disks.
+/// Maximum pages to read at shutdown: 256 MiB, under a second on most disks.
 const READ_MAX: u32 = 1 << 16;
 
 /// The sum of a page that was not seen yet.
 const UNKNOWN: u32 = 0;
 
-/// The sums of one database. Cheap to clone; every clone is the same.
+/// The page checksums of one database. Clones share their state.
 #[derive(Clone, Debug)]
 pub(in crate::db) struct Sums {
     shared: Arc<Mutex<Known>>,
-    /// Whether somebody has come upon a page that is not what it was.
+    /// Set when a copy finds a checksum mismatch.
     alarm: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
 struct Known {
-    /// Name of the database file: sums of another one count for nothing.
+    /// The name of the database file that the checksums belong to.
     database: String,
-    /// From page 1 on.
+    /// Indexed by page number minus one.
     sums: Vec<u32>,
-    /// The mark beside which they are on the disk as they are here.
+    /// Checksum of the mark that these were saved for. `None` if there are unsaved changes.
     saved_for: Option<u32>,
 }
 
-/// What is known of a page.
+/// The result of comparing a page with its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Verdict {
     /// It is as it was.
     Same,
-    /// It was not known; now it is.
+    /// The checksum was unknown and is now recorded.
     New,
-    /// It is not what was written or read last.
+    /// The page does not match.
     Changed,
 }
 
@@ -79,7 +78,7 @@ pub(in crate::db) fn sum(page: &[u8]) -> u32 {
 }
 
 impl Sums {
-    /// The sums that were saved for the mark as it is in `folder`; else nothing is known.
+    /// Loads the checksums saved for the current mark, or starts with none.
     pub(super) fn open(folder: &Path, database: &str) -> Self {
         let found = read(folder);
         let saved_for = found.as_ref().and_then(|_| sum_of_mark(folder));
@@ -88,7 +87,7 @@ impl Sums {
         Self { shared: Arc::new(Mutex::new(known)), alarm: Arc::default() }
     }
 
-    /// Somebody has come upon a page that is not what it was.
+    /// Reports a checksum mismatch.
     pub(super) fn raise_alarm(&self) {
         self.alarm.store(true, Ordering::Relaxed);
     }
@@ -98,7 +97,7 @@ impl Sums {
         self.alarm.load(Ordering::Relaxed) && self.alarm.swap(false, Ordering::Relaxed)
     }
 
-    /// Another file is the database.
+    /// Clears all checksums for a new database file.
     pub(super) fn begin(&self, database: &str) {
         let mut known = self.lock();
         database.clone_into(&mut known.database);
@@ -106,7 +105,7 @@ impl Sums {
         known.saved_for = None;
     }
 
-    /// A checkpoint is about to write these pages.
+    /// Invalidates the checksums of pages that a checkpoint is about to write.
     pub(super) fn forget(&self, frames: &Frames) {
         let mut known = self.lock();
         for (page, _) in &frames.pages {
@@ -117,7 +116,7 @@ impl Sums {
         known.saved_for = None;
     }
 
-    /// It has, and the main file has as many pages as the last of the frames said.
+    /// Records the checksums and page count after a complete checkpoint.
     pub(super) fn learn(&self, frames: &Frames) {
         let mut known = self.lock();
         let length = usize::try_from(frames.database_pages).unwrap_or(usize::MAX);
@@ -152,11 +151,8 @@ impl Sums {
         }
     }
 
-    /// Writes what is known beside the mark, which must name the main file alone. Called when
-    /// nothing will change any more.
-    ///
-    /// # Errors
-    /// The disk's; the sums are then learned anew.
+    /// Saves the checksums for the current mark, which must be `Whole`. If this fails, they are
+    /// recomputed later.
     pub(super) fn save(&self, folder: &Path) -> io::Result<()> {
         let mut known = self.lock();
         let mark = sum_of_mark(folder);
@@ -180,10 +176,7 @@ impl Sums {
         if pages > READ_MAX { Vec::new() } else { (1..=pages).filter(is_missing).collect() }
     }
 
-    /// The same while the database goes on changing, where it takes no time.
-    ///
-    /// # Errors
-    /// As above.
+    /// Calls `save` if there are few enough checksums not to delay writes.
     pub(super) fn save_if_few(&self, folder: &Path) -> io::Result<()> {
         let is_few = self.lock().sums.len() <= FEW;
         if is_few { self.save(folder) } else { Ok(()) }
@@ -205,8 +198,8 @@ fn sum_of_mark(folder: &Path) -> Option<u32> {
     fs::read(folder.join(mark::NAME)).ok().map(|bytes| crc32c::crc32c(&bytes))
 }
 
-/// The sums in the folder, if they are whole and those of its mark. They are no promise to
-/// anybody: what is wrong with them is no more than a reason to begin anew.
+/// Reads the saved checksums if they are intact and match the mark. They can be recomputed, so a
+/// bad file is not an error.
 fn read(folder: &Path) -> Option<Vec<u32>> {
     let bytes = fs::read(folder.join(NAME)).ok()?;
     let (content, check) = bytes.split_last_chunk::<4>()?;

@@ -1,8 +1,8 @@
-//! Start-up: from whatever a crash has left in the folder to a database at exactly one entry.
+//! Crash recovery: restores the database files to exactly the entry that the mark names.
 //!
-//! Runs before SQLite opens anything, and believes nothing but the mark. It removes what does not
-//! count (the WAL's index, frames behind those the mark names, leftovers of a crashed
-//! replacement) and refuses what cannot be explained. Running it twice gives what once gives.
+//! It runs before SQLite opens the database, trusts only the mark, and is idempotent. It removes
+//! the WAL index, unmarked WAL frames and leftovers of an interrupted replacement. Any other
+//! difference is an error.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -18,33 +18,33 @@ use super::page_sums::{self, Sums, Verdict};
 use super::wal;
 use crate::storage::durable;
 
-/// Beginning and ending of a database file's name; between them is a number that only grows.
+/// Prefix and suffix of a database file name. An increasing number goes between them.
 const NAME_BEFORE: &str = "database-";
 const NAME_AFTER: &str = ".sqlite";
 
-/// Bytes of the database a first start makes: one page with nothing in it.
+/// Size of a newly created database: one empty page.
 const EMPTY_BYTES: u64 = 4096;
 
-/// What an operator can do about a database that is not what it was.
+/// Advice for the operator when the database does not match its mark.
 const REMEDY: &str = "to use the file as it is, copy it elsewhere with sqlite3's .backup, start \
-     with an empty data directory and load the copy; in a cluster, set this node's data aside by \
-     quorlited forget and the data directory, and let it join again by -join";
+     with an empty data directory and load the copy; in a cluster, set this node's data aside with \
+     `quorlited forget DIR`, and let it join again with -join";
 
 /// Why a node cannot start from its database folder.
 #[derive(Debug)]
 pub enum RecoveryError {
-    /// The disk or its rights; start again once that is mended.
+    /// An I/O or permission error. Fix it and restart.
     Files(io::Error),
     /// SQLite could not make the first, empty database.
     Create(rusqlite::Error),
-    /// The mark is missing or damaged, so that nothing is known of the database.
+    /// The mark is missing or damaged, so the database's state is unknown.
     Mark {
         /// The folder it should be in.
         folder: PathBuf,
         /// What is wrong with it.
         error: MarkError,
     },
-    /// The files are not those that were written; the first sentence says how.
+    /// The database files do not match the mark.
     Changed {
         /// The database file.
         database: PathBuf,
@@ -53,7 +53,7 @@ pub enum RecoveryError {
     },
 }
 
-/// Makes the folder's database what its mark says, or makes a first, empty one.
+/// Restores the database to the state in its mark, or creates an empty one on first start.
 ///
 /// # Errors
 /// All but [`RecoveryError::Files`] and [`RecoveryError::Create`] need an operator.
@@ -79,7 +79,7 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
                 let how = describe_change(expected, stamp);
                 return Err(RecoveryError::Changed { database, how });
             }
-            // Whoever copies a data directory may leave the times of its files behind.
+            // Only the modification time differs, as after copying the data directory.
             remove(&wal::path_of(&database))?;
             mark.state = State::Whole(stamp);
             mark.write(folder).map_err(RecoveryError::Files)?;
@@ -96,10 +96,7 @@ pub fn next_name(current: &str) -> String {
     format!("{NAME_BEFORE}{}{NAME_AFTER}", number + 1)
 }
 
-/// Removes the files of databases that the mark does not name, and unfinished files.
-///
-/// # Errors
-/// The disk's.
+/// Removes temporary files and database files that the mark does not name.
 pub fn sweep(folder: &Path, mark: &Mark) -> Result<(), RecoveryError> {
     for name in names_in(folder)? {
         let keeps = |database: &str, endings: &[&str]| {
@@ -135,7 +132,7 @@ fn create(folder: &Path) -> Result<Mark, RecoveryError> {
     Ok(mark)
 }
 
-/// The one file SQLite is asked to make; closing it leaves one page and no WAL.
+/// Creates an empty database. Closing it leaves one page and no WAL.
 fn make_empty(path: &Path) -> rusqlite::Result<()> {
     let connection = Connection::open(path)?;
     connection.pragma_update(None, "page_size", 4096)?;
@@ -143,8 +140,8 @@ fn make_empty(path: &Path) -> rusqlite::Result<()> {
     connection.close().map_err(|(_, error)| error)
 }
 
-/// Whether the folder is as a first start leaves it until the mark is written: nothing in it was
-/// ever acknowledged to anyone.
+/// Whether the folder holds at most the leftovers of an interrupted first start, and therefore no
+/// acknowledged data.
 fn is_before_first_mark(folder: &Path) -> Result<bool, RecoveryError> {
     let first = next_name("");
     for name in names_in(folder)? {
@@ -181,7 +178,7 @@ fn cut_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), Recovery
     wal::cut(&path, &header, frames).map_err(RecoveryError::Files)
 }
 
-/// Whether the checksum of each page is known, and is that of the file.
+/// Whether every page of the file matches a saved checksum.
 fn is_as_summed(database: &Path, name: &str, sums: &Sums) -> Result<bool, RecoveryError> {
     let failed = |error: io::Error| RecoveryError::Files(durable::at(database, &error));
     let mut file = BufReader::new(File::open(database).map_err(failed)?);

@@ -1,9 +1,8 @@
-//! Replacing the whole database by another file, as one step that a crash cannot halve.
+//! Atomically replaces the database with another file.
 //!
-//! The new file gets a name of its own beside the old one and becomes the database when the mark
-//! that names it is written: until then it is a leftover that recovery sweeps away, from then on
-//! it is the database. The old file stays as the one undo point. Nothing here may write to a file
-//! that somebody reads: readers on the old database finish on it.
+//! The new file gets a new name and becomes the database when the mark is written. After an earlier
+//! crash, recovery removes it. The old file is kept as the single undo point. Files in use must not
+//! be modified, because running reads finish on the old database.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -18,14 +17,13 @@ use crate::db::run::fault::{Fault, FaultKind};
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 
-/// Where a database file's header says twice whether it is a WAL database
-/// (SQLite: fileformat2.html, section 1.3.3).
+/// Header offset of the two journal mode bytes (SQLite: fileformat2.html, section 1.3.3).
 pub const JOURNAL_BYTES_AT: usize = 18;
 
-/// What stands there in a WAL database.
+/// The journal mode bytes of a WAL database.
 pub const WAL_BYTES: [u8; 2] = [2, 2];
 
-/// What stands there in one without a WAL.
+/// The journal mode bytes of a rollback-journal database.
 pub const ROLLBACK_BYTES: [u8; 2] = [1, 1];
 
 /// Why a database was not replaced.
@@ -34,24 +32,22 @@ pub enum ReplaceError {
     /// The new file cannot be linked, copied or synced here, as on a full disk. The old database
     /// is in place; try again later.
     Files(io::Error),
-    /// The new file is not one that SQLite opens. The old database is in place, and every node
-    /// finds the same.
+    /// SQLite cannot open the new file, on any node. The old database is still in place.
     Unusable(LoadError),
     /// The mark could not be written: the next start decides which of the two is the database.
     /// The process must end.
     Mark(io::Error),
 }
 
-/// Makes `file` the database, standing for `standing`, and returns where it now is.
+/// Makes `file` the database at `standing`. Returns the new path, on which the caller must reopen
+/// the writer and readers.
 ///
-/// `old` is the checkpoint, just made, of the old database: it is what the undo point holds;
-/// without one the old database is not kept. Until
-/// the mark is written `file` is left where it is and as it is, so that after a crash the same
-/// entry can be applied again; after that it is the caller's to remove. It must lie in the same file system, closed.
-/// The caller opens writer and readers anew on the path returned.
+/// `old` is a fresh checkpoint of the old database, which becomes the undo point. Without it, the
+/// old database is deleted. `file` must be closed and on the same file system. It stays intact
+/// until the mark is written, so the entry can be replayed. The caller then removes it.
 ///
 /// # Errors
-/// See the variants: all but the last leave everything as it was.
+/// Every variant except `Mark` leaves the old database in place.
 pub fn replace(
     marked: &mut Marked,
     old: Option<&Checkpoint>,
@@ -93,11 +89,11 @@ pub fn replace(
     Ok(path)
 }
 
-/// Gives `file` a second name, or copies it where that cannot be, and makes it a WAL database.
+/// Hard-links or copies `file` to `path`, and puts the result in WAL mode.
 fn bring(file: &Path, path: &Path) -> io::Result<()> {
     durable::remove(path)?;
     let is_wal = journal_bytes(file)? == WAL_BYTES;
-    // A link shares its bytes with `file`, which must stay as it is: only a copy is written to.
+    // Changing the header needs a copy, because writing through a link would modify `file`.
     if !is_wal || fs::hard_link(file, path).is_err() {
         let copied = fs::copy(file, path).map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBodies, copied);
@@ -109,10 +105,7 @@ fn bring(file: &Path, path: &Path) -> io::Result<()> {
     durable::sync_folder_of(path)
 }
 
-/// Makes a WAL database, which is closed and without a WAL, one that any program opens: one file.
-///
-/// # Errors
-/// The system's, with the path in it.
+/// Switches a closed database that has no WAL file to rollback-journal mode.
 pub fn end_wal_mode(path: &Path) -> io::Result<()> {
     write_journal_bytes(path, ROLLBACK_BYTES)
 }
@@ -138,7 +131,7 @@ impl ReplaceError {
     pub(in crate::db) fn fault(&self) -> Fault {
         let of_files = |cause| Fault { message: self.to_string(), ..Fault::unwritable(cause) };
         match self {
-            // Whichever of the two is there is a true one until something is applied: try again.
+            // Both marks are valid until another entry is applied, so a retry is safe.
             Self::Mark(cause) if of_files(cause).kind == FaultKind::DiskFull => of_files(cause),
             Self::Mark(_) => Fault::final_trouble(self.to_string()),
             Self::Files(cause) => of_files(cause),
@@ -150,9 +143,9 @@ impl ReplaceError {
 impl fmt::Display for ReplaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Files(error) => write!(f, "cannot bring the new database: {error}"),
+            Self::Files(error) => write!(f, "cannot install the new database: {error}"),
             Self::Unusable(error) => write!(f, "cannot use the new database: {error}"),
-            Self::Mark(error) => write!(f, "cannot mark the new database: {error}"),
+            Self::Mark(error) => write!(f, "cannot write the new mark file: {error}"),
         }
     }
 }

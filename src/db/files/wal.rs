@@ -1,8 +1,7 @@
-//! SQLite's WAL as bytes: its header, its frames and their checksums.
+//! Reads, verifies and truncates SQLite WAL files.
 //!
-//! Recovery must know, before SQLite opens anything, that the frames the mark speaks of are there
-//! and good. This file reads, cuts and syncs WAL files; it must never open the database file,
-//! whose POSIX locks a closing descriptor would drop. The WAL carries no lock.
+//! Recovery must verify the marked frames before SQLite opens the database. This module must never
+//! open the database file, because closing it would drop its POSIX locks. The WAL has none.
 //!
 //! | offset | size | header (SQLite: fileformat2.html, section 4.1), big-endian   |
 //! |--------|------|--------------------------------------------------------------|
@@ -13,8 +12,8 @@
 //! | 16     | 8    | two salts                                                    |
 //! | 24     | 8    | checksum of the above                                        |
 //!
-//! A frame is 24 bytes and a page: page number, pages in the database after a commit (else 0), the
-//! two salts, and the checksum over everything from the header on.
+//! A frame is a 24-byte header and a page. The header holds the page number, the page count after a
+//! commit (else 0), the two salts, and the running checksum from the start of the WAL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -31,21 +30,21 @@ const HEADER_BYTES: usize = 32;
 /// Bytes before the page in each frame.
 pub(in crate::db) const FRAME_HEADER_BYTES: usize = 24;
 
-/// Where a frame has its checksum.
+/// Offset of the checksum in a frame.
 const SUM_AT: usize = 16;
 
-/// How a WAL begins; the lowest bit says in which byte order its checksums are made.
+/// The WAL magic number. Its lowest bit selects the byte order of checksums.
 const MAGIC: u32 = 0x377f_0682;
 
-/// Read at a time: large enough that the system reads ahead, small beside a node's memory.
+/// Read buffer size: large enough to trigger read-ahead, small enough for any node.
 const READ_BYTES: usize = 256 << 10;
 
-/// What a WAL's header says.
+/// A parsed WAL header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Bytes of a page.
+    /// Page size in bytes.
     pub page_bytes: u32,
-    /// Changed whenever the WAL starts over; frames with other salts do not count.
+    /// Values that change on each WAL restart. Frames with other salts are invalid.
     pub salts: [u32; 2],
     big_endian: bool,
     sum: [u32; 2],
@@ -56,15 +55,12 @@ pub fn path_of(database: &Path) -> PathBuf {
     with_ending(database, "-wal")
 }
 
-/// Where SQLite keeps the index of that WAL.
+/// The path of a database's WAL index.
 pub fn shared_memory_of(database: &Path) -> PathBuf {
     with_ending(database, "-shm")
 }
 
-/// Reads the header; `None` when the file is missing or its header is not a good one.
-///
-/// # Errors
-/// The system's, with `path` in it.
+/// Reads the header. Returns `None` if the file is missing or the header is invalid.
 pub fn header(path: &Path) -> io::Result<Option<Header>> {
     let mut bytes = [0; HEADER_BYTES];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut bytes));
@@ -79,10 +75,7 @@ pub fn header(path: &Path) -> io::Result<Option<Header>> {
     }
 }
 
-/// Counts the good frames at the beginning, `frames_max` at most, that end with a commit.
-///
-/// # Errors
-/// The system's, with `path` in it.
+/// Counts the leading valid frames up to the last commit within `frames_max`.
 pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::Result<u32> {
     let count = || -> io::Result<u32> {
         let mut walk = Walk::from(path, header, 0)?;
@@ -101,7 +94,7 @@ pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::R
     count().map_err(|error| durable::at(path, &error))
 }
 
-/// One frame after the other, each checked against those before it.
+/// Reads frames in order and verifies the running checksum.
 struct Walk<'h> {
     reader: BufReader<File>,
     header: &'h Header,
@@ -110,7 +103,7 @@ struct Walk<'h> {
 }
 
 impl<'h> Walk<'h> {
-    /// Begins at the frame of this number; the first is 0. The one before it counts as good.
+    /// Starts at the zero-based frame `number`, trusting the previous frame's checksum.
     fn from(path: &Path, header: &'h Header, number: u32) -> io::Result<Self> {
         let file = File::open(path)?;
         let mut sum = header.sum;
@@ -125,7 +118,7 @@ impl<'h> Walk<'h> {
         Ok(Self { reader, header, frame: vec![0; FRAME_HEADER_BYTES + page_bytes], sum })
     }
 
-    /// Reads the next frame; whether it is what was written, and of this WAL.
+    /// Reads the next frame and returns whether its checksum and salts are valid.
     fn next(&mut self) -> io::Result<bool> {
         self.reader.read_exact(&mut self.frame)?;
         let (frame, header) = (&self.frame, self.header);
@@ -135,12 +128,12 @@ impl<'h> Walk<'h> {
         Ok(salts == header.salts && self.sum == [word(frame, SUM_AT), word(frame, SUM_AT + 4)])
     }
 
-    /// The number of the page that it holds, from 1.
+    /// The current frame's 1-based page number.
     fn page(&self) -> u32 {
         word(&self.frame, 0)
     }
 
-    /// Pages of the database after a commit; 0: it is none.
+    /// The database's page count if this is a commit frame, otherwise 0.
     fn database_pages(&self) -> u32 {
         word(&self.frame, 4)
     }
@@ -150,19 +143,16 @@ impl<'h> Walk<'h> {
     }
 }
 
-/// What frames hold, page by page.
+/// A summary of a range of frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Frames {
     /// Each page that is among them, and the checksum ([`page_sums::sum`]) of its last version.
     pub(super) pages: Vec<(u32, u32)>,
-    /// Pages of the database after the last commit among them.
+    /// The database's page count after the last commit in the range.
     pub(super) database_pages: u32,
 }
 
-/// Reads frames from `from` (the first is 0) to before `to`, all of which were written.
-///
-/// # Errors
-/// The system's, with `path` in it; `InvalidData` when a frame is not what was written.
+/// Reads the zero-based frames `from..to`, which must exist. Corruption yields `InvalidData`.
 pub(super) fn read_frames(path: &Path, header: &Header, from: u32, to: u32) -> io::Result<Frames> {
     let read = || -> io::Result<Frames> {
         let mut walk = Walk::from(path, header, from)?;
@@ -183,10 +173,7 @@ pub(super) fn read_frames(path: &Path, header: &Header, from: u32, to: u32) -> i
     read().map_err(|error| durable::at(path, &error))
 }
 
-/// The pages of which the first `frames` frames hold a version, in order.
-///
-/// # Errors
-/// The system's, with `path` in it.
+/// Returns the sorted page numbers found in the first `frames` frames.
 pub(super) fn pages_in(path: &Path, page_bytes: u32, frames: u32) -> io::Result<Vec<u32>> {
     let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(page_bytes);
     let read = || -> io::Result<Vec<u32>> {
@@ -202,11 +189,7 @@ pub(super) fn pages_in(path: &Path, page_bytes: u32, frames: u32) -> io::Result<
     read().map_err(|error| durable::at(path, &error))
 }
 
-/// Cuts the file behind its first `frames` frames. The caller need not sync: cutting again after
-/// a crash gives the same.
-///
-/// # Errors
-/// The system's, with `path` in it.
+/// Truncates the WAL to `frames` frames. It needs no sync, as recovery repeats it after a crash.
 pub fn cut(path: &Path, header: &Header, frames: u32) -> io::Result<()> {
     OpenOptions::new()
         .write(true)
@@ -233,7 +216,7 @@ impl Header {
         })
     }
 
-    /// Where the frame with this number is; the first is 0.
+    /// The file offset of a zero-based frame.
     fn offset(&self, frame: u32) -> u64 {
         let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(self.page_bytes);
         HEADER_BYTES as u64 + u64::from(frame) * frame_bytes

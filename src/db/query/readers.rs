@@ -1,9 +1,8 @@
 //! The pool of read-only connections.
 //!
-//! A read never waits for the writer: it sees the last commit as of its first step. Each
-//! connection is lent to one thread at a time; what ends a query early is its `watch`, which
-//! SQLite's progress handler looks at, set once for each connection. Nothing here can change the
-//! file.
+//! A read never waits for the writer. It sees the last commit as of its first step. One thread at a
+//! time borrows a connection. Each connection has a `Watch`, which its progress handler polls to
+//! cancel queries.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,50 +26,49 @@ pub use super::reading::Reading;
 /// opened when they are needed, which takes about a quarter of a millisecond.
 const IDLE_MAX: usize = 16;
 
-/// Instructions between two looks at the clock: some 20 microseconds of work.
+/// Instructions between cancellation checks: about 20 microseconds of work.
 const PERIOD: i32 = 2_000;
 
-/// How long a query waits for a connection when all are lent: a burst passes, a siege is told to
-/// come again.
+/// Maximum wait for a free connection. Absorbs bursts, while sustained overload gets `Busy`.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Time between two looks, while one waits, at who could be ended for it.
+/// How often a waiting query looks for a stalled query to abort.
 const WAIT_LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// How long a client may let its query stand still while others wait for a connection.
+/// How long a slow client may stall its query while others wait for a connection.
 const STILL_MAX: Duration = Duration::from_secs(1);
 
-/// Connections beyond the limit for the node's own questions: to be watched in a crowd.
+/// Extra connections for internal queries, so monitoring works under load.
 const OWN_MAX: usize = 4;
 
-/// Tells whether the client that asked has left.
+/// A callback that returns true once the client has disconnected.
 pub type Gone = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// How a set of queries is run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QueryOptions {
-    /// All in one read transaction: they see the same data.
+    /// Whether all queries share one read transaction and so see the same data.
     pub transaction: bool,
     /// Columns are named `table.column`.
     pub qualify_columns: bool,
-    /// How long one statement may take, not counting the time its client takes.
+    /// Timeout per statement, excluding time spent waiting for the client.
     pub timeout: Option<Duration>,
-    /// Bytes of one statement's values, about; 0: no limit.
+    /// Approximate size limit for one statement's result. 0 means no limit.
     pub result_bytes_max: u64,
 }
 
 /// Why a set of queries has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// The client has left: nobody waits for an answer.
+    /// The client disconnected.
     Gone,
-    /// The queries held their view of the database too long; the client may ask again.
+    /// The queries held their read transaction too long. The client may retry.
     Expelled,
-    /// As many queries run as may, and have for a while; the client may ask again.
+    /// No connection became free in time. The client may retry.
     Busy,
     /// The node is shutting down.
     Stopped,
-    /// The file cannot be read: this node's own trouble.
+    /// This node cannot read its database.
     Fault(Fault),
 }
 
@@ -100,14 +98,14 @@ struct Shared {
     returned: Condvar,
     connections_max: usize,
     stopped: Arc<AtomicBool>,
-    /// What `PRAGMA foreign_keys` says: replicated state, which connections take over when lent.
+    /// The replicated `PRAGMA foreign_keys` value, applied to a connection when it is borrowed.
     foreign_keys: AtomicBool,
     epoch: Instant,
 }
 
 struct Pool {
     path: PathBuf,
-    /// Counts replacements of the file: a connection of an earlier one is not used again.
+    /// Incremented when the file is replaced. Connections of older generations are not reused.
     generation: u64,
     idle: Vec<Reader>,
     lent: usize,
@@ -115,8 +113,7 @@ struct Pool {
 }
 
 impl Readers {
-    /// A pool that opens `path` when it is first asked; at most `connections_max` connections
-    /// work at once (0: as many as ask), others wait their turn.
+    /// Creates a pool that opens up to `connections_max` connections on demand. 0 means no limit.
     pub fn new(path: &Path, connections_max: usize) -> Self {
         let (idle, watches) = (Vec::new(), Vec::new());
         let pool = Pool { path: path.to_owned(), generation: 0, idle, lent: 0, watches };
@@ -131,19 +128,12 @@ impl Readers {
         Self { shared }
     }
 
-    /// Borrows a connection for a set of queries. `gone` is asked now and then whether the client
-    /// has left.
-    ///
-    /// # Errors
-    /// When there is none, or not soon.
+    /// Borrows a connection for a set of queries. `gone` is polled to detect a disconnect.
     pub fn begin(&self, gone: &Gone) -> Result<Reading, ReadError> {
         Ok(Reading::new(self.lend(0)?, gone))
     }
 
-    /// Runs queries of the node's own in order, each with its own outcome, all held in memory.
-    ///
-    /// # Errors
-    /// When there is nobody to answer, or nothing to answer with.
+    /// Runs internal queries in order and returns their outcomes in memory.
     pub fn query(
         &self,
         statements: &[Statement],
@@ -153,11 +143,8 @@ impl Readers {
         Reading::new(self.lend(OWN_MAX)?, gone).collect(statements, options)
     }
 
-    /// Whether a text only reads, as SQLite sees it. A text that does not compile is not said to
-    /// read: applied in its order, it may.
-    ///
-    /// # Errors
-    /// When the file cannot be read.
+    /// Whether SQLite considers the text read-only. Returns false if it does not compile, because
+    /// it may compile after earlier writes.
     pub fn is_read_only(&self, statement: &Statement) -> Result<bool, ReadError> {
         let lent = self.lend(0)?;
         let reader = lent.reader();
@@ -179,8 +166,7 @@ impl Readers {
         Ok(true)
     }
 
-    /// Ends the queries that have held their view of the database for longer than this, so that
-    /// a checkpoint can go on. Tells how many.
+    /// Aborts queries older than `older_than` to unblock a checkpoint. Returns how many.
     pub fn expel(&self, older_than: Duration) -> usize {
         let watches = lock(&self.shared.pool).watches();
         let is_old = |watch: &&Arc<Watch>| watch.busy_for().is_some_and(|age| age > older_than);
@@ -197,7 +183,7 @@ impl Readers {
         drop(old);
     }
 
-    /// Has `PRAGMA foreign_keys` say this from the next query on.
+    /// Sets `PRAGMA foreign_keys` for later queries.
     pub fn set_foreign_keys(&self, on: bool) {
         self.shared.foreign_keys.store(on, Ordering::Relaxed);
     }
@@ -214,11 +200,7 @@ impl Readers {
         lock(&self.shared.pool).path.clone()
     }
 
-    /// Why SQLite would not compile a text; `None` when it would. Only the first statement that
-    /// fails is told.
-    ///
-    /// # Errors
-    /// When the file cannot be read.
+    /// Returns the error of the first statement in `sql` that does not compile, if any.
     pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
         let lent = self.lend(0)?;
         let reader = lent.reader();
@@ -228,7 +210,7 @@ impl Readers {
         Ok(failed.map(|error| crate::db::run::fault::message(&error)))
     }
 
-    /// How many connections are open: at work, and idle.
+    /// Returns the numbers of busy and idle connections.
     pub fn counts(&self) -> (usize, usize) {
         let pool = lock(&self.shared.pool);
         (pool.lent, pool.idle.len())
@@ -314,8 +296,7 @@ impl Pool {
         self.watches.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Ends the query whose client has let it stand still the longest: others wait, and it computes
-    /// nothing.
+    /// Frees a connection by aborting the query stalled longest by its client, if over the limit.
     fn expel_stillest(&mut self) {
         let watches = self.watches();
         let still = watches.iter().filter_map(|watch| Some((watch.sending_for()?, watch)));
@@ -332,7 +313,7 @@ impl From<Fault> for ReadError {
     }
 }
 
-/// A connection on loan; it goes back by itself, also when its thread panics.
+/// A borrowed connection. It returns to the pool on drop, even during a panic.
 pub(super) struct Lent {
     shared: Arc<Shared>,
     reader: Option<Reader>,

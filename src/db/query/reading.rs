@@ -1,7 +1,7 @@
-//! A lent connection at work: a set of queries, each with its own outcome.
+//! Runs a set of queries on a borrowed connection and streams their rows.
 //!
-//! Rows are handed on while SQLite finds them. When enough of them have gathered to be sent, SQLite
-//! stands still until the client has taken them: its time, and not the query's.
+//! When the output buffer is full, the query pauses until the client has read it. That time does
+//! not count towards the query's timeout.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,18 +22,18 @@ use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::db::run::rows::{Enough, Fetched, Sink};
 use crate::os;
 
-/// Bytes that a row may have on any machine.
+/// Lower bound of the row size limit, however little memory the machine has.
 const ROW_BYTES_MIN: usize = 4 << 20;
 
-/// A query longer than this has filled its page cache, which is given back.
+/// A query that ran longer than this has filled its page cache, which is then released.
 const LONG_QUERY: Duration = Duration::from_millis(5);
 
-/// A read-only connection and what belongs to it.
+/// A read-only connection and its state.
 pub(super) struct Reader {
     pub(super) connection: Connection,
     pub(super) guard: Arc<Guard>,
     pub(super) watch: Arc<Watch>,
-    /// Of the file that it reads.
+    /// The pool generation in which it was opened.
     pub(super) generation: u64,
     pub(super) foreign_keys: bool,
 }
@@ -49,10 +49,7 @@ impl Reading {
         Self { lent, gone: Arc::clone(gone) }
     }
 
-    /// Runs queries in order; what comes of them goes to `receiver`.
-    ///
-    /// # Errors
-    /// When there is nobody to answer, or nothing to answer with. `receiver` may hold a part then.
+    /// Runs queries in order and streams results to `receiver`. An error may leave partial output.
     pub fn run(
         self,
         statements: &[Statement],
@@ -80,7 +77,7 @@ impl Reading {
         })
     }
 
-    /// The same, with all outcomes held until the end.
+    /// Like `run`, but returns all outcomes in memory.
     pub(super) fn collect(
         self,
         statements: &[Statement],
@@ -102,7 +99,7 @@ impl Reading {
 }
 
 impl Reader {
-    /// Takes over what is a setting of the connection here and replicated state elsewhere.
+    /// Applies the replicated `foreign_keys` setting to this connection.
     pub(super) fn follow(&mut self, foreign_keys: &AtomicBool) -> Result<(), Fault> {
         let foreign_keys = foreign_keys.load(Ordering::Relaxed);
         if self.foreign_keys != foreign_keys {
@@ -114,7 +111,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Runs a set of queries between its beginning and its end.
+    /// Wraps `run` in the setup and cleanup for a set of queries.
     fn set(
         &self,
         gone: &Gone,
@@ -133,7 +130,7 @@ impl Reader {
         Ok(())
     }
 
-    /// What comes of one text.
+    /// Runs one SQL text, separating statement errors from errors that abort the set.
     fn result<R>(
         &self,
         options: &QueryOptions,
@@ -160,13 +157,13 @@ impl Reader {
         }
     }
 
-    /// Why what was to be sent was not.
+    /// Returns the reason why sending failed.
     fn ended(&self) -> ReadError {
         self.watch.interrupted().err().unwrap_or(ReadError::Gone)
     }
 
-    /// Runs a statement of our own. It is not kept: a query with the same text would find it
-    /// compiled, and past the guard.
+    /// Runs an internal statement uncached. Otherwise an identical user query would reuse it and
+    /// bypass the guard.
     fn own(&self, sql: &str) -> Result<(), Fault> {
         self.guard.trust(true);
         let done = self.connection.execute(sql, []).map(drop).map_err(|error| Fault::of(&error));
@@ -174,18 +171,18 @@ impl Reader {
         done
     }
 
-    /// Leaves nothing of a query behind; `false` if that cannot be done.
+    /// Resets the connection for reuse. Returns false on failure.
     pub(super) fn tidy(&self) -> bool {
         self.watch.rest();
         self.connection.is_autocommit() || self.own("ROLLBACK").is_ok()
     }
 }
 
-/// Hands rows on, at the pace of who takes them.
+/// A sink that streams rows to a receiver, with backpressure.
 struct Paced<'p> {
     receiver: &'p mut dyn Receiver,
     watch: &'p Watch,
-    /// Whether the statement that runs is the one whose rows are wanted.
+    /// Whether the current statement is the last of its text, whose rows are returned.
     is_result: bool,
     bytes: u64,
     /// 0: no limit.
@@ -207,12 +204,12 @@ impl Sink for Paced<'_> {
         if !self.is_result {
             return Ok(());
         }
-        // A row is there twice or more while it is sent.
+        // Sending a row keeps at least two copies of it in memory.
         if row.payload_bytes() > row_bytes_max() {
             return Err(Enough::TooLarge(row_bytes_max() as u64));
         }
         if self.bytes_max != 0 {
-            // What a value costs beside its text or blob, in JSON, is about as much as a number.
+            // Estimate the JSON overhead at 8 bytes per value.
             self.bytes += (row.payload_bytes() + row.columns() * size_of::<u64>()) as u64;
             if self.bytes > self.bytes_max {
                 return Err(Enough::TooLarge(self.bytes_max));
@@ -225,7 +222,7 @@ impl Sink for Paced<'_> {
     }
 }
 
-/// The longest row that is sent: a sixteenth of the memory, where that is less than a value may have.
+/// The row size limit: a sixteenth of the memory, capped at the value size limit.
 fn row_bytes_max() -> usize {
     static MAX: OnceLock<usize> = OnceLock::new();
     *MAX.get_or_init(|| {

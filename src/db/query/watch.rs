@@ -1,7 +1,6 @@
-//! What ends a query early: its time, a client that left, a view held too long, the shutdown.
+//! Cancels queries on timeout, client disconnect, an overlong read transaction or shutdown.
 //!
-//! SQLite's progress handler looks here while a query computes, and whoever sends its rows looks
-//! here while the client does not take them.
+//! The progress handler polls the watch while a query runs. The sender polls it while blocked.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,25 +10,24 @@ use super::readers::{Gone, ReadError};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::os::lock;
 
-/// Time between two looks at whether the client is still there; each is a system call.
+/// Interval between checks for a client disconnect. Each check is a system call.
 const GONE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a statement says that took too long.
 const TIMED_OUT_MESSAGE: &str = "query timeout";
 
-/// Why a query was ended early, as its watch holds it.
+/// Values of `Watch::ended`.
 const NOT_ENDED: u8 = 0;
 const TIMED_OUT: u8 = 1;
 const CLIENT_GONE: u8 = 2;
 
-/// What the progress handler of one connection looks at. Times are in nanoseconds since the
-/// pool's epoch; 0 means none.
+/// The cancellation state of one connection. Times are nanoseconds since the pool's epoch, and 0
+/// means unset.
 pub(super) struct Watch {
     epoch: Instant,
     busy_since: AtomicU64,
     deadline: AtomicU64,
     gone_next: AtomicU64,
-    /// Since when the client has been waited for.
+    /// When the current send to the client began.
     sending_since: AtomicU64,
     expelled: AtomicBool,
     ended: AtomicU8,
@@ -52,7 +50,7 @@ impl Watch {
         }
     }
 
-    /// A set of queries begins.
+    /// Starts watching a set of queries.
     pub(super) fn start(&self, gone: &Gone) {
         *lock(&self.gone) = Some(Arc::clone(gone));
         let now = self.now();
@@ -62,7 +60,7 @@ impl Watch {
         self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
     }
 
-    /// It is over.
+    /// Marks the connection as idle.
     pub(super) fn rest(&self) {
         self.busy_since.store(0, Ordering::Relaxed);
         self.deadline.store(0, Ordering::Relaxed);
@@ -70,13 +68,13 @@ impl Watch {
         lock(&self.gone).take();
     }
 
-    /// A statement begins that may take this long.
+    /// Starts a statement's timeout.
     pub(super) fn limit(&self, timeout: Option<Duration>) {
         let deadline = timeout.map_or(0, |timeout| self.now().saturating_add(nanoseconds(timeout)));
         self.deadline.store(deadline, Ordering::Relaxed);
     }
 
-    /// Runs what sends rows. The time it takes is the client's, not the statement's.
+    /// Runs `send` and extends the deadline by the time it took.
     pub(super) fn while_sending(&self, send: impl FnOnce() -> bool) -> bool {
         let began = self.now();
         self.sending_since.store(began, Ordering::Relaxed);
@@ -98,12 +96,12 @@ impl Watch {
         !self.expelled.load(Ordering::Relaxed) && !self.stopped.load(Ordering::Relaxed)
     }
 
-    /// For how long it has had its view of the database; `None` when it has none.
+    /// How long the current queries have run, or `None` if idle.
     pub(super) fn busy_for(&self) -> Option<Duration> {
         self.since(&self.busy_since)
     }
 
-    /// For how long its client has not taken what was sent.
+    /// How long the current send has waited for the client.
     pub(super) fn sending_for(&self) -> Option<Duration> {
         self.since(&self.sending_since)
     }
@@ -113,7 +111,7 @@ impl Watch {
         self.expelled.store(true, Ordering::Relaxed);
     }
 
-    /// What the progress handler asks.
+    /// Whether the progress handler must interrupt the query.
     pub(super) fn must_end(&self) -> bool {
         if !self.is_wanted() {
             return true;
@@ -135,7 +133,7 @@ impl Watch {
         gone
     }
 
-    /// Why the statement was ended: with an error of its own, or with the whole set.
+    /// Explains an interrupt. `Ok` is one statement's error message. `Err` aborts the whole set.
     pub(super) fn interrupted(&self) -> Result<String, ReadError> {
         match self.ended.swap(NOT_ENDED, Ordering::Relaxed) {
             TIMED_OUT => Ok(TIMED_OUT_MESSAGE.to_owned()),

@@ -1,9 +1,8 @@
-//! What SQL of users may do: the authorizer's policy, as data.
+//! The guard: the SQLite authorizer that decides what user SQL may do.
 //!
-//! SQLite asks about every action while it compiles a statement, in triggers and views as well.
-//! A write must leave nothing behind on this node's connection that the log does not replay, and
-//! no SQL may touch a file. This file must never look at SQL text: comments and quotes are
-//! SQLite's to read.
+//! SQLite consults it for every action while compiling, including in triggers and views. A write
+//! must leave no unreplicated state on the connection, and no SQL may access other files. This
+//! module must never inspect SQL text. Parsing is left to SQLite.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -11,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, Result};
 
-/// Which kind of connection asks.
+/// The kind of connection being guarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Access {
     /// The write connection, applying entries.
@@ -71,21 +70,20 @@ impl Refusal {
 /// How a PRAGMA may be used; those not in the list may not be used at all.
 #[derive(Clone, Copy)]
 enum Use {
-    /// Tells something; its argument names what about.
+    /// Returns information about the object named by its argument.
     Ask,
-    /// Tells a setting when it has no argument; may not set it.
+    /// May be read but not set.
     Show,
-    /// A setting that the server chooses and that changes no result: who sets it is told nothing else
-    /// than by SQLite, for many libraries do so whenever they connect.
+    /// A server-controlled setting that affects no result. Setting it is silently ignored, because
+    /// many libraries do so on connect.
     PassOver,
     /// A setting that is part of the file: a write may set it.
     Set,
-    /// A setting that decides what writes do: a write may set it, and a query's is passed over.
+    /// A setting that affects writes. A write may set it. Setting it in a query is ignored.
     Keep,
-    /// A setting of the connection: a write may set it until its request ends, and a query's is passed
-    /// over.
+    /// A write may set it until its request ends. Setting it in a query is ignored.
     Lend,
-    /// Does something; only a write may.
+    /// Performs an action. Allowed only in writes.
     Act,
 }
 
@@ -149,15 +147,15 @@ const PRAGMAS: &[(&str, Use)] = &[
 /// Functions that load code or hand out pointers.
 const FUNCTIONS_REFUSED: &[&str] = &["load_extension", "fts3_tokenizer"];
 
-/// What becomes of an action that is not refused.
+/// The verdict on an action that is not refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Leave {
     Given,
-    /// SQLite goes on as if it were not there.
+    /// SQLite ignores the action.
     PassedOver,
 }
 
-/// The part of a policy that changes while statements run, shared with the authorizer.
+/// The mutable state shared with the authorizer callback.
 #[derive(Default)]
 pub(in crate::db) struct Guard {
     trusted: AtomicBool,
@@ -171,10 +169,7 @@ pub(in crate::db) struct Guard {
 }
 
 impl Guard {
-    /// Puts the connection under guard.
-    ///
-    /// # Errors
-    /// Only for want of memory.
+    /// Installs the authorizer on `connection`.
     pub(super) fn install(connection: &mut Connection, access: Access) -> Result<Arc<Self>> {
         let guard = Arc::new(Self::default());
         let asked = Arc::clone(&guard);
@@ -205,8 +200,8 @@ impl Guard {
         self.grouped.load(Ordering::Relaxed)
     }
 
-    /// Whether a statement is running, rather than being compiled. VACUUM attaches its copy
-    /// while it runs; a user's ATTACH asks while it is compiled.
+    /// Sets whether a statement is running rather than compiling. This tells VACUUM's internal
+    /// ATTACH, authorized at run time, from a user's, authorized at compile time.
     pub(super) fn run(&self, running: bool) {
         self.running.store(running, Ordering::Relaxed);
     }
@@ -259,8 +254,8 @@ impl Guard {
 
     fn judge_other(&self, access: Access, context: &AuthContext<'_>) -> Result<(), Refusal> {
         use AuthAction as A;
-        // CREATE TABLE temp.x shows only as an insert into the temporary schema. (An ALTER TABLE
-        // of any table updates that one too.)
+        // `CREATE TABLE temp.x` appears only as an insert into the temporary schema. Updates do not
+        // count, because every ALTER TABLE updates that schema.
         let adds = matches!(context.action, A::Insert { .. } | A::Delete { .. });
         if adds && context.database_name == Some("temp") {
             return self.lend(access);

@@ -1,8 +1,7 @@
-//! SQLite's result codes (SQLite: rescode.html): which a statement of a user can cause on a sound
-//! node, and which mean trouble of the node's own.
+//! Sorts SQLite's result codes (SQLite: rescode.html) into statement errors and local faults.
 //!
-//! The first are results and are answered as such. The others are never recorded. A code that is not
-//! listed by itself has the meaning of its primary code, which is its lowest byte.
+//! Statement errors are returned as results. Local faults are never recorded as results. An
+//! unlisted extended code is treated like its primary code, which is its lowest byte.
 
 use std::ffi::c_int;
 
@@ -17,46 +16,46 @@ use super::fault::FaultKind;
 pub(super) enum Meaning {
     /// The statement has failed, as it would on any node.
     Result,
-    /// This node has trouble.
+    /// The failure is local to this node.
     Own(FaultKind),
 }
 
 const CODES: &[(c_int, Meaning)] = &[
-    // Wrong SQL, and whatever has no code of its own.
+    // Invalid SQL, or an error without a more specific code.
     (ffi::SQLITE_ERROR, Result),
     // A fault of SQLite itself.
     (ffi::SQLITE_INTERNAL, Own(Unavailable)),
-    // The file may not be used as it is asked for.
+    // The requested file access was denied.
     (ffi::SQLITE_PERM, Own(Unavailable)),
     // A statement was under way when its transaction was rolled back.
     (ffi::SQLITE_ABORT, Result),
     // Another program has locked the file: a node has one connection that writes.
     (ffi::SQLITE_BUSY, Own(Unavailable)),
-    // A statement stands in its own way, as one that deletes from an R-Tree what it reads there. No
-    // cache is shared, so nobody else can.
+    // A statement blocks itself, for example by deleting from an R-Tree that it reads. Without a
+    // shared cache, other connections cannot cause this.
     (ffi::SQLITE_LOCKED, Result),
     // A value that is too long for any node is TOOBIG.
     (ffi::SQLITE_NOMEM, Own(OutOfMemory)),
-    // The file system, or a foreign program's journal. Read connections look at their own before.
+    // A read-only file system or another program's journal. Readers handle this code earlier.
     (ffi::SQLITE_READONLY, Own(Unavailable)),
-    // The node stops. Who sets a limit asks for that first.
+    // Shutdown. Callers that set a limit check for it first.
     (ffi::SQLITE_INTERRUPT, Own(Stopped)),
     (ffi::SQLITE_IOERR, Own(InputOutput)),
-    // The index of the WAL grows by writing, and SQLite does not say why that failed.
+    // Growing the WAL index failed on a write. SQLite does not report why.
     (ffi::SQLITE_IOERR_SHMSIZE, Own(DiskFull)),
-    // Pages or indexes.
+    // Corrupt pages or indexes.
     (ffi::SQLITE_CORRUPT, Own(Damaged)),
-    // A virtual table finds its content at odds with itself: rows, and the same on all nodes.
+    // A virtual table's rows are inconsistent. This is the same on all nodes.
     (ffi::SQLITE_CORRUPT_VTAB, Result),
-    // `sqlite_sequence` is not the table that SQLite makes, as in a file that somebody has edited.
+    // `sqlite_sequence` has the wrong schema, for example in a hand-edited file.
     (ffi::SQLITE_CORRUPT_SEQUENCE, Result),
-    // An operation that there is not.
+    // An unknown operation.
     (ffi::SQLITE_NOTFOUND, Result),
-    // A disk, or the row ids of a table: see `fault`.
+    // A full disk or exhausted row ids: see `fault`.
     (ffi::SQLITE_FULL, Own(DiskFull)),
     // The database, or a file for sorting. ATTACH is not available.
     (ffi::SQLITE_CANTOPEN, Own(Unavailable)),
-    // Others that open the file at the same time.
+    // A locking race with other connections.
     (ffi::SQLITE_PROTOCOL, Own(Unavailable)),
     // Not used by SQLite.
     (ffi::SQLITE_EMPTY, Result),
@@ -65,11 +64,11 @@ const CODES: &[(c_int, Meaning)] = &[
     // The limits are the same on all nodes.
     (ffi::SQLITE_TOOBIG, Result),
     (ffi::SQLITE_CONSTRAINT, Result),
-    // A row id, or the value of a column that holds it, is no integer.
+    // A row id, or a value for its alias column, is not an integer.
     (ffi::SQLITE_MISMATCH, Result),
-    // A statement that cannot be used so.
+    // A statement was used incorrectly.
     (ffi::SQLITE_MISUSE, Result),
-    // The file system takes no file of this size.
+    // The file system does not support files this large.
     (ffi::SQLITE_NOLFS, Own(Unavailable)),
     // Refused by `guard`.
     (ffi::SQLITE_AUTH, Result),
@@ -80,7 +79,7 @@ const CODES: &[(c_int, Meaning)] = &[
     (ffi::SQLITE_NOTADB, Own(Damaged)),
 ];
 
-/// What a code says; one that is not known is never a result.
+/// Classifies a result code. Unknown codes are local faults.
 pub(super) fn meaning(code: c_int) -> Meaning {
     let of = |wanted: c_int| CODES.iter().find(|(code, _)| *code == wanted);
     of(code).or_else(|| of(code & 0xff)).map_or(Own(Unavailable), |(_, meaning)| *meaning)
@@ -97,7 +96,7 @@ mod tests {
     use crate::db::run::instruction_limit::Interrupter;
     use crate::db::write::apply::Applier;
 
-    /// What statements cause on a sound node: the last one of a text is to fail, with this code.
+    /// Result codes, each with SQL whose last statement causes it on a healthy node.
     const CAUSED: &[(c_int, &str)] = &[
         (ffi::SQLITE_ERROR, "SELECT nothing"),
         (ffi::SQLITE_ERROR_MISSING_COLLSEQ, "SELECT 1 ORDER BY 1 COLLATE nowhere"),
@@ -148,7 +147,7 @@ mod tests {
         (ffi::SQLITE_AUTH, "ATTACH 'x' AS x"),
     ];
 
-    /// Results that no text causes: the server binds what there is, and steps one statement at a time.
+    /// Codes no SQL causes: the server binds only existing parameters and runs statements singly.
     const NOT_CAUSED: &[c_int] = &[
         ffi::SQLITE_ABORT,
         ffi::SQLITE_CORRUPT_SEQUENCE,

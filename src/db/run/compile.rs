@@ -1,15 +1,14 @@
-//! Compiling SQL that users wrote.
+//! Compiles user SQL without unbounded recursion.
 //!
-//! `rusqlite` looks for a second statement by compiling what is left, and what is left of that:
-//! one stack frame for each statement of a text, so that a text of some ten thousand would end
-//! the process, and again whenever its entry is applied. So nothing here may hand it a text that
-//! can hold more than two.
+//! `rusqlite`'s `prepare` detects extra statements recursively, with one stack frame for each.
+//! About ten thousand statements would overflow the stack, and again on every replay of the entry.
+//! Never pass it a text that can hold more than two statements.
 
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Error, Result, Statement};
 
-/// The longest text that is kept compiled, in bytes. There may be dozens on each connection;
-/// texts with their values written into them are long, and never come again.
+/// Maximum SQL length for the statement cache, which holds dozens of entries per connection. Long
+/// statements usually have inline values and do not repeat.
 const KEPT_BYTES_MAX: usize = 16 * 1024;
 
 /// Whether a text is worth keeping, and surely one statement: no semicolon but at its end.

@@ -1,8 +1,7 @@
-//! Opening the database, for writing and for reading, and the limits all nodes share.
+//! Opens read and write connections and defines the limits shared by all nodes.
 //!
-//! Whatever makes one connection behave unlike another is set here, once, before any SQL of a
-//! user runs. A limit that differed between nodes would make one of them fail a write that the
-//! others take: limits are constants of the version, never settings.
+//! Connections are configured once, before any user SQL runs. Limits are constants, not settings.
+//! Otherwise one node could reject a write that the others accept.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +21,7 @@ use super::vfs::Clock;
 use super::{raw, search};
 use crate::db::write::draft;
 
-/// Waiting for a lock is for foreign tools that have the file open: longer than they copy a page.
+/// How long to wait for a lock held by an external tool. Longer than it needs to copy a page.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest string, blob or row in bytes. SQLite would go to 1 GB, of which it may hold several
@@ -32,7 +31,7 @@ pub(in crate::db) const VALUE_BYTES_MAX: i32 = 256 * 1024 * 1024;
 /// The longest text of one statement in bytes; a blob literal takes two characters a byte.
 const SQL_BYTES_MAX: i32 = 512 * 1024 * 1024 + 1024 * 1024;
 
-/// SQLite's own defaults but for one, set so that a build cannot differ.
+/// SQLite's limits, set explicitly so that they do not depend on the build.
 const LIMITS: &[(Limit, i32)] = &[
     (Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX),
     (Limit::SQLITE_LIMIT_SQL_LENGTH, SQL_BYTES_MAX),
@@ -41,10 +40,10 @@ const LIMITS: &[(Limit, i32)] = &[
     (Limit::SQLITE_LIMIT_COMPOUND_SELECT, 500),
     (Limit::SQLITE_LIMIT_VDBE_OP, 250_000_000),
     (Limit::SQLITE_LIMIT_FUNCTION_ARG, 127),
-    // VACUUM attaches the copy it makes; nobody else may attach anything.
+    // VACUUM attaches its temporary copy. User SQL may not attach anything.
     (Limit::SQLITE_LIMIT_ATTACHED, 1),
-    // LIKE and GLOB call themselves for each `%`, which takes some 120 bytes of stack: half of
-    // what a connection's thread has. SQLite's own 50,000 would end the process.
+    // LIKE and GLOB recurse per wildcard, using about 120 bytes of stack each time. This limit uses
+    // half of a connection thread's stack. SQLite's default of 50,000 would overflow it.
     (Limit::SQLITE_LIMIT_LIKE_PATTERN_LENGTH, 10_000),
     (Limit::SQLITE_LIMIT_VARIABLE_NUMBER, 32_766),
     (Limit::SQLITE_LIMIT_TRIGGER_DEPTH, 1_000),
@@ -63,23 +62,23 @@ const WRITER_STATEMENTS: usize = 64;
 /// Compiled statements kept by each read connection.
 const READER_STATEMENTS: usize = 16;
 
-/// How deep triggers may be nested in a write that is only explained: each level takes up to
-/// 2 KiB of a stack that is small.
+/// Maximum trigger nesting when a reader explains a write. Each level uses up to 2 KiB of the
+/// thread's small stack.
 const READER_TRIGGER_DEPTH: i32 = 250;
 
 /// Bytes in a page of a new file.
 const PAGE_BYTES: u32 = 4_096;
 
-/// How a file is opened that is to be written.
+/// Open flags for write connections.
 const TO_WRITE: OpenFlags = OpenFlags::SQLITE_OPEN_READ_WRITE
     .union(OpenFlags::SQLITE_OPEN_CREATE)
     .union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
 
-/// The oldest SQLite without the race of two connections that corrupts a WAL when it starts
-/// over (SQLite: wal.html, "the WAL-reset bug").
+/// The oldest SQLite without the race that corrupts a WAL on restart (SQLite: wal.html, "the
+/// WAL-reset bug").
 const SQLITE_VERSION_MIN: i32 = 3_051_003;
 
-/// What must have been compiled in, as `sqlite_compileoption_used` knows it.
+/// Required compile options, as named by `sqlite_compileoption_used`.
 const OPTIONS_REQUIRED: &[&str] = &[
     "ENABLE_COLUMN_METADATA",
     "ENABLE_DBPAGE_VTAB",
@@ -98,14 +97,14 @@ const OPTIONS_REQUIRED: &[&str] = &[
     "THREADSAFE=1",
 ];
 
-/// Pragmas that say how a connection works.
+/// The pragmas reported as a connection's configuration.
 pub const PRAGMAS: &[&str] =
     &["busy_timeout", "foreign_keys", "journal_mode", "synchronous", "wal_autocheckpoint"];
 
 /// Values of [`PRAGMAS`], as text.
 pub type Pragmas = BTreeMap<&'static str, String>;
 
-/// What of the replicated state is a setting of the connection.
+/// Connection settings that are replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriterSettings {
     /// `PRAGMA foreign_keys`, as the last entry left it.
@@ -127,10 +126,7 @@ pub fn sqlite_version() -> &'static str {
     rusqlite::version()
 }
 
-/// Which compile options this binary's SQLite lacks, if any, or that it is too old.
-///
-/// # Errors
-/// The list of what is missing.
+/// Checks the built-in SQLite's version and compile options. The error lists what is missing.
 pub fn check_build() -> std::result::Result<(), Vec<&'static str>> {
     let mut missing = Vec::new();
     if version_number() < SQLITE_VERSION_MIN {
@@ -172,7 +168,7 @@ pub(in crate::db) fn open_draft(
     let clock = Clock::of_draft(files);
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, clock.name())?;
-        // Nobody else changes it, so what was read once need not be read again.
+        // No other connection changes the draft, so cached pages stay valid.
         connection.execute_batch("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=TRUNCATE")?;
         Ok(connection)
     };
@@ -259,7 +255,7 @@ pub(in crate::db) fn pragmas(connection: &Connection) -> Result<Pragmas> {
     PRAGMAS.iter().map(|&pragma| Ok((pragma, value(pragma)?))).collect()
 }
 
-/// What both kinds have in common (SQLite: security.html).
+/// Applies the security settings common to readers and writers (SQLite: security.html).
 fn harden(connection: &Connection) -> Result<()> {
     connection.busy_timeout(BUSY_TIMEOUT)?;
     raw::forbid_extensions(connection);
@@ -267,7 +263,7 @@ fn harden(connection: &Connection) -> Result<()> {
         (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true),
         (DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false),
         (DbConfig::SQLITE_DBCONFIG_ENABLE_FTS3_TOKENIZER, false),
-        // The main file changes only when the writer says so, never because somebody closed.
+        // Only the writer's explicit checkpoints may change the main file.
         (DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true),
         // Plans must not depend on the values bound, nor on what this node has cached.
         (DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true),

@@ -1,8 +1,7 @@
-//! Running one text of SQL: binding, stepping, collecting rows.
+//! Runs one SQL text: binds parameters, steps statements and collects rows.
 //!
-//! The same for writes and reads; what differs is data in [`Run`]. This file knows what a
-//! statement's result looks like to a client of rqlite, and must never know about requests,
-//! batches or the log.
+//! Reads and writes share this code and differ only in the fields of [`Run`]. It produces
+//! rqlite-compatible results and must not depend on requests, batches or the log.
 
 use std::cell::Cell;
 
@@ -35,14 +34,14 @@ pub(in crate::db) enum Stop {
     Failed(String),
     /// The progress handler ended it.
     Interrupted,
-    /// The statement ended the transaction around it (`OR ROLLBACK`, for one).
+    /// The enclosing transaction is lost, for example through `OR ROLLBACK`.
     Lost,
-    /// This node's own trouble.
+    /// A failure local to this node.
     Fault(Fault),
 }
 
-/// What rqlite answers for a statement: the connection's numbers, which one that changes nothing leaves
-/// as they are. SQL itself is told nothing of earlier requests.
+/// The counts reported for a statement. As in rqlite, a statement that changes nothing reports the
+/// connection's previous counts. These values are not visible to SQL.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::db) struct Counts {
     last_insert_id: i64,
@@ -121,7 +120,7 @@ impl Run<'_> {
         }
     }
 
-    /// Binds, runs and undoes where that is not left to SQLite.
+    /// Binds and runs a statement, then checks that any enclosing transaction is still open.
     fn compiled(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
@@ -136,13 +135,13 @@ impl Run<'_> {
             Unbound::TooFew(message) => Stop::Failed(message),
             Unbound::Refused(error) => self.stop(&error),
         })?;
-        // The handler counts from where the statement's own counter stands, which a restart would
-        // have set to zero.
+        // The progress handler counts from this counter. Reset it so that a cached statement
+        // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
         if self.guard.is_grouped()
             && let Some(on) = part::foreign_keys(sql)
         {
-            // SQLite passes it over within a transaction: what was to be spared would be deleted.
+            // SQLite ignores this pragma in a transaction, so deletes could cascade unexpectedly.
             let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
             self.connection.set_db_config(config, on).map_err(|error| self.stop(&error))?;
         }
@@ -151,7 +150,7 @@ impl Run<'_> {
         let result = self.step(compiled, sql, sink);
         self.guard.run(false);
         if self.is_enclosed && self.connection.is_autocommit() {
-            // A fault ends the transaction too, and is then the reason that counts.
+            // A fault also ends the transaction, and takes precedence.
             return Err(match result {
                 Err(stop @ (Stop::Fault(_) | Stop::Interrupted)) => stop,
                 Ok(_) | Err(Stop::Failed(_) | Stop::Lost) => Stop::Lost,
@@ -196,7 +195,7 @@ impl Run<'_> {
         }
         drop(cursor);
         if !counts && !reads {
-            // VACUUM and ANALYZE insert too, but into nothing a client has asked for.
+            // Hide the internal inserts of VACUUM and ANALYZE from the client.
             raw::set_last_insert_rowid(self.connection, row_id_before);
         }
         if counts {
@@ -207,7 +206,7 @@ impl Run<'_> {
                 let rest = match (reads, self.connection.is_autocommit()) {
                     (true, _) => Rest::Nothing,
                     (false, true) => Rest::Change,
-                    // By itself it would be told what has become of it.
+                    // Rerun the request alone, so the error can say if the change was made.
                     (false, false) if self.is_enclosed => return Err(Stop::Lost),
                     (false, false) => Rest::Open,
                 };
@@ -226,7 +225,7 @@ impl Run<'_> {
         Ok(StatementResult::Written { last_insert_id, rows_affected })
     }
 
-    /// Notes what a statement has changed, for itself and for those after it that change nothing.
+    /// Records a statement's counts. Later statements that change nothing report them too.
     fn count(&self, sql: &str) {
         let rows_affected = self.connection.changes();
         let mut last_insert_id = self.connection.last_insert_rowid();
@@ -237,7 +236,7 @@ impl Run<'_> {
         self.counts.set(Counts { last_insert_id, rows_affected });
     }
 
-    /// Names the columns. After the first step, which is what notices a changed schema.
+    /// Returns column names and types. Call after the first step, which detects schema changes.
     fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
         let mut columns = Columns::default();
         for column in compiled.columns() {
@@ -281,8 +280,8 @@ pub(in crate::db) fn reads_only(compiled: &rusqlite::Statement<'_>, sql: &str) -
     compiled.readonly() || compiled.is_explain() != 0 || scan::is_pragma(sql)
 }
 
-/// What is bound to the statements of one text: each takes the values it needs from where the
-/// one before it stopped. Names are for all of them.
+/// The parameters of one SQL text. Its statements consume positional values in order. Named values
+/// are available to all of them.
 struct Values<'a> {
     parameters: &'a Parameters,
     taken: usize,
@@ -291,7 +290,7 @@ struct Values<'a> {
 /// Why values could not be bound.
 enum Unbound {
     TooFew(String),
-    /// By SQLite: too long, for one.
+    /// SQLite rejected a value, for example as too long.
     Refused(Error),
 }
 
@@ -322,7 +321,7 @@ impl Values<'_> {
         Ok(())
     }
 
-    /// Binds names; values without one go to the parameters that are left, in their order.
+    /// Binds named values, and fills the remaining parameters with positional values in order.
     fn bind_by_name(
         &mut self,
         compiled: &mut rusqlite::Statement<'_>,
@@ -346,7 +345,7 @@ impl Values<'_> {
                 found += 1;
             }
         }
-        // With as many values as parameters, those that have none are NULL.
+        // If enough values were given, unmatched parameters stay NULL.
         if found < wanted && given < wanted {
             return Err(Unbound::TooFew(too_few(wanted, given)));
         }

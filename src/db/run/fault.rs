@@ -1,8 +1,7 @@
-//! Which of SQLite's errors are results, and which are this node's own trouble.
+//! Separates statement errors from faults, which are failures local to this node.
 //!
-//! An error that every node would give is an outcome: it is recorded and answered. One that only
-//! this node has (a full disk, a bad read, no memory) must never be, or the nodes' databases
-//! part ways. The one function that decides is here.
+//! An error that every node would produce is an outcome, and is returned to the client. A fault
+//! (full disk, I/O error, out of memory) must never become one, or the nodes could diverge.
 
 use std::cell::Cell;
 use std::error::Error as StdError;
@@ -13,19 +12,19 @@ use rusqlite::{Error, ffi};
 use super::codes::{self, Meaning};
 use crate::os;
 
-/// Why this node could not do what the others can. Nothing was answered.
+/// A failure local to this node. The operation has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// What kind of trouble.
+    /// The kind of failure.
     pub kind: FaultKind,
-    /// SQLite's words.
+    /// The underlying error message.
     pub message: String,
-    /// A sync has failed, after which the kernel may have dropped what was to be synced: only a restart,
-    /// which goes back to the last checkpoint and replays the log, may go on from here.
+    /// Whether only a restart can recover, by replaying the log from the last checkpoint. For
+    /// example, the kernel may have dropped dirty pages after a failed sync.
     pub needs_restart: bool,
 }
 
-/// What can be done about a [`Fault`].
+/// The kind of a [`Fault`], which determines the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
     /// The disk is full: try again when there is space.
@@ -34,11 +33,11 @@ pub enum FaultKind {
     InputOutput,
     /// No memory: try again a little later.
     OutOfMemory,
-    /// The file is not what it should be: stop, and rejoin with an empty directory.
+    /// The file is corrupt: stop, and rejoin with an empty directory.
     Damaged,
     /// This node is shutting down.
     Stopped,
-    /// The file is locked, read-only or gone: somebody else has touched it.
+    /// Another program has locked or removed the file, or made it read-only.
     Unavailable,
 }
 
@@ -68,38 +67,38 @@ impl Fault {
         Self { needs_restart: true, ..Self::new(FaultKind::InputOutput, message) }
     }
 
-    /// A file beside the database cannot be read.
+    /// Creates a fault for a failed read of an auxiliary file.
     pub fn unreadable(error: &std::io::Error) -> Self {
         Self::new(FaultKind::InputOutput, error.to_string())
     }
 
-    /// A file beside the database cannot be written.
+    /// Creates a fault for a failed write of an auxiliary file.
     pub fn unwritable(error: &std::io::Error) -> Self {
         let kind = if os::is_no_room(error) { FaultKind::DiskFull } else { FaultKind::InputOutput };
         Self::new(kind, error.to_string())
     }
 
-    /// This node is shutting down, and cannot do what `message` says.
+    /// Creates a fault for work aborted by shutdown.
     pub fn stopped(message: &str) -> Self {
         Self::new(FaultKind::Stopped, message.to_owned())
     }
 
-    /// There was no room for what `message` says.
+    /// Creates a fault for a lack of disk space.
     pub fn disk_full(message: &str) -> Self {
         Self::new(FaultKind::DiskFull, message.to_owned())
     }
 
-    /// The database is not what it should be, as `message` says.
+    /// Creates a fault for a corrupt database.
     pub fn damaged(message: &str) -> Self {
         Self::new(FaultKind::Damaged, message.to_owned())
     }
 
-    /// A file is gone that this node has promised to hold.
+    /// Creates a fault for a log entry's missing or damaged body file.
     pub fn missing_file(name: &str) -> Self {
         let message = format!(
             "the detached body {name} is missing or damaged; the other nodes are asked for it. If \
-             none has it, a node of a cluster is repaired by POST /repair, and for one that is \
-             alone a backup is restored into an empty data directory"
+             none has it, use POST /repair on a cluster node; on a single node, \
+             restore a backup into an empty data directory"
         );
         Self::new(FaultKind::Unavailable, message)
     }
@@ -113,27 +112,27 @@ impl Fault {
     }
 }
 
-/// What an error of a user's statement is.
+/// The classification of an error from user SQL.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Verdict {
     /// Every node would give it.
     Outcome(String),
-    /// This node's own.
+    /// The error is local to this node.
     Fault(Fault),
 }
 
-/// Decides by SQLite's result code, as [`codes`] says.
+/// Classifies an error by its result code, using [`codes`].
 ///
 /// `SQLITE_INTERRUPT` is a fault here; who has a limit of its own asks for that first.
 pub(in crate::db) fn classify(error: &Error) -> Verdict {
     let message = message(error);
     let Some(code) = error.sqlite_error().map(|error| error.extended_code) else {
-        // Errors of rusqlite itself speak of the statement: a wrong function argument, for one.
+        // Errors from rusqlite itself concern the statement, such as a bad function argument.
         return Verdict::Outcome(message);
     };
     let kind = match codes::meaning(code) {
         Meaning::Result => return Verdict::Outcome(message),
-        // Without a full disk it says that an AUTOINCREMENT table has used up its row ids.
+        // The disk is not full, so the row ids or the page limit are exhausted.
         Meaning::Own(FaultKind::DiskFull)
             if code == ffi::SQLITE_FULL && !DISK_FULL.replace(false) =>
         {

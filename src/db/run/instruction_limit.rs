@@ -1,8 +1,7 @@
-//! How long a write may go on: counted in instructions, never in seconds.
+//! Limits a write's duration in SQLite VM instructions rather than seconds.
 //!
-//! Instructions of SQLite's virtual machine are the same on every node, so a statement that is
-//! too long fails everywhere or nowhere. The node's own shutdown may end a statement too, but
-//! that is told apart: it is never an outcome.
+//! Instruction counts are the same on every node, so a statement fails everywhere or nowhere.
+//! Shutdown also interrupts statements, but that is a fault and never an outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -11,24 +10,23 @@ use rusqlite::{Connection, Result};
 
 use super::meanwhile;
 
-/// Instructions between two looks at the limit: some 10 microseconds of work.
+/// Instructions between limit checks: about 10 microseconds of work.
 const PERIOD: u64 = 1_000;
 
-/// Instructions one statement may take when its request says nothing: minutes of work. Beyond
-/// that, everybody else's writes have waited too long.
+/// Default instruction limit per statement: minutes of work, during which other writes wait.
 const DEFAULT_MAX: u64 = 20_000_000_000;
 
-/// How far a statement is, as the meter's state holds it.
+/// Values of `Meter::state`.
 const RUNNING: u8 = 0;
 const EXCEEDED: u8 = 1;
 const STOPPED: u8 = 2;
 
-/// Ends what the write connection is doing, for good: for shutdown.
+/// A handle that permanently interrupts the write connection at shutdown.
 #[derive(Clone, Default)]
 pub struct Interrupter(Arc<AtomicBool>);
 
 impl Interrupter {
-    /// The running statement ends within a millisecond as a fault, and so do all later ones.
+    /// Fails the running statement with a fault within a millisecond, and all later ones too.
     pub fn interrupt(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -39,7 +37,7 @@ impl Interrupter {
 pub(in crate::db) enum Ended {
     /// It took more instructions than its request may: so on all nodes.
     Exceeded,
-    /// This node is shutting down, or something else of its own.
+    /// Shutdown or another local cause interrupted it.
     Stopped,
 }
 
@@ -51,10 +49,7 @@ pub(in crate::db) struct Meter {
 }
 
 impl Meter {
-    /// Counts what `connection` does from now on.
-    ///
-    /// # Errors
-    /// Only for want of memory.
+    /// Installs the meter as the connection's progress handler.
     pub(super) fn install(
         connection: &mut Connection,
         interrupter: Interrupter,

@@ -1,8 +1,7 @@
-//! What a thread does between the instructions of a statement that it runs.
+//! A per-thread callback that lets the writer do other work during a long statement.
 //!
-//! SQLite asks the write connection every so many instructions whether to go on, and calls its file
-//! system for whatever it writes. Both look in here, so that a thread with other duties can attend to
-//! them, though one step of SQLite's (the merging of a sort) may take long.
+//! The progress handler calls it. So does each VFS write, because a single SQLite instruction, such
+//! as merging a sort, can take long.
 
 use std::cell::RefCell;
 
@@ -10,8 +9,8 @@ thread_local! {
     static DUTY: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
 }
 
-/// Has this thread do so from now on. It is called many thousand times a second, and must not use
-/// the connection.
+/// Sets this thread's callback. It runs thousands of times a second and must not use the
+/// connection.
 pub fn do_meanwhile(duty: impl FnMut() + 'static) {
     DUTY.set(Some(Box::new(duty)));
 }
@@ -19,7 +18,7 @@ pub fn do_meanwhile(duty: impl FnMut() + 'static) {
 /// Called amid a statement.
 pub(in crate::db) fn look() {
     DUTY.with(|duty| {
-        // What it does may itself come here.
+        // The callback may re-enter this function.
         if let Ok(mut duty) = duty.try_borrow_mut()
             && let Some(duty) = &mut *duty
         {

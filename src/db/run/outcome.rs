@@ -1,13 +1,13 @@
-//! What came of a statement: held, or handed on row by row.
+//! Statement results, either buffered or streamed row by row.
 //!
-//! What goes through the log is held, for its outcome is known only when it is committed. A read's
-//! rows go to a [`Receiver`] while SQLite finds them, so that their number costs no memory.
+//! Results of writes are buffered until their entry commits. A read streams its rows to a
+//! [`Receiver`], so its memory use does not depend on the number of rows.
 
 use std::borrow::Cow;
 
 use crate::command::Value;
 
-/// What came of one statement; `R` are its rows, or nothing where they were handed on.
+/// The result and duration of one statement. `R` is `()` if the rows were streamed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome<R = Rows> {
     /// Rows, counts or an error.
@@ -21,14 +21,14 @@ pub struct Outcome<R = Rows> {
 pub enum StatementResult<R = Rows> {
     /// A statement that returns no rows.
     Written {
-        /// Row id of the last insert in this request; 0 when there was none.
+        /// Row id of the connection's last insert, or 0 if there was none.
         last_insert_id: i64,
-        /// Rows changed by this statement; 0 when it changes none.
+        /// Rows changed by the connection's last INSERT, UPDATE or DELETE.
         rows_affected: u64,
     },
     /// A statement that returns rows.
     Rows(R),
-    /// A statement that every node would refuse, with SQLite's words.
+    /// The error message of a statement that would fail on every node.
     Failed(String),
 }
 
@@ -65,7 +65,7 @@ pub struct Columns {
     pub declared: Vec<String>,
 }
 
-/// A value, lent until the next row.
+/// A value, borrowed until the next row.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Cell<'v> {
     /// NULL.
@@ -74,7 +74,7 @@ pub enum Cell<'v> {
     Integer(i64),
     /// A double.
     Real(f64),
-    /// Text; what is not UTF-8 in it has become U+FFFD.
+    /// Text, with invalid UTF-8 replaced by U+FFFD.
     Text(Cow<'v, str>),
     /// Bytes.
     Blob(&'v [u8]),
@@ -92,28 +92,28 @@ impl<'v> From<&'v Value> for Cell<'v> {
     }
 }
 
-/// One row, lent until the next.
+/// A row, borrowed until the next one.
 pub trait Row {
-    /// The value in this column, counted from 0; there is one for each column.
+    /// Returns the value in the zero-based `column`.
     fn cell(&self, column: usize) -> Cell<'_>;
 }
 
-/// Takes what comes of a set of statements, in their order.
+/// Receives the results of a set of statements, in order.
 ///
-/// What it has taken it keeps until there is enough to be sent; then it says so, and is asked to
-/// send it. Sending may take as long as its client does.
+/// It buffers output and reports when the buffer is full. The caller then calls `send`, which may
+/// block on a slow client.
 pub trait Receiver {
-    /// A statement returns rows, and these are its columns. Called once, before its rows.
+    /// Receives a statement's columns, once, before its rows.
     fn columns(&mut self, columns: Columns);
 
-    /// The next row of it. Says whether there is enough to be sent.
+    /// Receives a row. Returns true if the buffer should be sent.
     fn row(&mut self, row: &dyn Row) -> bool;
 
-    /// What came of a statement, all its rows being given. It may have failed after some of them.
-    /// Says whether there is enough to be sent.
+    /// Receives a statement's outcome, which may be a failure even after some rows. Returns true if
+    /// the buffer should be sent.
     fn end(&mut self, outcome: Outcome<()>) -> bool;
 
-    /// Sends what is kept. `is_wanted` is to be asked now and then while that takes long, and when
-    /// it says no, sending is to be given up. False: given up, or the client has gone.
+    /// Sends the buffer. While blocked, it must poll `is_wanted` and abort if that returns false.
+    /// Returns false if it aborted or the client disconnected.
     fn send(&mut self, is_wanted: &dyn Fn() -> bool) -> bool;
 }

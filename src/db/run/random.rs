@@ -1,9 +1,8 @@
-//! `random()`, `randomblob()` and `changes()` as every node must answer them in a write.
+//! Deterministic `random()`, `randomblob()` and `changes()` for writes.
 //!
-//! The numbers come from SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number
-//! generators", OOPSLA 2014), started anew for each entry from the seed the leader put into it:
-//! they depend on the entry and on how many were drawn before in it, and on nothing else. They
-//! must never feed anything secret.
+//! The generator is SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number
+//! generators", OOPSLA 2014), reseeded from each request's stamp. A value depends only on that seed
+//! and the number of earlier draws. Never use these values for secrets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +15,7 @@ use super::raw;
 /// The increment of SplitMix64: the odd integer nearest to 2^64 divided by the golden ratio.
 const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// What the overridden functions share with whoever applies entries.
+/// The state shared between the overridden SQL functions and the applier.
 #[derive(Default)]
 pub(in crate::db) struct Generator {
     state: AtomicU64,
@@ -52,11 +51,8 @@ impl Generator {
     }
 }
 
-/// Replaces what is not the same everywhere. Innocuous, so that defaults and triggers of an
-/// untrusted schema may call it, as they may call SQLite's own.
-///
-/// # Errors
-/// Only for want of memory.
+/// Overrides the built-in functions. The overrides are marked innocuous, so defaults and triggers
+/// in an untrusted schema can still call them.
 pub(super) fn install(
     connection: &Connection,
     generator: &Arc<Generator>,
@@ -70,7 +66,7 @@ pub(super) fn install(
     connection.create_scalar_function("randomblob", 1, flags, move |context| {
         let length = match context.get_raw(0) {
             rusqlite::types::ValueRef::Integer(length) => length,
-            // A cast keeps SQLite's own habit: what is too large becomes the largest.
+            // The cast saturates, as SQLite's does.
             #[expect(clippy::cast_possible_truncation, reason = "saturates, which is meant")]
             rusqlite::types::ValueRef::Real(length) => length as i64,
             rusqlite::types::ValueRef::Text(text) => leading_integer(text),

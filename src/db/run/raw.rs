@@ -1,6 +1,4 @@
-//! The handful of SQLite calls that `rusqlite` does not wrap.
-//!
-//! Each is a safe function over a borrowed connection. Nothing here decides anything.
+//! Safe wrappers for the few SQLite calls that `rusqlite` does not wrap.
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
@@ -21,14 +19,14 @@ pub(in crate::db) fn forget_pages(connection: &Connection) {
     unsafe { ffi::sqlite3_db_release_memory(connection.handle()) };
 }
 
-/// Takes away what the build gives by default: loading extensions through the C interface.
+/// Disables extension loading through the C API, which the build enables by default.
 pub(super) fn forbid_extensions(connection: &Connection) {
     // SAFETY: as above. The call only clears a flag and cannot fail on an open connection.
     let code = unsafe { ffi::sqlite3_enable_load_extension(connection.handle(), 0) };
     assert_eq!(code, ffi::SQLITE_OK, "an open connection takes a flag");
 }
 
-/// `changes()` as SQLite would answer it at this very place, triggers included.
+/// Returns the current value of the built-in `changes()`, even inside a trigger.
 pub(super) fn changes(context: &Context<'_>) -> Result<i64> {
     // SAFETY: the reference is dropped before this returns, so it does not outlive the function
     // call that SQLite is making; it is only read from.
@@ -36,7 +34,7 @@ pub(super) fn changes(context: &Context<'_>) -> Result<i64> {
     Ok(i64::try_from(connection.changes()).unwrap_or(i64::MAX))
 }
 
-/// A number as SQLite writes it.
+/// Formats a number as SQLite does.
 pub(super) fn number_as_text(context: &Context<'_>, number: ValueRef<'_>) -> Result<String> {
     // SAFETY: as above; the statement is done before this returns.
     let connection = unsafe { context.get_connection()? };

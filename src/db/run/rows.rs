@@ -1,25 +1,23 @@
-//! Where the rows of a running statement go: into memory, or to who sends them on.
-//!
-//! A row is looked at where SQLite has it and copied only where it is to be held.
+//! Sinks for the rows of a running statement. Rows are copied only if they must be buffered.
 
 use rusqlite::types::ValueRef;
 
 use super::outcome::{Cell, Columns, Row, Rows};
 use crate::command::Value;
 
-/// Bytes of a request's rows that are held in memory: those of an entry of the log, whose outcome
-/// is not known before its end. Twice as much would not fit a small node.
+/// Maximum size of a request's buffered rows. Writes must buffer rows until their outcome is known.
+/// Twice this size would not fit a small node.
 pub(super) const HELD_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
-/// What a held value costs beside its bytes.
+/// Memory overhead per buffered value.
 const VALUE_BYTES: usize = size_of::<Value>();
 
-/// Why no more rows are taken.
+/// Why a sink accepts no more rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Enough {
     /// They would take more bytes than this.
     TooLarge(u64),
-    /// Nobody waits for them any more.
+    /// The client disconnected or the query was aborted.
     Unwanted,
 }
 
@@ -28,10 +26,10 @@ pub(in crate::db) trait Sink {
     /// A statement of the text begins; only the rows of the last are its result.
     fn begin(&mut self, is_last: bool);
 
-    /// It has these columns. Called once for each that returns rows, before the rows.
+    /// Receives a statement's columns, once, before its rows.
     fn columns(&mut self, columns: Columns);
 
-    /// One row. Not called again after it has failed, until the next statement begins.
+    /// Receives a row. After an error, it is not called again until the next statement.
     fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough>;
 }
 
@@ -72,11 +70,11 @@ fn payload_bytes(value: ValueRef<'_>) -> usize {
     }
 }
 
-/// Holds them.
+/// A sink that buffers rows in memory.
 #[derive(Default)]
 pub(in crate::db) struct Held {
     rows: Rows,
-    /// With those of the request's statements before.
+    /// Bytes buffered, including those of the request's earlier statements.
     bytes: u64,
     before: u64,
 }
@@ -129,18 +127,18 @@ fn owned(cell: Cell<'_>) -> Value {
     }
 }
 
-/// What stands of a statement whose rows were too many.
+/// The effect of a statement whose result was too large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rest {
-    /// It only reads.
+    /// The statement was read-only.
     Nothing,
-    /// What it has changed.
+    /// The change was made.
     Change,
-    /// That is not known yet: a transaction around it may end either way.
+    /// The enclosing transaction may still commit or roll back.
     Open,
 }
 
-/// Text that stands where an answer says why rows are missing.
+/// Builds the error message for a result that is too large.
 pub(super) fn too_large(bytes_max: u64, rest: Rest) -> String {
     let rest = match rest {
         Rest::Nothing => "ask for less at a time",

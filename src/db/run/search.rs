@@ -1,8 +1,7 @@
-//! `instr()` and `replace()` in a time that only grows with the length of what is searched.
+//! Linear-time replacements for `instr()` and `replace()` (SQLite: lang_corefunc.html).
 //!
-//! SQLite's own compare the pattern anew at every place, so that two long texts keep them busy for
-//! hours: within one instruction of its machine, where no limit ends them. The answers are SQLite's
-//! (SQLite: lang_corefunc.html).
+//! The built-in versions are quadratic. Two long strings can take hours inside a single VM
+//! instruction, where no limit can interrupt them. The replacements return the same results.
 
 use std::borrow::Cow;
 
@@ -13,15 +12,14 @@ use rusqlite::{Connection, Error, Result, ffi};
 
 use super::raw;
 
-/// Patterns that are compared at every place: what a quicker search has to set up costs more where
-/// each of many is found soon.
+/// Patterns up to this length use a naive search, which is cheaper when matches are frequent.
 const SHORT_BYTES: usize = 16;
 
-/// What `replace()` answers.
+/// The result of `replace()`.
 enum Replaced {
-    /// What was searched, whatever its type.
+    /// The first argument, with its original type.
     Unchanged,
-    /// Text that may be no UTF-8.
+    /// Text that may be invalid UTF-8.
     Text(Vec<u8>),
 }
 
@@ -34,10 +32,7 @@ impl ToSql for Replaced {
     }
 }
 
-/// Replaces SQLite's own. Results are `bytes_max` long at most.
-///
-/// # Errors
-/// Only for want of memory.
+/// Overrides the built-in functions. Results are limited to `bytes_max` bytes.
 pub(super) fn install(connection: &Connection, bytes_max: usize) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8
         | FunctionFlags::SQLITE_DETERMINISTIC
@@ -63,7 +58,7 @@ pub(super) fn install(connection: &Connection, bytes_max: usize) -> Result<()> {
     })
 }
 
-/// An argument as text; `None`: NULL.
+/// Returns an argument as text, or `None` for NULL.
 fn text<'c>(context: &'c Context<'_>, at: usize) -> Result<Option<Cow<'c, [u8]>>> {
     match context.get_raw(at) {
         ValueRef::Null => Ok(None),
@@ -74,13 +69,13 @@ fn text<'c>(context: &'c Context<'_>, at: usize) -> Result<Option<Cow<'c, [u8]>>
     }
 }
 
-/// Where the pattern begins, from 1, in characters or else in bytes; 0: nowhere.
+/// Returns the 1-based position of `pattern` in characters or bytes, or 0 if it is absent.
 fn position(searched: &[u8], pattern: &[u8], in_characters: bool) -> i64 {
     let continues = |byte: &&u8| **byte & 0xc0 == 0x80;
     if pattern.is_empty() {
         return 1;
     }
-    // A character is never looked into: such a pattern can only stand at the beginning.
+    // Matches never start inside a character, so this pattern can match only at the start.
     if in_characters && continues(&&pattern[0]) {
         return i64::from(searched.starts_with(pattern));
     }
@@ -93,7 +88,7 @@ fn position(searched: &[u8], pattern: &[u8], in_characters: bool) -> i64 {
     i64::try_from(skipped).unwrap_or(i64::MAX).saturating_add(1)
 }
 
-/// `None`: it would be too long.
+/// Replaces all matches. Returns `None` if the result exceeds `bytes_max`.
 fn replace(
     searched: &[u8],
     pattern: &[u8],
@@ -135,7 +130,7 @@ mod tests {
 
     use super::*;
 
-    /// Values of every type, among them texts that are no UTF-8 and ones that overlap themselves.
+    /// Values of every type, including invalid UTF-8 and self-overlapping strings.
     const VALUES: [&str; 24] = [
         "NULL",
         "''",
@@ -178,7 +173,7 @@ mod tests {
                 assert_eq!(ask(&ours, &sql), ask(&plain, &sql), "{sql}");
                 for third in ["NULL", "''", "'a'", "'longer'", "x'ff'", "2.50"] {
                     let sql = format!("replace({one}, {other}, {third})");
-                    // Documented is that nothing changes then; some versions of SQLite make a text.
+                    // The documented result is the unchanged input. Some versions cast it to text.
                     let is_unchanged = ["''", "x''", "CAST(x'0061' AS TEXT)"].contains(&other);
                     let expected = if is_unchanged { one } else { &sql };
                     assert_eq!(ask(&ours, &sql), ask(&plain, expected), "{sql}");

@@ -1,11 +1,10 @@
-//! The write connection's file system: the default one, but for its clock and its memory of what
-//! was written.
+//! The VFS of write connections: the default VFS with a settable clock and write tracking.
 //!
-//! SQLite asks the VFS what time it is, for `datetime('now')`, `CURRENT_TIMESTAMP`, defaults and
-//! triggers alike; here it is told the stamp of the entry being applied. And SQLite says "full"
-//! both of a disk and of a table whose row ids are used up; only the disk's "full" passes through
-//! here, so that the two can be told apart; and what is written is counted, by kind of file. This
-//! file must never look at a real clock.
+//! SQLite gets the time for `datetime('now')` and `CURRENT_TIMESTAMP` from the VFS, including in
+//! defaults and triggers. This VFS returns the request's stamp and must never read a real clock.
+//!
+//! It also records full-disk errors, because SQLite uses the same code for exhausted row ids. Bytes
+//! written are counted per kind of file.
 
 #![allow(unsafe_code, reason = "a VFS is a table of C functions")]
 
@@ -24,25 +23,24 @@ use crate::db::write::draft;
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// Julian day number of 1970-01-01T00:00Z in milliseconds: SQLite's clock counts from there.
+/// The Unix epoch in Julian-day milliseconds, the unit of SQLite's clock.
 const JULIAN_EPOCH_MILLISECONDS: i64 = 210_866_760_000_000;
 
-/// Milliseconds in a day.
 const DAY_MILLISECONDS: f64 = 86_400_000.0;
 
 #[cfg(test)]
 thread_local! {
-    /// Writes that succeed, and what the others answer.
+    /// The number of writes left to succeed, and the result code for later ones.
     static FAILURE: Cell<(u64, c_int)> = const { Cell::new((u64::MAX, ffi::SQLITE_OK)) };
 }
 
-/// Makes writes on this thread fail, but for so many first ones.
+/// Makes writes on this thread fail with `code` after `writes` successes.
 #[cfg(test)]
 pub(in crate::db) fn fail_after(writes: u64, code: c_int) {
     FAILURE.set((writes, code));
 }
 
-/// What this write is to answer, if it is to fail.
+/// Returns the injected error for this write, if any.
 #[cfg(test)]
 pub(in crate::db) fn failure() -> Option<c_int> {
     match FAILURE.get() {
@@ -54,28 +52,27 @@ pub(in crate::db) fn failure() -> Option<c_int> {
     }
 }
 
-/// What is done with an open file: as the default VFS does, but noticing a full disk. SQLite's
-/// own structure comes first, so that one pointer is both.
+/// File methods that wrap the default ones to detect a full disk. SQLite's struct comes first, so a
+/// pointer can be cast between the two types.
 #[repr(C)]
 struct Methods {
     watched: ffi::sqlite3_io_methods,
     default: &'static ffi::sqlite3_io_methods,
-    /// What is counted of such a file.
+    /// The counter of bytes written for this kind of file.
     written: Stat,
 }
 
-/// One for each table of the default VFS (it has one for files with locks and one for others) and
-/// each kind of file.
+/// One wrapper per kind of file and default method table (locking and non-locking).
 static METHODS: Mutex<Vec<&'static Methods>> = Mutex::new(Vec::new());
 
-/// What SQLite is given: its own structure first, so that one pointer is both.
+/// The registered VFS. SQLite's struct comes first, so a pointer can be cast between the two.
 #[repr(C)]
 struct Vfs {
     base: ffi::sqlite3_vfs,
     default: *mut ffi::sqlite3_vfs,
     julian_milliseconds: AtomicI64,
     name: CString,
-    /// Where the database is a draft.
+    /// Set if the database is a draft.
     files: Option<draft::Files>,
 }
 
@@ -93,7 +90,7 @@ impl Clock {
         Self::register_for(None)
     }
 
-    /// The same, whose database is a draft.
+    /// Registers a VFS that serves a draft.
     pub(super) fn of_draft(files: draft::Files) -> Self {
         Self::register_for(Some(files))
     }
@@ -166,7 +163,7 @@ unsafe extern "C" fn open(
     if let Some(code) = drafted {
         return code;
     }
-    // SAFETY: as above. The default VFS finds its own data in itself, so it is called with itself.
+    // SAFETY: as above. The default VFS reads its own fields, so it is passed its own pointer.
     unsafe {
         let default = (*vfs.cast::<Vfs>()).default;
         let default_open = (*default).xOpen.expect("a VFS opens files");
@@ -179,24 +176,24 @@ unsafe extern "C" fn open(
     }
 }
 
-/// Whether there is a file: a draft leaves none behind.
+/// Implements `xAccess` for drafts, which have no named files.
 unsafe extern "C" fn is_there(
     _: *mut ffi::sqlite3_vfs,
     _: *const c_char,
     _: c_int,
     is_there: *mut c_int,
 ) -> c_int {
-    // SAFETY: SQLite gives a place for the answer.
+    // SAFETY: SQLite passes a valid output pointer.
     unsafe { *is_there = 0 };
     ffi::SQLITE_OK
 }
 
-/// Removes a file that a draft does not have.
+/// Implements `xDelete` for drafts, which have nothing to delete.
 unsafe extern "C" fn remove(_: *mut ffi::sqlite3_vfs, _: *const c_char, _: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
-/// What writing to a file counts as that was opened with these flags (SQLite: c3ref/open).
+/// Picks the write counter for a file opened with `flags` (SQLite: c3ref/open).
 fn written_to(flags: c_int) -> Stat {
     match flags {
         _ if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 => Stat::WrittenCheckpoint,
@@ -225,11 +222,11 @@ fn noticed(code: c_int) -> c_int {
     code
 }
 
-/// SQLite calls only a disk without a free byte full, and a used-up quota or a file that may not grow
-/// any more a failure of the disk (os_unix.c, `unixWrite`).
+/// Maps an exceeded quota or file size limit to `SQLITE_FULL`. SQLite reports these as I/O errors
+/// (os_unix.c, `unixWrite`).
 ///
 /// # Safety
-/// `default` has just done something to `file` and answered `code`.
+/// `code` must be the result of a method of `default` just called on `file`.
 unsafe fn judged(
     file: *mut ffi::sqlite3_file,
     default: &ffi::sqlite3_io_methods,
@@ -278,7 +275,7 @@ unsafe extern "C" fn current_time_milliseconds(
     vfs: *mut ffi::sqlite3_vfs,
     time: *mut ffi::sqlite3_int64,
 ) -> c_int {
-    // SAFETY: SQLite passes the structure that was registered, and a place for the answer.
+    // SAFETY: SQLite passes the registered structure and a valid output pointer.
     unsafe { *time = (*vfs.cast::<Vfs>()).julian_milliseconds.load(Ordering::Relaxed) };
     ffi::SQLITE_OK
 }

@@ -1,18 +1,17 @@
-//! Whether SQL lacks its end, by SQLite's own parser.
+//! Detects incomplete SQL with SQLite's parser, for multi-line interactive input.
 //!
-//! For people who type a statement over several lines. Nothing runs: the text is only prepared,
-//! on a database of its own without tables. SQLite parses a text before it looks for what the
-//! text names, so a name that it does not know hides no missing end.
+//! The text is only prepared, on an empty in-memory database. SQLite parses before it resolves
+//! names, so an unknown table does not mask incomplete input.
 
 use rusqlite::Connection;
 
 use super::splitter::{self, Splitter};
 
-/// What SQLite says of a text whose next token it waits for.
+/// SQLite's error message when it expects another token.
 const INCOMPLETE: &str = "incomplete input";
 
-/// Whether the last statement of a text goes on: inside of a quote, a comment, a parenthesis or a
-/// trigger's body, or because its grammar wants more. A semicolon that ends it settles that.
+/// Whether the last statement needs more input: a quote, comment, parenthesis or trigger body is
+/// open, or the grammar expects more. A terminating semicolon always completes it.
 pub fn is_incomplete(sql: &str) -> bool {
     if splitter::is_open(sql) {
         return true;
@@ -21,7 +20,7 @@ pub fn is_incomplete(sql: &str) -> bool {
     if last.trim_end().ends_with(';') {
         return false;
     }
-    // Where not even a database in memory can be had, the server will say what is missing.
+    // If this fails, let the server report any syntax error.
     let Ok(connection) = Connection::open_in_memory() else { return false };
     let prepared = connection.prepare(last);
     prepared.is_err_and(|error| error.to_string().contains(INCOMPLETE))

@@ -1,13 +1,13 @@
-//! SQL cut into tokens, as SQLite cuts it (SQLite: lang_keywords.html, lang_comment.html).
+//! Tokenizes SQL by SQLite's rules (SQLite: lang_keywords.html, lang_comment.html).
 //!
-//! Only for looking: what runs is always the client's own text. Nothing is refused here; what is
-//! no token (an open quote, an odd byte) is one all the same, so that the tokens put together are
-//! the text. It allocates nothing: every write passes through it.
+//! Tokens are only inspected. SQLite always runs the client's original text. Invalid input, such as
+//! an open quote, also becomes a token, so the tokens always concatenate to the text. The lexer
+//! does not allocate, because every write passes through it.
 
-/// What a token is.
+/// The kind of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Blanks or a comment.
+    /// Whitespace or a comment.
     Blank,
     /// A keyword or a bare name.
     Word,
@@ -21,28 +21,28 @@ pub enum Kind {
     Sign,
 }
 
-/// A piece of the text.
+/// One SQL token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token<'s> {
-    /// What it is.
+    /// The token's kind.
     pub kind: Kind,
-    /// All of it, quotes included; never empty.
+    /// The source text, including quotes. Never empty.
     pub text: &'s str,
 }
 
 impl<'s> Token<'s> {
-    /// Whether this is a bare word, compared without case.
+    /// Whether this is the unquoted `word`, ignoring case.
     pub fn is_word(&self, word: &str) -> bool {
         self.kind == Kind::Word && self.text.eq_ignore_ascii_case(word)
     }
 
-    /// Whether this is that one character.
+    /// Whether this is the punctuation character `sign`.
     pub fn is_sign(&self, sign: &str) -> bool {
         self.kind == Kind::Sign && self.text == sign
     }
 
-    /// What may be a name, without its quotes. Doubled quotes stay: no name that is looked for
-    /// holds one.
+    /// Returns the token without enclosing quotes, if it can be a name. Doubled quotes stay
+    /// doubled, because the names that callers look for contain none.
     pub fn name(&self) -> Option<&'s str> {
         match self.kind {
             Kind::Word => Some(self.text),
@@ -61,7 +61,7 @@ pub struct Tokens<'s> {
 }
 
 impl<'s> Tokens<'s> {
-    /// Begins at the beginning.
+    /// Tokenizes `sql`.
     pub fn of(sql: &'s str) -> Self {
         Self { rest: sql }
     }
@@ -79,7 +79,7 @@ impl<'s> Iterator for Tokens<'s> {
     }
 }
 
-/// The byte order mark, which SQLite takes for a blank.
+/// SQLite treats the byte order mark as whitespace.
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// Kind and length in bytes of the token that begins with `first`.
@@ -103,22 +103,22 @@ fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b'\x0c')
 }
 
-/// What SQLite takes for a part of a name: all that is not ASCII is.
+/// Whether SQLite allows `byte` in an identifier.
 fn is_name(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || !byte.is_ascii()
 }
 
-/// Length of the bytes from the beginning that are all part of something.
+/// Length of the prefix whose bytes all satisfy `is_part`.
 fn run(text: &str, is_part: impl Fn(u8) -> bool) -> usize {
     text.bytes().position(|byte| !is_part(byte)).unwrap_or(text.len())
 }
 
-/// Length up to and with the first `end` from `from` on, or of everything.
+/// Length through the first `end` at or after `from`, or the whole length if there is none.
 fn through(text: &str, from: usize, end: &str) -> usize {
     text[from..].find(end).map_or(text.len(), |place| from + place + end.len())
 }
 
-/// Length up to and with the closing quote, past doubled ones.
+/// Length through the closing quote, skipping doubled quotes.
 fn quoted_length(text: &str, quote: char) -> usize {
     let mut place = 1;
     while let Some(found) = text[place..].find(quote) {

@@ -4,8 +4,7 @@
 use super::lexer::{Kind, Token, Tokens};
 use super::scan;
 
-/// Pragmas that say how the program works that the script was written for, or how the file looked that
-/// it was written from. The server has its own ways.
+/// Pragmas ignored in scripts, because the server controls connection and file settings.
 const PRAGMAS_PASSED_OVER: &[&str] = &[
     "auto_vacuum",
     "busy_timeout",
@@ -28,7 +27,7 @@ const PRAGMAS_PASSED_OVER: &[&str] = &[
     "writable_schema",
 ];
 
-/// What begins a statement with which the sqlite3 shell dumps a virtual table.
+/// Names of the schema table. The sqlite3 shell dumps a virtual table as an INSERT into it.
 const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 
 /// The kind of a statement in a script.
@@ -38,15 +37,15 @@ pub(in crate::db) enum Part {
     Begin,
     /// COMMIT, END.
     Commit,
-    /// Nothing that is to be run.
+    /// An ignored statement.
     PassedOver,
-    /// `PRAGMA foreign_keys`: holds from here on, though it stands in a transaction.
+    /// `PRAGMA foreign_keys`. It takes effect at once, even inside the transaction.
     ForeignKeys(bool),
-    /// A virtual table whose tables follow.
+    /// A virtual table's schema row. Its shadow tables follow in the script.
     VirtualTable {
-        /// Its name,
+        /// The table's name.
         name: String,
-        /// and the statement that made it.
+        /// The `CREATE VIRTUAL TABLE` statement.
         sql: String,
     },
     /// Anything else.
@@ -77,7 +76,7 @@ impl Part {
     }
 }
 
-/// What `PRAGMA foreign_keys` sets, if this statement is one that does (SQLite: pragma.html).
+/// Returns the new value if `statement` sets `PRAGMA foreign_keys` (SQLite: pragma.html).
 pub fn foreign_keys(statement: &str) -> Option<bool> {
     let mut tokens = Tokens::of(statement)
         .filter(|token| token.kind != Kind::Blank && !token.is_sign(";"))

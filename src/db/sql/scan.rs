@@ -1,13 +1,12 @@
-//! What kind of statements a text holds, told by its tokens.
+//! Classifies SQL statements by their tokens.
 //!
-//! It decides only how a text is run (alone or with others) and what is refused before it reaches
-//! the log. What a statement may do is decided by SQLite's authorizer, never here: a text that
-//! fools this file gets slower or is refused later, and nothing worse.
+//! This decides only whether a text may share a transaction and what is rejected early. Permissions
+//! are enforced by the authorizer. Misclassified SQL merely runs slower or is rejected later.
 
 use super::lexer::{Kind, Token, Tokens};
 
-/// First keywords of statements that begin or end a transaction, or that work only outside of
-/// one, or whose effect on the connection must be looked at afterwards.
+/// First keywords of statements that control transactions, cannot run in one, or may change the
+/// connection's state.
 const ALONE: &[&str] = &[
     "ANALYZE",
     "ATTACH",
@@ -26,11 +25,11 @@ const ALONE: &[&str] = &[
 /// First keywords of statements that count the rows they change.
 const COUNTING: &[&str] = &["INSERT", "UPDATE", "DELETE", "REPLACE", "WITH"];
 
-/// Pragmas that no request may set, on pain of the whole request.
+/// Setting one of these pragmas rejects the whole request.
 const PRAGMAS_NOT_SET: &[&str] =
     &["journal_mode", "wal_autocheckpoint", "synchronous", "query_only"];
 
-/// The tokens that mean something, up to the first NUL, where SQLite stops reading.
+/// Returns the non-blank tokens up to the first NUL, where SQLite stops reading.
 fn solid(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     let before_nul = Tokens::of(sql).take_while(|token| !token.is_sign("\0"));
     before_nul.filter(|token| token.kind != Kind::Blank)
@@ -41,8 +40,8 @@ pub(in crate::db) fn is_blank(sql: &str) -> bool {
     head(sql).is_none()
 }
 
-/// Whether it may end the transaction it runs in, cannot run in one, or changes how the
-/// connection works: such a request shares its transaction with no other.
+/// Whether `sql` must not share a transaction with other requests, because it may end the
+/// transaction, cannot run in one, or changes the connection's state.
 pub fn must_run_alone(sql: &str) -> bool {
     let mut at_start = true;
     solid(sql).any(|token| {
@@ -51,8 +50,8 @@ pub fn must_run_alone(sql: &str) -> bool {
     })
 }
 
-/// Whether one of its statements is a PRAGMA that refuses the whole request: one that sets
-/// `journal_mode`, `wal_autocheckpoint`, `synchronous` or `query_only`, or any `wal_checkpoint`.
+/// Whether `sql` sets `journal_mode`, `wal_autocheckpoint`, `synchronous` or `query_only`, or runs
+/// `wal_checkpoint`. Such a request is rejected as a whole.
 pub fn disallowed_pragma(sql: &str) -> bool {
     let mut tokens = solid(sql);
     let mut at_start = true;
@@ -97,7 +96,7 @@ pub fn counts_changes(sql: &str) -> bool {
     head(sql).is_some_and(|token| is_one_of(token, COUNTING))
 }
 
-/// The first words and quoted names.
+/// Returns the first `count` words, quoted names or strings. Skips all other tokens.
 pub fn words(sql: &str, count: usize) -> Vec<&str> {
     solid(sql).filter_map(|token| token.name()).take(count).collect()
 }
@@ -117,7 +116,7 @@ pub(in crate::db) fn first_word(sql: &str) -> Option<usize> {
     None
 }
 
-/// What the first statement begins with.
+/// Returns the first token of the first statement.
 fn head(sql: &str) -> Option<Token<'_>> {
     solid(sql).find(|token| !is_end(token))
 }

@@ -1,6 +1,4 @@
-//! SQL text cut into statements, byte by byte, where SQLite would cut it.
-//!
-//! Only a single statement is ever in memory. What a statement means is looked at elsewhere.
+//! Splits SQL into statements by SQLite's rules, holding only one statement in memory.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -15,8 +13,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// The longest statement of a script in bytes: it is in memory several times while it runs.
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Commands of the sqlite3 shell that `.recover` and people write into scripts, and that say only how
-/// the shell works.
+/// Ignored sqlite3 shell settings, as found in `.recover` output and hand-written scripts.
 const SHELL_SETTINGS: &[&str] = &[
     ".bail",
     ".changes",
@@ -35,7 +32,7 @@ const SHELL_SETTINGS: &[&str] = &[
     ".width",
 ];
 
-/// Inside what the next byte stands.
+/// The lexical context of the next byte.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lexical {
     Plain,
@@ -44,8 +41,8 @@ enum Lexical {
     BlockComment,
 }
 
-/// How far the statement is, after SQLite's own way to tell whether one is complete (SQLite:
-/// c3ref/complete.html): the semicolons in a trigger's body do not end it, `; END ;` does.
+/// The parser state, modelled on `sqlite3_complete` (SQLite: c3ref/complete.html). A trigger ends
+/// only at `; END ;`, not at the semicolons in its body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Blank,
@@ -82,7 +79,7 @@ impl fmt::Debug for Splitter {
 const WORD_BYTES_MAX: usize = 12;
 
 impl Splitter {
-    /// Begins between statements.
+    /// Creates a splitter positioned before the first statement.
     pub fn new() -> Self {
         let (lexical, phase) = (Lexical::Plain, Phase::Blank);
         Self { lexical, phase, previous: b' ', word: Vec::with_capacity(WORD_BYTES_MAX) }
@@ -108,7 +105,7 @@ impl Splitter {
         self.phase == Phase::Blank && self.lexical == Lexical::Plain && self.word.is_empty()
     }
 
-    /// Whether a quote, a comment that needs an end, or a trigger's body is open.
+    /// Whether a quote, block comment or trigger body is open.
     pub fn is_inside(&self) -> bool {
         matches!(self.lexical, Lexical::Quoted(_) | Lexical::BlockComment)
             || matches!(self.phase, Phase::Trigger | Phase::TriggerSemicolon)
@@ -140,7 +137,7 @@ impl Splitter {
         self.end_word();
         match byte {
             b';' => return self.semicolon(),
-            // No statement begins so: it is a command of the sqlite3 shell, which takes a line.
+            // A leading dot starts a sqlite3 shell command, which runs to the end of the line.
             b'.' if self.phase == Phase::Blank => {
                 self.lexical = Lexical::LineComment;
                 return false;
@@ -152,7 +149,7 @@ impl Splitter {
                 self.lexical = Lexical::BlockComment;
                 self.previous = b' '; // So that `/*/` does not end what it began.
             }
-            // They may begin a comment; if not, the next token makes up for it.
+            // These may start a comment. If not, the next token advances the phase.
             b'-' | b'/' => return false,
             _ if byte.is_ascii_whitespace() => return false,
             _ => {}
@@ -205,7 +202,7 @@ impl fmt::Debug for Statements<'_> {
     }
 }
 
-/// Whether a text ends inside of a quote, a comment that needs an end, or a trigger's body.
+/// Whether `sql` ends inside a quote, block comment or trigger body.
 pub fn is_open(sql: &str) -> bool {
     let mut splitter = Splitter::new();
     for byte in sql.bytes() {
@@ -221,30 +218,28 @@ pub struct Statements<'r> {
     splitter: Splitter,
     chunk: Vec<u8>,
     at: usize,
-    /// Of what has not been given yet; the first line is 1.
+    /// The 1-based line at which the remaining input starts.
     line_next: u64,
-    /// Of the first word of what was given last.
+    /// The line of the first word of the last statement returned.
     line: u64,
 }
 
 impl<'r> Statements<'r> {
-    /// Begins where `source` stands.
+    /// Starts reading at the current position of `source`.
     pub fn new(source: &'r mut dyn Read) -> Self {
         let (source, splitter) = (Utf8::new(source), Splitter::new());
         Self { source, splitter, chunk: Vec::new(), at: 0, line_next: 1, line: 1 }
     }
 
-    /// The line, from 1, of the first word of the statement that came last; where reading it
-    /// failed, the line that was at fault.
+    /// The 1-based line of the last statement's first word, or of the last error.
     pub fn line(&self) -> u64 {
         self.line
     }
 
-    /// The next one that is not blank, with the blanks before it and its semicolon; `None` at the
-    /// end.
+    /// Returns the next non-blank statement, with its leading whitespace and its semicolon.
     ///
     /// # Errors
-    /// Those of the source, and [`io::ErrorKind::InvalidData`] for what is no UTF-8 or too long.
+    /// A read error, or [`io::ErrorKind::InvalidData`] for invalid or overlong text.
     #[expect(clippy::should_implement_trait, reason = "an iterator would give its errors again")]
     pub fn next(&mut self) -> io::Result<Option<String>> {
         let mut text = Vec::new();
@@ -276,7 +271,7 @@ impl<'r> Statements<'r> {
         }
     }
 
-    /// The statement in a piece that has just been read, unless it is blank.
+    /// Validates a piece and strips shell commands. Returns `None` if the rest is blank.
     fn statement(&mut self, piece: Vec<u8>) -> io::Result<Option<String>> {
         let mut text = String::from_utf8(piece).map_err(|error| {
             let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
@@ -285,11 +280,11 @@ impl<'r> Statements<'r> {
         })?;
         if let Some(at) = text.find('\0') {
             self.line = self.line_next + count_lines(&text.as_bytes()[..at]);
-            return Err(invalid("a script has no NUL characters: is this a text?"));
+            return Err(invalid("the script contains a NUL character: is it a text file?"));
         }
         if hides_lines(&text) {
             return Err(invalid(
-                "a comment goes on behind a carriage return, and would hide what follows: end the \
+                "a comment continues after a carriage return, and would hide what follows: end the \
                  lines with a line feed",
             ));
         }
@@ -304,7 +299,7 @@ impl<'r> Statements<'r> {
             };
             if !is_shell_setting(command) {
                 return Err(invalid(&format!(
-                    "{command:?} is a command of the sqlite3 shell, and no SQL: leave it out"
+                    "{command:?} is a command of the sqlite3 shell, not SQL: remove it"
                 )));
             }
             let end = (begin + command.len() + 1).min(text.len());
@@ -314,7 +309,7 @@ impl<'r> Statements<'r> {
     }
 }
 
-/// Whether lines that end with a carriage return alone are a part of a comment.
+/// Whether a `--` comment swallows text after a bare carriage return.
 fn hides_lines(text: &str) -> bool {
     let hides = |comment: &str| {
         let mut rest = comment.split('\r').skip(1);

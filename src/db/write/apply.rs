@@ -1,8 +1,8 @@
-//! Running requests: each as if it were alone, and many in one transaction where that cannot show.
+//! Runs write requests, batching them into one transaction where clients cannot tell.
 //!
-//! Each statement commits by itself, or all of a request's together where it asks for a transaction.
-//! Statements that SQLite can undo one by one share a transaction with those of other requests, for
-//! speed. Where anything could show of that, all is rolled back, and each request runs by itself.
+//! Each statement commits on its own, unless its request asks for a transaction. For speed,
+//! statements that SQLite can undo individually share a transaction with other requests. If sharing
+//! could affect a result, everything is rolled back and each request runs alone.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -30,30 +30,30 @@ const LEFT_OPEN: &str = "the transaction that the request left open was rolled b
 /// One request to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Task<'a> {
-    /// Its entry, if it has one.
+    /// The request's log entry, if it has one.
     pub id: EntryId,
-    /// Its time and seed.
+    /// The request's time and random seed.
     pub stamp: Stamp,
-    /// What to run.
+    /// The statements to run.
     pub batch: &'a Batch,
 }
 
-/// What came of one request.
+/// The result of one request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// One for each statement that was run; with `transaction`, the first failure is the last.
+    /// One outcome per statement run. With `transaction`, the list ends at the first failure.
     pub outcomes: Vec<Outcome>,
-    /// Whether foreign keys are enforced from here on: replicated state that belongs in the mark.
+    /// Whether foreign keys are now enforced. This is replicated state, stored in the mark.
     pub foreign_keys: bool,
 }
 
-/// Where it writes.
+/// The storage that an applier writes to.
 enum Place {
     File(PathBuf),
     Draft(draft::Files),
 }
 
-/// The connection that runs SQL of users.
+/// The write connection that runs user SQL.
 pub struct Applier {
     pub(super) writer: Writer,
     place: Place,
@@ -62,16 +62,13 @@ pub struct Applier {
     /// Bytes of the rows that the request's statements have returned so far.
     held_bytes: Cell<u64>,
     counts: Cell<Counts>,
-    /// There are virtual tables, some of which write when a transaction ends.
+    /// Whether virtual tables exist. Some of them write when a transaction ends.
     virtual_tables: bool,
     growth: Growth,
 }
 
 impl Applier {
-    /// Opens a database file of its own, making it if there is none.
-    ///
-    /// # Errors
-    /// What keeps the file from being opened.
+    /// Opens a standalone database file, creating it if needed.
     pub fn open(
         path: &Path,
         settings: WriterSettings,
@@ -80,7 +77,7 @@ impl Applier {
         Self::at(Place::File(path.to_owned()), settings, interrupter)
     }
 
-    /// The same for a draft of the database.
+    /// Opens a draft of the database.
     pub(super) fn of_draft(
         files: draft::Files,
         settings: WriterSettings,
@@ -114,11 +111,11 @@ impl Applier {
         })
     }
 
-    /// Runs requests in order and commits them: all, or those before one that met a fault, so that
-    /// what is committed is always told. Whoever comes back with the rest learns of the fault.
+    /// Runs and commits requests in order. A fault after the first request returns the results so
+    /// far, so every commit is reported. The caller sees the fault when it retries the rest.
     ///
     /// # Errors
-    /// The first request met a fault. Of one that shares no transaction, a part may be committed.
+    /// The first request hit a fault. If it ran alone, it may be partly committed.
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         let mut done = Vec::with_capacity(tasks.len());
         while done.len() < tasks.len() {
@@ -145,8 +142,8 @@ impl Applier {
         Ok(done)
     }
 
-    /// The connection, for what the server itself does between batches: the guard lets it pass.
-    /// It must be back in autocommit mode afterwards.
+    /// Runs the server's own `work` between batches, with the guard off. `work` must leave the
+    /// connection in autocommit mode.
     pub(in crate::db) fn unguarded<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
         self.writer.meter.start(0);
         self.writer.guard.trust(true);
@@ -155,7 +152,7 @@ impl Applier {
         result
     }
 
-    /// Whether SQLite undoes each of its statements alone, and nothing waits for the commit.
+    /// Whether SQLite can undo each statement individually and defers no work to the commit.
     fn can_share(&self, batch: &Batch) -> bool {
         let is_plain = |statement: &Statement| !scan::must_run_alone(&statement.sql);
         !self.foreign_keys
@@ -164,12 +161,12 @@ impl Applier {
             && batch.statements.iter().all(is_plain)
     }
 
-    /// Runs requests in one transaction; `None`: something could show of that, and nothing is left.
+    /// Runs requests in one transaction. Rolls back and returns `None` if they must run alone.
     fn together(&mut self, tasks: &[Task<'_>]) -> Result<Option<Vec<Applied>>, Fault> {
         let limits = tasks.iter().map(|task| task.stamp.database_blocks_max);
         let limit = limits.filter(|blocks| *blocks > 0).min().unwrap_or(0);
         if !self.growth.limit(&self.writer, limit)? {
-            // How much each may add depends on what it finds.
+            // The database is over the limit, so each request's limit depends on those before it.
             return Ok(None);
         }
         self.own("BEGIN IMMEDIATE")?;
@@ -195,7 +192,6 @@ impl Applier {
         Ok(is_done.then_some(applied))
     }
 
-    /// Runs a request by itself.
     fn alone(&mut self, task: &Task<'_>) -> Result<Applied, Fault> {
         self.limit_growth(task.stamp)?;
         self.start(task.stamp);
@@ -217,7 +213,7 @@ impl Applier {
         Ok(Applied { outcomes, foreign_keys: self.foreign_keys })
     }
 
-    /// All statements of a request, or none.
+    /// Runs all statements of a request in one transaction.
     fn as_one(&mut self, batch: &Batch) -> Result<Vec<Outcome>, Fault> {
         self.own("BEGIN IMMEDIATE")?;
         self.writer.guard.group(true);
@@ -256,7 +252,7 @@ impl Applier {
         let rows = if batch.returns_rows { RowsOf::All } else { RowsOf::Returning };
         let run = Run {
             qualify_columns: batch.qualify_columns,
-            // What the guard judges by its mood is compiled each time.
+            // Recompile statements whose authorization depends on the guard's state.
             keep_compiled: is_enclosed || !scan::must_run_alone(&statement.sql),
             before_each: &|| self.writer.meter.start(batch.instructions_max),
             ..self.run(rows, is_enclosed)
@@ -267,7 +263,7 @@ impl Applier {
                 self.held_bytes.set(held.bytes());
                 result.map_rows(|()| held.into_rows())
             }
-            // Of the limit that is shared; its own may be another.
+            // The shared size limit was hit. This request's own limit may be higher.
             Err(Stop::Failed(message)) if is_enclosed && message == FULL => return Err(Stop::Lost),
             Err(Stop::Failed(message)) => StatementResult::Failed(message),
             Err(Stop::Interrupted) => self.interrupted(batch, statement, is_enclosed)?,
@@ -310,7 +306,7 @@ impl Applier {
         }
     }
 
-    /// Makes the connection what it is at the start of every request.
+    /// Resets the connection's per-request state.
     pub(super) fn start(&self, stamp: Stamp) {
         self.held_bytes.set(0);
         self.writer.clock.set(stamp.unix_milliseconds);
@@ -318,21 +314,21 @@ impl Applier {
         raw::set_last_insert_rowid(&self.writer.connection, 0);
     }
 
-    /// Makes `changes()` answer 0, whatever came before.
+    /// Resets `changes()` to 0.
     fn reset_changes(&mut self) -> Result<(), Fault> {
-        // Only a statement that changes rows sets it; this one can touch no user's table.
+        // Only a row-changing statement sets the count. This one cannot touch a user table.
         let sql = "DELETE FROM sqlite_dbpage WHERE 0";
         let reset = self.unguarded(|connection| connection.prepare_cached(sql)?.execute([]));
         reset.map(drop).map_err(|error| Fault::of(&error))
     }
 
-    /// Takes back, after a request that ran alone, what it may have done to the connection.
+    /// Undoes changes to the connection's state after a request that ran alone.
     fn settle(&mut self) -> Result<(), Fault> {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
         let error = |error| Fault::of(&error);
         if self.writer.guard.take_deferred() {
-            // Not each time, for SQLite then compiles all statements anew.
+            // Run this only when needed, because it makes SQLite recompile all statements.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
         }
         self.foreign_keys =
@@ -361,14 +357,14 @@ impl Applier {
         self.foreign_keys
     }
 
-    /// Sets whether they are, also within a transaction.
+    /// Turns foreign key enforcement on or off, even inside a transaction.
     pub(super) fn enforce_foreign_keys(&self, on: bool) -> Result<(), Fault> {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         let set = self.writer.connection.set_db_config(config, on);
         set.map(drop).map_err(|error| Fault::of(&error))
     }
 
-    /// There is a virtual table that the guard has not seen.
+    /// Records that a virtual table was created while the guard was off.
     pub(super) fn note_virtual_table(&mut self) {
         self.virtual_tables = true;
     }
@@ -410,13 +406,13 @@ fn fail_last(outcomes: &mut [Outcome], message: &str) {
     });
 }
 
-/// The fault that stands behind a stop that is not an outcome.
+/// Converts a `Stop` that is not a statement outcome into a fault.
 fn unanswered(stop: Stop) -> Fault {
     match stop {
         Stop::Fault(fault) => fault,
         Stop::Interrupted => Fault::new(FaultKind::Stopped, "interrupted".to_owned()),
         Stop::Lost => unreachable!("only a transaction of ours can be lost"),
-        // A statement of our own that fails: this node's trouble, whatever SQLite calls it.
+        // A failed internal statement is a local fault, whatever its result code.
         Stop::Failed(message) => Fault::new(FaultKind::Unavailable, message),
     }
 }
@@ -434,7 +430,7 @@ mod tests {
         Batch { statements, ..Batch::default() }
     }
 
-    /// After SQLite's own way of testing: every write in turn is the first that fails.
+    /// Injects a failure at each write in turn, as SQLite's own tests do.
     #[test]
     fn no_entry_is_lost_or_doubled_by_a_failing_write() {
         let batches = [

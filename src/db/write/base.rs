@@ -1,8 +1,8 @@
-//! The database as the log has made it: pages are written here, and no SQL of a user runs.
+//! The committed database. Pages from the log are written here, and no user SQL runs.
 //!
-//! Pages are read and written through SQLite's own table of them, so that locks, WAL and readers are
-//! SQLite's to look after. What SQLite remembers of pages that change under it must go with each
-//! transaction: it would take an old list of cells for the new one.
+//! Pages are accessed through `sqlite_dbpage`, so SQLite handles locks, the WAL and readers. Any
+//! b-tree pages that SQLite has parsed must be dropped from its cache before a write. Otherwise it
+//! would use a stale cell list for the new page.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -29,28 +29,28 @@ pub(in crate::db) struct Base {
     connection: Connection,
     _files: Clock,
     page_bytes: usize,
-    /// Pages in the database, once they were counted. Nobody else changes it.
+    /// Cached page count. No other connection changes the database.
     pages: Cell<Option<u32>>,
-    /// SQLite may remember what it has made of some pages.
+    /// Whether SQLite's cache may hold parsed b-tree pages.
     has_read_tables: bool,
 }
 
-/// Pages held in memory until they are written: few steps change more, and each page is then written
-/// once for many of them.
+/// Maximum pages buffered in memory. Few steps change more. Buffering writes a page once even if
+/// many steps change it.
 const HELD_MAX: usize = 1024;
 
-/// What a step has changed.
+/// A step and its encoded page changes.
 pub(super) struct Changed<'a> {
     pub(super) changes: &'a mut dyn BufRead,
     pub(super) step: Step,
 }
 
-/// Why changes were not written. Nothing of them is there.
+/// Why changes were not written. The database is unchanged.
 #[derive(Debug)]
 pub(super) enum Unwritten {
-    /// The database is not what they were made from, though the log says so.
+    /// The local pages differ from the ones that the changes were computed from.
     Differs,
-    /// This node's own trouble.
+    /// A failure local to this node.
     Fault(Fault),
 }
 
@@ -93,7 +93,6 @@ impl Base {
         &mut self.connection
     }
 
-    /// Bytes in a page.
     pub(super) fn page_bytes(&self) -> usize {
         self.page_bytes
     }
@@ -112,7 +111,7 @@ impl Base {
         self.connection.prepare_cached("PRAGMA page_count")?.query_row([], |row| row.get(0))
     }
 
-    /// Reads a page; zeros if there is none.
+    /// Reads a page. A missing page reads as zeros.
     pub(super) fn read(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
         let sql = "SELECT data FROM sqlite_dbpage('main') WHERE pgno=?1";
         let mut select = self.connection.prepare_cached(sql)?;
@@ -156,8 +155,8 @@ impl Base {
         summed.map(|()| chain)
     }
 
-    /// Writes the changes of one step after the other, in one transaction: all, or as many as may be
-    /// held in memory at a time; how many.
+    /// Writes steps in order in one transaction and returns how many it wrote. Stops early when the
+    /// page buffer fills or the database shrinks.
     pub(super) fn write(&mut self, steps: &mut [Changed<'_>]) -> Result<usize, Unwritten> {
         if self.has_read_tables {
             raw::forget_pages(&self.connection);
@@ -177,7 +176,7 @@ impl Base {
         }
         let Written { count, has_first, .. } = written?;
         if has_first {
-            // There may be a new schema. It is read now, for what was read of it must be forgotten.
+            // The schema may have changed. Load it now, then drop the pages parsed for it.
             self.count_pages()?;
             raw::forget_pages(&self.connection);
         }
@@ -205,9 +204,9 @@ impl Base {
     }
 }
 
-/// What a transaction has come to.
+/// The result of a write transaction.
 struct Written {
-    /// Steps that were taken.
+    /// Number of steps written.
     count: usize,
     /// Pages in the database.
     pages: u32,
@@ -215,16 +214,16 @@ struct Written {
     has_first: bool,
 }
 
-/// A transaction under way.
+/// An open write transaction.
 struct Writing<'b> {
     base: &'b Base,
     insert: CachedStatement<'b>,
-    /// Pages in the database before it, and after the steps so far.
+    /// Page count before the transaction. `pages` is the count after the steps so far.
     before: u32,
     pages: u32,
     /// Pages that are yet to be written.
     held: BTreeMap<u32, Vec<u8>>,
-    /// No further step may be taken: not all pages could be read as they are by now.
+    /// Set when no further step may be applied, because `page` could return stale content.
     is_over: bool,
 }
 
@@ -236,7 +235,7 @@ impl<'b> Writing<'b> {
         Ok(Self { base, insert, before, pages: before, held: BTreeMap::new(), is_over: false })
     }
 
-    /// Takes a step; where on the chain it has led.
+    /// Applies one step and returns the resulting chain checksum.
     fn take(&mut self, changes: &mut dyn BufRead, from: Chain) -> Result<Chain, Unwritten> {
         let mut changes = Decoder::new(changes, from)?;
         if changes.page_bytes != self.base.page_bytes {
@@ -262,7 +261,7 @@ impl<'b> Writing<'b> {
         Ok(changes.chain())
     }
 
-    /// A page as the steps so far have left it.
+    /// Returns a page with the steps so far applied.
     fn page(&self, number: u32) -> rusqlite::Result<Vec<u8>> {
         if let Some(page) = self.held.get(&number) {
             return Ok(page.clone());
@@ -275,7 +274,7 @@ impl<'b> Writing<'b> {
         Ok(page)
     }
 
-    /// Adds pages that hold nothing: what the file has behind its end is not known to be empty.
+    /// Adds zeroed pages, because the file may hold stale data past the end of the database.
     fn add_empty(&mut self, pages: Range<u32>) -> rusqlite::Result<()> {
         let unused = PENDING_BYTE / self.base.page_bytes + 1;
         for number in pages.filter(|number| *number as usize != unused) {
@@ -293,8 +292,8 @@ impl<'b> Writing<'b> {
         Ok(())
     }
 
-    /// Writes what is held but for page 1, which comes last: with a new schema in it, SQLite reads that
-    /// before it goes on, and all of it must be there by then.
+    /// Writes all buffered pages except page 1, which must come last. A schema change in page 1
+    /// makes SQLite reload the schema at once, so the other pages must already be there.
     fn write_held(&mut self) -> rusqlite::Result<()> {
         let first = self.held.remove(&1);
         while let Some((number, page)) = self.held.pop_first() {
@@ -304,7 +303,7 @@ impl<'b> Writing<'b> {
         Ok(())
     }
 
-    /// Whether page 1 has changed.
+    /// Writes the remaining pages and returns whether page 1 changed.
     fn finish(mut self) -> rusqlite::Result<bool> {
         self.write_held()?;
         let first = self.held.remove(&1);

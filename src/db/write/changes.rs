@@ -1,35 +1,35 @@
-//! What a transaction changed in a database file, as bytes of a log entry.
+//! Encodes a transaction's page changes for a log entry.
 //!
 //! ```text
-//! bytes in a page, pages in the database afterwards, 8 bytes that no other step has
+//! page size, page count afterwards, 8 bytes unique to this step
 //! for each changed page, in order:
-//!     how far it is from the page before, counted from 0
-//!     number of runs, and for each: bytes that stay, length, the new bytes
+//!     page number minus the previous one (initially 0)
+//!     number of runs, and for each: unchanged bytes to skip, length, the new bytes
 //! 0
 //! ```
 //!
-//! All numbers are LEB128. A page that was not there before is compared with zeros.
+//! All numbers are LEB128. A new page is compared with zeros.
 //!
 //! # The chain
 //!
-//! A checksum goes with the database from entry to entry. It takes in what each changed page held
-//! before and what it holds afterwards. So a node whose database differs in one of these pages gets
-//! another checksum than the entry has, and finds out before it writes anything.
+//! The chain is a running checksum over the old and new content of every changed page. Each entry
+//! advances it by one step. A node that differs in one of these pages computes a checksum that does
+//! not match the entry's, and commits nothing.
 //!
-//! No two steps lead to the same checksum, also where they change nothing. So what was made behind a step
-//! that came to nothing comes to nothing too.
+//! Every step yields a new checksum, even if it changes no page. So if a step is lost, all steps
+//! built on it are void too.
 
 use std::io::{self, BufRead, Write};
 
 use crate::raft::EntryId;
 
-/// Equal bytes between two runs up to which they are written as one: a run takes two or three more.
+/// Runs at most this many bytes apart are merged, because a run costs two or three extra bytes.
 const GAP_MAX: usize = 3;
 
-/// The largest page SQLite knows.
+/// SQLite's maximum page size.
 pub(super) const PAGE_BYTES_MAX: usize = 65_536;
 
-/// Where page 1 says how often the file was written, and by which SQLite: each node counts for itself
+/// Byte ranges of the change counters and SQLite version in page 1. They differ between nodes
 /// (SQLite: fileformat2.html, section 1.3).
 const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
 
@@ -45,10 +45,10 @@ impl Chain {
         chain
     }
 
-    /// Takes in one more page.
+    /// Mixes a page change into the checksum.
     pub(super) fn add(&mut self, page: u32, before: &[u8], after: &[u8]) {
         let sums = u64::from(crc32c::crc32c(before)) << 32 | u64::from(crc32c::crc32c(after));
-        // The finalizer of SplitMix64: every bit has a part in every other.
+        // The SplitMix64 finalizer: every input bit affects every output bit.
         let mut bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
         bits = bits.wrapping_add(u64::from(page));
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -57,7 +57,7 @@ impl Chain {
     }
 }
 
-/// Makes page 1 the same on all nodes.
+/// Zeroes the node-specific fields of page 1.
 pub(super) fn without_counters(number: u32, page: &mut [u8]) {
     if number == 1 {
         for range in COUNTERS {
@@ -66,7 +66,7 @@ pub(super) fn without_counters(number: u32, page: &mut [u8]) {
     }
 }
 
-/// Writes changes.
+/// Encodes the page changes of one step.
 pub(super) struct Encoder<W> {
     into: W,
     chain: Chain,
@@ -75,7 +75,7 @@ pub(super) struct Encoder<W> {
 }
 
 impl<W: Write> Encoder<W> {
-    /// Begins with what follows on `chain`.
+    /// Writes the header of a step that follows `chain`.
     pub(super) fn new(
         mut into: W,
         mut chain: Chain,
@@ -89,7 +89,7 @@ impl<W: Write> Encoder<W> {
         Ok(Self { into, chain, last: 0, has_changes: false })
     }
 
-    /// Adds a page, if it has changed. Pages come in order.
+    /// Adds a page if it has changed. Page numbers must ascend.
     pub(super) fn page(&mut self, number: u32, before: &[u8], after: &[u8]) -> io::Result<bool> {
         let runs = runs(before, after);
         if runs.is_empty() {
@@ -110,14 +110,14 @@ impl<W: Write> Encoder<W> {
         Ok(true)
     }
 
-    /// Ends them; the chain as it is then, and whether a page has changed.
+    /// Ends the step. Returns the writer, the new chain and whether any page changed.
     pub(super) fn finish(mut self) -> io::Result<(W, Chain, bool)> {
         write_number(&mut self.into, 0)?;
         Ok((self.into, self.chain, self.has_changes))
     }
 }
 
-/// Where the two differ, as ranges.
+/// Returns the byte ranges in which two pages differ.
 fn runs(before: &[u8], after: &[u8]) -> Vec<(usize, usize)> {
     let mut runs: Vec<(usize, usize)> = Vec::new();
     let (old, _) = before.as_chunks::<8>();
@@ -137,21 +137,18 @@ fn runs(before: &[u8], after: &[u8]) -> Vec<(usize, usize)> {
     runs
 }
 
-/// Reads changes.
+/// Decodes the page changes of one step. Malformed input fails with `InvalidData`.
 pub(super) struct Decoder<R> {
     from: R,
     pub(super) page_bytes: usize,
-    /// Pages of the database afterwards.
+    /// Page count after the step.
     pub(super) pages: u32,
     chain: Chain,
     last: u32,
 }
 
 impl<R: BufRead> Decoder<R> {
-    /// Begins with what follows on `chain`.
-    ///
-    /// # Errors
-    /// The source's; `InvalidData` for what no encoder wrote.
+    /// Reads the header of a step that follows `chain`.
     pub(super) fn new(mut from: R, mut chain: Chain) -> io::Result<Self> {
         let page_bytes = usize::try_from(read_number(&mut from)?).unwrap_or(usize::MAX);
         if !page_bytes.is_power_of_two() || !(512..=PAGE_BYTES_MAX).contains(&page_bytes) {
@@ -167,10 +164,7 @@ impl<R: BufRead> Decoder<R> {
         Ok(Self { from, page_bytes, pages, chain, last: 0 })
     }
 
-    /// The next page that changes.
-    ///
-    /// # Errors
-    /// As above.
+    /// Returns the number of the next changed page.
     pub(super) fn next_page(&mut self) -> io::Result<Option<u32>> {
         let distance = read_number(&mut self.from)?;
         if distance == 0 {
@@ -179,15 +173,12 @@ impl<R: BufRead> Decoder<R> {
         let next = u64::from(self.last).saturating_add(distance);
         self.last = u32::try_from(next).unwrap_or(u32::MAX);
         if self.last > self.pages {
-            return Err(bad("a page lies behind the end"));
+            return Err(bad("a page is past the end of the database"));
         }
         Ok(Some(self.last))
     }
 
-    /// Makes that page what it is afterwards.
-    ///
-    /// # Errors
-    /// As above.
+    /// Applies the changes for the page that `next_page` returned.
     pub(super) fn patch(&mut self, page: &mut [u8]) -> io::Result<()> {
         let before = page.to_vec();
         let mut end = 0_usize;
@@ -304,7 +295,7 @@ mod tests {
             for bit in 0..8 {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;
-                // No panic, whatever comes of it.
+                // Any result is fine, except a panic.
                 drop(read(&flipped));
             }
         }

@@ -1,9 +1,8 @@
-//! Transactions as pages: run in the draft of the node that leads, and written by every node.
+//! Page replication: the leader runs SQL in its draft, and every node writes the changed pages.
 //!
-//! What a batch of requests has changed leads from one checksum of the database to another. An entry
-//! that begins with another checksum than the log has led to was made from something that has come
-//! to nothing, and is passed over by all nodes alike. A node whose own pages give another checksum
-//! than the entry has is damaged, and finds out before it writes.
+//! Each entry carries the chain checksums before and after its changes. If the first does not match
+//! the current chain, the entry was built on a lost one and every node skips it. If a node's pages
+//! do not yield the second, that node is damaged and commits nothing.
 
 use std::fs::File;
 use std::io::BufRead;
@@ -21,10 +20,10 @@ use crate::db::state_machine::StateMachine;
 use crate::os;
 use crate::raft::EntryId;
 
-/// Requests that share a transaction in the draft, at the most.
+/// Maximum number of requests that share a transaction in the draft.
 const TASKS_AT_ONCE: usize = 16;
 
-/// Bytes of changed pages behind which no more requests are run for the same entry.
+/// An entry takes no more requests once its changed pages exceed this size.
 const BYTES_AT_ONCE: u64 = 1 << 20;
 
 /// The draft, and the connection that runs SQL there, which is closed first.
@@ -33,70 +32,61 @@ pub(in crate::db) struct Drafting {
     draft: Arc<Mutex<Draft>>,
 }
 
-/// What came of requests that were run in the draft.
+/// The results and page changes of requests run in the draft.
 pub struct Drafted {
-    /// Of each that was run: all, or as many as have changed enough for one entry.
+    /// One result per request run. Later requests are not run once the entry is large enough.
     pub applied: Vec<Applied>,
     /// The checksums of the database before and after.
     pub checksums: (u64, u64),
     /// Whether anything has changed.
     pub has_changes: bool,
-    /// Bytes on the disk that it takes to write this into the database.
+    /// Disk space in bytes needed to apply the changes.
     pub room_needed: u64,
     changes: Scratch,
 }
 
 impl Drafted {
-    /// Bytes of what has changed.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Returns the size of the encoded changes.
     pub fn bytes(&self) -> std::io::Result<u64> {
         self.changes.len()
     }
 
-    /// All that has changed, where it is little.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Reads the encoded changes into memory. Use only if they are small.
     pub fn all_changes(&self) -> std::io::Result<Vec<u8>> {
         self.changes.read_all()
     }
 
-    /// What has changed, from its beginning.
+    /// Returns a reader over the encoded changes.
     pub fn changes(&self) -> impl BufRead + '_ {
         self.changes.reader()
     }
 }
 
-/// An entry with pages.
+/// A log entry with page changes to apply.
 pub struct PagesTask<'a> {
-    /// Which entry.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// Its time.
+    /// The entry's time and seed.
     pub stamp: Stamp,
-    /// Where it leads.
+    /// The entry's checksums and settings.
     pub pages: &'a Pages,
-    /// What has changed.
+    /// The encoded page changes.
     pub changes: &'a mut dyn BufRead,
 }
 
-/// What came of an entry with pages.
+/// The result of applying an entry with page changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// The pages are what it says.
+    /// The entry was applied.
     Done,
-    /// It was made from another database than the log has led to, and changes nothing anywhere.
+    /// The entry was built on a different database state. Every node skips it.
     Void,
-    /// The database is not what the log has made of the others'.
+    /// This node's database has diverged from the leader's.
     Differs,
 }
 
 impl StateMachine {
-    /// Runs requests in the draft, behind all that was run there before.
-    ///
-    /// # Errors
-    /// This node's own trouble, met in one of them: the draft has come to nothing.
+    /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
         let mut applied = Vec::with_capacity(tasks.len());
         for some in tasks.chunks(TASKS_AT_ONCE) {
@@ -105,10 +95,11 @@ impl StateMachine {
             let is_much = os::lock(&drafting.draft).written_bytes() > BYTES_AT_ONCE;
             match more {
                 Ok(more) if more.len() == some.len() => applied.extend(more),
-                // What was done of the one that met a fault cannot be told from the rest.
+                // The failed request's partial changes cannot be separated from the rest.
                 more => {
                     self.drafting = None;
-                    let unknown = || Fault::new(FaultKind::Unavailable, "one of many".to_owned());
+                    let unknown =
+                        || Fault::new(FaultKind::Unavailable, "a batched write failed".to_owned());
                     return Err(more.err().unwrap_or_else(unknown));
                 }
             }
@@ -119,10 +110,7 @@ impl StateMachine {
         self.drafted(applied)
     }
 
-    /// Runs a text of any size in the draft: all of it or nothing.
-    ///
-    /// # Errors
-    /// This node's own trouble, reading the text included.
+    /// Runs a SQL script of any size atomically in the draft.
     pub fn draft_script(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
         let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
         let outcome = self.drafting()?.applier.apply_script(stamp, &mut file);
@@ -143,22 +131,19 @@ impl StateMachine {
         self.drafting.is_some()
     }
 
-    /// Bytes on the disk that are free again without the draft.
+    /// Disk space in bytes that dropping the draft would free.
     pub fn draft_bytes(&self) -> u64 {
         let draft = self.drafting.as_ref().map(|drafting| &drafting.draft);
         draft.map_or(0, |draft| os::lock(draft).disk_bytes())
     }
 
-    /// What was run in the draft has come to nothing, or nothing more will be.
+    /// Discards the draft, when its changes are lost or it is no longer needed.
     pub fn drop_draft(&mut self) {
         self.drafting = None;
     }
 
-    /// Makes pages what they are after leaders' transactions: those of all entries, or of as many as
-    /// fit into one transaction here; what came of each.
-    ///
-    /// # Errors
-    /// This node's own trouble; nothing has changed.
+    /// Applies as many entries as fit in one transaction and returns a result for each. On error,
+    /// nothing has changed.
     ///
     /// # Panics
     /// As for [`Self::apply`].
@@ -184,7 +169,7 @@ impl StateMachine {
             let count = match os::lock(&self.base).write(&mut steps) {
                 Ok(count) => count,
                 Err(Unwritten::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
-                // Which of them it is will show when they are written one by one.
+                // Retrying the entries one by one will show which one differs.
                 Err(Unwritten::Differs) => return Err(Fault::damaged("pages differ")),
                 Err(Unwritten::Fault(fault)) => return Err(fault),
             };
@@ -216,18 +201,12 @@ impl StateMachine {
         self.advance(*id, Some(*stamp), pages.has_changes);
     }
 
-    /// The checksum of all pages, with which their replication begins.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Computes the checksum of all pages, which nodes compare before page replication starts.
     pub fn sum_pages(&mut self) -> Result<u64, Fault> {
         os::lock(&self.base).sum().map(|chain| chain.0).map_err(|error| Fault::of(&error))
     }
 
-    /// From here on pages are replicated, if this is the database that the leader had in mind.
-    ///
-    /// # Errors
-    /// SQLite's; nothing has changed.
+    /// Starts page replication if the database matches the leader's. An error changes nothing.
     ///
     /// # Panics
     /// As for [`Self::apply`].
@@ -256,7 +235,7 @@ impl StateMachine {
         self.drafting()
     }
 
-    /// Where SQL runs: on a draft of the database as it is now, if there is none yet.
+    /// Returns the draft, creating one from the current database if needed.
     pub(super) fn drafting(&mut self) -> Result<&mut Drafting, Fault> {
         let drafting = if let Some(drafting) = self.drafting.take() {
             drafting
@@ -278,12 +257,12 @@ impl StateMachine {
         let (changes, step, _) = self.take_changes()?;
         let changed = Changed { changes: &mut changes.reader(), step };
         let written = os::lock(&self.base).write(&mut [changed]);
-        // Should this have failed, the next draft begins with the database as it is.
+        // If the write failed, the draft is dropped.
         let drafting = self.drafting.take();
         written.map_err(|unwritten| match unwritten {
             Unwritten::Fault(fault) => fault,
             Unwritten::Differs => {
-                let message = "a page is not what it was a moment ago".to_owned();
+                let message = "a page changed unexpectedly during a write".to_owned();
                 Fault::new(FaultKind::Damaged, message)
             }
         })?;
@@ -327,7 +306,7 @@ mod tests {
         Batch { statements, transaction, ..Batch::default() }
     }
 
-    /// Makes an entry of what was drafted, and writes it.
+    /// Builds an entry from the drafted changes and applies it.
     fn write(machine: &mut StateMachine, drafted: &Drafted) -> Written {
         let (from, to) = drafted.checksums;
         let (has_changes, changes) = (drafted.has_changes, Changes::Here(0..0));
@@ -355,7 +334,7 @@ mod tests {
         machine.draft(&tasks)
     }
 
-    /// Every write in turn is the first that fails.
+    /// Injects a failure at each write in turn.
     #[test]
     fn nothing_is_left_of_requests_that_met_a_full_disk() {
         let create =
@@ -385,8 +364,7 @@ mod tests {
         }
     }
 
-    /// What was drafted behind something that came to nothing comes to nothing, though neither has
-    /// changed a page.
+    /// This holds even if neither step changed a page.
     #[test]
     fn a_step_behind_one_that_was_lost_is_void() {
         let folder = tempfile::tempdir().unwrap();

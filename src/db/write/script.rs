@@ -1,10 +1,8 @@
-//! Running a text of any size.
+//! Runs a SQL script of any size in one transaction.
 //!
-//! A dump may be larger than memory, so it is read and run one statement at a time; only a single
-//! statement must fit. All of it counts or none. The text may not touch the transaction around
-//! it: its own BEGIN and COMMIT are passed over, but one that begins and does not commit is a dump
-//! that was cut short, and none of it counts. `PRAGMA foreign_keys` is obeyed at its place, and until
-//! the end of the text.
+//! Statements are read one at a time, because a dump may exceed memory. The script's own BEGIN and
+//! COMMIT are skipped. A BEGIN without COMMIT indicates a truncated dump and fails the script.
+//! `PRAGMA foreign_keys` applies from its position to the end of the script.
 
 use std::io::{self, Read};
 use std::time::Instant;
@@ -22,16 +20,15 @@ use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::sql::part::Part;
 use crate::db::sql::splitter::Statements;
 
-/// What is wrong with a text that ends within its own transaction.
+/// The error for a script that ends inside its own transaction.
 const CUT_SHORT: &str = "the text is cut short: it begins a transaction and does not commit it";
 
 impl Applier {
-    /// Runs a text of any size as one write: all of it, or nothing and why not. The outcome is that
-    /// of the last statement that changed rows. `foreign_keys`
-    /// is afterwards what it was.
+    /// Runs a script atomically, then restores `foreign_keys`. Returns the first error, or the
+    /// result of the last statement that changed rows.
     ///
     /// # Errors
-    /// This node's own trouble, reading the text included; nothing of it was kept.
+    /// A local fault, including a failure to read the script. The script is rolled back.
     pub fn apply_script(&mut self, stamp: Stamp, sql: &mut dyn Read) -> Result<Outcome, Fault> {
         let started = Instant::now();
         let foreign_keys = self.foreign_keys();
@@ -95,7 +92,7 @@ impl Applier {
         Ok(last)
     }
 
-    /// Runs one statement; gives what it changed, if it changed anything.
+    /// Runs one statement. Returns its result if it changed rows.
     fn script_statement(&self, sql: String, number: u64) -> Result<Option<StatementResult>, Stop> {
         let statement = Statement::plain(sql);
         let run = Run {
@@ -112,8 +109,8 @@ impl Applier {
         }
     }
 
-    /// Puts a virtual table into the schema whose own tables are about to come, as the sqlite3 shell
-    /// does: to make it would make them too.
+    /// Inserts a virtual table directly into the schema, as sqlite3 dumps do. CREATE would also
+    /// create the shadow tables, which the script is about to create itself.
     fn add_virtual_table(&mut self, name: &str, sql: &str, number: u64) -> Result<(), Stop> {
         let failed = |why: String| Err(Stop::Failed(format!("{why} (statement {number})")));
         if Module::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
@@ -127,7 +124,7 @@ impl Applier {
             connection.execute_batch("PRAGMA writable_schema=ON")?;
             let insert = "INSERT INTO sqlite_schema VALUES('table', ?1, ?1, 0, ?2)";
             let inserted = connection.execute(insert, [name, sql]);
-            // This has the schema read anew.
+            // RESET makes SQLite reload the schema.
             connection.execute_batch("PRAGMA writable_schema=RESET")?;
             inserted.map(|_| true)
         });

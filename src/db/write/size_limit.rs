@@ -1,9 +1,8 @@
-//! How large an entry may make the database.
+//! Limits how large a request may make the database.
 //!
-//! A statement that adds rows without end must not fill the disk: nothing else could be written
-//! then, and each start would begin it again. So each entry carries a size, and SQLite's own limit
-//! of pages is set to it; what is too much fails as a result, on all nodes alike. Nothing here
-//! looks at a disk.
+//! A runaway statement must not fill the disk. That would block all writes, and replaying its entry
+//! would fill the disk again. Each stamp therefore carries a size, enforced through
+//! `max_page_count`. Exceeding it is a statement error that does not depend on the local disk.
 
 use crate::command::BLOCK_BYTES;
 use crate::db::run::connection::Writer;
@@ -18,20 +17,20 @@ const PAGES_MAX: u64 = 0xffff_fffe;
 /// The limit of one connection.
 pub(super) struct Growth {
     page_bytes: u64,
-    /// The pages asked for last, if the database was not larger already.
+    /// The page limit last set, unless the database already exceeded it.
     in_force: Option<u64>,
 }
 
 impl Growth {
-    /// For a connection without a limit so far.
+    /// Creates the state for a connection that has no limit yet.
     pub(super) fn of(writer: &Writer) -> Result<Self, Fault> {
         let found = writer.connection.pragma_query_value(None, "page_size", |row| row.get(0));
         let page_bytes: u32 = found.map_err(|error| Fault::of(&error))?;
         Ok(Self { page_bytes: u64::from(page_bytes), in_force: None })
     }
 
-    /// Sets the limit for what comes next; 0 means none. False: the database is larger already,
-    /// and may not grow from what it is now, which another request may change.
+    /// Sets the limit, where 0 means none. Returns false if the database is already larger. The
+    /// limit is then its current size, which another request may change.
     pub(super) fn limit(&mut self, writer: &Writer, blocks_max: u64) -> Result<bool, Fault> {
         let pages = match blocks_max {
             0 => PAGES_MAX,

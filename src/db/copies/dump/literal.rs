@@ -1,16 +1,14 @@
-//! Values as SQL literals that give the same value back, in `sqlite3` and here.
+//! Formats values as SQL literals that round-trip in both `sqlite3` and Quorlite.
 //!
-//! Works on bytes and appends to a buffer; it must not allocate for a plain value, for it is what
-//! a dump spends its time on.
+//! This is the hot path of a dump, so plain values are appended to a buffer without allocating.
 
 use std::io::Write as _;
 
 use rusqlite::types::ValueRef;
 
-/// Writes to a `Vec<u8>`, which takes everything.
+/// The `expect` message for writes to a `Vec<u8>`, which cannot fail.
 const ENDLESS: &str = "a Vec takes all";
 
-/// Appends a value.
 pub(super) fn push_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     match value {
         ValueRef::Null => out.extend_from_slice(b"NULL"),
@@ -49,10 +47,10 @@ fn push_integer(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(&digits[at..]);
 }
 
-/// The shortest digits that name this double and no other.
+/// Appends the shortest decimal that round-trips to `number`.
 fn push_real(out: &mut Vec<u8>, number: f64) {
     if number.is_infinite() {
-        // A number beyond all doubles: SQLite has no word for infinity.
+        // SQLite has no literal for infinity, so use a number that overflows.
         out.extend_from_slice(if number > 0.0 { b"9.0e+999" } else { b"-9.0e+999" });
         return;
     }
@@ -71,7 +69,7 @@ fn push_real(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Text in quotes; what a program that reads lines would change goes through `replace` and `char`.
+/// Appends a text literal. NUL and carriage return are encoded with `replace` and `char`.
 pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     let has_nul = memory_contains(text, 0);
     // The sqlite3 shell drops a carriage return at the end of a line.
@@ -103,7 +101,7 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     }
 }
 
-/// Letters that the text does not contain.
+/// Returns a placeholder that does not occur in `text`.
 fn stand_in(text: &[u8]) -> String {
     let is_free = |candidate: &String| {
         !text.windows(candidate.len()).any(|window| window == candidate.as_bytes())
@@ -140,7 +138,7 @@ pub(super) fn push_digits(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// Appends what stands between the quotes of a text.
+/// Appends `text` with single quotes doubled and no enclosing quotes.
 pub(super) fn push_doubled(out: &mut Vec<u8>, text: &[u8]) {
     push_inner(out, text, b'\'');
 }
@@ -161,7 +159,7 @@ fn push_inner(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
     }
 }
 
-/// Whether a text can stand in quotes as it is.
+/// Whether `text` can be written as a simple quoted literal.
 pub(super) fn is_plain(text: &[u8]) -> bool {
     !memory_contains(text, 0)
         && !memory_contains(text, b'\r')
@@ -169,7 +167,7 @@ pub(super) fn is_plain(text: &[u8]) -> bool {
 }
 
 fn memory_contains(bytes: &[u8], wanted: u8) -> bool {
-    // Without a way out, which the compiler turns into vector instructions.
+    // The inner loop has no early exit, so the compiler can vectorise it.
     bytes.chunks(256).any(|chunk| chunk.iter().fold(false, |found, byte| found | (*byte == wanted)))
 }
 

@@ -1,17 +1,17 @@
-//! The database as SQL text that `sqlite3` and Quorlite load back to an equal database.
+//! Dumps the database as SQL that both `sqlite3` and Quorlite can load.
 //!
-//! Everything is read from one snapshot, row by row, in a thread of its own; memory is that of a
-//! few chunks and the largest row. What cannot be written is refused before the first byte.
+//! A dedicated thread reads one snapshot row by row. It needs memory for a few chunks and the
+//! largest row. Tables that cannot be dumped cause an error before the first byte.
 //!
-//! The order makes the text load: tables with their rows; virtual tables through INSERTs of their
-//! own, never by their shadow tables, which no careful server lets anybody write; counters and
-//! statistics; indexes, views and triggers; then the full-text indexes that are built from tables
-//! or views. Row ids that are not those a load would give are written out.
+//! The output is in load order: tables and their rows; virtual tables; counters and statistics;
+//! indexes, views and triggers; rebuilds of external-content full-text indexes. Virtual tables are
+//! filled by INSERT, because defensive servers forbid writes to shadow tables. Row ids are written
+//! where a load would assign different ones.
 //!
-//! A blob above 500 MB or a text above 1 GB is written, but no SQLite takes so long a statement.
+//! A blob above 500 MB or a text above 1 GB is written, but exceeds SQLite's statement limit.
 //!
-//! Left out: `sqlite_stat4` (many builds of `sqlite3` lack it; ANALYZE makes it again), the page
-//! size, and the merge settings of FTS3 and FTS4.
+//! The dump omits `sqlite_stat4` (many `sqlite3` builds lack it, and ANALYZE recreates it), the
+//! page size, and the merge settings of FTS3 and FTS4.
 
 pub mod literal;
 mod module;
@@ -34,16 +34,16 @@ pub(in crate::db) use module::Module;
 /// Which tables a dump holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection {
-    /// All of them, and everything else.
+    /// The whole database.
     All,
-    /// Those of these exact names, with their indexes and triggers; unknown names are ignored.
+    /// Tables with exactly these names, and their indexes and triggers. Ignores unknown names.
     Tables(Vec<String>),
 }
 
-/// Dumps a snapshot. The stream fails if the snapshot is ended or SQLite fails.
+/// Dumps a snapshot. The stream fails if the snapshot is aborted or SQLite fails.
 ///
 /// # Errors
-/// `Unsupported` with a sentence for a table that cannot be written as SQL; else SQLite's.
+/// `Unsupported` if a table cannot be written as SQL.
 pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
     Pipe::start("dump", move |sink| {
         let may_go_on = || snapshot.check();
@@ -54,7 +54,7 @@ pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
     })
 }
 
-/// What every part of the dump needs.
+/// The state of a running dump.
 struct Writer<'a> {
     connection: &'a Connection,
     sink: &'a mut Sink,
@@ -143,8 +143,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Counters of AUTOINCREMENT: those of the dumped tables only, so that a load into a database
-    /// with other tables leaves theirs alone.
+    /// Writes the AUTOINCREMENT counters of the dumped tables only, so a load leaves others alone.
     fn sequence(&mut self, plan: &Plan) -> io::Result<()> {
         if !plan.has_sequence {
             return Ok(());
@@ -172,7 +171,7 @@ impl Writer<'_> {
         })
     }
 
-    /// Rows of a table of SQLite's own, whose first column names a user's table.
+    /// Writes the selected rows of an internal table whose first column names a user table.
     fn own_rows(&mut self, sql: &str, write: impl Fn(&mut Vec<u8>, &[Vec<u8>])) -> io::Result<()> {
         let mut statement = self.connection.prepare(sql).map_err(io::Error::other)?;
         let columns = statement.column_count();
@@ -207,7 +206,7 @@ impl Writer<'_> {
     }
 
     fn create(&mut self, element: &Element) -> io::Result<()> {
-        // Behind a comment the semicolon would be part of it.
+        // A trailing line comment would swallow the semicolon.
         let end = if element.sql.contains("--") { "\n;" } else { ";" };
         self.line(&format!("{}{end}", element.sql))
     }
@@ -217,7 +216,7 @@ impl Writer<'_> {
     }
 }
 
-/// SQLite's error with the table it is about.
+/// Adds the table name to a SQLite error.
 fn at(table: &str, error: &rusqlite::Error) -> io::Error {
     io::Error::other(format!("table {table}: {error}"))
 }

@@ -1,6 +1,4 @@
-//! What a `CREATE VIRTUAL TABLE` says: the module, and where a full-text index has its content.
-//!
-//! Reads the text as far as that takes, no further.
+//! Extracts the module and the full-text `content` option from `CREATE VIRTUAL TABLE`.
 
 use crate::db::sql::lexer::{Kind, Tokens};
 
@@ -17,11 +15,11 @@ pub(in crate::db) struct Module {
 pub(super) enum Rows {
     /// Through INSERTs.
     Own,
-    /// The index is built anew from the table of this name.
+    /// The index is rebuilt from the named table.
     Rebuilt(String),
     /// It keeps an index and no rows (`content=''`): there is nothing to insert.
     Unreadable,
-    /// It has none: it shows what is elsewhere.
+    /// The table stores no rows. It shows data kept elsewhere.
     None,
     /// A module this build does not have.
     Unknown,
@@ -38,7 +36,6 @@ impl Module {
         Some(Self { name, arguments })
     }
 
-    /// How its rows get into a dump.
     pub(super) fn rows(&self) -> Rows {
         match self.name.as_str() {
             "fts3" | "fts4" | "fts5" => match self.option("content") {
@@ -60,7 +57,7 @@ impl Module {
     }
 }
 
-/// Joins tokens to arguments at the commas outside of parentheses.
+/// Groups tokens into arguments, splitting at top-level commas.
 fn arguments(tokens: &[&str]) -> Vec<String> {
     let mut arguments = vec![String::new()];
     let mut depth = 0_usize;

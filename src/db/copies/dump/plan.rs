@@ -1,7 +1,4 @@
-//! What a dump has to write, read from the schema before its first byte.
-//!
-//! Sorts the schema into what is written in which part of the text, and refuses here what cannot
-//! be written at all: a dump that would not load must not begin.
+//! Plans a dump from the schema, and rejects tables that cannot be dumped before output starts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,9 +29,9 @@ pub(super) struct Virtual {
 pub(super) struct Plan {
     /// Ordinary tables, by name.
     pub(super) tables: Vec<Table>,
-    /// Virtual tables, by name, those that show others' content last.
+    /// Virtual tables, sorted by name. Those that store no rows come last.
     pub(super) virtuals: Vec<Virtual>,
-    /// Names of tables of SQLite's own whose rows are kept.
+    /// Whether `sqlite_sequence` exists. `has_statistics` is the same for `sqlite_stat1`.
     pub(super) has_sequence: bool,
     pub(super) has_statistics: bool,
     /// Indexes, views and triggers, in the order they were made.
@@ -51,14 +48,11 @@ pub(super) struct Table {
     pub(super) has_rowid: bool,
 }
 
-/// `PRAGMA table_list`: type and whether there is no rowid, by name.
+/// Maps a table name to its type and WITHOUT ROWID flag, from `PRAGMA table_list`.
 type Kinds = BTreeMap<String, (String, bool)>;
 
 impl Plan {
-    /// Reads the schema.
-    ///
-    /// # Errors
-    /// SQLite's, or the table that cannot be written as SQL.
+    /// Builds the plan. Fails if a selected table cannot be written as SQL.
     pub(super) fn read(connection: &Connection, selection: &Selection) -> io::Result<Self> {
         let mut plan = Self::empty(connection).map_err(io::Error::other)?;
         let kinds = kinds(connection).map_err(io::Error::other)?;
@@ -110,8 +104,8 @@ impl Plan {
         })
     }
 
-    /// A user's table whose name happens to be that of a shadow table is one all the same, if a
-    /// full-text index names it as its content.
+    /// Keeps user tables that are named like shadow tables, if a full-text index uses them as its
+    /// external content.
     fn keep_content(&mut self, shadows: Vec<Element>, kinds: &Kinds, selection: &Selection) {
         for element in shadows {
             let is_content = self.virtuals.iter().any(|table| {
@@ -135,7 +129,7 @@ impl Plan {
                 }
                 Rows::Unreadable if is_empty(connection, name)? => continue,
                 Rows::Unreadable => "keeps an index without its content".to_owned(),
-                Rows::Unknown => format!("needs the module {}, which is not here", table.module),
+                Rows::Unknown => format!("needs the module {}, which is missing", table.module),
             };
             let sentence = format!(
                 "table {name} {why}, so that its rows cannot be written as SQL: take a binary \
@@ -176,7 +170,7 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<(String, Element)>>
         .collect()
 }
 
-/// Whether a full-text index finds the content that it can be built anew from.
+/// Whether a full-text index can read its external content, which a rebuild needs.
 fn shows_rows(connection: &Connection, name: &str) -> bool {
     let sql = format!("SELECT * FROM {} LIMIT 1", super::literal::quote_name(name));
     let step = || connection.prepare(&sql)?.query([])?.next().map(drop);

@@ -1,8 +1,7 @@
-//! A table's rows as INSERTs.
+//! Writes a table's rows as INSERTs, in row id order.
 //!
-//! Rows come in the order of their row ids. As long as each id is the one that a load would give
-//! by itself (one more than the last), it is left out; any other is written, so that the loaded
-//! table has the ids of the dumped one. The inner loop allocates nothing.
+//! A row id is omitted if a load would assign it anyway (the previous id plus one). All others are
+//! written, so the loaded table keeps its ids. The inner loop does not allocate.
 
 use std::io;
 
@@ -13,7 +12,7 @@ use super::at;
 use super::literal::{is_plain, push_digits, push_doubled, push_name, push_value, quote_name};
 use crate::db::copies::pipe::Sink;
 
-/// Names by which a row id can be asked for, unless columns bear them.
+/// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// Larger values are written in pieces of this many bytes.
@@ -27,16 +26,16 @@ pub(super) struct Form {
     ids: Ids,
     /// Whether the column names are written, as for a virtual table with hidden columns.
     is_named: bool,
-    /// Whether the scan is kept off indexes, which have another order.
+    /// If false, the scan uses NOT INDEXED, because an index would change the row order.
     is_virtual: bool,
 }
 
-/// What is to be done about row ids.
+/// Which row ids are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ids {
-    /// There are none, or they are a column, or they cannot be asked for.
+    /// The table has no row ids, a column holds them, or all their aliases are hidden.
     None,
-    /// Written where a load would not give them, under this name.
+    /// Written under this name, only where a load would assign a different id.
     Odd(&'static str),
     /// Always written, under this name.
     All(&'static str),
@@ -51,7 +50,6 @@ struct Column {
 }
 
 impl Form {
-    /// An ordinary table's.
     pub(super) fn of_table(
         connection: &Connection,
         name: &str,
@@ -68,7 +66,6 @@ impl Form {
         Ok(Self { columns, ids, is_named: false, is_virtual: false })
     }
 
-    /// A virtual table's.
     pub(super) fn of_virtual(
         connection: &Connection,
         name: &str,
@@ -81,7 +78,7 @@ impl Form {
             "geopoly" => (Ids::All("rowid"), &[]),
             _ => (Ids::None, &[]),
         };
-        // What is hidden but for commands is content, as the language of an FTS4 row.
+        // Other hidden columns hold data, such as the language id of an FTS4 row.
         let columns = columns.into_iter().filter(|column| {
             column.hidden == 0 || !hidden.iter().any(|name| name.eq_ignore_ascii_case(&column.name))
         });
@@ -100,7 +97,7 @@ impl Form {
         format!("SELECT {list} FROM main.{}{not_indexed}", quote_name(name))
     }
 
-    /// The line up to its values, with or without the row id.
+    /// Builds the INSERT prefix up to `VALUES(`, with or without the row id.
     fn beginning(&self, name: &str, id: Option<&str>) -> Vec<u8> {
         let mut text = b"INSERT INTO ".to_vec();
         push_name(&mut text, name);
@@ -161,7 +158,7 @@ pub(super) fn write_rows(
     Ok(())
 }
 
-/// Writes a value; a large one in pieces, so that its text never is in memory as a whole.
+/// Writes a value. Large ones are written in pieces to avoid buffering the whole literal.
 fn write_value(
     value: ValueRef<'_>,
     sink: &mut Sink,
@@ -212,8 +209,8 @@ fn rowid_name(columns: &[Column]) -> Option<&'static str> {
         .find(|name| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name)))
 }
 
-/// Whether the row id is a column. (For the one exception, `INTEGER PRIMARY KEY DESC`, whose row
-/// ids are something else, they are then not kept.)
+/// Whether a column aliases the row id. Also true for `INTEGER PRIMARY KEY DESC`, which is not an
+/// alias, so such a table's row ids are not preserved.
 fn has_integer_key(columns: &[Column]) -> bool {
     let mut keys = columns.iter().filter(|column| column.key > 0);
     let only = (keys.next(), keys.next());

@@ -1,5 +1,4 @@
-//! The files that SQLite sees of a draft: the database, and the journal by which it undoes what it
-//! has written there.
+//! The VFS files of a draft: the database and its rollback journal.
 
 #![allow(unsafe_code, reason = "a file of SQLite's is a table of C functions")]
 
@@ -15,20 +14,20 @@ use crate::db::run::fault::note_disk_full;
 use crate::db::run::{meanwhile, vfs};
 use crate::os;
 
-/// What a file system needs to open files of a draft.
+/// The state that the VFS needs to open a draft's files.
 #[derive(Clone)]
 pub(in crate::db) struct Files {
     pub(in crate::db) draft: Arc<Mutex<Draft>>,
     pub(in crate::db) folder: PathBuf,
 }
 
-/// What is behind an open file.
+/// The storage behind an open file.
 enum Content {
     Database(Arc<Mutex<Draft>>),
     Journal(Scratch),
 }
 
-/// An open file: what SQLite knows of it comes first, so that one pointer is both.
+/// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
 #[repr(C)]
 struct File {
     base: ffi::sqlite3_file,
@@ -60,10 +59,10 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xUnfetch: None,
 };
 
-/// Opens a file of the draft's; `None` for one that is none, as those for sorting are.
+/// Opens the draft's database or journal. Returns `None` for other files, such as sort files.
 ///
 /// # Safety
-/// `file` must point to [`FILE_BYTES`] that SQLite has set aside.
+/// `file` must point to [`FILE_BYTES`] bytes allocated by SQLite.
 pub(in crate::db) unsafe fn open(
     files: &Files,
     file: *mut ffi::sqlite3_file,
@@ -78,12 +77,12 @@ pub(in crate::db) unsafe fn open(
     };
     let content = Box::into_raw(Box::new(content));
     let base = ffi::sqlite3_file { pMethods: &raw const METHODS };
-    // SAFETY: the caller says so.
+    // SAFETY: the caller guarantees that `file` is large enough.
     unsafe { ptr::write(file.cast::<File>(), File { base, content }) };
     Some(ffi::SQLITE_OK)
 }
 
-/// What SQLite is told of an error.
+/// Converts an I/O result into a SQLite result code.
 fn code(result: io::Result<()>, other: c_int) -> c_int {
     match result {
         Ok(()) => ffi::SQLITE_OK,
@@ -98,12 +97,12 @@ fn code(result: io::Result<()>, other: c_int) -> c_int {
     }
 }
 
-/// What is behind a file that `open` has opened.
+/// Returns the storage behind a file.
 ///
 /// # Safety
-/// It is open, and SQLite calls from one thread at a time.
+/// `file` must come from `open`, still be open, and be used by one thread at a time.
 unsafe fn content<'a>(file: *mut ffi::sqlite3_file) -> &'a mut Content {
-    // SAFETY: the caller says so.
+    // SAFETY: the caller guarantees an open file and exclusive access.
     unsafe { &mut *(*file.cast::<File>()).content }
 }
 
@@ -120,7 +119,7 @@ unsafe extern "C" fn read(
     at: ffi::sqlite3_int64,
 ) -> c_int {
     let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
-    // SAFETY: SQLite gives room for as many bytes as it asks for.
+    // SAFETY: SQLite passes a writable buffer of `length` bytes.
     let into = unsafe {
         ptr::write_bytes(into.cast::<u8>(), 0, length);
         std::slice::from_raw_parts_mut(into.cast::<u8>(), length)
@@ -148,7 +147,7 @@ unsafe extern "C" fn write(
         return code;
     }
     let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
-    // SAFETY: SQLite gives as many bytes as it says.
+    // SAFETY: SQLite passes a readable buffer of `length` bytes.
     let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), length) };
     // SAFETY: as for `content`.
     let written = match unsafe { content(file) } {
@@ -176,23 +175,23 @@ unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_
         Content::Database(draft) => Ok(os::lock(draft).length()),
         Content::Journal(scratch) => scratch.len(),
     };
-    // SAFETY: SQLite gives a place for the answer.
+    // SAFETY: SQLite passes a valid output pointer.
     let told = length.map(|length| unsafe { *size = length.cast_signed() });
     code(told, ffi::SQLITE_IOERR_FSTAT)
 }
 
-/// The log makes things durable, not the draft.
+/// Does nothing, because the Raft log provides durability.
 unsafe extern "C" fn sync(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
-/// Nobody else has a draft open.
+/// Does nothing, because a draft has only one connection.
 unsafe extern "C" fn lock(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
 unsafe extern "C" fn is_reserved(_: *mut ffi::sqlite3_file, is_reserved: *mut c_int) -> c_int {
-    // SAFETY: SQLite gives a place for the answer.
+    // SAFETY: SQLite passes a valid output pointer.
     unsafe { *is_reserved = 0 };
     ffi::SQLITE_OK
 }

@@ -1,11 +1,11 @@
-//! The draft: the database as a leader has it in mind.
+//! The draft: a copy-on-write overlay of the database, in which the leader runs SQL.
 //!
-//! SQL runs here. Its connection sees an ordinary file, whose pages are those of the database until it
-//! writes others. These are kept aside, and what a batch of requests has changed becomes an entry of
-//! the log. Once the log has it, each node writes the same pages into its database, this one too.
+//! The connection sees an ordinary file, but its writes go to the overlay. The changes of each
+//! batch of requests become a log entry. Once that commits, every node, including the leader,
+//! writes the pages into its database.
 //!
-//! So SQL runs ahead of the log, by some entries, and nobody reads what may yet come to nothing: then
-//! the draft is dropped, and the next begins from the database.
+//! SQL thus runs some entries ahead of the log, while readers see only committed data. If an entry
+//! is lost, the draft is dropped and a new one starts from the database.
 
 mod file;
 mod scratch;
@@ -22,32 +22,30 @@ use crate::os;
 pub(in crate::db) use file::{FILE_BYTES, Files, open};
 pub(in crate::db) use scratch::Scratch;
 
-/// Pages that the database has by now and that are kept for the next requests: they mostly change
-/// the same ones.
+/// Already applied pages kept in the overlay, because later requests often change them again.
 const SETTLED_MAX: usize = 256;
 
-/// Where page 1 says twice how the file is written to (SQLite: fileformat2.html, section 1.3.3), with
-/// a WAL and without.
+/// The two bytes of page 1 that select the journal mode (SQLite: fileformat2.html, 1.3.3).
 const JOURNAL_BYTES: std::ops::Range<usize> = 18..20;
 const WITH_WAL: [u8; 2] = [2, 2];
 const WITHOUT_WAL: [u8; 2] = [1, 1];
 
 const PAGE_BY_PAGE: &str = "SQLite reads and writes a database page by page";
 
-/// A page that is not, or was not, what the database has.
+/// A page stored in the overlay.
 #[derive(Clone, Copy)]
 struct Version {
-    /// Where its bytes are, counted in pages.
+    /// Offset in the scratch file, in pages.
     slot: u64,
     /// The batch that wrote it.
     batch: u64,
 }
 
-/// A batch that the log does not have yet, or the database.
+/// A finished batch that is not yet applied to the database.
 #[derive(Clone, Copy)]
 struct Taken {
     step: Step,
-    /// Pages after it, and the fewest there were amid it: what lay behind those was cut off.
+    /// Page count after the batch. `pages_min` is the lowest count during the batch.
     pages: u32,
     pages_min: u32,
 }
@@ -58,39 +56,37 @@ pub(in crate::db) struct Draft {
     page_bytes: usize,
     /// Pages in the database.
     base_pages: u32,
-    /// Batches that were taken out and that the database lacks.
+    /// Finished batches that are not yet applied, oldest first.
     ahead: VecDeque<Taken>,
-    /// Pages in the draft, and the fewest since the last batch.
+    /// The draft's page count. `pages_min` is the lowest count during the current batch.
     pages: u32,
     pages_min: u32,
     versions: BTreeMap<u32, Version>,
-    /// Pages that were written since the last batch, with the versions before that.
+    /// Pages written in the current batch, each with its previous version.
     written: BTreeMap<u32, Option<Version>>,
     bytes: Scratch,
-    /// Places in `bytes` that nobody needs, and all there are.
+    /// Unused slots in `bytes`. `slots` is the total number of slots.
     free: Vec<u64>,
     slots: u64,
-    /// Versions above which it is worth looking for those that the database has.
+    /// Applied pages are evicted when `versions` grows beyond this.
     versions_max: usize,
-    /// The number of the batch under way, and of the first that the database lacks.
+    /// Number of the current batch. `settled` is the number of the first unapplied batch.
     batch: u64,
     settled: u64,
     chain: Chain,
-    /// Tells its steps from those of all other drafts.
+    /// A random value that distinguishes this draft's steps from those of other drafts.
     mark: u64,
 }
 
-/// Where on the chain a batch begins, and where it ends.
+/// The chain checksums before and after one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Step {
-    /// What the database must be for it.
     pub(super) from: Chain,
-    /// What it is afterwards.
     pub(super) to: Chain,
 }
 
 impl Draft {
-    /// Begins with the database as it is.
+    /// Creates an empty overlay on the current database.
     pub(super) fn new(
         base: Arc<Mutex<Base>>,
         folder: &Path,
@@ -120,15 +116,14 @@ impl Draft {
         })
     }
 
-    /// Writes what has changed since the last batch, which this ends.
-    /// Also says whether that was anything.
+    /// Ends the batch and encodes its changes. Returns its step and whether any page changed.
     pub(super) fn take(&mut self, into: &mut dyn Write) -> io::Result<(Step, bool)> {
         let from = self.chain;
         let size = (self.page_bytes, self.pages);
         let mark = self.mark.wrapping_add(self.batch);
         let mut encoder = Encoder::new(BufWriter::new(into), from, size, mark)?;
         let (mut before, mut after) = (vec![0; self.page_bytes], vec![0; self.page_bytes]);
-        // What was cut off and has grown again is empty where it was not written.
+        // Pages that were truncated and then regrown are zero unless they were written.
         for number in self.pages_min + 1..=self.pages {
             self.written.entry(number).or_insert(None);
         }
@@ -153,8 +148,8 @@ impl Draft {
         Ok((step, has_changes))
     }
 
-    /// The database has taken this step. False: it was not the first of those that it lacked, so the
-    /// draft has come to nothing.
+    /// Records that the database has applied `step`. Returns false if that is not the oldest
+    /// pending step, in which case the draft must be dropped.
     pub(super) fn settle(&mut self, step: Step) -> bool {
         let Some(taken) = self.ahead.pop_front_if(|taken| taken.step == step) else { return false };
         self.base_pages = taken.pages;
@@ -172,7 +167,7 @@ impl Draft {
             self.versions_max = SETTLED_MAX + 2 * self.versions.len();
             if self.versions.is_empty() && self.written.is_empty() {
                 (self.slots, self.free) = (0, Vec::new());
-                // Only a file could fail, and this lets go of it.
+                // Truncating to zero only closes the file, so it cannot fail.
                 drop(self.bytes.truncate(0));
             }
         }
@@ -184,29 +179,29 @@ impl Draft {
         (self.written.len() * self.page_bytes) as u64
     }
 
-    /// Bytes on the disk that the database needs for them: in its WAL, and where it grows.
+    /// Disk space in bytes needed to apply the current batch: WAL frames plus file growth.
     pub(super) fn room_needed(&self) -> u64 {
         let grown = u64::from(self.pages.saturating_sub(self.base_pages));
         self.written_bytes() + grown * self.page_bytes as u64
     }
 
-    /// Bytes on the disk that are free again without the draft.
+    /// Disk space in bytes that dropping the draft would free.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.bytes.disk_bytes()
     }
 
-    /// Whether the database has all that was taken out.
+    /// Whether all finished batches have been applied to the database.
     pub(super) fn is_level(&self) -> bool {
         self.ahead.is_empty()
     }
 
-    /// Up to here, a page without a version was as in the database when the last batch ended.
+    /// The value of `shared` at the end of the previous batch.
     fn shared_before(&self) -> u32 {
         let cut = self.ahead.iter().map(|taken| taken.pages_min).min();
         self.base_pages.min(cut.unwrap_or(u32::MAX))
     }
 
-    /// The same for now. What lies behind is empty.
+    /// The last page that falls through to the database. Later pages without a version are zero.
     fn shared(&self) -> u32 {
         self.shared_before().min(self.pages_min)
     }
@@ -228,7 +223,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Reads from the file that SQLite sees, within a page; how many bytes there were.
+    /// Reads from the virtual file, within one page. Returns the number of bytes read.
     fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
         let size = self.page_bytes as u64;
         let (number, within) = (at / size + 1, usize::try_from(at % size).unwrap_or(0));
@@ -252,7 +247,7 @@ impl Draft {
         Ok(into.len())
     }
 
-    /// Writes a whole page, which is all that SQLite does.
+    /// Writes one page. SQLite never writes partial pages.
     fn write_page(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
         let size = self.page_bytes as u64;
         if bytes.len() != self.page_bytes || !at.is_multiple_of(size) {
@@ -289,7 +284,7 @@ impl Draft {
         let pages = u32::try_from(length / self.page_bytes as u64).unwrap_or(u32::MAX);
         for (number, version) in self.versions.split_off(&pages.saturating_add(1)) {
             match self.written.get(&number) {
-                // It was written in this batch: what was there before is remembered.
+                // The page was written in this batch, so its previous version is recorded.
                 Some(_) => self.free.push(version.slot),
                 None => drop(self.written.insert(number, Some(version))),
             }

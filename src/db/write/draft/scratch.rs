@@ -1,4 +1,4 @@
-//! A file of the draft's own, which no crash leaves behind: in memory while it is small.
+//! A temporary file that stays in memory while small and does not outlive the process.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use crate::storage::durable;
 
-/// Bytes that stay in memory: what usual transactions need, on machines with little of it.
+/// Size above which data spills to disk. Fits typical transactions and small machines.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
 
-/// What a block in `stat` stands for (stat(2)).
+/// The unit of `st_blocks` (stat(2)).
 const BLOCK_BYTES: u64 = 512;
 
-/// Bytes read at a time where one is read to its end.
+/// Buffer size for sequential reads.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Bytes that can be read and written at any place.
+/// Random-access temporary storage.
 pub(in crate::db) struct Scratch {
-    /// Where the file is made, should there be one.
+    /// The folder for the spill file.
     folder: PathBuf,
     memory: Vec<u8>,
     file: Option<File>,
@@ -36,13 +36,12 @@ impl Scratch {
         }
     }
 
-    /// Bytes that it takes up on the disk.
     pub(super) fn disk_bytes(&self) -> u64 {
         let found = self.file.as_ref().and_then(|file| file.metadata().ok());
         found.map_or(0, |found| found.blocks().saturating_mul(BLOCK_BYTES))
     }
 
-    /// Reads as much as there is; how many bytes that was.
+    /// Reads until `into` is full or the data ends. Returns the number of bytes read.
     pub(in crate::db) fn read_at(&self, mut into: &mut [u8], mut at: u64) -> io::Result<usize> {
         let Some(file) = &self.file else {
             let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.memory.len());
@@ -63,7 +62,6 @@ impl Scratch {
         Ok(wanted - into.len())
     }
 
-    /// Reads all of it.
     pub(in crate::db) fn read_all(&self) -> io::Result<Vec<u8>> {
         let length = usize::try_from(self.len()?).map_err(io::Error::other)?;
         let mut bytes = vec![0; length];
@@ -72,7 +70,7 @@ impl Scratch {
         Ok(bytes)
     }
 
-    /// Writes all of it, with zeros before it where nothing was written.
+    /// Writes `bytes` at offset `at`. Gaps read as zeros.
     pub(in crate::db) fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
         let end = usize::try_from(at).unwrap_or(usize::MAX).saturating_add(bytes.len());
         if self.file.is_none() && end <= MEMORY_BYTES_MAX {
@@ -86,7 +84,7 @@ impl Scratch {
         self.file()?.write_all_at(bytes, at)
     }
 
-    /// Cuts it to `length` bytes. An empty one is in memory again.
+    /// Truncates to `length` bytes. Truncating to zero switches back to memory.
     pub(in crate::db) fn truncate(&mut self, length: u64) -> io::Result<()> {
         if length == 0 {
             self.file = None;
@@ -101,7 +99,7 @@ impl Scratch {
         }
     }
 
-    /// What was written, from its beginning.
+    /// Returns a reader positioned at the start.
     pub(in crate::db) fn reader(&self) -> io::BufReader<Reader<'_>> {
         io::BufReader::with_capacity(BUFFER_BYTES, Reader { scratch: self, at: 0 })
     }
@@ -111,7 +109,7 @@ impl Scratch {
             let path = durable::temporary_path(&self.folder.join("draft"));
             let mut options = OpenOptions::new();
             let file = options.read(true).write(true).create(true).truncate(true).open(&path);
-            // It lives as long as it is open.
+            // Unlink the file, so that it disappears when closed.
             let file = file.and_then(|file| fs::remove_file(&path).map(|()| file));
             let file = file.map_err(|error| durable::at(&path, &error))?;
             file.write_all_at(&self.memory, 0)?;
@@ -122,7 +120,7 @@ impl Scratch {
     }
 }
 
-/// Writes at the end.
+/// Appends to the data.
 impl Write for Scratch {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_at(bytes, self.len()?)?;
@@ -134,7 +132,7 @@ impl Write for Scratch {
     }
 }
 
-/// Reads one from its beginning to its end.
+/// A sequential reader of a `Scratch`.
 pub(in crate::db) struct Reader<'s> {
     scratch: &'s Scratch,
     at: u64,

@@ -1,4 +1,4 @@
-//! Random SQL in a draft, some batches ahead of the database, which must become the same.
+//! Runs random SQL in a draft, several batches ahead, and checks that the database follows.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use crate::db::run::connection::{self, Writer, WriterSettings};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::write::base::Changed;
 
-/// What a batch is made of; `?` is a number.
+/// Statement templates. `?` is replaced by a random number.
 const STATEMENTS: &[&str] = &[
     "INSERT INTO t(a, b) VALUES(?, randomblob(?))",
     "INSERT INTO t(a, b) SELECT ?, randomblob(100) FROM t LIMIT ?",
@@ -49,7 +49,7 @@ fn begin(base: &Arc<Mutex<Base>>, folder: &Path, chain: Chain) -> (Writer, Arc<M
     (writer, draft)
 }
 
-/// What a reader finds.
+/// Checks the database's integrity and summarises its content.
 fn dump(path: &Path) -> Vec<String> {
     let reader = Connection::open(path).unwrap();
     let sound: String = reader.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
@@ -81,7 +81,7 @@ fn run(seed: u64) {
             let size = random.between(1, 40);
             let number = random.between(1, 9 * size);
             let sql = STATEMENTS[at].replace('?', &number.to_string());
-            // What fails must leave nothing, and mostly does.
+            // A failed statement may leave its transaction open.
             if writer.connection.execute_batch(&sql).is_err() && !writer.connection.is_autocommit()
             {
                 writer.connection.execute_batch("ROLLBACK").unwrap();
@@ -91,7 +91,7 @@ fn run(seed: u64) {
         let (step, _) = draft.lock().unwrap().take(&mut changes).unwrap();
         ahead.push_back((changes, step));
         if random.chance(30) {
-            // Leadership is lost, and what was not committed with it.
+            // Simulate losing leadership and all uncommitted batches.
             drop(writer);
             ahead.clear();
             (writer, draft) = begin(&base, folder.path(), chain);
