@@ -1,7 +1,7 @@
-//! The command line: every command and what all of them share.
+//! Defines the commands and their shared options.
 //!
-//! Parsing, help, completions and the manual are all read from these definitions by `clap`. What
-//! a command's own options mean is said where the command is.
+//! `clap` derives parsing, help, completions and the manual from these definitions. Each command
+//! defines its own options in its module.
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
@@ -15,7 +15,7 @@ use crate::manual;
 #[command(name = "quorlite", version, disable_version_flag = true)]
 #[command(after_help = details(), args_override_self = true)]
 pub(super) struct Arguments {
-    /// Say nothing but errors and warnings
+    /// Print no messages except errors and warnings
     #[arg(short, long, global = true, display_order = 900)]
     pub(super) quiet: bool,
     /// Without a command: no banner, no prompts, and an exit status
@@ -44,31 +44,31 @@ pub(super) enum Command {
     Tables(sql::Tables),
     /// Insert the rows of a CSV file into a table
     Import(sql::Import),
-    /// Copy the database into a file, verified, while everything goes on
+    /// Copy the live database into a file and verify the copy
     Backup(backup::Backup),
     /// Write the database as SQL text
     Dump(backup::Dump),
-    /// Replace the database by a SQLite file, or run a dump, all of it or none
+    /// Atomically replace the database with a SQLite file, or run a dump
     Restore(restore::Restore),
-    /// Replace the database of a single node by a SQLite file
+    /// Replace the database of a single node with a SQLite file
     Boot(restore::Boot),
-    /// Print what the node knows about itself
+    /// Print the node's status
     Status(node::Status),
     /// Print the nodes of the cluster
     Nodes(node::Nodes),
-    /// Tell by the exit status whether the node is ready
+    /// Exit with status 0 if the node is ready
     Ready(node::Ready),
     /// Print the leader's id and its address
     Leader(node::Leader),
     /// Remove a node from the cluster
     Remove(node::Remove),
-    /// Have the leader hand over to another node
+    /// Transfer leadership to another node
     Stepdown(node::Stepdown),
-    /// Have the node cut its log
+    /// Take a snapshot and truncate the node's log
     Snapshot(node::Snapshot),
-    /// Have the node read its whole database and compare it
+    /// Check the node's whole database for damage
     Scrub(node::Scrub),
-    /// Have the node exchange its database for the leader's
+    /// Replace the node's database with the leader's
     Repair(node::Repair),
     /// Hash a password for the server's file of users
     HashPassword(HashPassword),
@@ -90,7 +90,7 @@ pub(super) struct Completions {
 }
 
 impl Completions {
-    /// The completions, as that shell reads them.
+    /// Returns the completion script.
     pub(super) fn text(&self) -> Vec<u8> {
         let mut text = Vec::new();
         clap_complete::generate(self.shell, &mut definition(), "quorlite", &mut text);
@@ -102,7 +102,7 @@ fn details() -> String {
     let lines =
         STATUSES.iter().map(|(status, meaning)| format!("  {:>2}  {meaning}\n", *status as u8));
     format!(
-        "Exit status:\n{}\nThe node, the user and other options of the connection may also stand in \
+        "Exit status:\n{}\nThe node, the user and other connection options may also be set in \
          QUORLITE_HOST,\nQUORLITE_USER and ~/.config/quorlite/config. The manual: quorlite man | \
          man -l -\n\nPages of the manual (quorlite help TOPIC; help COMMAND explains a command):\n{}",
         lines.collect::<String>(),
@@ -110,7 +110,7 @@ fn details() -> String {
     )
 }
 
-/// The whole command line as data.
+/// Returns the `clap` definition of the whole command line.
 pub(super) fn definition() -> clap::Command {
     Arguments::command()
 }

@@ -1,7 +1,6 @@
-//! How a command ends: one table of exit statuses, and why it ended early.
+//! Exit statuses and the error type of all commands.
 //!
-//! Scripts tell the statuses apart, so a status never changes its meaning. The sentence that goes
-//! with it is for the person who reads the log.
+//! Scripts rely on the statuses, so a status never changes its meaning.
 
 use std::fmt;
 use std::io;
@@ -24,7 +23,7 @@ pub(super) enum Status {
     Unchanged = 10,
 }
 
-/// Every status and what it says, as the help text and the manual list them.
+/// The meaning of each status, for the help text and the manual.
 pub(super) const STATUSES: [(Status, &str); 11] = [
     (Status::Done, "done"),
     (Status::Refused, "an SQL error, or the server refused"),
@@ -34,10 +33,7 @@ pub(super) const STATUSES: [(Status, &str); 11] = [
     (Status::Unauthorised, "the user, the password or the permission is missing"),
     (Status::Unknown, "the outcome is unknown: it may have been done"),
     (Status::BadFile, "the file is bad, or its verification failed"),
-    (
-        Status::LocalFile,
-        "a file of this machine failed, its disk is full, or nobody reads the output any more",
-    ),
+    (Status::LocalFile, "a local file error, a full disk, or the output was closed"),
     (
         Status::Interrupted,
         "interrupted by a signal; the text says so if a write may have been done",
@@ -49,7 +45,7 @@ pub(super) const STATUSES: [(Status, &str); 11] = [
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) status: Status,
-    /// One sentence for stderr; empty when there is nobody to tell, or it was said already.
+    /// The message for stderr. Empty if none is needed or it was already printed.
     pub(super) text: String,
 }
 
@@ -58,27 +54,27 @@ impl Failure {
         Failure { status, text: text.into() }
     }
 
-    /// The server would not, or the SQL is wrong.
+    /// The server refused the request, or the SQL failed.
     pub(super) fn refused(text: impl Into<String>) -> Failure {
         Failure::new(Status::Refused, text)
     }
 
-    /// What answered knows nothing of this API.
+    /// The response does not follow the rqlite API.
     pub(super) fn not_of_this_api() -> Failure {
         Failure::refused("the answer is not what a server of this API gives; is the port right?")
     }
 
-    /// The command line cannot be right.
+    /// The command line is invalid.
     pub(super) fn usage(text: impl Into<String>) -> Failure {
         Failure::new(Status::Usage, text)
     }
 
-    /// A file of this machine failed; `what` names the file and what was done with it.
+    /// A local I/O error. `what` names the file and the operation.
     pub(super) fn local(what: impl fmt::Display, error: &io::Error) -> Failure {
         Failure::new(Status::LocalFile, format!("{what}: {error}"))
     }
 
-    /// Everything has been said on stderr already.
+    /// A failure without a message.
     pub(super) fn silent(status: Status) -> Failure {
         Failure::new(status, "")
     }
@@ -97,8 +93,7 @@ impl fmt::Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Only writing the command's own output yields a bare `io::Error`. Nothing is said when
-    /// whoever read it has gone.
+    /// Only writing the command's output yields a bare `io::Error`. A broken pipe is silent.
     fn from(error: io::Error) -> Failure {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::silent(Status::LocalFile),

@@ -1,7 +1,7 @@
-//! hash-password: a password as the server's file of users may hold it.
+//! `hash-password` hashes a password locally for the server's user file.
 //!
-//! No server is asked. The password never stands on a command line, where every user of the
-//! machine can read it: it is typed twice on a terminal, or is the first line of standard input.
+//! The password is typed twice on a terminal, or is the first line of standard input. It is never
+//! an argument, because every local user can see a command line.
 
 use std::io::{self, IsTerminal as _};
 
@@ -25,7 +25,7 @@ pub(super) struct HashPassword {
 }
 
 impl HashPassword {
-    /// The hash, on a line.
+    /// Reads the password and returns its hash with a newline.
     pub(super) fn text(&self) -> Result<Vec<u8>, Failure> {
         let password = ask()?;
         if password.is_empty() {

@@ -1,8 +1,8 @@
-//! What a local file is, and whether it is whole: judged by the code that judges it in a server.
+//! Identifies and verifies a local file with the same code as the server.
 //!
-//! A database is looked at where it is, every page of it; gzip is unpacked and SQL text is run
-//! into files made for that, which go when the result is dropped and when a signal ends the
-//! program. The file itself is only read, and memory does not grow with it.
+//! A database is checked in place, page by page. Gzip is decompressed and SQL is executed into
+//! scratch files, which are removed on drop or on a signal. The file itself is only read, and
+//! memory use does not grow with its size.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write as _};
@@ -30,40 +30,37 @@ const HEADER_BYTES: u64 = 100;
 /// A WAL that is longer than its header holds pages (SQLite: fileformat2.html, section 4.1).
 const WAL_HEADER_BYTES: u64 = 32;
 
-/// By this beginning a rollback journal holds pages that belong into the database
-/// (SQLite: fileformat2.html, section 3).
+/// Starts a hot rollback journal (SQLite: fileformat2.html, section 3).
 const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 
-/// A file that is whole.
+/// A verified file.
 #[derive(Debug)]
 pub(super) struct Found {
-    /// A database or SQL text, packed or not.
+    /// The type of the contents, after decompression.
     pub(super) kind: Kind,
     /// Whether it is gzip.
     pub(super) is_packed: bool,
-    /// Bytes of the file.
+    /// The file size.
     pub(super) bytes: u64,
-    /// What its header says; for a text, that of the database it makes.
+    /// Header fields of the database at `contents`.
     pub(super) form: Form,
-    /// What its user calls it.
+    /// The name used in messages.
     name: String,
-    /// The database, or that which the text makes.
+    /// The database, or the scratch database built from the file.
     contents: PathBuf,
-    /// What goes with it.
+    /// Scratch files, removed on drop.
     _scratch: Vec<Unfinished>,
 }
 
-/// Looks at all of a file. What has to be written meanwhile is written into `scratch`, a folder.
-/// Failures call the file by its path.
+/// Verifies a whole file, using the folder `scratch` for temporary files.
 ///
 /// # Errors
-/// [`Status::BadFile`] with what is wrong with it; [`Status::LocalFile`] when it cannot be read,
-/// or `scratch` not be written.
+/// [`Status::BadFile`] if it is invalid, [`Status::LocalFile`] on an I/O error.
 pub(super) fn check(path: &Path, scratch: &Path, terminal: Terminal) -> Result<Found, Failure> {
     check_as(&path.display().to_string(), path, scratch, terminal)
 }
 
-/// The same, where so many bytes must stay free on the disk of `scratch` at least.
+/// Like `check`, but leaves at least `free_min` bytes free on the disk of `scratch`.
 pub(super) fn check_leaving(
     path: &Path,
     scratch: &Path,
@@ -74,7 +71,7 @@ pub(super) fn check_leaving(
     check_in(&path.display().to_string(), path, room, terminal)
 }
 
-/// The same of a file that its user knows by another name.
+/// Like `check`, but calls the file `name` in messages.
 pub(super) fn check_as(
     name: &str,
     path: &Path,
@@ -97,14 +94,14 @@ fn check_in(name: &str, path: &Path, room: Room, terminal: Terminal) -> Result<F
     checks.run(file).map_err(|error| explain(name, error))
 }
 
-/// Where temporary files go: as for SQLite, `TMPDIR`, else where they need not fit into memory.
+/// Returns `TMPDIR`, or else prefers `/var/tmp` as SQLite does, because `/tmp` may be in memory.
 pub(super) fn scratch_folder() -> PathBuf {
     let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|folder| folder.is_dir());
     let usual = || Some(PathBuf::from("/var/tmp")).filter(|folder| folder.is_dir());
     named.or_else(usual).unwrap_or_else(std::env::temp_dir)
 }
 
-/// Makes a file of its own in a folder, for this user's eyes only.
+/// Creates a private temporary file in `folder`.
 pub(super) fn make_scratch(folder: &Path) -> Result<(File, Unfinished), Failure> {
     let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
     let mut options = OpenOptions::new();
@@ -116,17 +113,14 @@ pub(super) fn make_scratch(folder: &Path) -> Result<(File, Unfinished), Failure>
 }
 
 impl Found {
-    /// Its tables with their rows, indexes, views and triggers.
-    ///
-    /// # Errors
-    /// As [`check`].
+    /// Lists the tables with their row counts, and the indexes, views and triggers.
     pub(super) fn elements(&self) -> Result<Vec<Element>, Failure> {
         let found = inventory::elements(&self.contents);
         found.map_err(|error| explain(&self.name, error.into()))
     }
 }
 
-/// Why a file is not taken.
+/// Why a file is rejected.
 enum Bad {
     File(LoadError),
     Text(String),
@@ -163,7 +157,7 @@ fn explain(name: &str, bad: Bad) -> Failure {
 struct Checks<'a> {
     name: &'a str,
     path: &'a Path,
-    /// For what has to be written.
+    /// The scratch folder and its disk space reserve.
     room: Room,
     terminal: Terminal,
     bytes: u64,
@@ -225,7 +219,7 @@ impl Checks<'_> {
         Ok(self.found(Kind::Script, is_packed, form, path, scratch))
     }
 
-    /// What is read of a text tells little of what is written, of which the end is written last.
+    /// Rechecks disk space after running SQL, which may write much after the last read.
     fn check_room(&self) -> Result<(), LoadError> {
         let free = os::free_bytes(&self.room.folder).map_err(LoadError::Read)?;
         let needed = self.room.reserve;
@@ -259,7 +253,7 @@ impl Checks<'_> {
         judge_length(&head, self.bytes).map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// A database that was not closed is not whole without what lies beside it.
+    /// Rejects a database whose WAL or journal still holds pages.
     fn check_companions(&self) -> Result<(), Bad> {
         let [wal, journal] = companions(self.path);
         let wal = match wal {
@@ -301,7 +295,7 @@ impl Checks<'_> {
     }
 }
 
-/// The WAL and the journal beside a database, each if it holds pages that belong into that one.
+/// Returns the paths of the database's WAL and journal, each only if it holds pages.
 pub(super) fn companions(database: &Path) -> [Option<PathBuf>; 2] {
     let beside = |ending: &str| {
         let mut name = database.as_os_str().to_owned();
@@ -321,7 +315,7 @@ fn begins_with(path: &Path, start: &[u8]) -> bool {
     read.is_ok() && found == start
 }
 
-/// A file whose progress shows.
+/// A file reader that updates a progress bar.
 struct Counted {
     file: File,
     progress: Progress,
@@ -335,7 +329,7 @@ impl Read for Counted {
     }
 }
 
-/// An upload that keeps its error aside: what is wrong with a text says more than that it ended.
+/// Saves an upload's read error, which is more specific than the SQL runner's.
 struct Aside<'a> {
     upload: Upload<'a>,
     error: Option<LoadError>,

@@ -1,10 +1,8 @@
-//! Ctrl-C and its kin: what is unfinished goes, and the program ends with its own status.
+//! Handles Ctrl-C and similar signals by removing temporary files and exiting.
 //!
-//! A thread waits for those signals that were not ignored when the program began, so that a read
-//! or a request that hangs cannot hold the end up. Unfinished files are registered here while they
-//! exist; making and publishing one hold the same lock, for which a signal waits: it finds the
-//! file either unfinished, and removes it, or published, and leaves it. What has been published
-//! and not reported yet, sent and not answered, or written before, is said on standard error.
+//! A separate thread waits for signals, so a blocked read or request cannot delay the exit. It
+//! takes the same lock as creating and publishing a file, so a file is either removed or fully
+//! published. It reports published files, unanswered writes and partial progress on standard error.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -23,44 +21,40 @@ use crate::os;
 /// Files to remove when the program is interrupted.
 static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// What has its name since a moment ago, and nobody was told.
+/// A file that is published but not yet reported.
 static PUBLISHED: Mutex<Option<PathBuf>> = Mutex::new(None);
 
-/// Requests that may have been done, and nobody knows yet.
+/// The number of writes sent but not yet answered.
 static IN_DOUBT: AtomicUsize = AtomicUsize::new(0);
 
-/// What a command that writes in parts has written so far, in words.
+/// Describes the progress of a command that writes in batches.
 static WRITTEN: Mutex<Option<String>> = Mutex::new(None);
 
-/// Time for the last words, where nobody reads them.
+/// Timeout for a final message, in case stderr blocks.
 const SAYING_MAX: Duration = Duration::from_secs(1);
 
-/// How the terminal was before a line editor took it over.
+/// The terminal settings to restore on a signal.
 static TERMINAL: Mutex<Option<Termios>> = Mutex::new(None);
 
-/// Times that a folder is removed in which a check may still make files.
+/// Attempts to remove a folder in which a check may still create files.
 const REMOVALS_MAX: u32 = 100;
 
-/// A file, or a folder with all that is in it, that goes when it is dropped or when a signal ends
-/// the program.
+/// A temporary file or folder that is removed on drop or on a signal.
 #[derive(Debug)]
 pub(super) struct Unfinished(PathBuf);
 
-/// While it lives, a signal has the program say that the file is written.
+/// While this guard exists, the signal handler reports that the file was written.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct Published(());
 
-/// While it lives, a signal has the program say that nobody knows what came of a request.
+/// While this guard exists, the signal handler reports an unknown outcome.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct Doubt(());
 
-/// Has signals end the program with [`Status::Interrupted`], from now on. What whoever started it
-/// has it ignore, as `nohup` does, stays ignored.
-///
-/// # Errors
-/// The system's, when it has no more threads or handlers.
+/// Makes signals exit with [`Status::Interrupted`]. Signals that are already ignored, as under
+/// `nohup`, stay ignored.
 pub(super) fn watch() -> io::Result<()> {
     os::outlive_file_limits()?;
     let heard = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|&signal| !os::is_ignored(signal));
@@ -73,21 +67,21 @@ pub(super) fn watch() -> io::Result<()> {
     os::spawn("signals", wait).map(drop)
 }
 
-/// Ends the watch, before the program ends by itself. A signal that is being answered has the last
-/// word: what it took away must not be told as an error of this machine.
+/// Stops signal handling before a normal exit. A handler that is already running wins, so the files
+/// that it removed are not reported as I/O errors.
 pub(super) fn unwatch() {
-    // Held to the end: the thread either waits for it now, or has it and ends the program.
+    // Never unlocked. The signal thread either blocks on it, or already holds it and exits.
     std::mem::forget(os::lock(&UNFINISHED));
 }
 
 fn end() {
     let unfinished = os::lock(&UNFINISHED);
-    // A folder comes before the files in it.
+    // A folder is registered before its files.
     for path in unfinished.iter().rev() {
         remove(path);
     }
     if let Some(terminal) = &*os::lock(&TERMINAL) {
-        // Nobody is left to tell when it fails.
+        // Best effort: the program is exiting.
         termios::tcsetattr(io::stdin(), OptionalActions::Now, terminal).ok();
     }
     if let Some(path) = &*os::lock(&PUBLISHED) {
@@ -106,16 +100,16 @@ fn end() {
     signal_hook::low_level::exit(Status::Interrupted as i32);
 }
 
-/// Has a signal say what is written already, and stays.
+/// Sets the progress message that the signal handler prints.
 pub(super) fn note_written(what: String) {
     *os::lock(&WRITTEN) = Some(what);
 }
 
-/// Says something on standard error, unless that hangs.
+/// Prints to standard error with a timeout.
 fn say(text: String) {
     let (said, is_said) = mpsc::channel();
     let write = move || {
-        // Nobody is left to tell when it fails.
+        // An error on stderr cannot be reported.
         writeln!(io::stderr(), "quorlite: {text}").ok();
         said.send(()).ok();
     };
@@ -124,23 +118,20 @@ fn say(text: String) {
     }
 }
 
-/// Has the terminal that is standard input be as it is now when a signal ends the program.
+/// Saves the terminal settings of standard input, to restore them on a signal.
 pub(super) fn restore_terminal_at_end() {
     *os::lock(&TERMINAL) = termios::tcgetattr(io::stdin()).ok();
 }
 
 impl Unfinished {
-    /// From now on `path` goes unless it is published.
+    /// Registers `path` for removal unless it is published.
     pub(super) fn new(path: &Path) -> Unfinished {
         os::lock(&UNFINISHED).push(path.to_owned());
         Unfinished(path.to_owned())
     }
 
-    /// Makes a file, or a folder, by `make`, out of reach of signals; from then on it goes unless
-    /// it is published. Where it could be made only after a signal was heard, it is not made.
-    ///
-    /// # Errors
-    /// That of `make`; nothing goes then.
+    /// Creates `path` with `make` and registers it, atomically with respect to the signal handler.
+    /// Nothing is registered if `make` fails.
     pub(super) fn made<T>(
         path: &Path,
         make: impl FnOnce() -> io::Result<T>,
@@ -155,11 +146,8 @@ impl Unfinished {
         &self.0
     }
 
-    /// Runs `publish`, which gives the file its name, out of reach of signals. When it fails the
-    /// file goes.
-    ///
-    /// # Errors
-    /// That of `publish`.
+    /// Runs `publish`, which renames the file, with the signal handler locked out. Removes the file
+    /// on error.
     pub(super) fn publish<T>(
         self,
         name: &Path,
@@ -171,12 +159,12 @@ impl Unfinished {
             unfinished.retain(|path| *path != self.0);
             *os::lock(&PUBLISHED) = Some(name.to_owned());
         }
-        // In front of what drops `self`.
+        // Unlock first, because dropping `self` takes the lock.
         drop(unfinished);
         published.map(|made| (Published(()), made))
     }
 
-    /// It has another name by now.
+    /// Unregisters the path without removing it.
     pub(super) fn forget(self) {
         os::lock(&UNFINISHED).retain(|path| *path != self.0);
     }
@@ -189,7 +177,7 @@ impl Drop for Published {
 }
 
 impl Doubt {
-    /// From now on the request may have been done.
+    /// Marks the point from which the request may have been executed.
     pub(super) fn begin() -> Doubt {
         IN_DOUBT.fetch_add(1, Ordering::Relaxed);
         Doubt(())
@@ -212,7 +200,7 @@ impl Drop for Unfinished {
     }
 }
 
-/// Removes what may not exist yet, or no longer; nobody can be told when it fails.
+/// Removes a file or folder, ignoring errors.
 fn remove(path: &Path) {
     if fs::remove_file(path).is_ok() {
         return;

@@ -11,21 +11,21 @@ use super::arguments;
 use super::failure::STATUSES;
 use crate::manual::PAGES;
 
-/// What the environment says, by the names of the variables.
+/// The ENVIRONMENT section.
 const ENVIRONMENT: [(&str, &str); 10] = [
     ("QUORLITE_HOST", "the node, as http://HOST:PORT or HOST:PORT, unless -H, -p or -s is given"),
     ("RQLITE_HOST", "the same, as http://HOST:PORT, where QUORLITE_HOST is not set"),
     ("QUORLITE_USER", "NAME:PASSWORD, unless -u is given"),
     ("QUORLITE_CONFIG", "the file of options; empty for none"),
     ("XDG_CONFIG_HOME, HOME", "where the user's own files are"),
-    ("HTTP_PROXY, HTTPS_PROXY", "the proxy for each scheme; this machine is reached without"),
+    ("HTTP_PROXY, HTTPS_PROXY", "the proxy for each scheme; not used for this machine"),
     ("NO_PROXY", "hosts, domains and networks that are reached without a proxy, by commas"),
     ("NO_COLOR", "set to anything: no colours"),
     ("QUORLITE_HISTFILESIZE", "lines of the shell's history that are kept; 0 for none"),
     ("RQLITE_HISTFILESIZE", "the same, where QUORLITE_HISTFILESIZE is not set"),
 ];
 
-/// Files, and what they hold.
+/// The FILES section.
 const FILES: [(&str, &str); 3] = [
     (
         "~/.config/quorlite/config",
@@ -38,7 +38,7 @@ const FILES: [(&str, &str); 3] = [
     ("~/.quorlite_history", "what was typed into the shell"),
 ];
 
-/// Whom the password is told.
+/// The PASSWORDS section: who can see a password.
 const PASSWORDS: [(&str, &str); 2] = [
     ("-u NAME:PASSWORD", "shows in the machine's list of processes; --password-file does not"),
     (
@@ -49,7 +49,7 @@ const PASSWORDS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Command lines, and what they are for.
+/// The EXAMPLES section.
 const EXAMPLES: [(&str, &str); 4] = [
     ("quorlite query 'SELECT * FROM t WHERE id = ?' 7", "the rows as a table"),
     ("quorlite -H db1 -a db2:4001,db3:4001 ready --wait 1m", "wait until the cluster is up"),
@@ -57,7 +57,7 @@ const EXAMPLES: [(&str, &str); 4] = [
     ("source <(quorlite completions bash)", "completion in this shell"),
 ];
 
-/// The word after `help`, if all that is wrong with a command line is that no command is called so.
+/// Returns the word after `help` if parsing failed because that word is not a command.
 pub(super) fn topic<'a>(given: &'a [OsString], error: &clap::Error) -> Option<&'a str> {
     let [.., help, topic] = given else { return None };
     let topic = topic.to_str().filter(|_| help == "help")?;
@@ -67,10 +67,7 @@ pub(super) fn topic<'a>(given: &'a [OsString], error: &clap::Error) -> Option<&'
     }
 }
 
-/// The page, as `man` reads it.
-///
-/// # Errors
-/// None: it is written to memory.
+/// Renders the page as roff.
 pub(super) fn page() -> io::Result<Vec<u8>> {
     let definition = arguments::definition();
     let mut page = Vec::new();
@@ -105,7 +102,7 @@ pub(super) fn page() -> io::Result<Vec<u8>> {
     Ok(page)
 }
 
-/// What a command does and its own options; those of the connection are told once.
+/// Renders a command and its own options, without the connection options.
 fn render_command(command: &Command, page: &mut Vec<u8>) -> io::Result<()> {
     let name = format!("quorlite {}", command.get_name());
     let mut command = command.clone().bin_name(name).disable_help_flag(true);
@@ -127,7 +124,7 @@ fn render_command(command: &Command, page: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// Text that means itself and nothing to the formatter.
+/// Escapes text for roff.
 fn escape(text: &str) -> String {
     let escaped = text.replace('\\', "\\e").replace('-', "\\-");
     let lines = escaped.lines().map(|line| match line.starts_with(['.', '\'']) {

@@ -1,34 +1,33 @@
 //! The client: one-shot commands for scripts, and an interactive shell.
 //!
-//! It knows a running server only by its HTTP API, so it works with any server that speaks it.
-//! Of the server's own code it uses what judges files and cuts SQL, so that both sides say the
-//! same about a file.
+//! It uses only the HTTP API, so it works with any compatible server. It shares the server's code
+//! for checking files and splitting SQL, so both sides agree about a file.
 //!
-//! Data goes to standard output, everything else to standard error, and the exit status tells a
-//! script what happened.
+//! Data goes to standard output and messages go to standard error. The exit status gives the
+//! outcome.
 //!
-//! | module       | is for                                                              |
-//! |--------------|---------------------------------------------------------------------|
-//! | `arguments`  | the command line                                                    |
-//! | `values`     | what options of several commands take                               |
-//! | `manual`     | the manual page of `man`, and what `help` is asked for              |
-//! | `failure`    | the exit statuses, and why a command ended early                    |
-//! | `connection` | where the server is; one request, one answer                        |
-//! | `results`    | answers about SQL                                                   |
-//! | `output`     | rows in eight formats                                               |
-//! | `saved`      | SQL as people save it                                               |
-//! | `screen`     | standard output, and what a terminal must not be told               |
-//! | `inspect`    | what a local file is, and whether it is whole                       |
-//! | `terminal`   | colours, progress, remarks                                          |
-//! | `interrupt`  | Ctrl-C, and the files it must not leave behind                      |
-//! | `sql`        | query, execute, script, schema, tables, import                      |
-//! | `backup`     | backup and dump                                                     |
-//! | `restore`    | restore and boot                                                    |
-//! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub     |
-//! | `hashing`    | hash-password                                                       |
-//! | `bench`      | a server's speed                                                    |
-//! | `sidecar`    | what is known of a backup, in a file beside it                      |
-//! | `shell`      | the prompt                                                          |
+//! | module       | purpose                                                         |
+//! |--------------|-----------------------------------------------------------------|
+//! | `arguments`  | the command line                                                |
+//! | `values`     | parsers for shared option values                                |
+//! | `manual`     | the `man` page and `help` topics                                |
+//! | `failure`    | exit statuses and the error type                                |
+//! | `connection` | connection settings and the HTTP client                         |
+//! | `results`    | parses SQL responses                                            |
+//! | `output`     | rows in eight formats                                           |
+//! | `saved`      | normalises the encoding and line endings of SQL files           |
+//! | `screen`     | standard output, escaped for terminals                          |
+//! | `inspect`    | identifies and verifies local files                             |
+//! | `terminal`   | colours, progress, messages                                     |
+//! | `interrupt`  | signal handling and temporary files                             |
+//! | `sql`        | query, execute, script, schema, tables, import                  |
+//! | `backup`     | backup and dump                                                 |
+//! | `restore`    | restore and boot                                                |
+//! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub |
+//! | `hashing`    | hash-password                                                   |
+//! | `bench`      | benchmarks                                                      |
+//! | `sidecar`    | the metadata file beside a backup                               |
+//! | `shell`      | the interactive shell                                           |
 
 mod arguments;
 mod backup;
@@ -65,7 +64,7 @@ use terminal::Terminal;
 
 use crate::manual as pages;
 
-/// What every command works with.
+/// The state shared by all commands.
 struct Session {
     client: Client,
     terminal: Terminal,
@@ -73,7 +72,7 @@ struct Session {
     output: Screen<StdoutLock<'static>>,
 }
 
-/// Runs the command that the arguments, the program's name first, ask for.
+/// Runs the client. `given` is the command line, starting with the program name.
 pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     let given: Vec<OsString> = given.into_iter().collect();
     let arguments = match Arguments::try_parse_from(&given) {
@@ -108,10 +107,10 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Says why a command ended early, and gives the status for it.
+/// Prints a failure and returns its exit status.
 fn end(failure: &Failure) -> ExitCode {
     if !failure.text.is_empty() {
-        // Nobody is left to tell when this fails too.
+        // An error on stderr cannot be reported.
         writeln!(io::stderr(), "quorlite: {}", screen::message(failure)).ok();
     }
     failure.status.into()
@@ -137,7 +136,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     Ok(session.output.flush()?)
 }
 
-/// What a command prints that needs no server, and so must not ask for a password.
+/// Runs a command that needs no server, and so must not prompt for the connection's password.
 fn text_of(command: &Command) -> Result<Option<Vec<u8>>, Failure> {
     match command {
         Command::Completions(asked) => Ok(Some(asked.text())),

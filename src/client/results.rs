@@ -1,6 +1,4 @@
-//! Answers about SQL, as the server's JSON gives them.
-//!
-//! Values stay the bytes that came, so that no number loses a digit on its way to the output.
+//! Parses the JSON responses to SQL requests. Values stay raw, so numbers lose no digits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +10,7 @@ use serde_json::value::RawValue;
 use super::connection::{self, Answer, Effect, leaves_open};
 use super::failure::{Failure, Status};
 
-/// Beginnings of what is said beside the results by a node that cannot answer now.
+/// Prefixes of top-level errors that mean the node is temporarily unavailable.
 const NOT_READY: &[&str] = &[
     "leader not found",
     "leadership was not confirmed",
@@ -22,7 +20,7 @@ const NOT_READY: &[&str] = &[
     "store not ready",
 ];
 
-/// The whole answer to a request about SQL, from which [`Results`] are read.
+/// The buffered response body from which [`Results`] borrow.
 #[derive(Debug)]
 pub(super) struct Received {
     bytes: Vec<u8>,
@@ -30,24 +28,17 @@ pub(super) struct Received {
 }
 
 impl Received {
-    /// Reads the answer to a request that has this effect.
-    ///
-    /// # Errors
-    /// What the server refuses it with, or that the answer is lost.
+    /// Checks the status and reads the body.
     pub(super) fn of(answer: Answer, effect: Effect) -> Result<Received, Failure> {
         Received::of_success(answer.successful()?, effect)
     }
 
-    /// Reads an answer that is no refusal.
-    ///
-    /// # Errors
-    /// That the answer is lost.
+    /// Reads the body of a response whose status was already checked.
     pub(super) fn of_success(answer: Answer, effect: Effect) -> Result<Received, Failure> {
         Ok(Received { bytes: answer.bytes()?, effect })
     }
 
-    /// # Errors
-    /// The error of the whole request, under the status that it stands for.
+    /// Parses the results. Maps a top-level error to its exit status.
     pub(super) fn results(&self) -> Result<Results<'_>, Failure> {
         let Ok(said) = Results::read(&self.bytes) else { return Err(self.odd(ODD)) };
         said.map_err(Failure::refused).map_err(|failure| {
@@ -62,10 +53,8 @@ impl Received {
         })
     }
 
-    /// The results of so many statements, of which an error may be the last that was tried.
-    ///
-    /// # Errors
-    /// As `results`, and that there are fewer.
+    /// Like `results`, but requires one result per statement, unless the last result is an error or
+    /// the write was queued.
     pub(super) fn results_of(&self, statements: usize) -> Result<Results<'_>, Failure> {
         let results = self.results()?;
         let found = results.results.len();
@@ -77,7 +66,7 @@ impl Received {
         Ok(results)
     }
 
-    /// What an answer means that no server of this API gives: a write may be done all the same.
+    /// Returns the failure for a malformed response. A write may still have been applied.
     fn odd(&self, text: &str) -> Failure {
         match self.effect {
             Effect::Some => connection::unknown(text),
@@ -88,16 +77,16 @@ impl Received {
 
 const ODD: &str = "the answer is not what a server of this API gives; is the port right?";
 
-/// All that was answered to one request.
+/// The parsed response to one request.
 #[derive(Debug, Default)]
 pub(super) struct Results<'a> {
     /// One for each statement, in order.
     pub(super) results: Vec<Outcome<'a>>,
-    /// Of a queued write.
+    /// Set for a queued write.
     pub(super) sequence_number: Option<i64>,
 }
 
-/// What came of one statement.
+/// The result of one statement.
 #[derive(Debug)]
 pub(super) enum Outcome<'a> {
     Rows(Rows<'a>),
@@ -109,14 +98,13 @@ pub(super) enum Outcome<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Rows<'a> {
     pub(super) columns: Vec<String>,
-    /// As declared or found, in lower case; as many as `columns`.
+    /// The declared or inferred type of each column, in lower case.
     pub(super) types: Vec<String>,
     pub(super) values: Values<'a>,
     pub(super) seconds: Option<f64>,
 }
 
-/// All values of a result, row by row, in one piece: a million small rows take little more room
-/// than their text. Each row has as many cells as there are columns, each one JSON value.
+/// The JSON values of a result in one flat, row-major vector, to avoid per-row memory overhead.
 #[derive(Debug, Default)]
 pub(super) struct Values<'a> {
     cells: Vec<&'a RawValue>,
@@ -132,16 +120,14 @@ pub(super) struct Done {
 }
 
 impl<'a> Results<'a> {
-    /// Reads an answer of `/db/query`, `/db/execute`, `/db/request` or `/db/load`.
-    ///
-    /// # Errors
-    /// The error of the whole request, or that the bytes are no such answer.
+    /// Parses a response of `/db/query`, `/db/execute`, `/db/request` or `/db/load`. Fails if it is
+    /// malformed or has a top-level error.
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Results<'a>, Failure> {
         let said = Results::read(bytes).map_err(|_| Failure::not_of_this_api())?;
         said.map_err(Failure::refused)
     }
 
-    /// The same; the inner error is that of the whole request.
+    /// Parses a response. The inner error is the server's top-level error.
     fn read(bytes: &'a [u8]) -> serde_json::Result<Result<Results<'a>, String>> {
         let all: BTreeMap<String, &'a RawValue> = serde_json::from_slice(bytes)?;
         if let Some(error) = read::<String>(&all, "error")? {
@@ -188,7 +174,7 @@ impl<'a> Outcome<'a> {
     }
 }
 
-/// What is wrong with rows that a server of this API does not give.
+/// The error for a row whose length differs from the column count.
 const UNEVEN: &str = "a row of another length";
 
 impl<'a> Values<'a> {

@@ -1,8 +1,7 @@
-//! SQL as people save it: in UTF-8 or UTF-16, with the line ends of any system.
+//! Reads SQL files in UTF-8 or UTF-16, with any line endings.
 //!
-//! Where a carriage return alone ends lines, SQLite takes all that follows a `--` for the comment; at
-//! a NUL it stops reading. Either way statements would be left out without a word. So the first are
-//! read as lines, and a NUL is refused.
+//! SQLite does not end a `--` comment at a lone carriage return, and it stops at a NUL. Both would
+//! silently drop statements. So CR line endings are converted to LF, and a NUL is an error.
 
 use std::io::{self, Read};
 
@@ -16,24 +15,24 @@ pub(super) struct Saved<R> {
     source: Utf8<R>,
     state: State,
     chunk: Vec<u8>,
-    /// What of the chunk was given out.
+    /// The read position in `chunk`.
     at: usize,
 }
 
-/// What ends the lines, and before that is known, inside what the next byte stands.
+/// The lexer state until the line ending is detected, and then that line ending.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Plain,
-    /// Behind a minus, which may begin a comment.
+    /// After a minus, which may begin a comment.
     Minus,
     Comment,
-    /// Behind a slash, which may begin a comment.
+    /// After a slash, which may begin a comment.
     Slash,
     Block,
-    /// Behind a star in such a comment, which may end it.
+    /// After a star in a block comment, which may end it.
     Star,
     Quoted(u8),
-    /// Behind a carriage return, kept back until what follows it tells.
+    /// After a carriage return, which is held back until the next byte.
     Return,
     EndInNewline,
     EndInReturn,
@@ -44,7 +43,7 @@ impl<R: Read> Saved<R> {
         Saved { source: Utf8::new(source), state: State::Plain, chunk: Vec::new(), at: 0 }
     }
 
-    /// Reads on; an empty chunk is the end.
+    /// Reads the next chunk, which is empty at the end of input.
     fn fill(&mut self) -> io::Result<()> {
         self.at = 0;
         loop {
@@ -71,7 +70,7 @@ impl<R: Read> Saved<R> {
         }
     }
 
-    /// Finds out what ends the lines, and has it be a newline.
+    /// Detects the line ending and converts CR endings to LF.
     fn look(&mut self) {
         let mut looked = Vec::with_capacity(self.chunk.len() + 1);
         for &byte in &self.chunk {

@@ -1,19 +1,18 @@
-//! Text on its way to a person: nothing in it gives orders to the terminal.
+//! Escapes control characters in terminal output.
 //!
-//! A value, a name or an error may hold escape sequences that somebody else stored. On a terminal
-//! they could hide rows, change the title or type commands, so they are shown as `\u{1b}`. Into files
-//! and pipes all goes as it is. The colours are this program's own, and have signs of their own here,
-//! which no text needs.
+//! Values, names and errors may contain untrusted escape sequences that could hide rows, change the
+//! title or inject commands. A terminal gets them as `\u{1b}`. Files and pipes get the raw bytes.
+//! The program marks its own colours with Unicode noncharacters.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
 
-/// What follows is red.
+/// Switches to red.
 pub(super) const RED: &str = "\u{fdd1}";
-/// What follows is cyan.
+/// Switches to cyan.
 pub(super) const CYAN: &str = "\u{fdd2}";
-/// What follows has no colour.
+/// Resets the colour.
 pub(super) const PLAIN: &str = "\u{fdd0}";
 
 /// Standard output.
@@ -21,7 +20,7 @@ pub(super) const PLAIN: &str = "\u{fdd0}";
 pub(super) struct Screen<W: Write> {
     sink: BufWriter<W>,
     is_terminal: bool,
-    /// The first bytes of a letter whose others are still to come.
+    /// An incomplete UTF-8 sequence from the last write.
     cut: Vec<u8>,
 }
 
@@ -33,7 +32,6 @@ impl<W: Write + IsTerminal> Screen<W> {
 }
 
 impl<W: Write> Screen<W> {
-    /// Whether a person sees it at once.
     pub(super) fn is_terminal(&self) -> bool {
         self.is_terminal
     }
@@ -84,12 +82,12 @@ impl<W: Write> Write for Screen<W> {
     }
 }
 
-/// A message as people may read it, wherever it goes: a log is looked at on a terminal, too.
+/// Escapes a message for any destination, because logs are also read on terminals.
 pub(super) fn message(what: impl fmt::Display) -> String {
     escaped(what.to_string().into(), is_order).into_owned()
 }
 
-/// The text with escapes for these letters.
+/// Escapes the characters that match `is_one`.
 pub(super) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(is_one) {
         return text;
@@ -105,7 +103,7 @@ pub(super) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, s
     escaped.into()
 }
 
-/// Whether a terminal would do more at this letter than begin a line or go on to a column.
+/// Whether this is a control character other than newline and tab.
 pub(super) fn is_order(letter: char) -> bool {
     letter.is_control() && !matches!(letter, '\n' | '\t')
 }

@@ -1,8 +1,7 @@
-//! The sidecar `NAME.json` beside a backup NAME: what it is, and how it can be known again.
+//! The sidecar `NAME.json` holds the metadata and hash of the backup NAME. `--json` prints it too.
 //!
-//! It is a hint, never an authority: one that cannot be read, or that does not fit its file, is
-//! as good as none. But a file of that name which is no sidecar is somebody's, and never touched.
-//! The same object is what `--json` prints.
+//! A sidecar is trusted only if it is readable and matches its file. A file of that name that is
+//! not a sidecar belongs to the user and is never touched.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -18,13 +17,13 @@ use time::format_description::well_known::Rfc3339;
 use super::failure::{Failure, Status};
 use super::terminal::{Progress, Terminal};
 
-/// Longest sidecar that is read; those written here have some hundred bytes.
+/// The read limit. Real sidecars have a few hundred bytes.
 const BYTES_MAX: u64 = 64 << 10;
 
-/// How those written here begin: their fields are in order.
+/// The start of every sidecar, because the keys are sorted.
 const SIDECAR_START: &[u8] = b"{\n  \"bytes\": ";
 
-/// What is known of a backup.
+/// The metadata of a backup.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Sidecar(Value);
 
@@ -35,27 +34,26 @@ pub(super) fn path_of(backup: &Path) -> PathBuf {
     PathBuf::from(path)
 }
 
-/// Whether the sidecar of this backup may be replaced: there is none, or it is one, or a power cut
-/// has left nothing of it.
+/// Whether the sidecar path may be overwritten: it is free, or holds a valid or damaged sidecar.
 pub(super) fn is_replaceable(backup: &Path) -> bool {
     let path = path_of(backup);
     let Some(text) = read(&path) else { return std::fs::symlink_metadata(path).is_err() };
     text.iter().all(|&byte| byte == 0) || Sidecar::parse(&text).is_some() || is_damaged(&text)
 }
 
-/// Whether this is what a power cut, or a bad disk, has left of a sidecar.
+/// Whether this looks like a sidecar damaged by a power cut or a bad disk.
 fn is_damaged(text: &[u8]) -> bool {
     if !text.starts_with(b"{") || serde_json::from_slice::<Value>(text).is_ok() {
         return false;
     }
-    // One that is cut before any word of its own is all there is of its beginning.
+    // A sidecar truncated before any distinctive key is recognised by its start.
     let is_start = SIDECAR_START.starts_with(text) || text.starts_with(SIDECAR_START);
     let text = String::from_utf8_lossy(text);
     is_start || text.contains("\"sha256\"") || text.contains("\"sequence\"")
 }
 
 fn read(path: &Path) -> Option<Vec<u8>> {
-    // A pipe that somebody put there would be waited for.
+    // Opening a FIFO would otherwise block.
     let no_wait = i32::try_from(OFlags::NONBLOCK.bits()).ok()?;
     let file = File::options().read(true).custom_flags(no_wait).open(path).ok()?;
     let mut text = Vec::new();
@@ -66,7 +64,7 @@ fn read(path: &Path) -> Option<Vec<u8>> {
     None
 }
 
-/// A time as sidecars have it.
+/// Formats a time as RFC 3339, in whole seconds.
 pub(super) fn stamp(at: OffsetDateTime) -> String {
     // It fails for years beyond 9999 only.
     let whole = at.replace_nanosecond(0).unwrap_or(at);
@@ -88,12 +86,11 @@ impl Sidecar {
         read(path).as_deref().and_then(Sidecar::parse)
     }
 
-    /// The sidecar of this backup after a look at all of the backup; `None` where there is none.
+    /// Returns the sidecar, if any, after checking the backup's size and hash against it.
     ///
     /// # Errors
-    /// [`Status::BadFile`] when the file is not the one that was written: bytes have changed since
-    /// the backup was taken, and no check of pages or text need notice. [`Status::LocalFile`] when
-    /// it cannot be read.
+    /// [`Status::BadFile`] if the backup has changed, which a structural check might miss.
+    /// [`Status::LocalFile`] if it is unreadable.
     pub(super) fn proven(backup: &Path, terminal: Terminal) -> Result<Option<Sidecar>, Failure> {
         let Some(sidecar) = Sidecar::read(backup) else { return Ok(None) };
         let found = backup.metadata().and_then(|found| {
@@ -124,7 +121,7 @@ impl Sidecar {
         format!("{:#}\n", self.0)
     }
 
-    /// What `--json` prints in a line: this and more.
+    /// Returns the sidecar's fields plus `more`, for `--json`.
     pub(super) fn with(&self, more: Value) -> Value {
         let mut object = self.0.clone();
         if let (Value::Object(object), Value::Object(more)) = (&mut object, more) {
@@ -146,7 +143,7 @@ impl Sidecar {
         self.0["verified"] == json!(true)
     }
 
-    /// The tag, where it is one that a header can hold.
+    /// Returns the ETag if it is a valid header value.
     pub(super) fn etag(&self) -> Option<&str> {
         self.0["etag"].as_str().filter(|tag| tag.bytes().all(|byte| byte.is_ascii_graphic()))
     }
@@ -169,15 +166,12 @@ impl Sidecar {
         self.0["node"].as_str()
     }
 
-    /// Whether the file has the length that it says.
+    /// Whether `bytes` is the recorded size.
     pub(super) fn fits(&self, bytes: u64) -> bool {
         self.0["bytes"] == json!(bytes)
     }
 
-    /// Whether the file's content is the one that it says; reads all of it.
-    ///
-    /// # Errors
-    /// The system's: nothing is known of what cannot be read.
+    /// Hashes the whole backup and compares it with the recorded hash.
     pub(super) fn describes(&self, backup: &Path, terminal: Terminal) -> io::Result<bool> {
         let progress = terminal.progress("reading", self.0["bytes"].as_u64());
         let digest = digest(backup, &progress)?;
@@ -246,7 +240,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_has_not_changed() {
         let folder = tempfile::tempdir().unwrap();
-        // The system opens a folder, and fails to read it.
+        // Opening a folder succeeds, but reading it fails.
         let path = folder.path().join("a.db");
         std::fs::create_dir(&path).unwrap();
         let bytes = path.metadata().unwrap().len();

@@ -1,7 +1,6 @@
-//! What stands between the commands and the person: colours, progress and remarks.
+//! Colours, progress and messages for the user.
 //!
-//! Data goes to standard output and is not this file's business. Everything here goes to
-//! standard error, and but for remarks only where that is a terminal.
+//! All output here goes to standard error. Progress is shown only if that is a terminal.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -15,24 +14,24 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use super::screen;
 use crate::os;
 
-/// Time between two looks of something that moves by itself.
+/// The redraw interval of a spinner.
 const TICK: Duration = Duration::from_millis(200);
 
-/// What takes no longer shows no progress.
+/// Progress appears only after this delay.
 const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 
-/// How a spinner turns, also on a console without UTF-8; the last is for the end.
+/// ASCII spinner frames. The last one is shown when finished.
 const SPINNER: &str = "|/-\\ ";
 
-/// How the person wants to be talked to.
+/// The user's verbosity setting.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terminal {
     pub(super) is_quiet: bool,
 }
 
-/// Says what is no error and must be known all the same; also with `--quiet`.
+/// Prints a warning, even with `--quiet`.
 pub(super) fn warn(what: impl fmt::Display) {
-    // Nobody is left to tell when it fails.
+    // An error on stderr cannot be reported.
     writeln!(io::stderr(), "{}", screen::message(what)).ok();
 }
 
@@ -44,15 +43,14 @@ impl Terminal {
         io::stdout().is_terminal() && !is_refused && !is_dumb
     }
 
-    /// Says something that is not data, on standard error; not with `--quiet`.
+    /// Prints a message on standard error, unless `--quiet` is set.
     pub(super) fn remark(self, what: impl fmt::Display) {
         if !self.is_quiet {
             warn(what);
         }
     }
 
-    /// A bar for so many bytes, or a counter when nobody knows how many; shown on a terminal
-    /// when it takes more than a second.
+    /// Returns a progress bar, or a counter if `bytes` is unknown. It appears after a second.
     pub(super) fn progress(self, what: &'static str, bytes: Option<u64>) -> Progress {
         let is_shown = io::stderr().is_terminal() && !self.is_quiet;
         if !is_shown {
@@ -69,7 +67,7 @@ impl Terminal {
         Progress(Some(bar))
     }
 
-    /// Shows how long something takes of which nobody knows how far it is, as `progress` does.
+    /// Shows a spinner with the elapsed time, under the same conditions as `progress`.
     pub(super) fn waiting(self, what: &'static str) -> Waiting {
         let progress = self.progress(what, None);
         let Some(bar) = progress.0.clone() else { return Waiting(None) };
@@ -81,13 +79,13 @@ impl Terminal {
                 progress.add(0);
             }
         };
-        // Without a thread there is nothing to see, and all else goes on.
+        // If the thread cannot start, continue without a spinner.
         let drawing = os::spawn("waiting", draw).ok();
         Waiting(drawing.map(|drawing| (over, drawing)))
     }
 }
 
-/// Something that is waited for; its line goes away when it is dropped.
+/// A spinner that is cleared on drop.
 #[derive(Debug)]
 pub(super) struct Waiting(Option<(Sender<Infallible>, JoinHandle<()>)>);
 
@@ -95,13 +93,13 @@ impl Drop for Waiting {
     fn drop(&mut self) {
         if let Some((over, drawing)) = self.0.take() {
             drop(over);
-            // A drawing that has failed is no loss.
+            // The spinner is best effort.
             drawing.join().ok();
         }
     }
 }
 
-/// Bytes that have gone by; the bar goes away when it is dropped.
+/// A progress bar that is cleared on drop.
 #[derive(Debug)]
 pub(super) struct Progress(Option<ProgressBar>);
 

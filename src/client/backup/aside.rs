@@ -1,8 +1,8 @@
-//! What a new copy must not replace gets another name first.
+//! Preserves a file under another name if a new backup must not overwrite it.
 //!
-//! A run replaces what this cluster's own runs have made, and what holds no database. Anything else
-//! may be the last copy of a lost cluster, or somebody's own database. Its other name is longer
-//! than that of any backup, so no later run counts or removes it.
+//! A run overwrites only this cluster's backups and files that hold no database. Any other file may
+//! be the last copy of a lost cluster, or a user's database. Its new name is longer than any backup
+//! name, so later runs neither count nor remove it.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
@@ -18,7 +18,7 @@ use crate::client::sidecar::{self, Sidecar, stamp};
 use crate::client::terminal::Terminal;
 use crate::db::upload;
 
-/// Bytes by which a copy is recognised.
+/// Bytes read to detect the file type.
 const START_BYTES: u64 = 100;
 
 /// Why a file is kept.
@@ -29,7 +29,7 @@ enum Reason {
     Unknown,
 }
 
-/// The file that has the target's name before the new copy gets it.
+/// The existing file at the target path.
 pub(super) struct Old {
     path: PathBuf,
     found: Option<Metadata>,
@@ -37,7 +37,7 @@ pub(super) struct Old {
     reason: Option<Reason>,
 }
 
-/// An old file under the name that it keeps.
+/// An old file that was preserved under a new name.
 pub(super) struct Kept {
     old: PathBuf,
     pub(super) path: PathBuf,
@@ -53,7 +53,7 @@ impl Reason {
         }
     }
 
-    /// What the other name says.
+    /// Returns the suffix for the new name.
     fn word(self) -> &'static str {
         match self {
             Reason::OtherCluster => "of-another-cluster",
@@ -69,15 +69,15 @@ impl Reason {
 }
 
 impl Old {
-    /// Looks at what a copy of this cluster would replace; reads all of it. A server that is no
-    /// quorlited names no cluster.
+    /// Decides whether a backup of `cluster` may overwrite `path`. May read the whole file.
+    /// `cluster` is `None` if the server is not quorlited.
     pub(super) fn look(path: &Path, cluster: Option<&str>, terminal: Terminal) -> Old {
         let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
         let reason = found.as_ref().and_then(|found| reason(path, found, cluster, terminal));
         Old { path: path.to_owned(), found, reason }
     }
 
-    /// Whether another file has the name since, or the file was written to.
+    /// Whether the file was replaced or modified since `look`.
     pub(super) fn has_changed(&self) -> bool {
         let identity = |found: &Metadata| {
             (found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec())
@@ -86,11 +86,8 @@ impl Old {
         now.as_ref().map(identity) != self.found.as_ref().map(identity)
     }
 
-    /// Gives the file its other name if it must be kept. It has both names then, so that the backup
-    /// is never missing; where a file cannot have two it has the new one only.
-    ///
-    /// # Errors
-    /// A sentence that says how to go on; everything is as it was.
+    /// Hard-links the file to its new name if it must be kept, so that the target is never missing.
+    /// Falls back to a rename. On error nothing has changed.
     pub(super) fn keep(&self) -> io::Result<Option<Kept>> {
         let (Some(reason), Some(found)) = (self.reason, &self.found) else { return Ok(None) };
         let kept = Kept { old: self.path.clone(), path: self.free_name(reason, found), reason };
@@ -118,7 +115,7 @@ impl Old {
         };
         let is_free = |path: &PathBuf| {
             let beside = sidecar::path_of(path);
-            // A run that was killed may have begun to keep this very file.
+            // A killed run may already have linked this file.
             is_same(&self.path, path) || !is_there(path) && !is_there(&beside)
         };
         (1..).map(named).find(is_free).expect("no folder has so many files")
@@ -126,7 +123,7 @@ impl Old {
 }
 
 impl Kept {
-    /// What was kept, as what, and why.
+    /// Returns the warning for the user.
     pub(super) fn sentence(&self) -> String {
         let (old, path) = (self.old.display(), self.path.display());
         let why = self.reason.sentence();
@@ -150,7 +147,7 @@ impl Kept {
         Ok(())
     }
 
-    /// Takes the other name away again: the new copy has not replaced the old one.
+    /// Undoes `put` if the new backup could not replace the old one.
     pub(super) fn take_back(&self) {
         let (old, new) = self.sidecars();
         for (old, new) in [(&self.old, &self.path), (&old, &new)] {
@@ -183,16 +180,14 @@ fn reason(
     }
 }
 
-/// Whether it begins like a database, a packed file, or a database's SQL text. What cannot be read
-/// may be one.
+/// Whether the file starts like a database, gzip or a dump. True if it is unreadable.
 fn may_hold_database(path: &Path) -> bool {
     let mut start = Vec::new();
     let read = File::open(path).and_then(|file| file.take(START_BYTES).read_to_end(&mut start));
     read.is_err() || upload::may_be_file(&start) || is_dump(&start)
 }
 
-/// Gives a file one more name, or only the new one where its file system, or its owner, lets it
-/// have no two. Never takes the name of another file.
+/// Hard-links `old` to `new`, or renames it if linking fails. Never overwrites another file.
 fn name_also(old: &Path, new: &Path) -> io::Result<()> {
     match fs::hard_link(old, new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

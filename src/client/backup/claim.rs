@@ -1,8 +1,8 @@
-//! Names for what is unfinished, in folders that others may write to.
+//! Creates temporary files safely in folders that other users can write to.
 //!
-//! Whatever stands under a name that is wanted is taken away only if this user has made it. Else
-//! the name is left to whoever has it, and one is taken that nobody can guess. Files are always
-//! made new: none is opened that another could have opened before, and no link is followed.
+//! An existing file with the wanted name is removed only if this user owns it. Otherwise a random
+//! name is used. Files are created exclusively, so no other user has them open and no symlink is
+//! followed.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
@@ -18,32 +18,26 @@ use crate::client::interrupt::Unfinished;
 /// Permissions of a backup unless it replaces one: databases are private.
 pub(super) const MODE: u32 = 0o600;
 
-/// Links that are followed one after the other, as the kernel does it.
+/// Maximum number of symlinks to follow, as in the kernel.
 const LINKS_MAX: usize = 40;
 
-/// The two names that something unfinished may have.
+/// The two possible names of a temporary file or folder.
 pub(super) struct Names {
-    /// What the next run looks for.
+    /// The predictable name, which the next run cleans up.
     pub(super) plain: PathBuf,
-    /// What nobody can guess.
+    /// The random fallback name.
     pub(super) secret: PathBuf,
 }
 
 impl Names {
-    /// Makes a file, empty and for this user alone.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Creates an empty, private file.
     pub(super) fn make_file(&self) -> io::Result<(Unfinished, File)> {
         self.make(|path| {
             OpenOptions::new().read(true).write(true).create_new(true).mode(MODE).open(path)
         })
     }
 
-    /// Makes a folder for this user alone.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Creates a private folder.
     pub(super) fn make_folder(&self) -> io::Result<Unfinished> {
         self.clear();
         self.make(|path| fs::DirBuilder::new().mode(0o700).create(path)).map(|(made, ())| made)
@@ -58,22 +52,20 @@ impl Names {
         }
     }
 
-    /// What an earlier run of this user has left under the plain name, if that is a file. It may
-    /// have another name too.
+    /// Returns the plain name if this user owns a file there, even a hard-linked one.
     pub(super) fn left(&self) -> Option<&Path> {
         let found = fs::symlink_metadata(&self.plain).ok()?;
         let is_own = found.uid() == geteuid().as_raw();
         (is_own && found.is_file()).then_some(&self.plain)
     }
 
-    /// A name that no file has, for one that is renamed.
+    /// Returns an unused name as the destination of a rename.
     pub(super) fn free(self) -> PathBuf {
         self.clear();
         if fs::symlink_metadata(&self.plain).is_err() { self.plain } else { self.secret }
     }
 
-    /// Removes what an earlier run of this user has left under the plain name. What cannot be
-    /// removed is in nobody's way.
+    /// Removes this user's leftover at the plain name. On failure the random name still works.
     pub(super) fn clear(&self) {
         match fs::symlink_metadata(&self.plain) {
             Ok(found) if is_own(&found) && found.is_dir() => fs::remove_dir_all(&self.plain).ok(),
@@ -82,10 +74,7 @@ impl Names {
         };
     }
 
-    /// The same of a file that its run keeps locked.
-    ///
-    /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] when that run goes on.
+    /// Like `clear`, but returns `WouldBlock` if another run still holds the file's lock.
     pub(super) fn clear_unlocked(&self) -> io::Result<()> {
         let is_left =
             fs::symlink_metadata(&self.plain).is_ok_and(|found| is_own(&found) && found.is_file());
@@ -93,10 +82,10 @@ impl Names {
             return Ok(());
         }
         let no_link = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
-        // NFS locks only what may be written.
+        // NFS can lock a file only if it is open for writing.
         let mut options = OpenOptions::new();
         let opened = options.read(true).write(true).custom_flags(no_link).open(&self.plain);
-        // It may have gone, or be another by now.
+        // The file may have been removed or replaced.
         let Ok(file) = opened else { return Ok(()) };
         lock(&file)?;
         if is_named(&file, &self.plain) {
@@ -106,18 +95,12 @@ impl Names {
     }
 }
 
-/// Locks a file for this run.
-///
-/// # Errors
-/// [`io::ErrorKind::WouldBlock`] when another run has it.
+/// Locks a file. Returns `WouldBlock` if another run holds the lock.
 fn lock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
-/// Locks what was made just now; `false` when another run took it for a leftover.
-///
-/// # Errors
-/// The system's, when there are no locks.
+/// Locks a newly created file. Returns `false` if another run mistook it for a leftover.
 pub(super) fn keep(file: &File, path: &Path) -> io::Result<bool> {
     match lock(file) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
@@ -132,23 +115,20 @@ fn is_named(file: &File, path: &Path) -> bool {
     ours.is_some() && ours == fs::symlink_metadata(path).map(identity).ok()
 }
 
-/// Whether this user has made it, and nobody gave it another name.
+/// Whether this user owns the entry and it has no other hard link.
 fn is_own(found: &Metadata) -> bool {
     found.uid() == geteuid().as_raw() && (found.is_dir() || found.nlink() == 1)
 }
 
-/// The first link on the way to a path that is neither this user's nor root's: whoever made it
-/// would choose what is written to.
-///
-/// # Errors
-/// The system's, or links that lead round and round.
+/// Returns the first symlink in `path` that neither this user nor root owns. Its owner could
+/// redirect the write. Fails on a symlink loop.
 pub(super) fn stranger_in(path: &Path) -> io::Result<Option<PathBuf>> {
     let own = [0, geteuid().as_raw()];
     let mut left: Vec<_> = parts(path);
     let (mut at, mut links) = (PathBuf::new(), 0);
     while let Some(part) = left.pop() {
         if part == Path::new("..") {
-            // Of a link that was followed already, or of a folder.
+            // `at` contains no unresolved symlinks.
             at = if at.as_os_str().is_empty() { PathBuf::from("..") } else { at.join("..") };
             continue;
         }
@@ -165,7 +145,7 @@ pub(super) fn stranger_in(path: &Path) -> io::Result<Option<PathBuf>> {
                 left.extend(parts(&fs::read_link(&next)?));
             }
             Ok(_) => at = next,
-            // What is not there leads nowhere.
+            // A missing component has no symlinks below it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         }
@@ -173,7 +153,7 @@ pub(super) fn stranger_in(path: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// The parts of a path, the last first.
+/// Returns the components of a path in reverse order.
 fn parts(path: &Path) -> Vec<PathBuf> {
     let parts = path.components().filter(|part| *part != Component::CurDir);
     parts.rev().map(|part| PathBuf::from(part.as_os_str())).collect()
@@ -198,7 +178,7 @@ mod tests {
             assert_eq!(stranger_in(&at(good)).unwrap(), None, "{good}");
         }
         assert!(stranger_in(&at("round/x")).is_err());
-        // Only root can make links of others.
+        // Only root can change the owner of a symlink.
         if lchown(at("a/b/theirs"), Some(12_345), None).is_ok() {
             for path in ["a/chain", "a/own/theirs", "a/b/theirs/x"] {
                 let found = stranger_in(&at(path)).unwrap();

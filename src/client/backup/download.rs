@@ -1,8 +1,7 @@
-//! The bytes of a copy as they come: counted, hashed, and refused as soon as they cannot be it.
+//! Streams a backup through one buffer while counting and hashing it.
 //!
-//! What is known without looking into the copy is checked here: that the transfer ended properly,
-//! its announced length and digest, the first bytes, and the length that a database's header
-//! promises. Works in the memory of one buffer.
+//! Checks that the transfer ended properly, the announced length and digest, the first bytes, and
+//! the length in the database header. It does not verify the contents.
 
 use std::io::{self, Read};
 
@@ -15,35 +14,31 @@ use crate::client::connection::Answer;
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
 
-/// Bytes taken and handed on at a time.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Bytes by which a copy is recognised: a database's header.
+/// Bytes used to detect the file type: the size of a database header.
 const START_BYTES: usize = 100;
 
-/// Bytes by which the end of SQL text is recognised.
+/// Bytes kept to check the end of a dump.
 const END_BYTES: usize = 16;
 
 /// Headers that announce the SHA-256 of the body (RFC 9530; `Digest` is their ancestor).
 const DIGEST_HEADERS: [&str; 3] = ["repr-digest", "content-digest", "digest"];
 
-/// What came.
+/// The size and hash of a complete download.
 pub(super) struct Copied {
     pub(super) bytes: u64,
     pub(super) sha256: [u8; 32],
 }
 
-/// Why nothing whole came.
+/// Why a download failed.
 pub(super) enum Broken {
-    /// The transfer broke off, after so many bytes were handed on; another may go well.
+    /// The transfer broke off after this many bytes were written. A retry may succeed.
     Cut(u64, String),
     Failed(Failure),
 }
 
-/// Hands the body on to `write`, piece by piece.
-///
-/// # Errors
-/// [`Broken`]; what was handed on by then is no copy.
+/// Passes the body to `write` in chunks. On error the written bytes are not a valid backup.
 pub(super) fn copy(
     answer: &mut Answer,
     form: &Form,
@@ -52,8 +47,7 @@ pub(super) fn copy(
 ) -> Result<Copied, Broken> {
     let announced = answer.length();
     if announced.is_none() && answer.header("transfer-encoding").is_none() {
-        let text =
-            "the server does not say where the copy ends, so nobody knows whether it is whole";
+        let text = "the server does not say where the copy ends, so it may be incomplete";
         return Err(Broken::Failed(bad(text.to_owned())));
     }
     let digests = announced_digests(answer);
@@ -132,13 +126,13 @@ fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     Ok(filled)
 }
 
-/// Every SHA-256 that the answer announces, in base64.
+/// Returns every SHA-256 in the response headers, in base64.
 fn announced_digests(answer: &Answer) -> Vec<String> {
     let headers = DIGEST_HEADERS.iter().filter_map(|name| answer.header(name));
     headers.flat_map(digests_in).collect()
 }
 
-/// `sha-256=:BASE64:` among others, or `SHA-256=BASE64` in the old header.
+/// Extracts `sha-256=:BASE64:`, or the older `SHA-256=BASE64`, from a header.
 fn digests_in(header: &str) -> Vec<String> {
     let pairs = header.split(',').filter_map(|pair| pair.trim().split_once('='));
     pairs

@@ -1,4 +1,4 @@
-//! The copy comes: asked for, written into the unfinished file, begun anew when it breaks off.
+//! Requests a backup, writes it to the temporary file and retries a broken transfer.
 
 use std::io::{Seek as _, Write as _};
 use std::thread;
@@ -18,27 +18,26 @@ use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
 use crate::os;
 
-/// A transfer that broke off is begun anew once: its node may have handed over to another. What
-/// breaks off twice is not mended by asking again at once.
+/// A broken transfer is retried once, because the leader may have changed. More immediate retries
+/// are unlikely to help.
 pub(super) const ATTEMPTS: u32 = 2;
 
-/// Time before that, and as long as those that are left have no leader: they need some to find
-/// one, and are asked so many times.
+/// Pause before the retry. While there is no leader, the request is sent up to `PAUSES` times.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSES: u32 = 15;
 
-/// A node answers a backup at once, unless it is asked for a copy that it has to make first: that
-/// takes a minute for some gigabytes on a small machine.
+/// Response timeouts. A node responds at once unless it must vacuum first, which takes a minute for
+/// a few gigabytes on a small machine.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 const VACUUM_MAX: Duration = Duration::from_secs(3600);
 
-/// What the copy was made at; only a quorlited says it.
+/// The Raft index of the backup. Only quorlited sends it.
 const INDEX_HEADER: &str = "x-quorlite-raft-index";
 
-/// So much may be written between two looks at the free space.
+/// Bytes written between two checks of free disk space.
 const ROOM_CHECK_BYTES: u64 = 16 << 20;
 
-/// What the server says of a copy.
+/// Metadata of a backup response.
 pub(super) struct Head {
     pub(super) index: Option<u64>,
     pub(super) term: Option<u64>,
@@ -48,27 +47,27 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// The cluster that the copy is of, where the server says it.
+    /// Returns the cluster id in the ETag, if any.
     pub(super) fn cluster(&self) -> Option<&str> {
         self.etag.as_deref().and_then(cluster_in)
     }
 }
 
-/// The way to the copy.
+/// A backup request and the client that sends it.
 pub(super) struct Request<'a> {
     pub(super) client: &'a mut Client,
     pub(super) terminal: Terminal,
     pub(super) form: &'a Form,
-    /// Whether the copy may not be too stale.
+    /// Whether `--max-age` was given.
     pub(super) is_bounded: bool,
     pub(super) target: String,
-    /// At which queries see what the copy is made of; the server's own when `None`.
+    /// The read level that sees the same data as the backup. `None` is the server's default.
     pub(super) level: Option<&'static str>,
 }
 
 impl Request<'_> {
-    /// A dump leaves out what is not there: of one that nobody looks into afterwards, tables that
-    /// never were must be told before. A user who may not ask is not told.
+    /// Checks that the requested tables exist. A dump silently omits missing tables, and a streamed
+    /// dump is not verified afterwards. Skipped if the server refuses the query.
     pub(super) fn look_for_tables(&mut self) -> Result<(), Failure> {
         let target = match self.level {
             Some(level) => format!("db/query?level={level}"),
@@ -105,7 +104,7 @@ impl Request<'_> {
         let answer = answer.successful()?;
         match answer.status {
             200 | 304 if self.is_bounded && answer.header(INDEX_HEADER).is_none() => {
-                let text = "the server knows no bound of age for a backup: it is no quorlited";
+                let text = "the server has no bound on backup age (--max-age): it is no quorlited";
                 Err(Failure::refused(text))
             }
             200 => Ok(answer),
@@ -117,7 +116,7 @@ impl Request<'_> {
         }
     }
 
-    /// Asks once more, for as long as a node that went away takes to be replaced.
+    /// Repeats the request, allowing time for a leader election.
     fn ask_again(&mut self, known: Option<&str>) -> Result<Answer, Failure> {
         for _ in 1..PAUSES {
             thread::sleep(PAUSE);
@@ -129,7 +128,7 @@ impl Request<'_> {
         self.ask(known)
     }
 
-    /// Fills the part; `None` when what is known is still so.
+    /// Downloads into `part`. Returns `None` if the ETag `known` is still current.
     pub(super) fn download(
         &mut self,
         part: &mut Part,
@@ -206,11 +205,11 @@ pub(super) fn cut(why: &str) -> Failure {
 
 fn now() -> OffsetDateTime {
     let seconds = i64::try_from(os::wall_clock().as_secs()).unwrap_or(0);
-    // A clock beyond the year 9999 is as good as none.
+    // A clock beyond the year 9999 is treated as unset.
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-/// Whether so many bytes fit and leave free what must stay so.
+/// Checks that `bytes` fit on the disk and leave `--min-free` free.
 fn check_room(order: &FileOrder, bytes: u64) -> Result<(), Failure> {
     let folder = order.place.folder();
     let what = || format!("cannot tell the free space of the disk of {}", order.place.shown());
@@ -223,10 +222,10 @@ fn check_room(order: &FileOrder, bytes: u64) -> Result<(), Failure> {
     let place = order.place.shown();
     let text = match order.free_min {
         0 => {
-            format!("the disk of {place} has no room for the copy: {free} are free, it has {bytes}")
+            format!("the disk of {place} has no room for the copy: {free} free, {bytes} needed")
         }
         _ => format!(
-            "the disk of {place} has no room: {free} are free, {bytes} come and {kept} must stay free"
+            "the disk of {place} has no room: {free} free, {bytes} needed, {kept} must stay free"
         ),
     };
     Err(Failure::new(Status::LocalFile, text))

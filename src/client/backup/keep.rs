@@ -1,23 +1,23 @@
-//! Which old backups go: all but the newest, and never the newest that was verified.
+//! Selects the old backups to remove. The newest verified backup is always kept.
 //!
-//! The order is that of the sequence numbers in the sidecars, whatever the clock did in between.
+//! Backups are ordered by the sequence numbers in their sidecars, so clock changes do not matter.
 
 use std::ffi::OsString;
 use std::time::SystemTime;
 
-/// A backup beside the others.
+/// An existing backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) name: OsString,
-    /// Of its sidecar.
+    /// The sequence number from its sidecar.
     pub(super) sequence: Option<u64>,
     pub(super) is_verified: bool,
     pub(super) modified: SystemTime,
 }
 
-/// The names of those that go when so many are kept, the oldest first.
+/// Returns the backups to remove when the newest `keep` are kept, oldest first.
 pub(super) fn surplus(mut found: Vec<Found>, keep: usize) -> Vec<OsString> {
-    // Names make the order of equals certain.
+    // The name breaks ties.
     found.sort_by(|a, b| (a.sequence, a.modified, &a.name).cmp(&(b.sequence, b.modified, &b.name)));
     let newest_verified = found.iter().rposition(|backup| backup.is_verified);
     let old = found.len().saturating_sub(keep);

@@ -1,25 +1,25 @@
-//! Copies of the database in files.
+//! The `backup` and `dump` commands.
 //!
-//! A copy is written beside its target, checked, and only then put in its place: the old backup
-//! is whole until the new one is. What a command says at its end is true of the file on the disk.
+//! A backup is written beside its target, checked, and then renamed. The old backup stays intact
+//! until the new one is complete. The final report describes the file on disk.
 //!
-//! | file     | is for                                                                  |
-//! |----------|-------------------------------------------------------------------------|
-//! | options  | what can be asked for, and what contradicts itself                      |
-//! | source   | what is asked for, and of whom                                          |
-//! | download | the bytes as they come: length, digest, beginning                       |
-//! | target   | where a copy goes, lock, unfinished file                                |
-//! | aside    | what a copy must not replace                                            |
-//! | publish  | the copy takes its place                                                |
-//! | recover  | sidecars that a killed run has hidden                                   |
-//! | tag      | the cluster that a copy is of                                           |
-//! | claim    | names for what is unfinished, where others may write                    |
-//! | run      | one backup, step by step                                                |
-//! | fetch    | the request, its answer into the unfinished file                        |
-//! | report   | what is said of a backup                                                |
-//! | names    | the names that a pattern has                                            |
-//! | keep     | which old backups go                                                    |
-//! | shelf    | the backups beside each other on the disk                               |
+//! | file     | purpose                                          |
+//! |----------|--------------------------------------------------|
+//! | options  | command-line options and their conflicts         |
+//! | source   | the format and the source node                   |
+//! | download | checks of length, digest and first bytes         |
+//! | target   | the destination, its lock and the temporary file |
+//! | aside    | preserves files that must not be overwritten     |
+//! | publish  | renames the backup into place                    |
+//! | recover  | restores sidecars after a killed run             |
+//! | tag      | the cluster id in an ETag                        |
+//! | claim    | safe temporary names in shared folders           |
+//! | run      | the steps of one backup                          |
+//! | fetch    | the request and its retries                      |
+//! | report   | the sidecar and the summary                      |
+//! | names    | file name patterns                               |
+//! | keep     | selects old backups to remove                    |
+//! | shelf    | lists and prunes existing backups                |
 
 mod aside;
 mod claim;

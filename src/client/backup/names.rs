@@ -1,14 +1,13 @@
-//! Names of backups: one file's own, or a pattern that the time fills in.
+//! Formats and matches backup file names, which may contain time fields. Does no I/O.
 //!
-//! Pure: bytes and a time in, a name or a yes out. Every field has a fixed number of digits, so a
-//! name is of a pattern or it is not; a sidecar or an unfinished file, being longer, never is.
+//! Every field has a fixed width. Names of sidecars and temporary files are longer and never match.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
 use time::OffsetDateTime;
 
-/// What a letter behind `%` stands for: its digits, the least and the greatest value.
+/// Each `%` field: letter, digits, minimum and maximum.
 const FIELDS: [(u8, usize, u32, u32); 6] = [
     (b'Y', 4, 0, 9999),
     (b'm', 2, 1, 12),
@@ -18,7 +17,7 @@ const FIELDS: [(u8, usize, u32, u32); 6] = [
     (b'S', 2, 0, 60),
 ];
 
-/// Whether there is anything in a text that would be filled in were it a pattern.
+/// Whether `text` contains a time field.
 pub(super) fn mentions_fields(text: &OsStr) -> bool {
     let mut pairs = text.as_bytes().windows(2);
     pairs.any(|pair| pair[0] == b'%' && FIELDS.iter().any(|field| field.0 == pair[1]))
@@ -31,19 +30,16 @@ enum Part {
     Field(u8),
 }
 
-/// The names that the backups of one command have.
+/// A pattern for backup file names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
-    /// As it was given, for the names of what is unfinished.
+    /// The original text, used to name temporary files.
     text: OsString,
     parts: Vec<Part>,
 }
 
 impl Pattern {
-    /// Reads `%Y %m %d %H %M %S` and `%%`.
-    ///
-    /// # Errors
-    /// What stands behind a `%` that means nothing.
+    /// Parses `%Y %m %d %H %M %S` and `%%`. The error names any other `%` sequence.
     pub(super) fn parse(text: &OsStr) -> Result<Pattern, String> {
         let mut parts = Vec::new();
         let mut bytes = text.as_bytes().iter();
@@ -64,18 +60,17 @@ impl Pattern {
         Ok(Pattern { text: text.to_owned(), parts })
     }
 
-    /// Just this name, whatever is in it.
+    /// Returns a pattern for exactly this name, without interpreting `%`.
     pub(super) fn literal(name: &OsStr) -> Pattern {
         let parts = name.as_bytes().iter().map(|&byte| Part::Literal(byte)).collect();
         Pattern { text: name.to_owned(), parts }
     }
 
-    /// As it was given.
     pub(super) fn text(&self) -> &OsStr {
         &self.text
     }
 
-    /// Whether there is anything for the time to fill in.
+    /// Whether the pattern contains a time field.
     pub(super) fn has_fields(&self) -> bool {
         self.parts.iter().any(|part| matches!(part, Part::Field(_)))
     }
@@ -95,7 +90,7 @@ impl Pattern {
         OsString::from_vec(name)
     }
 
-    /// Whether some time gives this name.
+    /// Whether `name` matches the pattern.
     pub(super) fn has(&self, name: &OsStr) -> bool {
         let mut rest = name.as_bytes();
         for part in &self.parts {

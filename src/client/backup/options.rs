@@ -1,4 +1,4 @@
-//! What can be asked for, and what contradicts itself.
+//! Defines and validates the options of `backup` and `dump`.
 
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
@@ -11,38 +11,38 @@ use crate::client::Session;
 use crate::client::failure::Failure;
 use crate::client::values::{read_duration, read_size};
 
-/// What backup and dump have in common.
+/// Options shared by backup and dump.
 #[derive(Debug, clap::Args)]
 struct Options {
-    /// Pack the copy with gzip
+    /// Compress the copy with gzip
     #[arg(long)]
     compress: bool,
-    /// The node that makes the copy: the leader, any (the one that is asked, whatever it is), or
-    /// this one. Without it the node that is asked passes the request on to the leader
+    /// The node that makes the copy: the leader, any (the node you connect to), or the node at URL.
+    /// By default the request is forwarded to the leader
     #[arg(long, value_name = "leader|any|URL")]
     from: Option<Origin>,
     /// With --from any or a URL: the node refuses when its copy may be staler than this
     #[arg(long, value_name = "DURATION", value_parser = read_age)]
     max_age: Option<Duration>,
-    /// Take the copy also from a node that has not applied the log it started with: it may lack
-    /// acknowledged writes
+    /// Accept a copy from a node that has not yet applied the log it started with. The copy may
+    /// lack acknowledged writes
     #[arg(long, conflicts_with = "keep")]
     incomplete: bool,
-    /// Do nothing if nothing changed since the newest backup, which FILE.json knows
+    /// Do nothing if nothing changed since the newest backup, as recorded in FILE.json
     #[arg(long)]
     if_changed: bool,
     /// With --if-changed: exit with status 10, not 0, if nothing changed
     #[arg(long, requires = "if_changed")]
     exit_unchanged: bool,
-    /// With a pattern: keep the newest N backups, and always the newest verified one. Only files that
-    /// this command wrote, and nobody changed since, are ever removed. Copies of other clusters are
-    /// not counted, and stay
+    /// With a pattern: keep the newest N backups, and always the newest verified one. Removes only
+    /// unmodified files that this command wrote. Copies of other clusters are neither counted nor
+    /// removed
     #[arg(long, value_name = "N", value_parser = read_count)]
     keep: Option<usize>,
     /// Fail rather than leave less than this free on the file's disk: 500M, 2G
     #[arg(long, value_name = "BYTES", value_parser = read_size)]
     min_free: Option<u64>,
-    /// Do not look into the finished copy; its length, digest and beginning are checked anyway
+    /// Do not verify the contents; length, digest and first bytes are still checked
     #[arg(long)]
     no_verify: bool,
     /// Print what was done as a JSON object
@@ -50,11 +50,11 @@ struct Options {
     json: bool,
 }
 
-/// What a script must know, below the options of `backup`.
+/// Help text below the options of `backup`.
 const BACKUP_HELP: &str = "\
 The copy is written to .FILE.part, checked, synced and then renamed: FILE is the old backup until
 it is the new one. FILE.json says what it is. FILE keeps its permissions if it is yours; else it is
-for you only. With a status other than 0 and 10 FILE is what it was, unless the text says otherwise.
+for you only. With a status other than 0 and 10 FILE is unchanged, unless the error says otherwise.
 
 A backup never replaces a copy of another cluster. A server that lost its data directory begins a
 new cluster: the last copy of the old one is then kept as FILE.of-another-cluster-DATE, and a line
@@ -65,28 +65,28 @@ these files.
   3  no node was reached, or the transfer broke off twice
   4  there is no leader, or the node's copy may be staler than --max-age, or may lack
      acknowledged writes (--incomplete)
-  7  what came is not what was announced, or is damaged
+  7  the copy is damaged, or differs from what the server announced
   8  a file cannot be written or removed, the disk is full, or another run for FILE is under way
  10  nothing changed (--exit-unchanged)
 
 Every night, keep seven (a crontab wants \\% for each %):
   quorlite backup -q -o 'app-%Y%m%d.db' --keep 7 --if-changed";
 
-/// The same for `dump`.
+/// Help text below the options of `dump`.
 const DUMP_HELP: &str = "\
 With -o FILE it is a backup in another form: as \"quorlite backup --fmt sql\", whose help says more.";
 
-/// Copies the database into a file, verified, while everything goes on.
+/// Copies the live database into a file and verifies the copy.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BACKUP_HELP)]
 pub(in crate::client) struct Backup {
     /// The file; %Y %m %d %H %M %S in its name are the time (UTC), %% is a %; - is standard output
     #[arg(short, long, value_name = "FILE|-")]
     output: Option<PathBuf>,
-    /// How the copy is written
+    /// The format of the copy
     #[arg(long, value_enum, default_value = "binary")]
     fmt: Format,
-    /// Have the copy rebuilt without free pages, which takes longer
+    /// Rebuild the copy without free pages, which takes longer
     #[arg(long)]
     vacuum: bool,
     /// With --fmt sql: only these tables, with their indexes and triggers
@@ -110,8 +110,8 @@ pub(in crate::client) struct Dump {
     options: Options,
 }
 
-/// Copies the database into this one file, as SQL text of these tables, or of all, where `sql_of`
-/// is given. It is as careful as `backup -o`, and says nothing.
+/// Backs up to `path` with the checks of `backup -o`, but prints no summary. With `sql_of`, dumps
+/// those tables as SQL, or all tables if the list is empty.
 pub(in crate::client) fn to_file(
     path: &Path,
     sql_of: Option<Vec<String>>,
@@ -210,7 +210,7 @@ impl Options {
     fn file(&self, path: &Path) -> Result<Output, Failure> {
         let place = Place::of(path)?;
         if self.keep.is_some() && !place.pattern.has_fields() {
-            let text = "--keep needs a pattern, such as -o app-%Y%m%d.db: one name is one backup";
+            let text = "--keep needs a pattern, such as -o app-%Y%m%d.db: a fixed name is reused";
             return Err(Failure::usage(text));
         }
         Ok(Output::File(FileOrder {

@@ -1,20 +1,18 @@
-//! The whole copy takes its place, and the sidecar stands beside it.
+//! Renames a finished backup and its sidecar into place.
 //!
-//! The order of the steps, with what a crash leaves before each:
+//! | step                              | a crash before it leaves                   |
+//! |-----------------------------------|--------------------------------------------|
+//! | sync the backup and new sidecar   | the old backup, leftovers for the next run |
+//! | link an old file that must stay   | the same                                   |
+//! | hide the old sidecar              | the old backup, maybe under both names     |
+//! | sync the folder                   | the same, without a sidecar                |
+//! | rename the backup to the target   | the same                                   |
+//! | rename the new sidecar into place | the new backup, without a sidecar          |
+//! | remove the old sidecar            | the new backup, and a leftover             |
 //!
-//! | step                                | before it                                         |
-//! |-------------------------------------|---------------------------------------------------|
-//! | copy and new sidecar are synced     | the old backup, and leftovers that the next takes |
-//! | what must be kept gets another name | the same                                          |
-//! | the old sidecar gets a hidden name  | the old backup, maybe under both names            |
-//! | the folder is synced                | the same, without a sidecar                       |
-//! | the copy takes the target's name    | the same                                          |
-//! | the new sidecar takes its name      | the new backup, without a sidecar                 |
-//! | the old sidecar is removed          | the new backup, and a leftover                    |
-//!
-//! A sidecar never stands beside a file that it does not describe. The next run finds the one that
-//! is missing under its hidden name (`recover`). Where there is no old backup the new sidecar comes
-//! first: a backup without one would never be removed.
+//! A sidecar is never beside a file that it does not describe. The next run restores a missing one
+//! from its hidden name (`recover`). If there is no old backup, the sidecar is renamed first,
+//! because a backup without one would never be pruned.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -30,32 +28,29 @@ use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::warn;
 use crate::storage::{copies, durable};
 
-/// Endings of the hidden names that sidecars have: the new one, and the one that it replaces.
+/// Suffixes of the hidden names of the new and the old sidecar.
 pub(super) const NEW_SIDECAR: &str = ".json.part";
 pub(super) const OLD_SIDECAR: &str = ".json.old";
 
-/// The names that change when there is an old backup.
+/// The paths involved in publishing.
 struct Steps<'a> {
     part: &'a Path,
     target: &'a Path,
     new_sidecar: &'a Path,
     sidecar: &'a Path,
-    /// Where the old sidecar is meanwhile.
+    /// The hidden name of the old sidecar.
     old_sidecar: &'a Path,
 }
 
-/// A copy that has its name, and the path under which the old one is kept, if it is.
+/// A published backup, and the new path of the old file if it was preserved.
 pub(super) struct Placed {
     pub(super) published: Published,
     pub(super) kept: Option<PathBuf>,
 }
 
 impl Part {
-    /// Gives the whole copy its name, and the sidecar beside it; ends on the disk. Says where the
-    /// old copy is kept, if it is.
-    ///
-    /// # Errors
-    /// A step's, with its file; the sentence says so when the backup is in its place already.
+    /// Durably renames the backup and its sidecar into place. If a step fails after the backup was
+    /// replaced, the error says so.
     pub(super) fn publish(
         self,
         place: &Place,
@@ -82,7 +77,7 @@ impl Part {
         let (description, mut file) = names
             .make_file()
             .map_err(|error| failed(&format!("write {}", names.plain.display()), &error))?;
-        // Who may read a backup may know what it is, and the next run must.
+        // The sidecar gets the backup's permissions, plus owner access for the next run.
         durable::sync_open(&self.file, self.path())
             .and_then(|()| file.set_permissions(Permissions::from_mode(mode | MODE)))
             .and_then(|()| file.write_all(sidecar.text().as_bytes()))
@@ -112,16 +107,16 @@ impl Part {
         Ok(Placed { published, kept: kept.map(|kept| kept.path) })
     }
 
-    /// Permissions of the copy: those of the backup that it replaces, unless that is another
-    /// user's, who would choose who may read it.
+    /// Returns the mode for the new backup. It inherits the old file's mode only if the owner is
+    /// the same, so that another user cannot choose who may read it.
     fn mode(&self, old: Option<&fs::Metadata>) -> io::Result<u32> {
-        // Some file systems give all files to one user, whoever made them.
+        // Some file systems assign all files to one user, so compare with our own file.
         let owner = self.file.metadata()?.uid();
         Ok(old.filter(|old| old.uid() == owner).map_or(MODE, |old| old.mode() & 0o777))
     }
 }
 
-/// What was kept, and whether the new backup has its sidecar.
+/// The preserved old file, if any, and the result of placing the sidecar.
 type Outcome = (Option<Kept>, io::Result<()>);
 
 impl Steps<'_> {
@@ -131,8 +126,7 @@ impl Steps<'_> {
         Ok((None, copies::sync_folder_of(self.target)))
     }
 
-    /// # Errors
-    /// Any step's; the old backup is then what it was.
+    /// Replaces the old backup. On error the old backup is unchanged.
     fn replace(&self, old: &Old) -> io::Result<Outcome> {
         let kept = old.keep()?;
         let replaced = self
@@ -140,14 +134,14 @@ impl Steps<'_> {
             .and_then(|()| copies::sync_folder_of(self.target))
             .and_then(|()| fs::rename(self.part, self.target));
         if let Err(error) = replaced {
-            // Nobody can be told more when these fail too: the next run finds what is hidden.
+            // Best effort: the next run recovers a hidden sidecar.
             fs::rename(self.old_sidecar, self.sidecar).ok();
             if let Some(kept) = kept {
                 kept.take_back();
             }
             return Err(error);
         }
-        // From here on the backup is in its place, whatever comes.
+        // The new backup stays in place even if a later step fails.
         let named = copies::sync_folder_of(self.target);
         let is_described = named.and_then(|()| copies::rename(self.new_sidecar, self.sidecar));
         fs::remove_file(self.old_sidecar).ok();

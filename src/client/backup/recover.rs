@@ -1,6 +1,6 @@
-//! Sidecars that a killed run has left under hidden names: each is put beside its backup.
+//! Restores sidecars that a killed run left under hidden names.
 //!
-//! Without its sidecar a backup would be taken for somebody else's, and kept for ever.
+//! A backup without its sidecar would count as a foreign file and never be removed.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 
 impl Place {
-    /// Looks for them, and removes what describes no backup. No other run may write here.
+    /// Restores hidden sidecars and removes stale ones. The caller must exclude other runs.
     pub(super) fn recover_sidecars(&self, terminal: Terminal) {
         for kind in [NEW_SIDECAR, OLD_SIDECAR] {
             let names = self.unfinished(kind);
@@ -24,11 +24,11 @@ impl Place {
                 let is_missing = fs::symlink_metadata(&described).is_err();
                 let fits = fs::metadata(&backup).is_ok_and(|found| sidecar.fits(found.len()));
                 if is_missing && fits && sidecar.describes(&backup, terminal).unwrap_or(false) {
-                    // Where it fails the backup is kept, which costs room and nothing else.
+                    // If this fails the backup is never pruned, which only costs disk space.
                     fs::rename(hidden, described).ok();
                 }
             }
-            // It may have been put in its place.
+            // The file may have been renamed above.
             fs::remove_file(hidden).ok();
         }
     }

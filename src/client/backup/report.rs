@@ -1,4 +1,4 @@
-//! What is said of a backup: in its sidecar, to the person, and to a script.
+//! Builds a backup's sidecar, summary line and JSON report.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use crate::client::failure::Failure;
 use crate::client::sidecar::{Sidecar, hexadecimal, stamp};
 use crate::duration::Span;
 
-/// A copy that is whole and has its place.
+/// A finished backup.
 pub(super) struct Done {
     pub(super) target: PathBuf,
     pub(super) head: Head,
     pub(super) copied: Copied,
     pub(super) sequence: u64,
-    /// From the beginning of the command until it is put there.
+    /// Time from the start of the command until publishing.
     pub(super) took: Duration,
 }
 
@@ -77,7 +77,7 @@ impl Request<'_> {
     }
 }
 
-/// Which old backups have gone, and how many are not this cluster's, as the end of a remark.
+/// Formats the result of pruning for the end of the summary line.
 pub(super) fn in_words(Pruning { removed, others }: &Pruning) -> String {
     let names = removed.iter().filter_map(|path| path.file_name());
     let names: Vec<_> = names.map(|name| name.to_string_lossy()).collect();
@@ -95,7 +95,7 @@ fn seconds(took: Duration) -> f64 {
     (took.as_secs_f64() * 1000.0).round() / 1000.0
 }
 
-/// Prints what was done, where that was asked for.
+/// Prints the JSON report if `--json` was given.
 pub(super) fn print(
     order: &FileOrder,
     path: &Path,

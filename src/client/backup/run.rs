@@ -22,7 +22,7 @@ use crate::client::terminal::Terminal;
 use crate::db::upload::Kind;
 use crate::storage::copies;
 
-/// A backup that is asked for, without contradictions.
+/// The validated options of a backup.
 pub(super) struct Order {
     pub(super) form: Form,
     pub(super) from: Option<Origin>,
@@ -37,11 +37,11 @@ pub(super) enum Output {
     File(FileOrder),
 }
 
-/// What is asked for where the copy is a file.
+/// Options that apply only to a backup to a file.
 pub(super) struct FileOrder {
     pub(super) place: Place,
     pub(super) keep: Option<usize>,
-    /// Bytes.
+    /// Bytes that must stay free on the disk.
     pub(super) free_min: u64,
     pub(super) if_changed: bool,
     pub(super) exit_unchanged: bool,
@@ -49,13 +49,13 @@ pub(super) struct FileOrder {
     pub(super) telling: Telling,
 }
 
-/// How it is told what was done.
+/// How the result is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Telling {
     Nothing,
-    /// To the person, on standard error.
+    /// A summary line on standard error.
     Line,
-    /// Also to a script, as JSON on standard output.
+    /// The summary line, and JSON on standard output.
     LineAndObject,
 }
 
@@ -71,10 +71,7 @@ impl Order {
     }
 }
 
-/// Does what is asked for.
-///
-/// # Errors
-/// [`Failure`]; the target is then what it was, unless its text says otherwise.
+/// Runs one backup. On error the target is unchanged, unless the message says otherwise.
 pub(super) fn run(order: &Order, session: &mut Session) -> Result<(), Failure> {
     let Session { client, terminal, output } = session;
     let named = order.from.as_ref().map(|from| from.client(client.settings())).transpose()?;
@@ -97,9 +94,9 @@ pub(super) fn run(order: &Order, session: &mut Session) -> Result<(), Failure> {
 }
 
 impl Request<'_> {
-    /// Writes the copy to standard output. Nothing is sent twice there.
+    /// Writes the backup to standard output. Retries only if nothing was written yet.
     fn stream(&mut self, output: &mut impl Write) -> Result<(), Failure> {
-        // Progress would get into what the person reads.
+        // A progress bar would mix with the output on a terminal.
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
         for attempt in 1.. {
@@ -115,7 +112,7 @@ impl Request<'_> {
         Ok(output.flush()?)
     }
 
-    /// Makes a file of the copy.
+    /// Writes the backup to a file.
     fn keep(&mut self, order: &FileOrder, output: &mut impl Write) -> Result<(), Failure> {
         let began = Instant::now();
         let mut part = order.place.begin()?;
@@ -134,7 +131,7 @@ impl Request<'_> {
             self.verify(&part, order)?;
         }
         let target = order.place.target(head.taken_at);
-        // All of it is read before others have to wait.
+        // Hash the old file before taking the lock.
         let look = |target: &Path| Old::look(target, head.cluster(), self.terminal);
         let mut old = look(&target);
         let folder = Folder::lock(order.place.folder());
@@ -185,7 +182,7 @@ impl Request<'_> {
         if order.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
     }
 
-    /// Looks at every page, or runs every statement.
+    /// Checks every page of a database, or runs every statement of a dump.
     fn verify(&self, part: &Part, order: &FileOrder) -> Result<(), Failure> {
         let bad = |text: String| Failure::new(Status::BadFile, text);
         let scratch = order.place.make_scratch()?;
@@ -216,7 +213,7 @@ impl Request<'_> {
         }
     }
 
-    /// Removes what is not kept of this cluster's, and notes it in `pruning`.
+    /// Applies `--keep` to this cluster's backups and records the result in `pruning`.
     fn prune(
         &self,
         order: &FileOrder,
@@ -230,9 +227,9 @@ impl Request<'_> {
     }
 }
 
-/// What failed after all was well with this backup.
+/// Wraps an error that occurred after the backup itself succeeded.
 fn but(what: &str, path: &Path, failure: &Failure) -> Failure {
-    // Without a text the reader of the output has gone, but not that of this sentence.
+    // An empty text means that stdout was closed. Stderr may still be read.
     let why = if failure.text.is_empty() { "nobody reads the output" } else { &failure.text };
     Failure::new(failure.status, format!("{} is {what}, but {why}", path.display()))
 }

@@ -1,7 +1,7 @@
-//! The backups that stand beside each other: which is the newest, and which go.
+//! Lists and prunes the backups in a folder.
 //!
-//! Only regular files whose names are of the pattern and that have a sidecar are ever looked at. Of
-//! these only those go that are still what their sidecar describes: all others are somebody's.
+//! Only regular files that match the pattern and have a sidecar count. A file is removed only if it
+//! still matches its sidecar.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
@@ -18,7 +18,7 @@ use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::storage::copies;
 
-/// What has a name of the pattern.
+/// The files that match the pattern.
 pub(super) struct Shelf<'a> {
     place: &'a Place,
     backups: Vec<Shelved>,
@@ -34,7 +34,7 @@ struct Shelved {
     sidecar: Sidecar,
 }
 
-/// What came of the old backups.
+/// The result of pruning.
 #[derive(Default)]
 pub(super) struct Pruning {
     pub(super) removed: Vec<PathBuf>,
@@ -43,20 +43,19 @@ pub(super) struct Pruning {
 }
 
 impl Pruning {
-    /// The paths for JSON, which has no others than those of text.
+    /// Converts the paths lossily to UTF-8 for JSON.
     pub(super) fn removed_as_text(&self) -> Vec<Cow<'_, str>> {
         self.removed.iter().map(|path| path.to_string_lossy()).collect()
     }
 }
 
 impl Shelved {
-    /// Whether it is a copy of this cluster. Servers that are no quorlited name none.
+    /// Whether this is a backup of `cluster`, which is `None` if the server is not quorlited.
     fn is_of(&self, cluster: Option<&str>) -> bool {
         self.sidecar.etag().and_then(cluster_in) == cluster
     }
 
-    /// Whether the file is still the one that was written; reads all of it. One that cannot be read
-    /// is no more use than one that has changed.
+    /// Whether the file matches its sidecar. Reads the whole file. False if it is unreadable.
     fn is_described(&self, terminal: Terminal) -> bool {
         self.sidecar.fits(self.bytes)
             && self.sidecar.describes(&self.path, terminal).unwrap_or(false)
@@ -64,8 +63,7 @@ impl Shelved {
 }
 
 impl<'a> Shelf<'a> {
-    /// # Errors
-    /// [`Failure`] when the folder cannot be read.
+    /// Lists the folder.
     pub(super) fn read(place: &'a Place) -> Result<Shelf<'a>, Failure> {
         let read = || -> io::Result<Shelf<'a>> {
             let mut shelf = Shelf { place, backups: Vec::new(), orphans: Vec::new() };
@@ -81,7 +79,7 @@ impl<'a> Shelf<'a> {
     fn take(&mut self, name: &OsStr) -> io::Result<()> {
         let path = self.place.beside(name);
         if self.place.pattern.has(name) {
-            // It may have gone in the meantime.
+            // The file may have been removed since the listing.
             let Ok(metadata) = fs::symlink_metadata(&path) else { return Ok(()) };
             if metadata.is_file()
                 && let Some(sidecar) = Sidecar::read(&path)
@@ -104,13 +102,12 @@ impl<'a> Shelf<'a> {
         Ok(())
     }
 
-    /// What the next backup is numbered.
     pub(super) fn next_sequence(&self) -> u64 {
         let used = self.backups.iter().filter_map(|backup| backup.sidecar.sequence());
         used.max().unwrap_or(0).saturating_add(1)
     }
 
-    /// The newest backup, if it is whole and, where `verify` asks for it, verified.
+    /// Returns the newest backup if it is intact and, with `verify`, was verified.
     pub(super) fn newest_whole(
         &self,
         verify: bool,
@@ -128,10 +125,7 @@ impl<'a> Shelf<'a> {
         is_whole.then(|| (newest.path.clone(), newest.sidecar.clone()))
     }
 
-    /// Removes what is older than the newest so many of this cluster, and notes it in `pruning`.
-    ///
-    /// # Errors
-    /// [`Failure`] when a file cannot be removed.
+    /// Removes this cluster's backups beyond the newest `keep` and records them in `pruning`.
     pub(super) fn prune(
         self,
         keep: usize,
@@ -150,7 +144,7 @@ impl<'a> Shelf<'a> {
         });
         let surplus = surplus(found.collect(), keep);
         let named = |name: &OsString| self.backups.iter().find(|backup| backup.name == *name);
-        // All of them is read before others have to wait.
+        // Hash the files before taking the lock.
         let old = surplus.iter().filter_map(named).filter(|backup| backup.is_described(terminal));
         let old: Vec<&Shelved> = old.collect();
         let _folder = Folder::lock(self.place.folder());
@@ -163,7 +157,7 @@ impl<'a> Shelf<'a> {
             if Sidecar::read(&backup.path).as_ref() != Some(&backup.sidecar) {
                 continue;
             }
-            // The sidecar last: a backup without one would be a stranger.
+            // Remove the sidecar last: a backup without one would never be pruned.
             remove(&backup.path)?;
             remove(&sidecar::path_of(&backup.path))?;
             pruning.removed.push(backup.path.clone());

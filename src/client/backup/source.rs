@@ -1,4 +1,4 @@
-//! What is asked for, and of whom.
+//! The format of a backup and the node that makes it.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::client::failure::Failure;
 use crate::db::load::LoadError;
 use crate::db::upload;
 
-/// How a copy is written.
+/// The format of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(in crate::client) enum Format {
     /// The database file as it is, in WAL mode
@@ -22,11 +22,11 @@ pub(in crate::client) enum Format {
     Sql,
 }
 
-/// How the SQL text of a copy begins and ends, but for blanks; rqlite's does too.
+/// The start and end of a dump, ignoring whitespace. They are the same in rqlite.
 const TEXT_START: &[u8] = b"PRAGMA foreign_keys=OFF;";
 const TEXT_END: &[u8] = b"COMMIT;";
 
-/// The line before that, where a database keeps its text as UTF-16.
+/// Starts the extra first line in the dump of a UTF-16 database.
 const TEXT_ENCODING: &[u8] = b"PRAGMA encoding=";
 
 /// The node that makes a copy.
@@ -34,19 +34,19 @@ const TEXT_ENCODING: &[u8] = b"PRAGMA encoding=";
 pub(super) enum Origin {
     /// The leader itself, by a redirect.
     Leader,
-    /// The node in use, whatever it is.
+    /// The current node, in any role.
     Any,
-    /// This node, whatever it is: its scheme, where that was said, and `host:port`.
+    /// A named node, in any role: optional scheme and `host:port`.
     Node(Option<Scheme>, String),
 }
 
-/// What a copy is to be.
+/// The requested format and contents of a backup.
 #[derive(Clone, Debug)]
 pub(super) struct Form {
     pub(super) format: Format,
     pub(super) vacuum: bool,
     pub(super) compress: bool,
-    /// Only these; all when empty.
+    /// The tables to dump. Empty means all.
     pub(super) tables: Vec<String>,
 }
 
@@ -63,10 +63,7 @@ impl FromStr for Origin {
 }
 
 impl Origin {
-    /// The way to a node that was named; to any other the session knows the way.
-    ///
-    /// # Errors
-    /// What the connection cannot use.
+    /// Returns a client for a named node, or `None` to use the session's client.
     pub(super) fn client(&self, settings: &Settings) -> Result<Option<Client>, Failure> {
         let Origin::Node(scheme, node) = self else { return Ok(None) };
         let scheme = scheme.unwrap_or(settings.scheme);
@@ -76,8 +73,7 @@ impl Origin {
 }
 
 impl Origin {
-    /// The level at which a query looks at the very copy: none where any node may make it, that
-    /// of the server, which asks the leader, where it does.
+    /// The read level that sees the backup's data. `None` is the default, which asks the leader.
     pub(super) fn level(&self) -> Option<&'static str> {
         match self {
             Origin::Leader => None,
@@ -87,14 +83,14 @@ impl Origin {
 }
 
 impl Form {
-    /// What contradicts itself in it.
+    /// Returns an error message if the options are invalid or conflict.
     pub(super) fn fault(&self) -> Option<&'static str> {
         let is_text = self.format == Format::Sql;
         let is_unnamed = self.tables.iter().any(String::is_empty);
         let has_comma = self.tables.iter().any(|name| name.contains(','));
         match () {
             () if self.vacuum && self.format != Format::Binary => {
-                Some("--vacuum makes a file of its own kind: it goes with --fmt binary only")
+                Some("--vacuum goes with --fmt binary only")
             }
             () if !self.tables.is_empty() && !is_text => {
                 Some("--tables goes with --fmt sql only: a file holds all tables")
@@ -136,7 +132,7 @@ impl Form {
         if query.is_empty() { "db/backup".to_owned() } else { format!("db/backup?{query}") }
     }
 
-    /// What the copy is called where it is not what it should be.
+    /// Names the expected file type, for error messages.
     pub(super) fn noun(&self) -> &'static str {
         match (self.compress, self.format) {
             (true, _) => "a gzip file",
@@ -145,8 +141,7 @@ impl Form {
         }
     }
 
-    /// Whether a copy of this kind may begin with these bytes, which are all when it is shorter
-    /// than a hundred.
+    /// Whether `start`, the first 100 bytes or all of a shorter file, fits this format.
     pub(super) fn may_begin_with(&self, start: &[u8]) -> bool {
         let is_file = upload::may_be_file(start);
         let is_packed = start.starts_with(&upload::GZIP);
@@ -163,7 +158,7 @@ impl Form {
         !is_text || end.trim_ascii_end().ends_with(TEXT_END)
     }
 
-    /// Why a whole copy that begins like this cannot have this many bytes.
+    /// Returns an error if `bytes` contradicts the database header in `start`.
     pub(super) fn length_fault(&self, start: &[u8], bytes: u64) -> Option<LoadError> {
         let is_database = !self.compress && self.format != Format::Sql;
         upload::judge_length(start, bytes).filter(|_| is_database)

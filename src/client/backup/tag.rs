@@ -1,11 +1,11 @@
-//! The cluster in a copy's ETag.
+//! Extracts the cluster id from a backup's ETag.
 //!
-//! A quorlited's tag is `CLUSTER-TERM-INDEX`, with the form of the copy behind it. The cluster's
-//! name may hold dashes, and something may follow the index behind a dot.
+//! quorlited's tag is `CLUSTER-TERM-INDEX`, followed by the format. The cluster id may contain
+//! dashes, and the index may have a suffix after a dot.
 
-/// The cluster that this tag names; `None` where no quorlited has made the tag.
+/// Returns the cluster id, or `None` if the tag is not from quorlited.
 pub(super) fn cluster_in(tag: &str) -> Option<&str> {
-    // Proxies that pack an answer mark its tag as weak.
+    // Proxies that compress a response mark its tag as weak.
     let tag = tag.strip_prefix("W/").unwrap_or(tag);
     let bare = tag.strip_prefix('"')?.strip_suffix('"')?;
     let parts: Vec<&str> = bare.split('-').collect();

@@ -1,9 +1,8 @@
-//! Where a backup goes, and the unfinished file that becomes it: locked, and nobody else's.
+//! The destination of a backup and its locked temporary file.
 //!
-//! A copy is written to `.NAME.part` beside its target. That file's lock is what keeps two runs
-//! apart; what a killed run left of it is removed by the next. It is named after the pattern, not
-//! after the time, so that runs of one pattern meet there and leftovers do not pile up. Where
-//! somebody else has that name, `claim` finds another.
+//! A backup is written to `.NAME.part` beside its target. The lock on that file excludes other
+//! runs. NAME is the unexpanded pattern, so runs of one pattern share the lock and remove each
+//! other's leftovers. If another user owns that name, `claim` picks a random one.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -25,16 +24,16 @@ use crate::client::interrupt::Unfinished;
 use crate::client::sidecar;
 use crate::os;
 
-/// Ending of the folder in which a check unpacks.
+/// Suffix of the scratch folder for verification.
 const SCRATCH: &str = ".check";
 
-/// Times an unfinished file may be taken away before it is locked.
+/// Attempts to create and lock the temporary file, which another run may remove in between.
 const TRIES_MAX: usize = 10;
 
-/// Longest wait for a folder: whoever may read it may lock it, for as long as he likes.
+/// Timeout for the folder lock. Any user who can read the folder can hold it indefinitely.
 const FOLDER_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Time between two looks whether it is free.
+/// Polling interval for the folder lock.
 const FOLDER_LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Where the backups of a command go.
@@ -42,20 +41,20 @@ const FOLDER_LOOK_EVERY: Duration = Duration::from_millis(10);
 pub(super) struct Place {
     folder: PathBuf,
     pub(super) pattern: Pattern,
-    /// What nobody can guess, in names that others shall not take.
+    /// The random part of fallback names.
     token: String,
 }
 
-/// An unfinished copy; nobody else writes one for the same place.
+/// The locked temporary file of a backup.
 pub(super) struct Part {
-    /// In front of the file, whose lock must outlive it.
+    /// Declared before `file`, so that the path is removed while the lock is still held.
     pub(super) unfinished: Unfinished,
     pub(super) file: File,
 }
 
-/// A folder in which nobody else publishes or removes backups; the lock of an unfinished file
-/// ends with its name. On file systems without locks of folders, and where somebody does not let
-/// go of it, it is none, and a sidecar may be missed by a run that ends in the same millisecond.
+/// A folder lock that serialises publishing and pruning. The temporary file's lock excludes no
+/// other run after the rename. If locking is unsupported or times out, the run continues unlocked,
+/// and another run that ends at the same moment may miss a sidecar.
 pub(super) struct Folder {
     _lock: Option<File>,
 }
@@ -77,10 +76,7 @@ impl Folder {
 }
 
 impl Place {
-    /// Takes apart what was given with `-o`.
-    ///
-    /// # Errors
-    /// [`Failure`] for what cannot be the name of a backup.
+    /// Parses and validates the value of `-o`.
     pub(super) fn of(path: &Path) -> Result<Place, Failure> {
         let shown = path.display();
         let Some(name) =
@@ -106,10 +102,7 @@ impl Place {
         Ok(place)
     }
 
-    /// This very file, whatever stands in its name.
-    ///
-    /// # Errors
-    /// [`Failure`] for what cannot be the name of a backup.
+    /// Uses exactly this path, without interpreting `%`.
     pub(super) fn literal(path: &Path) -> Result<Place, Failure> {
         let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(Failure::usage(format!("{}: this is no name of a file", path.display())));
@@ -122,7 +115,7 @@ impl Place {
         Place { folder, pattern, token: os::random_name() }
     }
 
-    /// Where a symbolic link leads, so that the link stays one.
+    /// Follows a symlink, so that the backup replaces its target and not the link.
     fn resolved(self) -> Result<Place, Failure> {
         let path = self.target(OffsetDateTime::UNIX_EPOCH);
         refuse_strangers(&path)?;
@@ -147,7 +140,7 @@ impl Place {
         &self.folder
     }
 
-    /// The backup that is made at this time.
+    /// Returns the path for a backup taken at `at`.
     pub(super) fn target(&self, at: OffsetDateTime) -> PathBuf {
         self.beside(self.pattern.name(at))
     }
@@ -161,7 +154,7 @@ impl Place {
         }
     }
 
-    /// What is unfinished: the copy (`.NAME.part`), its sidecar (`.NAME.json.part`), or its check.
+    /// Returns the temporary names with the suffix `kind`, such as `.NAME.part`.
     pub(super) fn unfinished(&self, kind: &str) -> Names {
         let named = |token: &str| {
             let mut name = OsString::from(".");
@@ -173,10 +166,7 @@ impl Place {
         Names { plain: named(""), secret: named(&format!(".{}", self.token)) }
     }
 
-    /// Makes the unfinished copy, empty and locked.
-    ///
-    /// # Errors
-    /// [`Status::LocalFile`] at once when another run has it: there is no waiting.
+    /// Creates and locks the temporary file. Fails at once if another run holds it.
     pub(super) fn begin(&self) -> Result<Part, Failure> {
         let names = self.unfinished(".part");
         let shown = names.plain.display();
@@ -199,37 +189,33 @@ impl Place {
                 self.unfinished(SCRATCH).clear();
                 return Ok(Part { unfinished, file });
             }
-            // It is the other run's to remove.
+            // The other run removes the file.
             unfinished.forget();
         }
         Err(Failure::new(Status::LocalFile, format!("{shown} vanishes each time it is made")))
     }
 
-    /// Makes a folder for what a check unpacks: beside the target, where there must be room, and
-    /// under a name that the next run finds.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Creates the scratch folder for verification. It is on the target's disk, where space is
+    /// expected, and has a name that the next run can clean up.
     pub(super) fn make_scratch(&self) -> Result<Unfinished, Failure> {
         let names = self.unfinished(SCRATCH);
         let what = || format!("cannot make {}", names.plain.display());
         names.make_folder().map_err(|error| Failure::local(what(), &error))
     }
 
-    /// As it was given, for messages.
+    /// Returns the unexpanded path, for messages.
     pub(super) fn shown(&self) -> String {
         self.beside(self.pattern.text()).display().to_string()
     }
 }
 
-/// # Errors
-/// [`Status::LocalFile`] when another user's link stands on the way to where backups go.
+/// Fails if `path` goes through another user's symlink.
 fn refuse_strangers(path: &Path) -> Result<(), Failure> {
     let found = claim::stranger_in(path);
     let found = found.map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
     let Some(link) = found else { return Ok(()) };
     let text = format!(
-        "-o {}: {} is another user's link, who would choose what is overwritten: name the file that \
+        "-o {}: {} is another user's link, and could redirect the write: name the file that \
          it leads to, if that is right",
         path.display(),
         link.display()
@@ -242,11 +228,8 @@ impl Part {
         self.unfinished.path()
     }
 
-    /// Looks at what stands beside the target: what is somebody else's, and a WAL or journal that
-    /// would be taken for a part of the new database.
-    ///
-    /// # Errors
-    /// [`Status::LocalFile`] where the target had better not be replaced.
+    /// Fails if a foreign file has the sidecar's name, or if SQLite would apply an existing WAL or
+    /// journal to the new database.
     pub(super) fn check_target(&self, target: &Path, form: &Form) -> Result<(), Failure> {
         if !sidecar::is_replaceable(target) {
             let (path, target) = (sidecar::path_of(target), target.display());

@@ -1,7 +1,7 @@
-//! Whole databases on their way: backups received, and one sent back as a load.
+//! Benchmarks backups and loads.
 //!
-//! What is received is counted and thrown away, but for the file that a load needs: that one is
-//! a backup taken a moment before, kept in the folder for temporary files and removed after.
+//! Backups are counted and discarded. The load benchmark keeps one fresh backup in a temporary
+//! file.
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
@@ -13,10 +13,10 @@ use super::server::{Server, describe, has_error, refusal};
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
 
-/// Copies a line of the table is the median of.
+/// Transfers per result line, which shows their median.
 pub(super) const COPIES: usize = 3;
 
-/// A silence that long ends a copy; a server may check or rewrite gigabytes before it answers.
+/// Idle timeout. A server may check or rewrite gigabytes before it responds.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Bytes received at a time.
@@ -28,10 +28,9 @@ const REPLY_BYTES_MAX: usize = 1024;
 /// Medians over the copies that succeeded; zeros when none did.
 #[derive(Default)]
 pub(super) struct Figures {
-    /// Of the last copy; they differ only when somebody else writes.
+    /// Size of the last copy. Sizes differ only if another client writes.
     pub(super) bytes: u64,
-    /// Milliseconds from the request to the first byte of the body (backup) or to the reply,
-    /// from the last byte sent (load).
+    /// Backup: from the request to the first body byte. Load: from the last byte sent to the reply.
     pub(super) wait_milliseconds: f64,
     pub(super) seconds: f64,
     /// 10^6 bytes a second.
@@ -46,7 +45,7 @@ struct Copy {
     total: Duration,
 }
 
-/// A request that was answered, but not well.
+/// A failed transfer.
 enum Refusal {
     Reply(u16, Vec<u8>),
     Broken(Broken),
@@ -118,7 +117,7 @@ fn repeat(
     })
 }
 
-/// Receives one backup. The outer error is one of this machine, the inner one of the server.
+/// Receives one backup. The outer error aborts the benchmark. The inner error is counted.
 fn fetch(
     server: &Server,
     parameters: &str,

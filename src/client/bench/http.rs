@@ -1,8 +1,7 @@
-//! HTTP/1.1 from the client's side: one request, one reply, on a connection that is kept.
+//! A minimal HTTP/1.1 client with keep-alive, without redirects or retries.
 //!
-//! Made to cost next to nothing, since `bench` shares the machine with the server it measures:
-//! a request is bytes made beforehand, a reply is taken from the socket in as few reads as it
-//! comes in, and nothing is allocated for either. It follows no redirects and retries nothing.
+//! It must be cheap, because `bench` often shares the machine with the server. Requests are
+//! prebuilt, replies take as few reads as possible, and neither allocates.
 
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
@@ -12,36 +11,36 @@ use std::time::Duration;
 use super::url::Url;
 use crate::client::failure::{Failure, Status};
 
-/// Time to reach one address of a server.
+/// Applies to each address of a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Headers one reply may have; servers of this API send a dozen.
 const HEADERS_MAX: usize = 64;
 
-/// Bytes of a reply that is kept whole; bulk results are far below.
+/// Size limit of a buffered reply. Bulk results are far smaller.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// Why an exchange has no result; the connection is of no further use.
+/// Why an exchange failed. The connection cannot be reused.
 #[derive(Debug)]
 pub(super) enum Broken {
     /// Connecting, sending or receiving failed.
     Io(io::Error),
     /// The connection ended before the reply did.
     CutShort,
-    /// What came is not HTTP as this client knows it.
+    /// The reply is invalid or unsupported HTTP.
     Malformed(&'static str),
 }
 
-/// A kept-alive connection; of no use any more once anything on it has failed.
+/// A keep-alive connection. Discard it after any error.
 pub(super) struct Connection {
     pub(super) stream: TcpStream,
     buffer: Vec<u8>,
-    /// `buffer[start..end]` was received and not yet looked at.
+    /// `buffer[start..end]` is received but not yet parsed.
     start: usize,
     end: usize,
 }
 
-/// The beginning of a reply.
+/// The parsed head of a reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) status: u16,
@@ -50,25 +49,22 @@ pub(super) struct Head {
     body: Body,
 }
 
-/// How much of a reply's body is still to come.
+/// The state of the body parser.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Body {
-    /// So many bytes; 0 is the end of every body.
+    /// Bytes left. Zero marks the end, also of a chunked body.
     Bytes(u64),
-    /// All until the connection ends.
+    /// The body ends when the connection closes.
     UntilClosed,
-    /// A chunk's size line, of which so much is known.
+    /// Inside a chunk's size line.
     ChunkSize { size: u64, digits: u8, ignoring: bool },
     /// The bytes of a chunk and the line end after them.
     Chunk { left: u64 },
-    /// Lines behind the last chunk; an empty one is the end.
+    /// Lines after the last chunk. An empty line ends the body.
     Trailer { is_empty: bool },
 }
 
-/// Finds the addresses of a server.
-///
-/// # Errors
-/// [`Status::Unreachable`] when the name is unknown.
+/// Resolves the server's host name.
 pub(super) fn resolve(url: &Url) -> Result<Vec<SocketAddr>, Failure> {
     let found = (url.host.as_str(), url.port).to_socket_addrs();
     let found: Vec<_> = found
@@ -189,7 +185,7 @@ impl Connection {
         }
     }
 
-    /// Reads once, to `at` and further, and returns how much came.
+    /// Reads once into `buffer[at..]` and returns the byte count.
     fn fill(&mut self, at: usize) -> io::Result<usize> {
         loop {
             match self.stream.read(&mut self.buffer[at..]) {
@@ -204,7 +200,7 @@ impl Connection {
     }
 }
 
-/// Parses a reply's head and tells its length; `None` when there is more to come.
+/// Returns a reply's head and its length, or `None` if it is incomplete.
 fn parse_head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Broken> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
@@ -244,7 +240,7 @@ impl Body {
         self == Body::Bytes(0)
     }
 
-    /// Takes what it can of `input`, at least a byte, and returns how much.
+    /// Consumes at least one byte of `input` and returns the count.
     fn advance(
         &mut self,
         input: &[u8],
@@ -274,7 +270,7 @@ impl Body {
         }
     }
 
-    /// What follows one byte of what stands between the pieces of a chunked body.
+    /// Returns the state after one byte of chunk framing.
     fn after(self, byte: u8) -> Result<Body, Broken> {
         let bad = Err(Broken::Malformed("the reply's chunks are not framed"));
         Ok(match (self, byte) {
@@ -342,7 +338,7 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 server.set_nodelay(true).unwrap();
-                // The client goes as soon as it has seen enough.
+                // The client may disconnect early.
                 let sent = reply.chunks(step).try_for_each(|piece| server.write_all(piece));
                 let ended = sent.and_then(|()| server.shutdown(std::net::Shutdown::Write));
                 ended.and_then(|()| io::copy(&mut server, &mut io::sink())).ok();

@@ -1,16 +1,16 @@
-//! `quorlite bench URL`: how fast a server is that speaks this API, whoever made it.
+//! `quorlite bench URL` measures any server with the rqlite API.
 //!
-//! Every line of the result is the median of several rounds after a warm-up. The clients share
-//! the machine with the server as often as not, so they do as little as they can for themselves.
+//! Each result is the median of several rounds after a warm-up. The clients do minimal work,
+//! because they often share the machine with the server.
 //!
-//! | file     | is for                                                        |
-//! |----------|---------------------------------------------------------------|
-//! | workload | what can be measured, and the requests for it                 |
-//! | server   | the server's address, and its table made and removed          |
-//! | rounds   | requests per second and their latencies                       |
-//! | copies   | backups and loads                                             |
-//! | sample   | histograms, percentiles, medians                              |
-//! | report   | the tables and the JSON                                       |
+//! | file     | purpose                            |
+//! |----------|------------------------------------|
+//! | workload | the workloads and their requests   |
+//! | server   | creates, fills and drops the table |
+//! | rounds   | requests per second and latencies  |
+//! | copies   | backups and loads                  |
+//! | sample   | histograms, percentiles, medians   |
+//! | report   | table and JSON output              |
 
 mod columns;
 mod copies;
@@ -33,9 +33,9 @@ use server::Server;
 use url::Url;
 use workload::{Kind, Need, Workload};
 
-/// What stands below the options in the help text.
+/// Help text below the options.
 const DETAILS: &str = "\
-Workloads, each with its kin (--workload point means all four of them):
+Workloads (a prefix selects a group: --workload point means all four point-*):
   insert        one row, synced before it is answered
   bulk          1,000 rows in one transaction
   queue         one row, queued; the answer does not wait for the disk
@@ -61,7 +61,8 @@ It connects by plain HTTP only.
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
 pub(super) struct Arguments {
-    /// The server, as `http://user:password@host:port` or less [default: the connection's]
+    /// The server, as `http://user:password@host:port`; only the host is required [default: the
+    /// connection's]
     url: Option<String>,
     /// Connections at a time
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,16,64,256",
@@ -73,7 +74,7 @@ pub(super) struct Arguments {
     /// What to measure [default: all but load]
     #[arg(long, value_name = "NAME,...")]
     workload: Option<String>,
-    /// Bytes to back up and load; K, M, G and T are known
+    /// Bytes to back up and load, with an optional suffix K, M, G or T
     #[arg(long, value_name = "BYTES", default_value = "100M", value_parser = read_size)]
     size: u64,
     /// Print JSON
@@ -81,7 +82,7 @@ pub(super) struct Arguments {
     json: bool,
 }
 
-/// Connections beyond this are no measurement of a server any more.
+/// More connections would measure the client rather than the server.
 const CLIENTS_MAX: i64 = 4096;
 
 struct Settings {
@@ -108,7 +109,7 @@ impl Arguments {
         let progress = Progress(!session.terminal.is_quiet && io::stderr().is_terminal());
         let measured = measure_all(&server, &settings, &progress, &mut lines);
         progress.show("");
-        // What was measured before a failure is worth showing, and the table must go all the same.
+        // Even after a failure, drop the table and show the results so far.
         let cleaned = server.clean_up();
         let output = &mut session.output;
         if self.json {
@@ -187,7 +188,7 @@ fn read_seconds(text: &str) -> Result<Duration, String> {
     seconds.map(Duration::from_secs_f64).ok_or_else(|| "not a number from 0.1 to 3600".to_owned())
 }
 
-/// The progress line, where it is shown: on a terminal whose person wants it.
+/// The progress line. Enabled on a terminal without `--quiet`.
 struct Progress(bool);
 
 impl Progress {
@@ -195,7 +196,7 @@ impl Progress {
     fn show(&self, text: &str) {
         if self.0 {
             let mut stderr = io::stderr().lock();
-            // A line that cannot be shown is no loss.
+            // Progress is best effort.
             write!(stderr, "\r\x1b[K{text}").and_then(|()| stderr.flush()).ok();
         }
     }

@@ -1,4 +1,4 @@
-//! The figures as a person reads them, and as JSON.
+//! Prints benchmark results as tables or JSON.
 
 use std::io::Write;
 
@@ -12,14 +12,14 @@ use crate::client::failure::{Failure, Status};
 
 /// One line of the tables.
 pub(super) enum Line {
-    /// Requests of a workload by so many clients.
+    /// One workload at one client count.
     Requests {
         workload: &'static str,
         clients: usize,
         rows_per_request: u64,
         figures: rounds::Figures,
     },
-    /// Whole databases.
+    /// A backup or load workload.
     Copies { workload: &'static str, figures: copies::Figures },
 }
 
@@ -38,7 +38,7 @@ impl Line {
         }
     }
 
-    /// What it stands for that not a single request succeeded; `None` if one did.
+    /// Returns the exit status if no request succeeded.
     pub(super) fn failed(&self) -> Option<Status> {
         let (is_failed, is_load) = match self {
             Line::Requests { figures, .. } => (figures.total.latencies.count() == 0, false),
@@ -47,7 +47,7 @@ impl Line {
         let errors = self.errors();
         is_failed.then_some(match errors.broken {
             0 => Status::Refused,
-            // One may have replaced everything.
+            // A load with a broken connection may still have replaced the data.
             _ if is_load => Status::Unknown,
             broken if broken == errors.count() => Status::Unreachable,
             _ => Status::Refused,
@@ -140,7 +140,7 @@ fn to_json(line: &Line) -> Value {
     }
 }
 
-/// Rounded to what the measurement is worth.
+/// Rounds to one decimal, because further digits are noise.
 fn tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }

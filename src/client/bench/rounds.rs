@@ -1,7 +1,7 @@
-//! Requests per second: many clients, each on a thread and a kept-alive connection of its own.
+//! Measures requests per second. Each client has its own thread and keep-alive connection.
 //!
-//! All clients run from the beginning of the warm-up to the end of the last round; a counter
-//! tells them which round it is. A client makes one write and one read a request.
+//! Clients run without pause through the warm-up and all rounds. A shared counter holds the current
+//! round. A request costs one write and one read.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Builder};
@@ -12,7 +12,7 @@ use super::sample::{Sample, median};
 use super::server::{Server, describe, has_error};
 use crate::client::failure::Failure;
 
-/// Rounds a line of the table is the median of.
+/// Rounds per result line, which shows their median.
 pub(super) const ROUNDS: usize = 5;
 
 /// A request that takes longer is an error; a write may well wait for a leader for seconds.
@@ -24,41 +24,38 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// Pause after a connection that failed, so that a dead server is not hammered at.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Enough for a client, of which there may be thousands.
+/// Small, because there may be thousands of client threads.
 const STACK_BYTES: usize = 256 << 10;
 
-/// Where the error of a reply with a single result begins, if it has one.
+/// In a reply with a single result, an error starts within this many bytes.
 const SINGLE_RESULT_BYTES: usize = 256;
 
 /// What to measure.
 pub(super) struct Plan<'a> {
     pub(super) server: &'a Server,
-    /// Taken turns with.
+    /// Sent in rotation.
     pub(super) requests: &'a [Vec<u8>],
     /// Whether a request has many results, of which any may have failed.
     pub(super) is_bulk: bool,
     pub(super) clients: usize,
-    /// All rounds together.
+    /// The total duration of all rounds.
     pub(super) time: Duration,
 }
 
-/// What came of it: medians over the rounds, and all errors of all rounds.
+/// The medians and errors of all rounds.
 pub(super) struct Figures {
-    /// Good replies a second.
+    /// Successful replies per second.
     pub(super) per_second: f64,
-    /// The same for each round.
+    /// The rate of each round.
     pub(super) rounds: Vec<f64>,
     /// Latencies in microseconds.
     pub(super) p50: f64,
     pub(super) p99: f64,
-    /// From all rounds; its latencies are those of all rounds too.
+    /// Latencies and errors of all rounds combined.
     pub(super) total: Sample,
 }
 
-/// Runs the clients and measures.
-///
-/// # Errors
-/// [`Failure`] when this machine has not enough threads.
+/// Runs the clients and measures them. Fails if a thread cannot be started.
 pub(super) fn measure(plan: &Plan<'_>) -> Result<Figures, Failure> {
     let round = &AtomicUsize::new(0);
     let (samples, lengths) = thread::scope(|scope| {
@@ -125,7 +122,7 @@ fn figures(samples: &[Sample], lengths: &[Duration]) -> Figures {
     }
 }
 
-/// What one client saw: a sample for the warm-up, each round, and the time after.
+/// Runs one client. Returns samples for the warm-up, each round, and the time after.
 fn run_client(plan: &Plan<'_>, number: usize, round: &AtomicUsize) -> Vec<Sample> {
     let mut samples = vec![Sample::default(); ROUNDS + 2];
     let mut client = Client { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
@@ -181,7 +178,7 @@ impl Client<'_> {
         }
     }
 
-    /// With a single result an error can only stand at the beginning.
+    /// Whether the reply holds an error. For a single result only the start is searched.
     fn reply_has_error(&self) -> bool {
         let length = if self.plan.is_bulk { usize::MAX } else { SINGLE_RESULT_BYTES };
         has_error(&self.body[..self.body.len().min(length)])

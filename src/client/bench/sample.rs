@@ -1,15 +1,14 @@
-//! What was measured: latencies, errors, and the figures made of them.
+//! Latency histograms, error counts and statistics.
 //!
-//! Latencies go into buckets of 1.6 % width, so that recording one is an addition and rounds of
-//! any length take the same memory.
+//! Buckets are 1.6 % wide, so recording is one addition and memory use is constant.
 
 use std::time::Duration;
 
-/// Buckets in each power of two, as a power of two.
+/// Log2 of the number of buckets per power of two.
 const PRECISION_BITS: u32 = 6;
 const PER_OCTAVE: usize = 1 << PRECISION_BITS;
 
-/// Longer latencies (137 s) count as this; no request is waited for that long.
+/// Latencies are capped at 137 s, which exceeds the request timeout.
 const NANOSECONDS_MAX: u64 = (1 << 37) - 1;
 const BUCKETS: usize = (37 - PRECISION_BITS as usize + 1) * PER_OCTAVE;
 
@@ -20,20 +19,20 @@ pub(super) struct Histogram {
     total: u64,
 }
 
-/// What went wrong, by kind; `first` is an example.
+/// Error counts by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Errors {
     /// Replies whose status was not 200.
     pub(super) status: u64,
     /// Replies with `"error"` in the body.
     pub(super) sql: u64,
-    /// Connections refused, cut, timed out or out of frame.
+    /// Connections that were refused, closed, timed out or sent invalid HTTP.
     pub(super) broken: u64,
-    /// The first of them in words.
+    /// The message of the first error.
     pub(super) first: Option<String>,
 }
 
-/// All that happened in one round.
+/// The measurements of one round.
 #[derive(Clone, Default)]
 pub(super) struct Sample {
     pub(super) latencies: Histogram,
@@ -116,7 +115,7 @@ fn middle(bucket: usize) -> f64 {
     (low + (width - 1) / 2) as f64
 }
 
-/// The middle value; the mean of the two middle ones of an even number; 0 of none.
+/// Returns the median, or 0 for no values.
 pub(super) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let half = values.len() / 2;

@@ -1,4 +1,4 @@
-//! The server under test: where it is, and how its table is made ready and removed again.
+//! Connects to the server under test and manages the benchmark table.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,27 +19,26 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// Rows that one filling statement adds: 2 MB, so that each is a small entry of the log.
 const FILL_ROWS: u64 = 2_000;
 
-/// Bytes of text in each.
+/// Bytes of text per row.
 const FILL_ROW_BYTES: u64 = 1_000;
 
-/// Text that rows take their pieces from: more than gzip looks back on, so that a filled table
-/// compresses to about half, as real ones do, and not to nothing.
+/// Size of the text that rows are cut from. It exceeds gzip's window, so the table compresses to
+/// about half, like real data.
 const FILL_TEXT_BYTES: u64 = 100_000;
 
-/// A server, found.
+/// A server with its resolved addresses.
 pub(super) struct Server {
     pub(super) url: Url,
     pub(super) addresses: Vec<SocketAddr>,
 }
 
 impl Server {
-    /// Finds the server of a URL.
     pub(super) fn find(url: Url) -> Result<Server, Failure> {
         let addresses = http::resolve(&url)?;
         Ok(Server { url, addresses })
     }
 
-    /// Connects, once.
+    /// Connects without retrying.
     pub(super) fn connect(&self, timeout: Duration, buffer: usize) -> Result<Connection, Failure> {
         Connection::open(&self.addresses, timeout, buffer).map_err(|error| {
             let text = format!("cannot connect to {}: {error}", self.url.authority);
@@ -47,7 +46,7 @@ impl Server {
         })
     }
 
-    /// Makes the table anew, with `size` bytes in it where that is what is needed.
+    /// Recreates and fills the table. `size` applies to `Need::Bytes`.
     pub(super) fn prepare(&self, need: Need, size: u64) -> Result<(), Failure> {
         self.execute(&json!([DROP, CREATE]))?;
         match need {
@@ -68,7 +67,7 @@ impl Server {
         }
     }
 
-    /// Waits until all that was queued is written, then removes the table.
+    /// Waits for queued writes, then drops the table.
     pub(super) fn clean_up(&self) -> Result<(), Failure> {
         let last = json!(["DELETE FROM quorlite_bench WHERE id = -1"]);
         self.post("/db/execute?queue&wait&timeout=100s", &last)?;
@@ -79,7 +78,7 @@ impl Server {
         self.post("/db/execute", statements)
     }
 
-    /// Sends statements and insists on an answer without any error.
+    /// Sends statements and fails if the reply holds any error.
     fn post(&self, target: &str, statements: &Value) -> Result<(), Failure> {
         let request = http::request(&self.url, "POST", target, statements.to_string().as_bytes());
         let mut body = Vec::new();
@@ -97,7 +96,7 @@ impl Server {
     }
 }
 
-/// A reply that is no good, under the exit status that its own stands for.
+/// Maps an HTTP status to a failure with the matching exit status.
 pub(super) fn refusal(status: u16, text: String) -> Failure {
     let exit = match status {
         401 | 403 => Status::Unauthorised,
@@ -112,7 +111,7 @@ pub(super) fn has_error(body: &[u8]) -> bool {
     body.windows(8).any(|window| window == b"\"error\":")
 }
 
-/// A reply in words, cut to fit a line.
+/// Formats a reply for an error message, truncating the body.
 pub(super) fn describe(status: u16, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
     let hint = match status {

@@ -7,10 +7,10 @@ use percent_encoding::percent_decode_str;
 use crate::client::connection::{Scheme, Settings, without_user};
 use crate::client::failure::Failure;
 
-/// The port servers of this API listen on unless told otherwise.
+/// The default port.
 const PORT: u16 = 4001;
 
-/// Where a server is and what every request to it carries.
+/// A server's address and credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Url {
     /// A name or an IP address, without brackets.
@@ -23,10 +23,7 @@ pub(super) struct Url {
 }
 
 impl Url {
-    /// Reads a URL; nothing is resolved.
-    ///
-    /// # Errors
-    /// [`Failure::usage`], saying what is wrong with it.
+    /// Parses a URL without resolving the host.
     pub(super) fn parse(text: &str) -> Result<Url, Failure> {
         let bad = |what: &str| Failure::usage(format!("{}: {what}", without_user(text)));
         let rest = match text.split_once("://") {
@@ -57,10 +54,7 @@ impl Url {
 }
 
 impl Url {
-    /// The first node of the connection's settings.
-    ///
-    /// # Errors
-    /// [`Failure::usage`] for settings that a benchmark cannot follow.
+    /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
     pub(super) fn of(settings: &Settings) -> Result<Url, Failure> {
         if settings.scheme != Scheme::Http || settings.prefix != "/" {
             let text = "a benchmark connects by http:// only, and without a prefix";
@@ -88,7 +82,7 @@ fn split(place: &str) -> Option<(&str, u16)> {
     port.map_or(Some((host, PORT)), |port| Some((host, port.parse().ok()?)))
 }
 
-/// `user:password`, each percent-encoded where it has to be, as RFC 7617 wants it.
+/// Converts a percent-encoded `user:password` to a Basic header value (RFC 7617).
 fn basic(user: &str) -> String {
     let (name, password) = user.split_once(':').unwrap_or((user, ""));
     let mut plain: Vec<u8> = percent_decode_str(name).collect();

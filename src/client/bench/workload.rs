@@ -1,7 +1,6 @@
-//! The workloads: what each asks of the server, as requests made beforehand.
+//! Defines the workloads and prebuilds their requests. Does no I/O.
 //!
-//! All of them use one table, `quorlite_bench`, which exists while they run and is dropped when
-//! they are done. Nothing here opens a connection.
+//! All workloads use the table `quorlite_bench`, which is dropped at the end.
 
 use super::http;
 use super::url::Url;
@@ -16,13 +15,11 @@ const RANGE_ROWS: u64 = 100;
 /// Rows a bulk request inserts.
 const BULK_ROWS: u64 = 1_000;
 
-/// Different requests a query workload takes turns with, so that not one page is read for ever.
+/// Distinct requests per query workload, so that reads spread over many pages.
 const VARIANTS: u64 = 64;
 
-/// Removes what an earlier run may have left, or this one made.
 pub(super) const DROP: &str = "DROP TABLE IF EXISTS quorlite_bench";
 
-/// Makes the table.
 pub(super) const CREATE: &str = "CREATE TABLE quorlite_bench \
                                  (id INTEGER PRIMARY KEY, name TEXT, amount INTEGER, body TEXT)";
 
@@ -38,7 +35,7 @@ pub(super) struct Workload {
     pub(super) kind: Kind,
 }
 
-/// What is done over and over; a text is the level of a query or the parameters of a backup.
+/// The repeated operation. A string holds the read level or the backup parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Insert,
@@ -53,7 +50,7 @@ pub(super) enum Kind {
 /// What the table must hold before a workload starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
-    /// Nothing: it is made anew for every line.
+    /// The table is recreated empty for each result line.
     Empty,
     /// `ROWS` small rows.
     Rows,
@@ -82,9 +79,8 @@ const ALL: &[Workload] = &[
     Workload { name: LOAD, kind: Kind::Load },
 ];
 
-/// The workloads named in a comma list, in the order of the table: a name stands for itself or
-/// for all that begin with it and a dash. Without a list it is all but `load`, which replaces
-/// the server's data and so runs only when asked for by name.
+/// Returns the workloads in a comma-separated list, in the order of `ALL`. A name also selects
+/// `NAME-*`. The default is all but `load`, which replaces the server's data.
 pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failure> {
     let Some(list) = list else {
         return Ok(ALL.iter().filter(|workload| workload.kind != Kind::Load).collect());
@@ -123,7 +119,7 @@ impl Workload {
         }
     }
 
-    /// The requests to take turns with; none for what is not a matter of requests per second.
+    /// Returns the requests to send in rotation. Empty for backups and loads.
     pub(super) fn requests(&self, url: &Url) -> Vec<Vec<u8>> {
         let post = |target: &str, body: &str| http::request(url, "POST", target, body.as_bytes());
         let insert = format!(r#"["{INSERT}","fiona",20]"#);

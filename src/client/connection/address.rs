@@ -1,17 +1,14 @@
-//! Where a node is, as text: hosts, `host:port`, and URLs.
-//!
-//! Nothing is resolved here. What cannot be an address is refused with a sentence, before
-//! anything is sent anywhere.
+//! Parses and validates hosts, `host:port` pairs and URLs without resolving them.
 
 use std::net::Ipv6Addr;
 
 use super::password::without_user;
 use super::settings::Scheme;
 
-/// Where servers of this API listen unless told otherwise.
+/// The default port.
 pub(super) const PORT: u16 = 4001;
 
-/// The parts of an address that a variable of the environment gives.
+/// A parsed node address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) scheme: Option<Scheme>,
@@ -20,12 +17,12 @@ pub(super) struct Place {
     pub(super) port: Option<u16>,
 }
 
-/// What may stand in a variable.
+/// The accepted address syntax.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     /// `[scheme:]//host[:port]`
     Url,
-    /// That, or `host[:port]`.
+    /// A URL or `host[:port]`.
     UrlOrPlace,
 }
 
@@ -50,7 +47,7 @@ impl Place {
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         if rest.contains('@') {
-            return Err("a user does not belong here but into QUORLITE_USER".to_owned());
+            return Err("credentials are not allowed here: use QUORLITE_USER".to_owned());
         }
         if rest.contains(['/', '?', '#']) {
             return Err(refused("it goes on behind the port"));
@@ -60,13 +57,13 @@ impl Place {
     }
 }
 
-/// A node as a URL names it: its scheme, where that is said, and `host:port`.
+/// Parses a node URL into its optional scheme and `host:port`.
 pub(in crate::client) fn read_url(text: &str) -> Result<(Option<Scheme>, String), String> {
     let Place { scheme, host, port } = Place::parse(text, Form::Url)?;
     Ok((scheme, format!("{host}:{}", port.unwrap_or(PORT))))
 }
 
-/// Checks a host given alone; IPv6 gets its brackets.
+/// Validates a host without a port. Adds brackets to an IPv6 address.
 pub(super) fn host_of(text: &str) -> Result<String, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     if let Ok(address) = bare.unwrap_or(text).parse::<Ipv6Addr>() {
@@ -87,7 +84,7 @@ pub(super) fn host_of(text: &str) -> Result<String, String> {
     }
 }
 
-/// Checks `host:port`, as other nodes are given; IPv6 has brackets.
+/// Validates `host:port`. An IPv6 address must be in brackets.
 pub(super) fn node_of(text: &str) -> Result<String, String> {
     match split(text) {
         Some((host, Some(port))) => Ok(format!("{}:{port}", host_of(host)?)),
@@ -97,7 +94,7 @@ pub(super) fn node_of(text: &str) -> Result<String, String> {
     }
 }
 
-/// Host and port, `None` when what stands behind the colon is no port.
+/// Splits host and port. Returns `None` if the port is invalid.
 fn split(text: &str) -> Option<(&str, Option<u16>)> {
     let end = if text.starts_with('[') {
         text.find(']')? + 1

@@ -1,4 +1,4 @@
-//! What a node answered, and what a refusal stands for.
+//! Wraps an HTTP response and maps error responses to exit statuses.
 
 use std::io::Read;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use super::client::{Effect, place};
 use super::lost;
 use crate::client::failure::{Failure, Status};
 
-/// Bytes of a refusal that are shown.
+/// Maximum bytes shown of an error body.
 const REFUSAL_BYTES_MAX: u64 = 64 << 10;
 
-/// The status of a node that does not look at a request, because too many call it.
+/// Too Many Requests: the node did not process the request.
 pub(super) const TOO_MANY: u16 = 429;
 
-/// What a node answered; its body is still to be read.
+/// A response whose body has not been read yet.
 pub(in crate::client) struct Answer {
     pub(in crate::client) status: u16,
     pub(super) headers: http::HeaderMap,
     pub(super) body: ureq::Body,
     pub(super) effect: Effect,
-    /// Where it comes from.
+    /// The request URL, after redirects.
     pub(super) url: http::Uri,
-    /// As whom it was asked.
+    /// The user name sent with the request.
     pub(super) user: Option<String>,
 }
 
@@ -33,7 +33,7 @@ impl Answer {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// After which time the node wants to be asked again; zero where it does not say so in seconds.
+    /// Returns `Retry-After`, or zero if it is missing or not in seconds.
     pub(super) fn retry_after(&self) -> Duration {
         let seconds = self.header("retry-after").and_then(|text| text.trim().parse().ok());
         Duration::from_secs(seconds.unwrap_or(0))
@@ -44,7 +44,7 @@ impl Answer {
         self.header("content-length")?.parse().ok()
     }
 
-    /// The body as it comes; one that ends before its announced length is an error.
+    /// Streams the body. A body shorter than its announced length causes an error.
     pub(in crate::client) fn reader(&mut self) -> impl Read + '_ {
         self.body.as_reader()
     }
@@ -63,10 +63,7 @@ impl Answer {
         }
     }
 
-    /// This answer, unless it is a refusal.
-    ///
-    /// # Errors
-    /// What the server says, under the status that it stands for.
+    /// Turns an error response into a failure with the server's message and a hint.
     pub(in crate::client) fn successful(self) -> Result<Answer, Failure> {
         let (code, node) = (self.status, place(&self.url));
         let (path, user) = (self.url.path().to_owned(), self.user.clone());
@@ -91,16 +88,13 @@ impl Answer {
         })
     }
 
-    /// This answer, unless it is a refusal, which `word` makes a sentence of: of the status such
-    /// as `401 Unauthorized`, and of what the server says, which may be nothing.
-    ///
-    /// # Errors
-    /// That sentence, under the status that the refusal stands for.
+    /// Like `successful`, but `word` builds the message. It receives the status line, such as `401
+    /// Unauthorized`, and the server's text, which may be empty.
     pub(in crate::client) fn worded(
         self,
         word: impl FnOnce(&str, &str) -> String,
     ) -> Result<Answer, Failure> {
-        // The server itself may not know what came of a request; its status is no measure then.
+        // If the server does not know the outcome, the HTTP status is irrelevant.
         let is_unknown = self.header("x-quorlite-outcome") == Some("unknown");
         let is_done = self.status < 300 || self.status == 304;
         if is_done && !is_unknown {
@@ -108,15 +102,15 @@ impl Answer {
         }
         let (code, line) = (self.status, self.line());
         let mut text = Vec::new();
-        // What cannot be read of it is not worth another error.
+        // A partial error body is good enough.
         self.body.into_reader().take(REFUSAL_BYTES_MAX).read_to_end(&mut text).ok();
         let text = in_words(&text);
-        // A proxy that has lost its server does not know either.
+        // A proxy that lost its upstream does not know the outcome either.
         let is_open = matches!(code, 502 | 504) || (code >= 500 && lost::leaves_open(&text));
         let is_unknown = is_unknown || (self.effect == Effect::Some && is_open);
         let status = match code {
             _ if is_unknown => return Err(lost::unknown(&word(&line, &text))),
-            // The queue, or a proxy, waited for a write no longer, which may be done all the same.
+            // The queue or a proxy timed out, but the write may still be applied.
             408 if self.effect == Effect::Some => return Err(lost::unknown(&word(&line, &text))),
             401 | 403 => Status::Unauthorised,
             503 | TOO_MANY => Status::NotReady,
@@ -134,7 +128,7 @@ impl Answer {
     }
 }
 
-/// What a refusal says: the error of a JSON body, or all of a text; nothing of a web page.
+/// Extracts the message from a JSON or text error body. Returns an empty string for HTML.
 fn in_words(body: &[u8]) -> String {
     if let Ok(Value::Object(fields)) = serde_json::from_slice(body)
         && let Some(error) = fields.get("error").and_then(Value::as_str)

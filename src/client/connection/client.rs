@@ -1,8 +1,7 @@
-//! One request, one answer: over `ureq`, to the first node that can be reached.
+//! Sends requests over `ureq` to the first reachable node.
 //!
-//! A request that may change something is sent once: when its answer is lost, nobody knows what
-//! came of it, and that is what the failure says. What was not sent, and what changes nothing, is
-//! tried on the next node.
+//! A write is sent once. If its response is lost, the error reports an unknown outcome. Reads and
+//! unsent requests are retried on the next node.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -26,55 +25,55 @@ use crate::duration;
 use crate::proxy;
 use crate::tls;
 
-/// Time to reach one address.
+/// The connect timeout.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// A copy of a database that moves no byte for so long is given up.
+/// Idle timeout of a database transfer.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// How it is said of a node that may well be there.
+/// Starts the message for a timeout, where the node may still be up.
 const NO_ANSWER: &str = "no answer from ";
 
-/// How many entries of its log a node has not applied that may count.
+/// The number of unapplied log entries that may be committed.
 const UNAPPLIED_HEADER: &str = "x-quorlite-unapplied";
 
-/// Longest time that a node which has too many callers is asked again.
+/// Maximum total wait for retries after status 429.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 
-/// Shortest pause before that; doubled before each further one.
+/// Initial pause after status 429. It doubles with each retry.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Redirects followed for one request, as rqlite's client does.
 const REDIRECTS_MAX: usize = 21;
 
-/// Idle connections are used again for so long, and only by what changes nothing: a server that
-/// ends one just then would leave the outcome unknown.
+/// How long idle connections are reused. Writes never reuse one, because the server might close it
+/// at that moment and leave the outcome unknown.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 
-/// What a request does to the server.
+/// Whether a request changes the server's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum Effect {
-    /// Nothing: it may be sent again.
+    /// Read-only and safe to retry.
     None,
-    /// Something: it is sent once, and a lost answer is an unknown outcome.
+    /// Sent once. A lost response means an unknown outcome.
     Some,
 }
 
-/// How long an answer may take.
+/// The timeout policy of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum Patience {
-    /// All of it within `--http-timeout`.
+    /// The whole exchange must finish within `--http-timeout`.
     Whole,
-    /// All of it within this time.
+    /// The whole exchange must finish within this time.
     Within(Duration),
-    /// As long as bytes move; the server's own work in between may take so long.
+    /// No limit while bytes flow. The server has this long to start its response.
     Moving(Duration),
 }
 
-/// A body read anew, with its length in bytes where that is known.
+/// A newly opened body and its length in bytes, if known.
 pub(in crate::client) type Opened = (Box<dyn Read>, Option<u64>);
 
-/// What is sent along.
+/// A request body.
 pub(in crate::client) enum Body<'a> {
     Empty,
     Json(&'a [u8]),
@@ -93,20 +92,20 @@ pub(in crate::client) struct Call<'a> {
     pub(in crate::client) patience: Patience,
 }
 
-/// The way to a cluster by some of its nodes.
+/// An HTTP client that fails over between the nodes of a cluster.
 pub(in crate::client) struct Client {
     settings: Settings,
     agent: Agent,
     wire: Arc<Wire>,
     /// Which of `settings.nodes` is in use.
     current: usize,
-    /// Which of them are known to be out of reach, so that it is said once.
+    /// Marks unreachable nodes, so that each is reported once.
     missed: Vec<bool>,
-    /// Whether it was said that a node may lack acknowledged writes.
+    /// Whether the warning about unapplied entries was printed.
     has_warned: bool,
 }
 
-/// What is read from this machine and sent; keeps the error that ends it.
+/// Reads a request body and records any local read error.
 struct Source<'a> {
     inner: Box<dyn Read + 'a>,
     length: Option<u64>,
@@ -115,14 +114,13 @@ struct Source<'a> {
     /// Whether all of it was read.
     is_whole: bool,
     effect: Effect,
-    /// From then on, where it changes something: servers take all of it or nothing.
+    /// Set once the whole body of a write was read. Servers ignore partial bodies.
     doubt: Option<Doubt>,
     failed: Option<io::Error>,
 }
 
 impl Client {
-    /// # Errors
-    /// [`Failure`] when a certificate cannot be used.
+    /// Creates a client. Fails if a certificate is unusable.
     pub(in crate::client) fn new(settings: Settings) -> Result<Client, Failure> {
         let config = Agent::config_builder()
             .http_status_as_error(false)
@@ -156,7 +154,7 @@ impl Client {
         &self.settings
     }
 
-    /// Asks for something that changes nothing.
+    /// Sends a GET request.
     pub(in crate::client) fn get(&mut self, target: &str) -> Result<Answer, Failure> {
         self.send(Call {
             method: "GET",
@@ -179,13 +177,13 @@ impl Client {
         self.send(Call { method: "POST", target, headers: &[], body, effect, patience })
     }
 
-    /// Sends a request to the node in use or, where nothing is lost by it, to the next. Where
-    /// too many call a node, as when somebody guesses passwords from the same address, it is asked
-    /// again after the time that it names; it has done nothing then.
+    /// Sends a request to the current node and fails over if that is safe. Retries after status
+    /// 429, honouring `Retry-After`, because the node has done nothing. Password guessing from the
+    /// same address can cause that status.
     ///
     /// # Errors
-    /// [`Status::Unreachable`] when no node took it, [`Status::Unknown`] when one may have. An
-    /// answer of any status is none; see [`Answer::successful`].
+    /// [`Status::Unreachable`] if no node took the request, [`Status::Unknown`] if one may have.
+    /// HTTP errors are returned as `Ok`; see [`Answer::successful`].
     pub(in crate::client) fn send(&mut self, mut call: Call<'_>) -> Result<Answer, Failure> {
         let mut left = match call.patience {
             Patience::Whole => self.settings.timeout.min(BUSY_MAX),
@@ -195,7 +193,7 @@ impl Client {
         let mut pause = BUSY_PAUSE;
         loop {
             let answer = self.send_to_any(&mut call)?;
-            // What is sent may come from a pipe, which gives it once.
+            // A stream may come from a pipe, which cannot be read twice.
             let is_final = answer.status != TOO_MANY || matches!(call.body, Body::Stream(_));
             let wait = answer.retry_after().max(pause);
             if is_final || wait > left {
@@ -213,7 +211,7 @@ impl Client {
         }
     }
 
-    /// Says once that a node answers with less than it may have to.
+    /// Warns once that a response may lack acknowledged writes.
     fn warn_of_missing(&mut self, answer: &Answer) {
         let Some(count) = answer.header(UNAPPLIED_HEADER) else { return };
         if !std::mem::replace(&mut self.has_warned, true) {
@@ -237,7 +235,8 @@ impl Client {
                     (self.current, self.missed[at]) = (at, false);
                     return Ok(answer);
                 }
-                // What is read anew for the next node may be gone, as standard input is.
+                // A body such as stdin cannot be reopened for the next node. Keep the earlier
+                // errors then.
                 Err(Lost::Here(failure)) if reasons.is_empty() => return Err(failure),
                 Err(Lost::Here(failure)) => {
                     reasons.push(failure.text);
@@ -287,8 +286,8 @@ impl Client {
         for (name, value) in call.headers {
             request = request.header(*name, value);
         }
-        // The user goes along on redirects, which name the leader; `redirect` sees to it that
-        // what was asked by https is never said in clear.
+        // Credentials are also sent after a redirect, which normally names the leader. `redirect`
+        // refuses a downgrade from https to http.
         if let Some((name, password)) = &self.settings.user {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
             request = request.header("Authorization", format!("Basic {encoded}"));
@@ -304,9 +303,9 @@ impl Client {
             ),
             Body::Stream(open) => {
                 let (opened, length) = open().map_err(|error| {
-                    Lost::Here(Failure::local("cannot read what is to be sent", &error))
+                    Lost::Here(Failure::local("cannot read the data to send", &error))
                 })?;
-                // A refusal comes before the upload then, and not into the middle of it.
+                // Lets the server refuse before the upload starts.
                 request = request.header("Expect", "100-continue");
                 ("application/octet-stream", self.source(opened, length, call.effect))
             }
@@ -319,7 +318,7 @@ impl Client {
         let answered = self.run(request, SendBody::from_reader(&mut source), url, terms);
         let is_cut = is_copy && self.wire.has_sent() && (!source.is_whole || self.wire.is_deaf());
         let answered = answered.map_err(|lost| match lost {
-            // Servers take all of a copy or nothing.
+            // Servers discard a partial upload.
             Lost::Unanswered(why) | Lost::Unsent(why) if is_cut => {
                 Lost::Unsent(format!("{why}, before all of it was sent"))
             }
@@ -328,7 +327,7 @@ impl Client {
         match source.failed {
             // The server cannot have taken a body that ends too early.
             Some(error) if answered.is_err() => {
-                Err(Lost::Here(Failure::local("cannot read what is to be sent", &error)))
+                Err(Lost::Here(Failure::local("cannot read the data to send", &error)))
             }
             _ => answered,
         }
@@ -384,7 +383,7 @@ impl Client {
                 }
                 (error, _) => format!("{}: {}", place(url), lost::describe(error)),
             };
-            // A server that stopped to listen has not the whole request, and does no part of it.
+            // A server that closed early lacks part of the request and runs none of it.
             let is_whole = self.wire.has_sent() && !self.wire.is_deaf();
             if is_whole && !lost::is_refused_by_tls(&error) {
                 Lost::Unanswered(why)
@@ -402,7 +401,7 @@ impl Client {
 impl Read for Source<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.wire.is_deaf() {
-            // It goes nowhere; only its length must be right, and the answer is still waited for.
+            // These bytes are discarded. Supply the right length so that ureq reads the response.
             let left = self.length.map_or(0, |length| length.saturating_sub(self.read));
             let count = usize::try_from(left).unwrap_or(usize::MAX).min(buffer.len());
             self.read += count as u64;
@@ -424,7 +423,7 @@ impl Read for Source<'_> {
     }
 }
 
-/// `host:port`, or with https all of the URL's beginning.
+/// Returns `host:port`, prefixed with the scheme if that is https.
 pub(super) fn place(url: &Uri) -> String {
     let authority = url.authority().map_or("", |authority| authority.as_str());
     match url.scheme_str() {

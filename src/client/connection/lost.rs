@@ -1,4 +1,4 @@
-//! Why a request has no answer, in words, and what may be done about it.
+//! Classifies and describes requests that got no response.
 
 use std::io;
 
@@ -10,27 +10,27 @@ use crate::client::failure::{Failure, Status};
 use crate::duration;
 use crate::tls::{NOTHING_IN_COMMON, is_of_handshake};
 
-/// Beginnings of what rqlite says of a write that may yet be done.
+/// Prefixes of rqlite errors after which a write may still be applied.
 const UNKNOWN: &[&str] = &["leadership lost", "timed out enqueuing", "context deadline exceeded"];
 
-/// What may be done after a request without an answer.
+/// How far a failed request got, which decides whether it can be retried.
 #[derive(Debug)]
 pub(super) enum Lost {
-    /// It was never sent, or the server says that it was not done: it may go to another node.
+    /// The request was not sent or not executed. Another node may be tried.
     Unsent(String),
-    /// Nobody knows how far it came.
+    /// The outcome is unknown.
     Unanswered(String),
-    /// It is this machine's fault: no other node would help.
+    /// A local error. Another node would not help.
     Here(Failure),
 }
 
-/// It may have been done.
+/// Returns the failure for an unknown outcome.
 pub(in crate::client) fn unknown(why: &str) -> Failure {
     let text = format!("nobody knows whether it was done, look before you repeat it: {why}");
     Failure::new(Status::Unknown, text)
 }
 
-/// Whether these words of a server about a write leave open what came of it.
+/// Whether this server error leaves the outcome of a write unknown.
 pub(in crate::client) fn leaves_open(text: &str) -> bool {
     UNKNOWN.iter().any(|beginning| text.starts_with(beginning))
 }
@@ -46,7 +46,7 @@ fn rustls_error(error: &Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// An error as a person would say it.
+/// Formats an error for the user.
 pub(super) fn describe(error: &Error) -> String {
     if let Some(error) = rustls_error(error) {
         return describe_tls(error);
@@ -65,7 +65,7 @@ pub(super) fn describe(error: &Error) -> String {
         }
         Error::Timeout(_) => "no answer in time (--http-timeout)".to_owned(),
         Error::Protocol(error) => {
-            format!("what answers does not speak HTTP (perhaps -s https): {error}")
+            format!("the server does not speak HTTP (perhaps -s https): {error}")
         }
         Error::ConnectProxyFailed(why) => format!("the proxy does not connect: {why}"),
         error => error.to_string(),
@@ -76,7 +76,7 @@ fn describe_tls(error: &rustls::Error) -> String {
     match error {
         rustls::Error::InvalidCertificate(error) => describe_certificate(error),
         rustls::Error::InvalidMessage(_) => {
-            "what answers does not speak TLS (perhaps -s http)".to_owned()
+            "the server does not speak TLS (perhaps -s http)".to_owned()
         }
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the server wants a certificate of this client (-d and -k)".to_owned()
@@ -93,7 +93,7 @@ fn describe_tls(error: &rustls::Error) -> String {
 
 fn describe_certificate(error: &CertificateError) -> String {
     match error {
-        // A bad signature is one of another authority by the same name.
+        // A bad signature usually means a different CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "the server cannot be trusted: its certificate is of an unknown issuer \
              (-c FILE names one)"

@@ -1,16 +1,16 @@
-//! The way to a server: where it is, who asks, and one request with one answer.
+//! Connection settings and the HTTP client.
 //!
-//! | file     | is for                                                                  |
-//! |----------|-------------------------------------------------------------------------|
-//! | settings | the options, merged and checked                                         |
-//! | sources  | the environment and the file of options                                 |
-//! | address  | hosts, ports and URLs as text                                           |
-//! | password | passwords from files and terminals, and out of messages                 |
-//! | client   | requests over `ureq`: fail-over, and what a lost answer means           |
-//! | answer   | status, headers, body; refusals                                         |
-//! | lost     | why there is no answer, in words                                        |
-//! | redirect | where an answer sends its request on to                                 |
-//! | wire     | whether a request has left this machine                                 |
+//! | file     | purpose                                      |
+//! |----------|----------------------------------------------|
+//! | settings | merges and validates the options             |
+//! | sources  | the environment and the configuration file   |
+//! | address  | parses hosts, ports and URLs                 |
+//! | password | reads passwords and hides them in messages   |
+//! | client   | requests over `ureq`, with failover          |
+//! | answer   | responses and HTTP errors                    |
+//! | lost     | transport errors                             |
+//! | redirect | resolves redirects                           |
+//! | wire     | tracks whether a request was sent            |
 
 mod address;
 mod answer;

@@ -1,5 +1,5 @@
-//! The user's password: from a file or from the terminal, so that it need not be on any command
-//! line, where every user of the machine can read it; and out of every message.
+//! Reads passwords from a file or the terminal, because every local user can see a command line.
+//! Also removes passwords from messages.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
@@ -13,15 +13,15 @@ use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::text::Utf8;
 
-/// Bytes of a line that are taken for a password; a longer one is no password but a wrong file.
+/// Maximum length of a password line. A longer line suggests the wrong file.
 const LINE_BYTES_MAX: u64 = 4096;
 
-/// An address as messages show it: without the user and the password that may stand before it.
+/// Strips `user:password@` from an address, for messages.
 pub(in crate::client) fn without_user(text: &str) -> &str {
     text.rsplit_once('@').map_or(text, |(_, place)| place)
 }
 
-/// The same for what a refusal of the command line repeats.
+/// Strips credentials from the arguments quoted in a `clap` error.
 pub(in crate::client) fn without_users(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand, ContextKind::InvalidValue]
     {
@@ -33,7 +33,7 @@ pub(in crate::client) fn without_users(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Name and password of who asks, if anybody is named.
+/// Returns the name and password if a user is set. Reads the file or prompts as needed.
 pub(super) fn complete(
     user: Option<User>,
     file: Option<&Path>,
@@ -58,10 +58,10 @@ fn read(path: &Path) -> Result<String, Failure> {
     first_line(file).map_err(|error| Failure::local(what(), &error))
 }
 
-/// The line that is a password, without its end.
+/// Reads the first line, without its line ending.
 pub(in crate::client) fn first_line(source: impl io::Read) -> io::Result<String> {
     let mut line = String::new();
-    // Notepad and PowerShell put a mark before it that nobody sees.
+    // Notepad and PowerShell write a byte order mark.
     BufReader::new(Utf8::new(source).take(LINE_BYTES_MAX + 1)).read_line(&mut line)?;
     if line.len() as u64 > LINE_BYTES_MAX {
         return Err(io::Error::other(format!("its first line has over {LINE_BYTES_MAX} bytes")));
@@ -74,7 +74,7 @@ fn ask(name: &str) -> Result<String, Failure> {
     let ways = "give it by --password-file FILE, by QUORLITE_USER=NAME:PASSWORD or in a file of \
                 options";
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("{name} has no password, and nobody to ask: {ways}")));
+        return Err(Failure::usage(format!("{name} has no password, and no terminal: {ways}")));
     }
     prompt(&format!("Password of {name}: ")).map_err(|error| {
         if error.kind() == io::ErrorKind::Interrupted {
@@ -87,12 +87,12 @@ fn ask(name: &str) -> Result<String, Failure> {
 /// Asks on the terminal, without showing what is typed.
 pub(in crate::client) fn prompt(text: &str) -> io::Result<String> {
     interrupt::restore_terminal_at_end();
-    // What is typed or pasted between the prompt and its reading would show.
+    // Disable echo before prompting, or early input would be visible.
     let _silence = Silence::begin()?;
     rpassword::prompt_password(text)
 }
 
-/// The terminal shows nothing of what is typed, until this is dropped.
+/// Disables terminal echo until dropped.
 struct Silence(Termios);
 
 impl Silence {
@@ -107,7 +107,7 @@ impl Silence {
 
 impl Drop for Silence {
     fn drop(&mut self) {
-        // A terminal that has gone needs nothing.
+        // A closed terminal needs no restoring.
         termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.0).ok();
     }
 }

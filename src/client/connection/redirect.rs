@@ -1,7 +1,7 @@
-//! Where an answer sends its request on to.
+//! Resolves redirects.
 //!
-//! The method and the body stay the same for every status, as rqlite's clients do it: a 301 from a
-//! follower means that the leader wants the very same request.
+//! Every redirect keeps the method and body, as in rqlite's clients. A 301 from a follower means
+//! that the same request must go to the leader.
 
 use ureq::http::Uri;
 
@@ -16,7 +16,7 @@ pub(super) fn next(from: &Uri, answer: &Answer) -> Option<Result<Uri, String>> {
     answer.header("location").map(|location| resolve(from, location))
 }
 
-/// Resolves a `Location`, which may leave out what stays the same (RFC 3986, section 4.2).
+/// Resolves a `Location`, which may be relative (RFC 3986, section 4.2).
 fn resolve(from: &Uri, location: &str) -> Result<Uri, String> {
     let scheme = from.scheme_str().unwrap_or(Scheme::Http.name());
     let authority = from.authority().map_or("", |authority| authority.as_str());
@@ -35,7 +35,7 @@ fn resolve(from: &Uri, location: &str) -> Result<Uri, String> {
     match next.scheme_str() {
         Some("https") => Ok(next),
         Some("http") if scheme == Scheme::Http.name() => Ok(next),
-        Some("http") => Err(refused("but what was asked by https is not repeated in clear")),
+        Some("http") => Err(refused("but an https request is not repeated in clear")),
         _ => Err(refused("which is neither http nor https")),
     }
 }

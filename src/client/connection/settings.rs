@@ -1,4 +1,4 @@
-//! Connection settings: the command line before the environment before a file before the defaults.
+//! Connection settings. Precedence: command line, environment, configuration file, defaults.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,10 +11,10 @@ use crate::client::terminal::Terminal;
 use crate::client::values::read_duration;
 use crate::tls::Trust;
 
-/// Where a node is unless told otherwise.
+/// The default host.
 const HOST: &str = "127.0.0.1";
 
-/// Longest time for one whole request, unless told otherwise.
+/// The default timeout of a whole request.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The options that every command takes.
@@ -31,13 +31,13 @@ pub(in crate::client) struct Arguments {
     /// http or https [default: http]
     #[arg(short, long, global = true, value_name = "SCHEME", hide_possible_values = true)]
     pub(super) scheme: Option<Scheme>,
-    /// What comes before every path of the API [default: /]
+    /// Prefix of all API paths [default: /]
     #[arg(short = 'P', long, global = true, value_name = "PATH")]
     pub(super) prefix: Option<String>,
     /// Nodes that are tried when the first cannot be reached
     #[arg(short, long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(super) alternatives: Vec<String>,
-    /// Who asks; without a password it is asked for on the terminal
+    /// The user; prompts on the terminal if no password is given
     #[arg(short, long, global = true, value_name = "USER[:PASSWORD]")]
     pub(super) user: Option<User>,
     /// The file whose first line is the password
@@ -46,7 +46,7 @@ pub(in crate::client) struct Arguments {
     /// Accept any certificate
     #[arg(short, long, global = true)]
     pub(super) insecure: bool,
-    /// Certificates (PEM) to check servers by [default: the system's]
+    /// CA certificates (PEM) for verifying servers [default: the system's]
     #[arg(short, long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) ca_cert: Option<PathBuf>,
     /// This client's own certificate (PEM)
@@ -55,12 +55,12 @@ pub(in crate::client) struct Arguments {
     /// The key of that certificate (PEM)
     #[arg(short = 'k', long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) client_key: Option<PathBuf>,
-    /// Longest time for a request; copies of the database have none [default: 30s]
+    /// Request timeout, except for database transfers [default: 30s]
     #[arg(short = 't', long, global = true, value_name = "DURATION", value_parser = read_duration)]
     pub(super) http_timeout: Option<Duration>,
 }
 
-/// `name` or `name:password`; shows no password.
+/// `name` or `name:password`. `Debug` hides the password.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) name: String,
@@ -88,9 +88,9 @@ pub(in crate::client) struct Settings {
     pub(in crate::client) ca_cert: Option<PathBuf>,
     /// Certificate and key.
     pub(in crate::client) identity: Option<(PathBuf, PathBuf)>,
-    /// For one whole request; [`Duration::MAX`] is any time.
+    /// Timeout of a whole request. [`Duration::MAX`] disables it.
     pub(in crate::client) timeout: Duration,
-    /// Who is told when another node is tried.
+    /// Receives failover messages.
     pub(in crate::client) terminal: Terminal,
 }
 
@@ -122,11 +122,11 @@ impl fmt::Debug for User {
 }
 
 impl Arguments {
-    /// These, and what they leave open from `weaker` ones.
+    /// Fills unset options from `weaker`.
     pub(super) fn or(self, weaker: Arguments) -> Arguments {
         let (mut this, mut weaker) = (self, weaker);
         if this.host.is_some() || this.port.is_some() {
-            // Other nodes are not those of the cluster that was named here.
+            // The weaker source's alternatives may belong to another cluster.
             weaker.alternatives.clear();
         }
         if this.has_password() {
@@ -158,22 +158,19 @@ impl Arguments {
         self.user.as_ref().is_some_and(|user| user.password.is_some())
     }
 
-    /// Whether the password of this very user stands here.
+    /// Whether these options hold the password of `user`.
     fn knows(&self, user: &User) -> bool {
         self.has_password() && self.user.as_ref().is_some_and(|known| known.name == user.name)
     }
 
-    /// Whether any part of the node's address stands here.
+    /// Whether the host, port or scheme is set.
     pub(super) fn names_node(&self) -> bool {
         self.host.is_some() || self.port.is_some() || self.scheme.is_some()
     }
 }
 
 impl Settings {
-    /// Puts together what the command line, the environment and the file of options say.
-    ///
-    /// # Errors
-    /// [`Failure`] for what contradicts itself, and for a file that cannot be read.
+    /// Merges and validates the command line, the environment and the configuration file.
     pub(in crate::client) fn from(
         given: &Arguments,
         terminal: Terminal,
@@ -218,7 +215,7 @@ impl Settings {
         })
     }
 
-    /// How servers are checked that are called by https.
+    /// Returns the TLS settings.
     pub(super) fn trust(&self) -> Trust {
         Trust {
             trusts_any: self.insecure,
@@ -231,7 +228,7 @@ impl Settings {
 
 #[cfg(test)]
 impl Settings {
-    /// For one node at `host:port`, by http and with defaults.
+    /// Returns default settings for one node at `host:port`.
     pub(super) fn of(node: &str) -> Settings {
         Settings {
             nodes: vec![node.to_owned()],
@@ -248,7 +245,7 @@ impl Settings {
 }
 
 impl fmt::Debug for Settings {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Settings")
             .field("nodes", &self.nodes)
@@ -260,7 +257,7 @@ impl fmt::Debug for Settings {
     }
 }
 
-/// A prefix of paths that begins and ends with a slash.
+/// Normalises a path prefix to begin and end with a slash.
 fn prefix_of(text: &str) -> Result<String, Failure> {
     let is_path = |c: char| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '"' | '<' | '>');
     if !text.chars().all(is_path) {

@@ -1,14 +1,14 @@
-//! Where settings come from besides the command line: the environment, and a file of options.
+//! Reads settings from the environment and the configuration file.
 //!
-//! | variable        | holds                                                             |
-//! |-----------------|-------------------------------------------------------------------|
-//! | QUORLITE_HOST   | `http://host:port` or `host:port`                                 |
-//! | RQLITE_HOST     | `http://host:port`, where QUORLITE_HOST is not set                |
-//! | QUORLITE_USER   | `user:password`                                                   |
-//! | QUORLITE_CONFIG | the file of options; empty for none                               |
+//! | variable        | holds                                           |
+//! |-----------------|-------------------------------------------------|
+//! | QUORLITE_HOST   | `http://host:port` or `host:port`               |
+//! | RQLITE_HOST     | `http://host:port`, if QUORLITE_HOST is not set |
+//! | QUORLITE_USER   | `user:password`                                 |
+//! | QUORLITE_CONFIG | the configuration file; empty for none          |
 //!
-//! The file holds options of the connection, one a line, as on the command line. Other files are
-//! named from where it is. Its user is for the hosts it names, where it names any.
+//! The file holds one connection option per line, in command-line syntax. Paths are relative to the
+//! file. If it sets `--host`, its credentials are meant only for the hosts that it names.
 
 use std::env::{self, VarError};
 use std::fs;
@@ -39,7 +39,7 @@ struct Line {
     connection: Arguments,
 }
 
-/// Fills what the command line left open.
+/// Fills in the options that the command line did not set.
 pub(super) fn complete(given: Arguments, terminal: Terminal) -> Result<Arguments, Failure> {
     if given.password_file.is_some() && given.has_password() {
         return Err(Failure::usage("the password is given twice, by -u and by --password-file"));
@@ -49,21 +49,21 @@ pub(super) fn complete(given: Arguments, terminal: Terminal) -> Result<Arguments
     if let Some(host) = given.host.as_deref().or(environment.host.as_deref())
         && !is_for(&file, host)
     {
-        // Nobody else is told the password.
+        // Do not send the file's password to this host.
         (file.user, file.password_file) = (None, None);
     }
     if environment.names_node() && !given.names_node() {
-        // A variable gives the whole address: what it leaves out is as by default.
+        // A variable sets the whole address. Missing parts take the defaults.
         (file.host, file.port, file.scheme) = (None, None, None);
     }
     Ok(given.or(environment).or(file))
 }
 
-/// Whether the user of a file is one of this host.
+/// Whether the file's credentials apply to `host`.
 fn is_for(file: &Arguments, host: &str) -> bool {
     let Some(named) = &file.host else { return true };
     let others = file.alternatives.iter().filter_map(|node| Some(node.rsplit_once(':')?.0));
-    // What is no host is refused later.
+    // An invalid host is rejected later.
     let plain = |host: &str| host_of(host).unwrap_or_default().to_ascii_lowercase();
     others.chain([named.as_str()]).any(|known| plain(known) == plain(host))
 }
@@ -86,7 +86,7 @@ fn from_environment(given: &Arguments) -> Result<Arguments, Failure> {
     Ok(found)
 }
 
-/// A variable that holds something.
+/// Reads an environment variable. An empty one counts as unset.
 fn read(name: &str) -> Result<Option<String>, Failure> {
     match env::var(name) {
         Ok(value) => Ok(Some(value).filter(|value| !value.is_empty())),
@@ -119,7 +119,7 @@ fn from_file(terminal: Terminal) -> Result<Arguments, Failure> {
     Ok(Arguments::default())
 }
 
-/// The files of the user and of the machine; the first that is there counts.
+/// Returns the user's and the system's configuration paths. The first that exists is used.
 fn usual_files() -> Vec<PathBuf> {
     let of_user = env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
@@ -150,7 +150,7 @@ fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
         Line::try_parse_from(words(line)).map_err(|error| refused(&sentence(error)))?;
         all.extend(words(line));
     }
-    // Of an option given twice the later one counts.
+    // If an option is repeated, the last value wins.
     let found = Line::try_parse_from(all)
         .map_err(|error| Failure::usage(format!("{}: {}", path.display(), sentence(error))))?;
     let mut found = found.connection;
@@ -170,15 +170,15 @@ fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
     Ok(found)
 }
 
-/// What is wrong, without the hints for a command line.
+/// Returns the message of a `clap` error without the usage hints.
 fn sentence(error: clap::Error) -> String {
     let text = without_users(error).to_string();
     let first = text.lines().next().unwrap_or_default();
     first.strip_prefix("error: ").unwrap_or(first).to_owned()
 }
 
-/// The words of `--name=value`, `--name value`, `-nvalue`, `-n value` and `--name`. A value goes
-/// to the line's end, blanks and all.
+/// Splits `--name=value`, `--name value`, `-nvalue`, `-n value` or `--name` into arguments. A value
+/// runs to the end of the line and may contain spaces.
 fn words(line: &str) -> Vec<&str> {
     let end = if line.starts_with("--") { line.find(['=', ' ', '\t']) } else { Some(2) };
     let Some((name, value)) = end.and_then(|end| line.split_at_checked(end)) else {
@@ -188,7 +188,7 @@ fn words(line: &str) -> Vec<&str> {
     if value.is_empty() { vec![name] } else { vec![name, value] }
 }
 
-/// A password that others can read is worth a word.
+/// Warns if other users can read the password.
 fn warn_of_readers(found: &Arguments, path: &Path, terminal: Terminal) {
     let mode = fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
     if found.has_password() && mode & READABLE_BY_OTHERS != 0 {

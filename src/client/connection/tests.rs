@@ -1,5 +1,4 @@
-//! Tests of uploads that are refused or cut, and of connections that are used again, against
-//! servers of a few lines.
+//! Tests refused and interrupted uploads, and connection reuse, against stub servers.
 
 use std::io::{self, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -10,10 +9,10 @@ use super::{Body, Call, Client, Effect, Patience};
 use crate::client::failure::Status;
 use crate::os;
 
-/// Bytes of the uploads; more than sockets hold.
+/// Upload size, larger than the socket buffers.
 const BYTES: u64 = 64 << 20;
 
-/// Uploads to a server that does this once it has the head.
+/// Uploads to a server that calls `serve` after reading the request head.
 fn upload(source: fn() -> Box<dyn Read>, serve: fn(TcpStream)) -> Result<u16, (Status, String)> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("it is bound");
@@ -77,7 +76,7 @@ fn half_an_upload_is_known_to_do_nothing() {
         || Box::new(io::repeat(0).take(1 << 20).chain(Torn)),
         |mut stream| {
             stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").expect("it listens");
-            // However it ends.
+            // The client may close or reset the connection.
             io::copy(&mut stream, &mut io::sink()).ok();
         },
     );

@@ -1,11 +1,10 @@
-//! What has left this machine: a layer around connections that knows whether a request was sent.
+//! A transport layer that records whether a request was sent.
 //!
-//! What may be done after a failure depends on it first of all: a request of which no byte was
-//! written may go to the next node, whatever the error is called. So may one that TLS refused, or
-//! an upload of which not all was sent, which `client` and `lost` know.
+//! If no byte was written, the request may go to the next node after any error. `client` and `lost`
+//! also allow that after a TLS refusal or a partial upload.
 //!
-//! A server may answer before it has read a whole upload (the file is no good, its disk is full)
-//! and close. Then sending stops and the answer is still read: the connection is *deaf*.
+//! A server may respond and close during an upload, for example if its disk is full. The connection
+//! is then called *deaf*: sending stops, but the response is still read.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -18,17 +17,17 @@ use ureq::{Error, Timeout};
 
 use crate::os;
 
-/// What became of the request in flight.
+/// The state of the request in flight.
 #[derive(Debug, Default)]
 pub(super) struct Wire {
-    /// Whom the request is for; a proxy on the way there is somebody else.
+    /// The destination server, as opposed to a proxy.
     target: Mutex<Option<Authority>>,
     has_sent: AtomicBool,
     is_deaf: AtomicBool,
 }
 
 impl Wire {
-    /// A new request begins.
+    /// Resets the state for a new request.
     pub(super) fn begin(&self, target: Option<&Authority>) {
         *os::lock(&self.target) = target.cloned();
         self.has_sent.store(false, Ordering::Relaxed);
@@ -40,7 +39,7 @@ impl Wire {
         self.has_sent.load(Ordering::Relaxed)
     }
 
-    /// Whether the server no longer listens.
+    /// Whether the server closed the connection during sending.
     pub(super) fn is_deaf(&self) -> bool {
         self.is_deaf.load(Ordering::Relaxed)
     }
@@ -69,13 +68,13 @@ impl<In: Transport> Connector<In> for Watch {
     }
 }
 
-/// A connection that tells what was sent by it.
+/// A connection that records its writes in a `Wire`.
 #[derive(Debug)]
 pub(super) struct Watched<T> {
     inner: T,
-    /// `None` where it only leads to a proxy.
+    /// `None` for a connection to a proxy.
     wire: Option<Arc<Wire>>,
-    /// What has come was shown again since the last byte was sent.
+    /// Whether buffered input was offered to ureq again since the last write.
     is_shown: bool,
 }
 
@@ -103,14 +102,13 @@ impl<T: Transport> Transport for Watched<T> {
     }
 
     fn await_input(&mut self, mut timeout: NextTimeout) -> Result<bool, Error> {
-        // ureq looks at a refusal while it waits for `100 Continue`, and then would wait for more
-        // of it, in vain where the server leaves the connection open.
+        // ureq peeks at an error response while waiting for `100 Continue`. It would then wait for
+        // more input and hang if the server keeps the connection open.
         if !self.is_shown && !self.inner.buffers().input().is_empty() {
             self.is_shown = true;
             return Ok(true);
         }
-        // The server may work before it answers; only then does silence say that something is
-        // wrong.
+        // The idle timeout does not apply while the server prepares its response.
         if timeout.reason == Timeout::RecvResponse {
             timeout.per_read = None;
         }

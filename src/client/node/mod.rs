@@ -1,12 +1,12 @@
-//! Questions and orders to nodes.
+//! Commands that inspect and manage nodes.
 //!
-//! | file   | is for                                   |
-//! |--------|------------------------------------------|
-//! | status | status: what a node knows about itself   |
-//! | nodes  | nodes and leader: who is in the cluster  |
-//! | ready  | ready: whether a node can do its work    |
-//! | orders | remove, stepdown, snapshot               |
-//! | rot    | scrub, repair                            |
+//! | file   | commands                   |
+//! |--------|----------------------------|
+//! | status | status                     |
+//! | nodes  | nodes, leader              |
+//! | ready  | ready                      |
+//! | orders | remove, stepdown, snapshot |
+//! | rot    | scrub, repair              |
 
 mod nodes;
 mod orders;
@@ -25,7 +25,7 @@ use serde_json::Value;
 use super::connection::{Answer, Client};
 use super::failure::Failure;
 
-/// Asks for JSON.
+/// Sends a GET request and parses the JSON response.
 fn fetch(client: &mut Client, target: &str) -> Result<Value, Failure> {
     read(client.get(target)?.successful()?)
 }
@@ -34,7 +34,7 @@ fn read(answer: Answer) -> Result<Value, Failure> {
     serde_json::from_slice(&answer.bytes()?).map_err(|_| Failure::not_of_this_api())
 }
 
-/// Text as it is, everything else as JSON on one line.
+/// Returns a string unquoted, and any other value as compact JSON.
 fn raw(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -1,4 +1,4 @@
-//! `nodes` and `leader`: who is in the cluster.
+//! `nodes` and `leader` list the cluster's members.
 
 use std::io::Write;
 
@@ -101,7 +101,7 @@ fn row(node: &Value) -> [String; 7] {
     ]
 }
 
-/// What is missing or empty shows as a dash, so that every line has as many words.
+/// Shows a missing or empty value as a dash, so that all lines have the same number of words.
 fn raw_or_dash(value: &Value) -> String {
     match raw(value) {
         text if value.is_null() || text.is_empty() => "-".to_owned(),

@@ -1,4 +1,4 @@
-//! `remove`, `stepdown`, `snapshot`: what a node is told to do.
+//! The `remove`, `stepdown` and `snapshot` commands.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -10,14 +10,13 @@ use crate::client::Session;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 
-/// Asks who there is; nodes that are down are not waited for.
+/// Lists the members, with a short timeout for nodes that are down.
 const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";
 
-/// Longest time until a follower hears of a new leader: an election and a heartbeat take a second
-/// or two.
+/// Timeout for a follower to learn of a new leader, which normally takes a second or two.
 const HEARD_MAX: Duration = Duration::from_secs(10);
 
-/// Time between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
@@ -25,17 +24,17 @@ pub(in crate::client) struct Remove {
     /// The node's id, as `quorlite nodes --all` shows it
     #[arg(value_name = "NODE_ID")]
     id: String,
-    /// Also when too few of the others answer to go on without it
+    /// Remove it even if too few of the other nodes are reachable for a quorum
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Stepdown {
-    /// The node that is to lead [default: any]
+    /// The new leader [default: any]
     #[arg(value_name = "NODE_ID")]
     id: Option<String>,
-    /// End when another node leads
+    /// Wait until another node is the leader
     #[arg(long)]
     wait: bool,
 }
@@ -49,14 +48,14 @@ pub(in crate::client) struct Snapshot {
 
 impl Remove {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        // Servers answer that a node they never had is gone now. A misspelt id is an error here.
+        // Servers report success for an unknown id, so catch typos here.
         match fetch(&mut session.client, MEMBERS) {
             Ok(members) if !has_member(&members, &self.id) => {
                 let text =
                     format!("the cluster has no node {} (see quorlite nodes --all)", self.id);
                 return Err(Failure::refused(text));
             }
-            // Who may remove need not be allowed to look.
+            // A user may have permission to remove nodes but not to list them.
             Err(failure) if failure.status != Status::Unauthorised => return Err(failure),
             Ok(_) | Err(_) => {}
         }
@@ -77,7 +76,7 @@ impl Stepdown {
         }
     }
 
-    /// Looks until the node in use knows of the new leader: it may hear of it later than others.
+    /// Polls until the current node knows the new leader. It may learn later than other nodes.
     fn wait_for_other(&self, session: &mut Session, before: &str) -> Result<(), Failure> {
         let began = Instant::now();
         let time = session.client.settings().timeout.min(HEARD_MAX);
@@ -93,7 +92,8 @@ impl Stepdown {
                 Err(failure) => return Err(failure),
             }
             if began.elapsed() >= time {
-                let text = "it was taken, but nobody else leads yet (see quorlite leader)";
+                let text =
+                    "the stepdown was accepted, but nobody else leads yet (see quorlite leader)";
                 return Err(Failure::new(Status::NotReady, text));
             }
             sleep(LOOK_EVERY);
@@ -101,7 +101,7 @@ impl Stepdown {
     }
 }
 
-/// Who leads; `None` when this user may not know.
+/// Returns the leader's id, or `None` if the user lacks the permission.
 fn leader(session: &mut Session) -> Result<Option<String>, Failure> {
     match fetch(&mut session.client, "leader") {
         Ok(leader) => {

@@ -1,4 +1,4 @@
-//! `ready`: whether a node can do its work, now or before long.
+//! `ready` checks or waits for a node's readiness.
 
 use std::io::Write as _;
 use std::thread::sleep;
@@ -10,16 +10,16 @@ use crate::client::failure::{Failure, Status};
 use crate::client::values::read_duration;
 use crate::duration;
 
-/// Time between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Longest time for one look, however long may be waited: a node may be stopped, and started anew.
+/// Timeout of one poll, regardless of `--wait`. A stuck node may be restarted meanwhile.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
-/// How a node's report begins when it is ready.
+/// The start of a successful `/readyz` response.
 const NODE_OK: &[u8] = b"[+]node ok";
 
-/// What stands below the options in the help text.
+/// Help text below the options.
 const EXAMPLE: &str = "\
 Exits with 0 when it is ready, with 4 when it is not, with 3 when it cannot be reached.
 
@@ -28,13 +28,13 @@ Example: quorlite ready --wait 1m && quorlite execute ...";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLE)]
 pub(in crate::client) struct Ready {
-    /// Look again until it is ready or so much time has passed
+    /// Wait up to this long for the node to become ready
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     wait: Option<Duration>,
-    /// Do not ask whether there is a leader
+    /// Do not require a leader
     #[arg(long, conflicts_with = "sync")]
     noleader: bool,
-    /// The node must also have what the leader has
+    /// Also require that the node has caught up with the leader
     #[arg(long)]
     sync: bool,
 }
@@ -65,9 +65,9 @@ impl Ready {
         asked
     }
 
-    /// Looks once; the failure's sentence is the check that failed.
+    /// Polls once. The error message names the failed check.
     fn ask(&self, session: &mut Session, left: Option<Duration>) -> Result<(), Failure> {
-        // A last look shorter than this could not be answered by anybody.
+        // Give the last poll enough time for a response.
         let left = left.map_or(Duration::MAX, |left| left.max(LOOK_EVERY));
         let time = left.min(session.client.settings().timeout).min(TIME_MAX);
         let mut target = "readyz?".to_owned();

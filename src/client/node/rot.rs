@@ -1,6 +1,6 @@
-//! `scrub` and `repair`: a node's database read and compared, or exchanged for the leader's.
+//! `scrub` checks a node's database for damage. `repair` replaces it with the leader's.
 //!
-//! Both may take hours, so the node is told to begin, and looked at until it is done.
+//! Both may take hours, so the client starts the operation and then polls.
 
 use std::io::Write as _;
 use std::thread::sleep;
@@ -13,10 +13,10 @@ use crate::client::Session;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 
-/// Where a node says what it knows of scrubs.
+/// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
 
-/// Time between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
@@ -102,7 +102,7 @@ fn begin(session: &mut Session, target: &str) -> Result<(), Failure> {
     session.client.send(call)?.successful().map(drop)
 }
 
-/// A database that is damaged is a failure for scripts.
+/// Fails if the database is damaged, so that scripts notice.
 fn damage(state: &Value) -> Result<(), Failure> {
     let damage = state["damage"].as_str();
     damage.map_or(Ok(()), |what| {
@@ -110,7 +110,7 @@ fn damage(state: &Value) -> Result<(), Failure> {
     })
 }
 
-/// Nodes that differ without a majority are a failure, too: nobody knows which one is right.
+/// Fails if the nodes' databases differ. Without a majority, the correct one is unknown.
 fn others(comparison: &Value) -> Result<(), Failure> {
     let names = comparison["nodes"].as_array().into_iter().flatten().map(text);
     let names = names.collect::<Vec<_>>().join(", ");
@@ -124,9 +124,7 @@ fn others(comparison: &Value) -> Result<(), Failure> {
         )),
         "differ" => Err(Failure::new(
             Status::NotReady,
-            format!(
-                "this node holds what the majority does, but not so {names}: run quorlite repair there"
-            ),
+            format!("this node matches the majority, unlike {names}: run quorlite repair there"),
         )),
         _ => Ok(()),
     }

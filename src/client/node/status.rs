@@ -1,4 +1,4 @@
-//! `status`: what a node knows about itself, or single values of it.
+//! `status` prints a node's status or selected values from it.
 
 use std::io::Write;
 
@@ -8,7 +8,7 @@ use super::{fetch, raw};
 use crate::client::Session;
 use crate::client::failure::Failure;
 
-/// What stands below the options in the help text.
+/// Help text below the options.
 const EXAMPLE: &str = "\
 Example: quorlite status store.raft.state store.raft.applied_index";
 
@@ -55,7 +55,7 @@ impl Status {
     }
 }
 
-/// The value at a path of names and, in arrays, of numbers from 0. Names may hold dots.
+/// Looks up a dotted path of keys and zero-based array indexes. Keys may contain dots.
 fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     let inner = |name: &str| match value {
         Value::Object(fields) => fields.get(name),

@@ -1,4 +1,4 @@
-//! One value of a row: what it is, and how it reads as text.
+//! Decodes one value of a row and formats it as text.
 
 use std::borrow::Cow;
 
@@ -9,11 +9,11 @@ use serde_json::value::RawValue;
 pub(super) enum Cell<'a> {
     Null,
     Boolean(bool),
-    /// With every digit that came.
+    /// The exact digits from the response.
     Number(&'a str),
     Text(Cow<'a, str>),
     Blob(Vec<u8>),
-    /// No value of this API; shown as it came.
+    /// Unexpected JSON, printed unchanged.
     Other(&'a str),
 }
 
@@ -35,7 +35,7 @@ impl<'a> Cell<'a> {
         }
     }
 
-    /// As people read it; `null` stands for NULL.
+    /// Formats the value, using `null` for NULL.
     pub(super) fn text(self, null: &'a str) -> Cow<'a, str> {
         match self {
             Cell::Null => null.into(),

@@ -1,7 +1,7 @@
-//! Rows as INSERT statements.
+//! Writes rows as INSERT statements.
 //!
-//! The literals are those of a dump, so they read the same in `sqlite3` and here. Whether 1 is a
-//! real number is known only in a column of such a type; `dump` is exact.
+//! Literals are written as in a dump, so `sqlite3` reads them the same way. JSON does not
+//! distinguish 1 from 1.0, so the column type decides. Only `dump` is exact.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -43,8 +43,7 @@ fn head(style: &Style, rows: &Rows<'_>) -> Vec<u8> {
     head
 }
 
-/// Whether a column of this declared type holds all its numbers as real ones (SQLite:
-/// datatype3.html, section 3.1).
+/// Whether a declared type has REAL affinity (SQLite: datatype3.html, section 3.1).
 fn is_real(kind: &str) -> bool {
     let has = |words: &[&str]| words.iter().any(|word| kind.contains(word));
     has(&["real", "floa", "doub"]) && !has(&["int", "char", "clob", "text", "blob"])
@@ -57,7 +56,7 @@ fn push(out: &mut Vec<u8>, cell: Cell<'_>, is_real: bool) {
         Cell::Number(digits) => {
             out.extend_from_slice(digits.as_bytes());
             let is_whole = !digits.contains(['.', 'e', 'E']);
-            // A whole number beyond 64 bits can only be a real one, and so can -0.
+            // Whole numbers beyond 64 bits and -0 must be REAL.
             if is_whole && (is_real || digits == "-0" || digits.parse::<i64>().is_err()) {
                 out.extend_from_slice(b".0");
             }

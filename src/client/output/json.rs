@@ -1,8 +1,7 @@
-//! Rows as JSON objects.
+//! Writes rows as JSON objects.
 //!
-//! An object can have a name once. Where columns share one, the later get `:1`, `:2` and so on
-//! behind it, as SQLite itself names them in a table, so that no value is lost. (rqlite's shell
-//! keeps the last only, and so does what is written as it writes.)
+//! Duplicate column names get the suffixes `:1`, `:2` and so on, as in SQLite, so no value is lost.
+//! The rqlite-compatible format keeps only the last duplicate.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -12,7 +11,7 @@ use serde_json::value::RawValue;
 use super::cell::Cell;
 use crate::client::results::Rows;
 
-/// `[{"a":1,"b":2},` with a row a line.
+/// Writes an array of objects, one per line.
 pub(super) fn write_array(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     let keys = keys(&rows.columns);
     output.write_all(b"[")?;
@@ -23,7 +22,7 @@ pub(super) fn write_array(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result
     output.write_all(b"]\n")
 }
 
-/// `{"a":1,"b":2}`, a row a line.
+/// Writes one object per line.
 pub(super) fn write_lines(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     let keys = keys(&rows.columns);
     for row in &rows.values {
@@ -47,7 +46,7 @@ fn write_object(output: &mut dyn Write, keys: &[String], row: &[&RawValue]) -> i
     output.write_all(b"}")
 }
 
-/// The names as JSON strings, each one of its own.
+/// Returns the column names as unique JSON strings.
 fn keys(columns: &[String]) -> Vec<String> {
     let mut taken: BTreeSet<String> = BTreeSet::new();
     let mut own = |name: &String| {
@@ -63,11 +62,11 @@ fn keys(columns: &[String]) -> Vec<String> {
     columns.iter().map(&mut own).collect()
 }
 
-/// What rqlite's shell writes, by Go's `json.MarshalIndent` of a map: sorted keys, two blanks a
-/// level, `<`, `>` and `&` escaped.
+/// Matches rqlite's shell, which uses Go's `json.MarshalIndent`: sorted keys, two-space indent, and
+/// `<`, `>` and `&` escaped.
 pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     let mut places: Vec<usize> = (0..rows.columns.len()).collect();
-    // Stable, so that the last of several with one name comes last.
+    // The stable sort keeps duplicate names in order.
     places.sort_by(|a, b| rows.columns[*a].cmp(&rows.columns[*b]));
     let is_last = |at: &usize| {
         let next = places.get(at + 1);

@@ -1,15 +1,13 @@
-//! Rows as text, in eight formats.
+//! Writes rows in eight formats. Output is streamed and needs no extra memory per row.
 //!
-//! | file      | is for                                                                     |
-//! |-----------|----------------------------------------------------------------------------|
-//! | cell      | one value: what it is and how it reads as text                             |
-//! | table     | aligned columns                                                            |
-//! | separated | csv, tsv and list                                                          |
-//! | json      | json and jsonl                                                             |
-//! | line      | a line for each value                                                      |
-//! | insert    | SQL statements                                                             |
-//!
-//! Each writes as it goes: beside the rows themselves nothing grows with their number.
+//! | file      | purpose            |
+//! |-----------|--------------------|
+//! | cell      | decodes one value  |
+//! | table     | aligned columns    |
+//! | separated | csv, tsv and list  |
+//! | json      | json and jsonl     |
+//! | line      | one line per value |
+//! | insert    | SQL statements     |
 
 mod cell;
 mod insert;
@@ -31,9 +29,9 @@ pub(super) enum Format {
     Csv,
     /// Separated by tabs; tabs, line ends and backslashes escaped, NULL is \N
     Tsv,
-    /// An array of objects; a second column of the same name gets :1 behind it
+    /// An array of objects; a duplicate column name gets the suffix :1
     Json,
-    /// The same objects, one a line
+    /// One JSON object per line
     Jsonl,
     /// A line for each value
     Line,
@@ -43,35 +41,33 @@ pub(super) enum Format {
     Insert,
 }
 
-/// What can be said about a format.
+/// An output format and its options.
 #[derive(Clone, Debug)]
 pub(super) struct Style {
     pub(super) format: Format,
-    /// Names of the columns in front; `None` is the format's own habit. Objects and lines always
-    /// have names.
+    /// Whether to print column names. `None` is the format's default. JSON and `line` always do.
     pub(super) headers: Option<bool>,
-    /// What stands for NULL; `None` is the format's own. JSON and SQL have a word for it.
+    /// The text for NULL. `None` is the format's default. JSON and SQL ignore it.
     pub(super) null: Option<String>,
     /// The table that INSERT statements name.
     pub(super) table: String,
-    /// Whether text that a spreadsheet would take for a formula gets a sign that keeps it text.
+    /// Whether to put `'` before text that a spreadsheet would run as a formula.
     pub(super) has_no_formulas: bool,
     /// Exactly as rqlite's shell writes it: JSON with sorted keys and escaped HTML.
     pub(super) is_rqlite: bool,
-    /// Whether a terminal shows the rows at once.
+    /// Whether the output is a terminal.
     pub(super) is_terminal: bool,
     /// Whether headers may be coloured.
     pub(super) has_colours: bool,
 }
 
 impl Format {
-    /// Whether blobs must be asked for as arrays of bytes, which no text looks like.
+    /// Whether to request blobs as byte arrays, to distinguish them from text.
     pub(super) fn needs_blob_array(self) -> bool {
         self == Format::Insert
     }
 
-    /// Whether values are taken from it to be imported or compared, so that dates and booleans must be as
-    /// they are stored.
+    /// Whether to request dates and booleans as stored, for later import or comparison.
     pub(super) fn needs_stored(self) -> bool {
         matches!(self, Format::Csv | Format::Tsv | Format::Insert | Format::List | Format::Line)
     }

@@ -14,7 +14,7 @@ use super::Style;
 use super::cell::Cell;
 use crate::client::results::Rows;
 
-/// Spreadsheets compute what begins with one of these.
+/// Spreadsheets treat text that starts with one of these as a formula.
 const FORMULA_SIGNS: [char; 7] = ['=', '+', '-', '@', '\t', '\r', '\n'];
 
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
@@ -26,7 +26,7 @@ pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
             || text == "\\N" // NULL in the files of others.
             || text.contains([',', '"', '\n', '\r'])
     };
-    // Readers look for the separator in the names, and cut blanks off.
+    // Readers detect the separator from the header and trim its spaces.
     let name_needs_quotes = |name: &str| {
         let has_blank = name.starts_with(' ') || name.ends_with(' ');
         needs_quotes(name) || has_blank || name.contains([';', '\t', '|'])
@@ -49,7 +49,7 @@ pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
     write_values(output, rows, b",", field)
 }
 
-/// Writes what rqlite's shell writes.
+/// Writes CSV exactly as rqlite's shell does.
 pub(super) fn write_as_go(
     output: &mut dyn Write,
     style: &Style,

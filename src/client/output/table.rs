@@ -1,7 +1,7 @@
-//! Aligned columns, with a border after the header and after every row.
+//! Writes aligned columns, with a border after the header and after every row.
 //!
-//! rqlite's shell writes values raw, so a line end breaks its table; here, unless its very bytes
-//! are asked for, control characters show as escapes and each row stays one line.
+//! Control characters are escaped so that each row stays on one line. The rqlite-compatible style
+//! leaves newlines raw, as rqlite's shell does.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use super::cell::Cell;
 use crate::client::results::Rows;
 use crate::client::screen;
 
-/// Written again and again where many of them are needed.
+/// Padding, written in chunks.
 const BLANKS: &[u8] = &[b' '; 64];
 const DASHES: &[u8] = &[b'-'; 64];
 
@@ -56,17 +56,17 @@ fn widths(style: &Style, rows: &Rows<'_>, has_header: bool) -> Vec<usize> {
     widths
 }
 
-/// What is printed of a text.
+/// Escapes a value as the style requires.
 fn shown<'t>(style: &Style, text: Cow<'t, str>) -> Cow<'t, str> {
     match (style.is_rqlite, style.is_terminal) {
         (true, false) => text,
-        // As the terminal will show it, so that the columns are aligned.
+        // Escape as `Screen` would, so that the widths are right.
         (true, true) => screen::escaped(text, screen::is_order),
         (false, _) => screen::escaped(text, char::is_control),
     }
 }
 
-/// Cells that a text takes on a terminal; control characters take none.
+/// Returns the display width. Control characters count as zero.
 fn cells(text: &str) -> usize {
     text.split(char::is_control).map(str::width).sum()
 }

@@ -1,10 +1,10 @@
-//! How what a file holds differs from what is live.
+//! Compares a file's schema and row counts with the live database.
 
 use std::collections::BTreeMap;
 
 use crate::db::inventory::Element;
 
-/// One element of a schema, on either side.
+/// One schema object in the file and in the live database.
 #[derive(Debug, PartialEq)]
 pub(super) struct Pair<'a> {
     pub(super) kind: &'a str,

@@ -1,4 +1,4 @@
-//! What a file is, and how it differs from what is live: for a person, and as JSON.
+//! Formats the report of `restore --dry-run` as text or JSON.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -14,21 +14,20 @@ use crate::client::sidecar::{Sidecar, stamp};
 use crate::db::inventory::Element;
 use crate::db::upload::Kind;
 
-/// Where the values of a description begin.
 const LABEL_WIDTH: usize = 16;
 
-/// All that is known of a file that was checked.
+/// The report on a verified file.
 pub(super) struct Description<'a> {
     pub(super) name: &'a str,
     pub(super) found: &'a Found,
     pub(super) elements: &'a [Element],
     pub(super) sidecar: Option<&'a Sidecar>,
-    /// When the file was written to last; `None` of a stream.
+    /// The file's modification time. `None` for a stream.
     pub(super) modified: Option<String>,
     pub(super) live: Option<&'a Live>,
 }
 
-/// When a file was written to last, as sidecars have times.
+/// Returns a file's modification time in the sidecar's format.
 pub(super) fn modified(path: &Path) -> Option<String> {
     let modified = path.metadata().ok()?.modified().ok()?;
     let seconds = i64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok()?;
@@ -36,7 +35,7 @@ pub(super) fn modified(path: &Path) -> Option<String> {
 }
 
 impl Description<'_> {
-    /// For a person to read.
+    /// Writes the report as text.
     pub(super) fn write(&self, output: &mut dyn Write) -> io::Result<()> {
         let form = &self.found.form;
         let is_database = self.found.kind == Kind::Database;
@@ -119,7 +118,7 @@ impl Description<'_> {
         Ok(())
     }
 
-    /// One object that says the same.
+    /// Returns the report as JSON.
     pub(super) fn json(&self) -> Value {
         let form = &self.found.form;
         let is_database = self.found.kind == Kind::Database;
@@ -193,7 +192,7 @@ impl Description<'_> {
         checks
     }
 
-    /// The first table that SQL text cannot simply make, where it finds all of its tables live.
+    /// Returns the first table of an SQL file if all its tables exist in the live database.
     fn obstacle(&self) -> Option<&str> {
         let live = self.live.filter(|_| self.found.kind == Kind::Script)?;
         let tables: Vec<Pair<'_>> = pairs(self.elements, &live.elements)
@@ -205,7 +204,7 @@ impl Description<'_> {
         is_all.then_some(first.name.as_str())
     }
 
-    /// Each with its kind, its name and what it is.
+    /// Returns one JSON object per difference.
     fn differences(&self) -> Vec<Value> {
         let Some(live) = self.live else { return Vec::new() };
         let of = |pair: &Pair<'_>| {

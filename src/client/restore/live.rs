@@ -1,6 +1,6 @@
-//! What the server holds now: its schema, its rows, and at which index.
+//! Fetches the server's schema, row counts and Raft index.
 //!
-//! The counts come in one request, so that they are those of one moment or nearly so.
+//! All tables are counted in one request, so the counts are from nearly the same moment.
 
 use serde_json::json;
 
@@ -9,22 +9,19 @@ use crate::client::failure::Failure;
 use crate::client::results::{Outcome, Results, Rows};
 use crate::db::inventory::{Element, SCHEMA_SQL, count_sql};
 
-/// What is live.
+/// A summary of the live database.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Live {
     /// `host:port` of the node that was asked.
     pub(super) node: String,
-    /// Of the last entry that is in a backup taken now; `None` from servers that do not tell.
+    /// The index that a backup taken now would have, if the server reports it.
     pub(super) raft_index: Option<u64>,
     pub(super) user_version: i64,
     pub(super) application_id: i64,
     pub(super) elements: Vec<Element>,
 }
 
-/// Asks the server.
-///
-/// # Errors
-/// The usual ones of a query.
+/// Fetches the summary from the server.
 pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
     let raft_index = index(client);
     let statements = [SCHEMA_SQL, "PRAGMA user_version", "PRAGMA application_id"];
@@ -45,27 +42,26 @@ pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
 }
 
 impl Live {
-    /// Its tables and all their rows.
     pub(super) fn totals(&self) -> (usize, u64) {
         totals(&self.elements)
     }
 }
 
-/// How many tables there are, and rows in all of them.
+/// Returns the number of tables and their total row count.
 pub(super) fn totals(elements: &[Element]) -> (usize, u64) {
     let tables = elements.iter().filter(|element| element.kind == "table");
     let rows = elements.iter().filter_map(|element| element.rows);
-    // What a server says of them need not be true.
+    // Counts from a server are untrusted and could overflow.
     (tables.count(), rows.fold(0, u64::saturating_add))
 }
 
-/// Tables and rows in words.
+/// Formats totals as `2 tables, 1 row`.
 pub(super) fn sizes((tables, rows): (usize, u64)) -> String {
     let ending = |is_one: bool| if is_one { "" } else { "s" };
     format!("{tables} table{}, {rows} row{}", ending(tables == 1), ending(rows == 1))
 }
 
-/// What a backup would say; without the permission to take one it is not known.
+/// Reads the Raft index with `HEAD /db/backup`. Needs the backup permission.
 fn index(client: &mut Client) -> Option<u64> {
     let call = Call {
         method: "HEAD",
@@ -95,7 +91,7 @@ fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
     let answer = query(client, &statements)?;
     let counted = Results::parse(&answer)?;
     for (table, outcome) in tables.into_iter().zip(&counted.results) {
-        // A virtual table may not be readable; it is one all the same.
+        // An unreadable virtual table is listed without a count.
         let found = rows(Some(outcome)).ok().and_then(number);
         table.rows = found.and_then(|rows| u64::try_from(rows).ok());
     }

@@ -1,15 +1,14 @@
-//! Files into the database.
+//! The `restore` and `boot` commands.
 //!
-//! A file is looked at before anything is sent: by the server's own checks, and against the
-//! sidecar that `backup` wrote beside it. What cannot be right is not sent.
+//! Before a file is sent, it must pass the server's checks locally and match its sidecar, if any.
 //!
-//! | file     | is for                                                        |
-//! |----------|---------------------------------------------------------------|
-//! | source   | a file, or a stream that can be read only once                |
-//! | upload   | sending it, and what the answer says                          |
-//! | live     | what the server holds                                         |
-//! | compare  | how that differs                                              |
-//! | describe | all of it in words                                            |
+//! | file     | purpose                                   |
+//! |----------|-------------------------------------------|
+//! | source   | the input file or stream                  |
+//! | upload   | sends it and interprets the response      |
+//! | live     | summarises the live database              |
+//! | compare  | compares the file with the live database  |
+//! | describe | the `--dry-run` report                    |
 
 mod compare;
 mod describe;
@@ -38,41 +37,41 @@ use upload::Sent;
 pub(super) use source::Source;
 pub(super) use upload::transfer;
 
-/// What `restore --help` ends with.
+/// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
 A SQLite file replaces the database of the whole cluster; SQL text is run in it, which adds to what
 is there. All of it is done or nothing. Either may be packed with gzip.
 
 The file is checked before anything is sent, every page or statement of it, and against the sidecar
-FILE.json of a backup; then the server checks it too. A file that is no good changes nothing.
+FILE.json of a backup; then the server checks it too. An invalid file changes nothing.
 
 On a terminal restore asks before it goes on; in a script, where standard input is no terminal, and
 of FILE - it does not.";
 
-/// What `boot --help` ends with.
+/// Help text below the options of `boot`.
 const BOOT_HELP: &str = "\
 This is for a node that is alone, where it is the fastest way to load a large file; restore does the
 same on a cluster. The file is checked first as by restore, and on a terminal boot asks before it
 goes on.";
 
-/// The database, or SQL text, from a file.
+/// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
 pub(super) struct Restore {
     /// The file; `-` is standard input, which only the server checks
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Only say what the file is and how it differs from what is live; change nothing
+    /// Describe the file and how it differs from the live database; change nothing
     #[arg(long, conflicts_with_all = ["no_verify", "yes"])]
     dry_run: bool,
-    /// With --dry-run, do not ask the server what is live
+    /// With --dry-run: do not contact the server
     #[arg(long, requires = "dry_run")]
     offline: bool,
     #[command(flatten)]
     common: Common,
 }
 
-/// The database of a node that is alone, from a file.
+/// Replaces the database of a single node with a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BOOT_HELP)]
 pub(super) struct Boot {
@@ -83,13 +82,13 @@ pub(super) struct Boot {
     common: Common,
 }
 
-/// What both take.
+/// Options shared by restore and boot.
 #[derive(Debug, clap::Args)]
 struct Common {
-    /// Send the file unseen; the server checks it all the same
+    /// Skip the local check; the server still checks the file
     #[arg(long)]
     no_verify: bool,
-    /// Do not ask on a terminal whether to go on
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
     /// Print the result as JSON
@@ -97,19 +96,19 @@ struct Common {
     json: bool,
 }
 
-/// How a source gets into the database.
+/// The upload endpoint and the verb for the summary.
 struct Way {
     target: &'static str,
     verb: &'static str,
 }
 
-/// What was done.
+/// A finished upload.
 struct Done {
     way: Way,
     bytes: u64,
-    /// What the text changed, as JSON; null for a database.
+    /// The changes made by SQL text, as JSON. Null for a database.
     written: Value,
-    /// What the check found.
+    /// The file type, if the file was verified locally.
     kind: Option<Kind>,
     started: Instant,
 }
@@ -195,7 +194,7 @@ impl Boot {
 }
 
 impl Common {
-    /// Looks at a file; a stream can be read only once, so that only the server looks at it.
+    /// Verifies a file. A stream can be read only once, so only the server checks it.
     fn verify(&self, source: &Source, session: &Session) -> Result<Option<Found>, Failure> {
         let Source::File(kept) = source else { return Ok(None) };
         let path = kept.path();
@@ -207,8 +206,7 @@ impl Common {
         found.map(Some).map_err(hint)
     }
 
-    /// Asks the person whether to go on, where there is one. What was found is given up: its
-    /// scratch files are in nobody's way any more.
+    /// Asks for confirmation on a terminal. Drops `found`, which removes its scratch files.
     fn confirm(
         &self,
         source: &Source,
@@ -218,7 +216,7 @@ impl Common {
         if io::stdin().is_terminal() && !source.is_stdin() && !self.yes {
             if !io::stderr().is_terminal() {
                 let text = "nobody can be asked whether to go on, as standard error is no \
-                            terminal; --yes goes on unasked";
+                            terminal; --yes goes on without asking";
                 return Err(Failure::usage(text));
             }
             ask(source, found.as_ref(), session)?;
@@ -250,7 +248,7 @@ impl Common {
     }
 }
 
-/// Says what will be lost for what, and waits for a yes.
+/// Describes what will be replaced and waits for a yes.
 fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<(), Failure> {
     let sizes = |totals| format!(" ({})", live::sizes(totals));
     let live = live::ask(&mut session.client).map(|live| sizes(live.totals())).unwrap_or_default();
@@ -266,10 +264,10 @@ fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<
         Some(Kind::Database | Kind::Empty) => {
             format!("This replaces the database of {node}{live} by {name}{held}.")
         }
-        // Nothing but a look at it tells whether it is SQL text.
+        // An unverified file may be SQL or a database.
         None => format!("This puts {name} into the database of {node}{live}, or replaces it."),
     };
-    // Nobody is left to ask when it cannot be written; then there is no answer either.
+    // An error on stderr cannot be reported.
     write!(io::stderr(), "{} Go on? [y/N] ", screen::message(what)).ok();
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
@@ -280,7 +278,7 @@ fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<
     }
 }
 
-/// What SQL text has changed, as JSON.
+/// Parses the response and returns the changes made by SQL text.
 fn written(sent: Sent, source: &Source, kind: Option<Kind>) -> Result<Value, Failure> {
     let received = Received::of_success(sent.answer, Effect::Some);
     let received = received.map_err(|failure| upload::explain(failure, source))?;
@@ -306,10 +304,10 @@ fn written(sent: Sent, source: &Source, kind: Option<Kind>) -> Result<Value, Fai
     Ok(written)
 }
 
-/// Says what to do with SQL text that is no dump.
+/// Suggests `script` for SQL that fails on an empty database.
 fn hint(failure: Failure) -> Failure {
     let is_of_statement = failure.text.contains(" (statement ");
-    // What SQLite cannot read is wrong in every database.
+    // A syntax error fails on any database.
     let is_syntax = ["syntax error", "incomplete input", "unrecognized token"]
         .iter()
         .any(|what| failure.text.contains(what));
@@ -324,7 +322,7 @@ fn hint(failure: Failure) -> Failure {
     Failure::new(failure.status, text)
 }
 
-/// Copies a stream into a file of its own, to look at it.
+/// Copies a stream to a temporary file for inspection.
 fn spool(source: &Source) -> Result<Unfinished, Failure> {
     let (mut file, unfinished) = inspect::make_scratch(&inspect::scratch_folder())?;
     let unreadable =

@@ -1,4 +1,4 @@
-//! What is to be restored: a file, or a stream that can be read only once.
+//! The input of a restore: a file, or a stream that can be read only once.
 
 use std::cell::RefCell;
 use std::fs::{File, Metadata};
@@ -17,15 +17,15 @@ pub(in crate::client) enum Source {
     Stream(Stream),
 }
 
-/// A file as it was found: what is sent must be what was looked at before.
+/// A file and its identity, to ensure that the file sent is the file verified.
 pub(in crate::client) struct Kept {
     path: PathBuf,
-    /// Held open, so that no other file gets its number.
+    /// Held open so that the inode number is not reused.
     _file: File,
     mark: Mark,
 }
 
-/// What tells a file from another that has taken its name, and from itself written to.
+/// Metadata that changes if the file is replaced or modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     device: u64,
@@ -34,7 +34,7 @@ struct Mark {
     modified: (i64, i64),
 }
 
-/// A stream that may be begun anew as long as nothing was read from it.
+/// A stream that can be reopened until its first read.
 #[derive(Clone)]
 pub(in crate::client) struct Stream {
     name: String,
@@ -48,10 +48,7 @@ struct Shared {
 }
 
 impl Source {
-    /// What the command line names: `-` is standard input.
-    ///
-    /// # Errors
-    /// [`Status::LocalFile`](crate::client::failure::Status) for what cannot be opened.
+    /// Opens a command-line argument. `-` is standard input.
     pub(super) fn of(path: &Path) -> Result<Source, Failure> {
         if path == Path::new("-") {
             let stdin = Box::new(io::stdin());
@@ -61,7 +58,7 @@ impl Source {
         Source::at(path).map_err(unreadable)
     }
 
-    /// What is at this path.
+    /// Opens a path, without treating `-` specially.
     pub(in crate::client) fn at(path: &Path) -> io::Result<Source> {
         let file = File::open(path)?;
         let found = file.metadata()?;
@@ -76,7 +73,7 @@ impl Source {
         Ok(Source::Stream(Stream::new(name, false, Box::new(file))))
     }
 
-    /// What its user calls it.
+    /// The name used in messages.
     pub(in crate::client) fn name(&self) -> String {
         match self {
             Source::File(kept) => kept.path.display().to_string(),
@@ -84,7 +81,6 @@ impl Source {
         }
     }
 
-    /// Whether it is what a person's answers come from.
     pub(super) fn is_stdin(&self) -> bool {
         match self {
             Source::File(_) => false,
@@ -92,7 +88,7 @@ impl Source {
         }
     }
 
-    /// Its first bytes, which still belong to it: as many, or all of a shorter one.
+    /// Returns up to `count` leading bytes without consuming them.
     pub(in crate::client) fn start(&self, count: u64) -> io::Result<Vec<u8>> {
         let mut start = Vec::new();
         match self {
@@ -109,10 +105,8 @@ impl Source {
         Ok(start)
     }
 
-    /// Begins to read it; gives its length where that is known, and no more bytes than that.
-    ///
-    /// # Errors
-    /// The system's; also when it is another file than it was, or a stream begun already.
+    /// Returns a reader and its length, if known. The reader stops at that length. Fails if the
+    /// file has changed or the stream was already read.
     pub(super) fn open(&self) -> io::Result<Opened> {
         match self {
             Source::File(kept) => {
@@ -182,7 +176,7 @@ mod tests {
         let source = Source::of(&path).unwrap();
         assert_eq!(source.start(2).unwrap(), b"fi");
         let (mut reader, length) = source.open().unwrap();
-        // One that grows on its way has the length that was announced.
+        // A file that grows during the upload is cut at the announced length.
         fs::OpenOptions::new().append(true).open(&path).unwrap().write_all(b" and more").unwrap();
         assert_eq!(length, Some(5));
         assert_eq!(io::read_to_string(&mut reader).unwrap(), "first");

@@ -1,8 +1,7 @@
-//! The upload: sent as a stream, and what the answer says of it.
+//! Streams a file to the server and interprets the response.
 //!
-//! A file is sent once. Whether it was taken is known from the answer, and also when the upload
-//! broke off before its end: a server takes all of a file or nothing. Only when the answer to a
-//! whole upload is lost nobody knows, and that is what the failure says.
+//! A server applies a whole file or nothing, so a partial upload changes nothing. If the response
+//! to a complete upload is lost, the outcome is reported as unknown and the file is not resent.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
@@ -21,14 +20,11 @@ const WORK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// An upload that was answered.
 pub(in crate::client) struct Sent {
     pub(in crate::client) answer: Answer,
-    /// How many went by.
+    /// Bytes sent.
     pub(super) bytes: u64,
 }
 
-/// Sends a source to `target`, and sees to it that it was taken.
-///
-/// # Errors
-/// What kept it from being taken; see the status.
+/// Uploads `source` to `target` and fails on an error status.
 pub(super) fn send(
     client: &mut Client,
     target: &'static str,
@@ -37,7 +33,7 @@ pub(super) fn send(
 ) -> Result<Sent, Failure> {
     let sent = transfer(client, target, source, b"", terminal)?;
     let answer = judge(sent.answer).map_err(|failure| explain(failure, source))?;
-    // A server takes nothing for a text without statements; here it is a pipe that broke.
+    // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
         let text = format!("{}: it is empty, nothing was changed", source.name());
         return Err(Failure::new(Status::BadFile, text));
@@ -45,10 +41,7 @@ pub(super) fn send(
     Ok(Sent { answer, ..sent })
 }
 
-/// Sends a source to `target`, with `tail` behind it; the answer may be a refusal.
-///
-/// # Errors
-/// That it cannot be read, or why there is no answer.
+/// Uploads `source` followed by `tail`. The caller must check the response status.
 pub(in crate::client) fn transfer(
     client: &mut Client,
     target: &'static str,
@@ -83,7 +76,7 @@ pub(in crate::client) fn transfer(
         effect: Effect::Some,
         patience: Patience::Moving(WORK_MAX),
     });
-    // Whatever was answered to a part of it, that part was not taken.
+    // A partial upload was not applied, whatever the response says.
     if let Some(error) = broken.take() {
         let what = format!("cannot read {}, nothing was changed", source.name());
         return Err(Failure::local(what, &error));
@@ -119,7 +112,7 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
             (400 | 413 | 415 | 422, _) if failure.status == Status::Refused => {
                 Failure::new(Status::BadFile, failure.text)
             }
-            // What `/boot` says to the first bytes of a file, and on a cluster.
+            // `/boot` returns these for a very short file and on a cluster.
             (503, "EOF") => Failure::new(Status::BadFile, "the file is too short for a database"),
             (503, "not single-node") => {
                 Failure::refused("not single-node: on a cluster use \"quorlite restore\"")
@@ -129,14 +122,14 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
     })
 }
 
-/// A body on its way: how far it is shows, then that the server works.
+/// An upload body that shows a progress bar, then a spinner while the server works.
 struct Moving {
     reader: Box<dyn Read>,
     left: Option<u64>,
     terminal: Terminal,
     progress: Option<Progress>,
     waiting: Option<Waiting>,
-    /// Where its error goes: sending it does not tell whose it was.
+    /// Saves a local read error, to distinguish it from a network error.
     broken: Rc<RefCell<Option<io::Error>>>,
     bytes: Rc<Cell<u64>>,
 }
@@ -144,7 +137,6 @@ struct Moving {
 impl Read for Moving {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.reader.read(buffer).and_then(|count| match self.left {
-            // A file that has become shorter.
             Some(1..) if count == 0 && !buffer.is_empty() => {
                 Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has become shorter"))
             }

@@ -1,4 +1,4 @@
-//! The dot-commands: one table that finding, help and completion are read from.
+//! The table of dot-commands, used for lookup, help and completion.
 
 use std::io::Write as _;
 
@@ -8,18 +8,17 @@ use super::{Outcome, Shell, files, node, options, statement};
 pub(super) struct Command {
     /// In lower case, with its dot.
     pub(super) name: &'static str,
-    /// What may follow, as the help shows it: `[a|b]` are words to choose from, capitals stand
-    /// for something.
+    /// The argument syntax in the help. `[a|b]` is a choice and capitals are placeholders.
     pub(super) pattern: &'static str,
     phrase: &'static str,
-    /// Gets what follows the name, trimmed.
+    /// Receives the trimmed argument.
     pub(super) run: fn(&mut Shell<'_>, &str) -> Outcome,
 }
 
-/// Where the phrases begin in the help.
+/// The column where descriptions start in the help.
 const PHRASE_COLUMN: usize = 46;
 
-/// All of them, in alphabetical order.
+/// All dot-commands, in alphabetical order.
 #[rustfmt::skip]
 pub(super) const COMMANDS: [Command; 30] = [
     Command { name: ".backup", pattern: "FILE", phrase: "Copy the database into FILE, as a SQLite file", run: files::backup },
@@ -29,7 +28,7 @@ pub(super) const COMMANDS: [Command; 30] = [
     Command { name: ".consistency", pattern: "[none|weak|linearizable|strong]", phrase: "Show or set how fresh reads must be", run: options::consistency },
     Command { name: ".dump", pattern: "FILE [TABLE,...]", phrase: "Write the database, or some tables of it, into FILE as SQL text", run: files::dump },
     Command { name: ".exit", pattern: "", phrase: "Leave", run: leave },
-    Command { name: ".expvar", pattern: "", phrase: "Show what the node counts", run: node::expvar },
+    Command { name: ".expvar", pattern: "", phrase: "Show the node's counters", run: node::expvar },
     Command { name: ".extensions", pattern: "", phrase: "List the SQLite extensions that the node has loaded", run: node::extensions },
     Command { name: ".forcewrites", pattern: "[on|off]", phrase: "Send every statement as a write", run: options::forcewrites },
     Command { name: ".help", pattern: "", phrase: "Show this text", run: help },
@@ -45,17 +44,16 @@ pub(super) const COMMANDS: [Command; 30] = [
     Command { name: ".remove", pattern: "NODEID", phrase: "Remove a node from the cluster", run: node::remove },
     Command { name: ".restore", pattern: "FILE", phrase: "Load the SQLite file or the SQL text FILE", run: files::restore },
     Command { name: ".schema", pattern: "", phrase: "Show the CREATE statements of everything", run: statement::schema },
-    Command { name: ".show", pattern: "", phrase: "Show what is set", run: options::show },
+    Command { name: ".show", pattern: "", phrase: "Show the current settings", run: options::show },
     Command { name: ".snapshot", pattern: "[N]", phrase: "Have the node take a snapshot, and keep N entries of its log", run: node::snapshot },
-    Command { name: ".status", pattern: "", phrase: "Show what the node knows about itself", run: node::status },
+    Command { name: ".status", pattern: "", phrase: "Show the node's status", run: node::status },
     Command { name: ".stepdown", pattern: "[NODEID]", phrase: "Have the leader hand over, to NODEID if given", run: node::stepdown },
-    Command { name: ".sysdump", pattern: "FILE", phrase: "Write what all nodes know about themselves into FILE", run: node::sysdump },
+    Command { name: ".sysdump", pattern: "FILE", phrase: "Write the status of all nodes into FILE", run: node::sysdump },
     Command { name: ".tables", pattern: "", phrase: "List the tables", run: statement::tables },
     Command { name: ".timer", pattern: "[on|off]", phrase: "Show how long statements take", run: options::timer },
 ];
 
-/// The command that a trimmed line asks for, and what follows its name. What is none is SQL, also
-/// when it begins with a dot.
+/// Splits a trimmed line into command and argument. `None` means SQL, even with a leading dot.
 pub(super) fn find(line: &str) -> Option<(&'static Command, &str)> {
     let (name, argument) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let is_bare = ["quit", "exit"].iter().any(|word| line.eq_ignore_ascii_case(word));

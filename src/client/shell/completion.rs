@@ -1,4 +1,4 @@
-//! What TAB offers: dot-commands and their arguments, keywords, tables and columns.
+//! Tab completion of dot-commands, their arguments, keywords, tables and columns.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use super::options::MODES;
 use crate::db::dump::literal::quote_name;
 use crate::db::lexer::{Kind, Token, Tokens};
 
-/// Words of SQL that are worth typing less of.
+/// The SQL keywords offered for completion.
 const KEYWORDS: &str = "ABORT ADD AFTER ALL ALTER ALWAYS ANALYZE AND AS ASC AUTOINCREMENT BEFORE \
     BEGIN BETWEEN BY CASCADE CASE CAST CHECK COLLATE COLUMN COMMIT CONFLICT CONSTRAINT CREATE \
     CROSS CURRENT_DATE CURRENT_TIME CURRENT_TIMESTAMP DATABASE DEFAULT DEFERRABLE DEFERRED DELETE \
@@ -28,19 +28,18 @@ const KEYWORDS: &str = "ABORT ADD AFTER ALL ALTER ALWAYS ANALYZE AND AS ASC AUTO
     ROLLBACK ROW ROWID ROWS SELECT SET STRICT TABLE TEMP TEMPORARY THEN TO TRANSACTION TRIGGER \
     UNION UNIQUE UPDATE USING VACUUM VALUES VIEW VIRTUAL WHEN WHERE WINDOW WITH WITHOUT";
 
-/// Words that only a table follows.
+/// Keywords that are followed by a table name.
 const BEFORE_TABLES: [&str; 5] = ["FROM", "INTO", "JOIN", "TABLE", "UPDATE"];
 
-/// What the line editor asks.
+/// The `rustyline` helper.
 pub(super) struct Assistant {
     pub(super) names: RefCell<Names>,
     /// The lines of the statement before the one that is being typed.
     pub(super) before: String,
-    /// Whether nothing stands on the line that is being typed.
     pub(super) is_line_empty: Cell<bool>,
 }
 
-/// What may be typed, and where in the line it begins.
+/// The start offset in the line, and the candidates.
 type Offer = (usize, Vec<Pair>);
 
 impl Helper for Assistant {}
@@ -50,7 +49,7 @@ impl Validator for Assistant {}
 impl Hinter for Assistant {
     type Hint = String;
 
-    /// Gives none; being told of every key is what it is for.
+    /// Returns no hint. Serves as a per-keystroke hook to update `is_line_empty`.
     fn hint(&self, line: &str, _: usize, _: &Context<'_>) -> Option<String> {
         self.is_line_empty.set(line.is_empty());
         None
@@ -112,7 +111,7 @@ fn pair(word: String) -> Pair {
     Pair { display: word.trim_end().to_owned(), replacement: word }
 }
 
-/// Those of the words that begin with `prefix`, in whatever case.
+/// Returns the words that start with `prefix`, ignoring case.
 fn matching(prefix: &str, words: impl Iterator<Item = String>) -> Vec<Pair> {
     words.filter(|word| begins(word, prefix)).map(pair).collect()
 }
@@ -134,8 +133,8 @@ fn files(folder: &str) -> impl Iterator<Item = String> {
     named.collect::<BTreeSet<String>>().into_iter()
 }
 
-/// How many bytes before the cursor the offered words take the place of, and these words.
-/// `typed` is what stands before the cursor, `sql` all of the statement.
+/// Returns the number of bytes to replace before the cursor, and the candidates. `typed` is the
+/// text before the cursor and `sql` is the whole statement.
 fn complete_sql(typed: &str, sql: &str, columns: &Columns) -> (usize, Vec<String>) {
     let tokens: Vec<Token<'_>> = Tokens::of(typed).collect();
     let (before, prefix) = match tokens.split_last() {
@@ -168,7 +167,7 @@ fn complete_sql(typed: &str, sql: &str, columns: &Columns) -> (usize, Vec<String
     (prefix.len(), words.into_iter().filter(fits).collect())
 }
 
-/// Whether what is typed after this token goes on in a text, a quoted name or a comment.
+/// Whether the cursor is in a literal, a quoted name or a comment.
 fn is_inside(last: &Token<'_>) -> bool {
     match last.kind {
         Kind::Text | Kind::Quoted => true,
@@ -187,14 +186,14 @@ fn all(columns: &Columns) -> Vec<String> {
     columns.values().flatten().cloned().collect()
 }
 
-/// Keywords in the case that is being typed, and none before anything is.
+/// Returns the keywords in the case of `prefix`, or none if it is empty.
 fn keywords(prefix: &str) -> Vec<String> {
     let is_lower = prefix.chars().all(|letter| !letter.is_uppercase());
     let words = KEYWORDS.split_whitespace().filter(|_| !prefix.is_empty());
     words.map(|word| if is_lower { word.to_lowercase() } else { word.to_owned() }).collect()
 }
 
-/// A name as SQL takes it.
+/// Quotes a name if SQL requires it.
 fn quoted(name: &str) -> String {
     let is_bare = name.chars().all(|letter| letter.is_alphanumeric() || letter == '_')
         && !name.starts_with(|first: char| first.is_ascii_digit())

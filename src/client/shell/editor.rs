@@ -1,8 +1,8 @@
-//! A session on a terminal: lines are edited, remembered and completed.
+//! The terminal session, with line editing, history and completion.
 //!
-//! A statement goes on over lines while it lacks its end, and a DELETE or UPDATE of all rows until
-//! its semicolon: its WHERE may stand on the next line. An empty line sends it as it is; Ctrl-C
-//! drops it. On an empty first line Ctrl-C ends the session, as Ctrl-D does.
+//! An incomplete statement continues on the next line. A DELETE or UPDATE without WHERE waits for
+//! its semicolon, because the WHERE may follow. An empty line sends the statement and Ctrl-C
+//! discards it. Ctrl-C on an empty first line exits, like Ctrl-D.
 
 use std::cell::{Cell, RefCell};
 use std::io::Write as _;
@@ -22,12 +22,12 @@ use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::db::splitter::Splitter;
 
-/// What stands before every line of a statement but the first, right-aligned.
+/// The continuation prompt, right-aligned.
 const CONTINUED: &str = "...> ";
 
 type Lines = Editor<Assistant, MemHistory>;
 
-/// Reads and answers until the session ends.
+/// Reads and runs input until the session ends.
 pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
     interrupt::restore_terminal_at_end();
     let history = History::of_environment();
@@ -77,7 +77,7 @@ fn broken(error: &ReadlineError) -> Failure {
     Failure::new(Status::LocalFile, format!("cannot read from the terminal: {error}"))
 }
 
-/// Has the names of tables fetched anew where they may be others now.
+/// Invalidates the completion cache if the schema or the node may have changed.
 fn look_again(shell: &mut Shell<'_>, lines: &mut Lines) {
     let node = shell.session.client.node();
     if let Some(assistant) = lines.helper_mut() {
@@ -146,8 +146,7 @@ fn may_get_where(text: &str) -> bool {
     changes_rows == Some(true) && !ends
 }
 
-/// Whether a statement is a DELETE or UPDATE, from the word that tells; of the words that may
-/// stand before it `None`.
+/// Whether a statement verb is DELETE or UPDATE. `None` if the token is not a verb.
 fn verb(token: Token<'_>) -> Option<bool> {
     let is_one = |words: &[&str]| words.iter().any(|word| token.is_word(word));
     if is_one(&["DELETE", "UPDATE"]) {
@@ -159,7 +158,7 @@ fn verb(token: Token<'_>) -> Option<bool> {
 
 fn remember(lines: &mut Lines, history: &History, text: &str) -> Result<(), Failure> {
     lines.add_history_entry(text).map_err(|error| broken(&error))?;
-    // A session goes on without.
+    // Saving history is best effort.
     history.add(text).ok();
     Ok(())
 }

@@ -19,7 +19,7 @@ use crate::db::upload;
 /// How every SQLite file begins.
 const SQLITE_MAGIC: &[u8; 16] = b"SQLite format 3\0";
 
-/// Files that read files, so that one that reads itself comes to an end.
+/// Maximum nesting of `.read`, which stops a file that reads itself.
 const READ_DEPTH_MAX: usize = 16;
 
 pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> Outcome {
@@ -65,7 +65,7 @@ pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     let path = file(argument, "please specify an input file to read from")?;
     if shell.depth == READ_DEPTH_MAX {
-        return Err(usage(format!("{}: files that read files go no deeper", path.display())));
+        return Err(usage(format!("{}: .read is nested too deeply", path.display())));
     }
     let unreadable = |error: &io::Error| Failure::local(path.display(), error);
     let by_line = is_by_line(&path).map_err(|error| unreadable(&error))?;
@@ -77,8 +77,8 @@ pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     done
 }
 
-/// Whether it was written for rqlite's shell, without a semicolon. A pipe, which can be read only
-/// once, is not.
+/// Whether the file has no semicolon, as is usual for rqlite's shell. Always false for a pipe,
+/// which can be read only once.
 fn is_by_line(path: &Path) -> io::Result<bool> {
     if !path.metadata()?.is_file() {
         return Ok(false);
@@ -98,7 +98,7 @@ fn file(argument: &str, missing: &str) -> Result<PathBuf, Trouble> {
     if argument.is_empty() { Err(usage(missing)) } else { Ok(PathBuf::from(argument)) }
 }
 
-/// Makes a verified copy of the database, or SQL text of these tables or all.
+/// Writes a verified backup, or a dump if `sql_of` is set.
 fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Outcome {
     let copied = backup::to_file(path, sql_of, shell.session).map_err(|failure| {
         let is_refused = failure.status == Status::Unauthorised;
@@ -107,7 +107,7 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Outc
     Ok(copied?)
 }
 
-/// What is to be sent, and how it begins.
+/// Opens the input and peeks at its first bytes.
 fn source(path: &Path) -> Result<(Source, Vec<u8>), Failure> {
     let opened = Source::at(path).and_then(|source| {
         let start = source.start(SQLITE_MAGIC.len() as u64)?;
@@ -116,7 +116,7 @@ fn source(path: &Path) -> Result<(Source, Vec<u8>), Failure> {
     opened.map_err(|error| Failure::local(path.display(), &error))
 }
 
-/// Sends it as it is, with `tail` behind it.
+/// Uploads `source` followed by `tail`.
 fn send(
     shell: &mut Shell<'_>,
     target: &'static str,
@@ -154,8 +154,8 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> Outcome {
     shell.say("Database restored successfully.")
 }
 
-/// What restores the server's own setting after a text, as dumps turn it off. It ends the last
-/// statement of the text first, which need not have a semicolon.
+/// Returns SQL that restores the server's `foreign_keys` setting, which dumps turn off. It starts
+/// with a semicolon, because the file's last statement may lack one.
 fn foreign_keys(shell: &mut Shell<'_>) -> Result<Vec<u8>, Failure> {
     let bytes = shell.get("status?key=store")?.bytes()?;
     let store: Value = serde_json::from_slice(&bytes).unwrap_or_default();

@@ -1,8 +1,7 @@
-//! Lines of earlier sessions: the newest, each once, in a file that only its owner can read.
+//! Stores the shell history, without duplicates, in a private file.
 //!
-//! The file holds an entry a line, the oldest first; a line's end in an entry is `\n` there, and
-//! a backslash `\\`. It is read again before every entry that is added, so that sessions side by
-//! side lose nothing of each other.
+//! The file has one entry per line, oldest first. A newline is escaped as `\n` and a backslash as
+//! `\\`. It is reread before each addition to keep the entries of concurrent sessions.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -12,23 +11,22 @@ use std::path::PathBuf;
 /// The file, in the home folder.
 const FILE_NAME: &str = ".quorlite_history";
 
-/// Entries that are kept unless these variables say otherwise; the first one set counts.
+/// The default history size. The first of `ENTRIES_VARIABLES` that is set overrides it.
 const ENTRIES: usize = 100;
 const ENTRIES_VARIABLES: [&str; 2] = ["QUORLITE_HISTFILESIZE", "RQLITE_HISTFILESIZE"];
 
-/// Only the owner.
 const MODE: u32 = 0o600;
 
-/// The file of earlier lines.
+/// The history file.
 #[derive(Debug)]
 pub(super) struct History {
-    /// `None` when nothing is to be kept, or there is no place for it.
+    /// `None` if history is disabled or `HOME` is not set.
     path: Option<PathBuf>,
     entries_max: usize,
 }
 
 impl History {
-    /// The history of whoever runs the program. One that is to have no entries is removed.
+    /// Returns the user's history. A size of zero removes the file.
     pub(super) fn of_environment() -> History {
         let given = ENTRIES_VARIABLES.iter().find_map(|name| std::env::var(name).ok());
         let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
@@ -41,13 +39,12 @@ impl History {
             return History { path, entries_max };
         }
         if let Some(path) = path {
-            // There may be none.
+            // The file may not exist.
             fs::remove_file(path).ok();
         }
         History { path: None, entries_max }
     }
 
-    /// How many entries are worth keeping.
     pub(super) fn entries_max(&self) -> usize {
         self.entries_max
     }
@@ -59,17 +56,14 @@ impl History {
         String::from_utf8_lossy(&bytes).lines().map(unescape).collect()
     }
 
-    /// Keeps a line as the newest.
-    ///
-    /// # Errors
-    /// The system's. A session goes on without a history.
+    /// Adds a line as the newest entry.
     pub(super) fn add(&self, line: &str) -> io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
         let mut entries = self.entries();
         entries.retain(|entry| entry != line);
         entries.push(line.to_owned());
         let surplus = entries.len().saturating_sub(self.entries_max);
-        // Where the name is a link, the file it stands for is replaced.
+        // Replace the target of a symlink, not the link.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.clone());
         let mut aside = path.clone().into_os_string();
         aside.push(format!(".{}", std::process::id()));
@@ -81,14 +75,14 @@ impl History {
             .write_all(lines.collect::<String>().as_bytes())
             .and_then(|()| fs::rename(&aside, &path));
         if written.is_err() {
-            // As on a full disk; its error is the one that counts.
+            // Clean up, but report the write error.
             fs::remove_file(&aside).ok();
         }
         written
     }
 }
 
-/// As many as the variable says; none for a number that is not positive.
+/// Parses the history size. A negative number means zero.
 fn entries_max(given: Option<&str>) -> usize {
     let number = given.and_then(|text| text.trim().parse::<i64>().ok());
     number.map_or(ENTRIES, |number| usize::try_from(number).unwrap_or(0))
@@ -139,7 +133,7 @@ mod tests {
     #[test]
     fn what_fails_leaves_nothing_behind() {
         let folder = tempfile::tempdir().unwrap();
-        // A folder has the name, so that no file can take it.
+        // A folder at this path makes the rename fail.
         let path = folder.path().join("history");
         fs::create_dir(&path).unwrap();
         assert!(History::new(Some(path), 3).add("a").is_err());

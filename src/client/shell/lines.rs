@@ -1,12 +1,11 @@
-//! Lines gathered into whole statements, of which the last needs no semicolon.
+//! Joins lines into statements, with optional semicolons.
 //!
-//! rqlite's shell takes every line for a statement, and runs the `DELETE` in a trigger's body at
-//! once. Here a line that is no whole statement waits for the next. One that is whole and has no
-//! semicolon may still go on: `WHERE` may follow, or `AND`. The next line tells, since a statement
-//! begins with a word that goes on with none.
+//! rqlite's shell runs each line at once, even a `DELETE` in a trigger body. Here an incomplete
+//! statement waits for the next line. A complete one without a semicolon may also continue, for
+//! example with `WHERE`. It ends if the next line starts with a statement keyword.
 //!
-//! A program that sends a line and waits for its answer sends no next line. So it is waited for
-//! without end only where running too early would change other rows than are meant.
+//! A program may send one line and wait for the result. So the shell waits indefinitely for such a
+//! continuation only if running early could change the wrong rows.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
@@ -20,19 +19,17 @@ use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
 
-/// How long a line that is on its way may take, in nanoseconds: whoever writes a file into a pipe
-/// needs less, and whoever waits for an answer does not notice.
+/// How long to wait for a continuation. Enough for a piped file, and too short to notice.
 const GRACE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-/// Once a statement of many lines was parsed so often that this comes together, it goes on until its
-/// semicolon: SQLite parses so much in a second or so.
+/// Budget for reparsing a growing statement, about a second of work. Beyond it only a semicolon
+/// ends the statement.
 const PARSED_BYTES_MAX: usize = 32 << 20;
 
-/// More than [`Saved`] gives at once, so that no line is kept back there: what is not here is still
-/// to come.
+/// Larger than a chunk of [`Saved`], so that no pending line stays hidden in its buffer.
 const BUFFER_BYTES: usize = 128 << 10;
 
-/// What statements begin with.
+/// Keywords that start a statement.
 const BEGINNINGS: [&str; 22] = [
     "ALTER",
     "ANALYZE",
@@ -61,16 +58,16 @@ const BEGINNINGS: [&str; 22] = [
 /// The lines of an input.
 pub(super) struct Lines<'r> {
     source: BufReader<Saved<Box<dyn Read + 'r>>>,
-    /// Whether another line comes soon; `None` where reading never waits for anybody.
+    /// Polls for more input. `None` if reading never blocks.
     is_coming: Option<fn() -> bool>,
-    /// Read already, and not given out.
+    /// Lines read ahead but not yet returned.
     ahead: VecDeque<String>,
-    /// Lines that have been given out.
+    /// The number of lines returned.
     count: usize,
 }
 
 impl<'r> Lines<'r> {
-    /// Those of a file, or of something else that is there already.
+    /// Reads from a source that does not block, such as a file.
     pub(super) fn of(source: impl Read + 'r) -> Lines<'r> {
         let source = BufReader::with_capacity(
             BUFFER_BYTES,
@@ -79,22 +76,20 @@ impl<'r> Lines<'r> {
         Lines { source, is_coming: None, ahead: VecDeque::new(), count: 0 }
     }
 
-    /// Those of standard input, behind which somebody may wait for answers.
+    /// Reads from standard input, whose writer may be waiting for results.
     pub(super) fn of_stdin() -> Lines<'r> {
         Lines { is_coming: Some(is_stdin_ready), ..Lines::of(io::stdin().lock()) }
     }
 
-    /// The next statement, dot-command or empty line, and the line it begins on; `None` at the end.
-    ///
-    /// # Errors
-    /// Those of the source, and that a statement is too long.
+    /// Returns the next statement, dot-command or empty line with its line number. Fails if a
+    /// statement is too long.
     pub(super) fn next(&mut self) -> io::Result<Option<(usize, String)>> {
         let at = self.count + 1;
         let Some(mut text) = self.line()? else { return Ok(None) };
         let mut splitter = Splitter::new();
         take(&mut splitter, &text);
         if !splitter.is_inside() {
-            // Within quotes it is a part of the text.
+            // A carriage return is kept only inside quotes.
             text.truncate(text.trim_end_matches('\r').len());
         }
         if is_command(&text) {
@@ -120,8 +115,8 @@ impl<'r> Lines<'r> {
         Ok(Some((at, text)))
     }
 
-    /// What follows a text that could be whole, up to the first line that says something, if that
-    /// belongs to it. Empty lines and comments may stand between.
+    /// Reads up to the next line that is not blank or a comment. Returns these lines if they
+    /// continue `text`, and otherwise pushes them back.
     fn rest_of(&mut self, text: &str) -> io::Result<Option<String>> {
         let mut found: Vec<String> = Vec::new();
         let goes_on = loop {
@@ -173,11 +168,11 @@ impl<'r> Lines<'r> {
 fn is_stdin_ready() -> bool {
     let stdin = io::stdin();
     let mut wanted = [PollFd::from_borrowed_fd(stdin.as_fd(), PollFlags::IN)];
-    // Where it cannot be told, to wait is the safe side.
+    // If polling fails, waiting is the safe choice.
     poll(&mut wanted, Some(&GRACE)).map_or(true, |ready| ready > 0)
 }
 
-/// Has it see a line, and the end of that.
+/// Feeds a line and its newline to the splitter.
 fn take(splitter: &mut Splitter, line: &str) {
     for byte in line.bytes().chain([b'\n']) {
         splitter.ends_at(byte);
@@ -196,13 +191,13 @@ fn is_beginning(token: Token<'_>) -> bool {
     token.is_word("WITH") || BEGINNINGS.iter().any(|word| token.is_word(word))
 }
 
-/// Whether a line is a dot-command, or would be one without its mistake.
+/// Whether a line is a dot-command, possibly misspelt.
 fn is_command(line: &str) -> bool {
     let line = line.trim();
     line.starts_with('.') || commands::find(line).is_some()
 }
 
-/// Whether a text changes rows, or keeps some, that a clause behind it may still narrow down.
+/// Whether a further clause could narrow the rows that this statement changes or stores.
 fn chooses_rows(text: &str) -> bool {
     let reads = ["SELECT", "VALUES", "EXPLAIN", "PRAGMA"];
     if first(text).is_some_and(|token| reads.iter().any(|word| token.is_word(word))) {

@@ -1,31 +1,31 @@
-//! The shell: SQL and dot-commands, typed, piped or in batches.
+//! The shell, which runs SQL and dot-commands.
 //!
-//! There are three ways in, and they differ in nothing but what they read and what an error does:
+//! Its three modes differ in how they read input and handle errors:
 //!
-//! | way      | when                                         | errors                           |
-//! |----------|----------------------------------------------|----------------------------------|
-//! | piped    | no command, input or output is no terminal   | on stdout; the status is 0       |
-//! | batch    | `--batch`, or `shell` without a terminal     | on stderr; the end; its status   |
-//! | terminal | input and output are terminals               | on stdout; the session goes on   |
+//! | mode     | when                                        | errors                       |
+//! |----------|---------------------------------------------|------------------------------|
+//! | piped    | no command, input or output not a terminal  | on stdout; the status is 0   |
+//! | batch    | `--batch`, or `shell` without a terminal    | on stderr; exits with status |
+//! | terminal | input and output are terminals              | on stdout; session continues |
 //!
-//! Piped it is rqlite's shell to the byte, banner, prompts and status: programs that drive that
-//! one by its texts can drive this one. Only what a statement is differs: not a line, but all of it.
-//! Scripts are better off with commands or with batches.
+//! Piped mode matches rqlite's shell byte for byte, including banner, prompts and status, so
+//! programs that drive that shell keep working. The only difference is that statements may span
+//! lines. Scripts should prefer commands or batch mode.
 //!
-//! | file         | is for                                                         |
-//! |--------------|----------------------------------------------------------------|
-//! | `commands`   | the table of dot-commands, and `.help`                         |
-//! | `options`    | what `.show` shows                                             |
-//! | `statement`  | SQL, and what is printed of its results                        |
-//! | `node`       | commands about nodes and the cluster                           |
-//! | `tree`       | JSON as indented text                                          |
-//! | `files`      | commands that copy the database to files and back              |
-//! | `script`     | input cut into statements over lines and dot-commands          |
-//! | `lines`      | lines gathered into statements that need no semicolon          |
-//! | `editor`     | a session on a terminal                                        |
-//! | `completion` | what TAB offers                                                |
-//! | `names`      | tables and columns, fetched when they are first asked for      |
-//! | `history`    | lines of earlier sessions                                      |
+//! | file         | purpose                                       |
+//! |--------------|-----------------------------------------------|
+//! | `commands`   | the table of dot-commands, and `.help`        |
+//! | `options`    | settings                                      |
+//! | `statement`  | runs SQL and prints results                   |
+//! | `node`       | commands about nodes and the cluster          |
+//! | `tree`       | JSON as indented text                         |
+//! | `files`      | backup, restore and `.read`                   |
+//! | `script`     | splits input at semicolons                    |
+//! | `lines`      | splits input that may lack semicolons         |
+//! | `editor`     | the terminal session                          |
+//! | `completion` | tab completion                                |
+//! | `names`      | the cache of table and column names           |
+//! | `history`    | the history file                              |
 
 mod commands;
 mod completion;
@@ -50,41 +50,39 @@ use super::{screen, sql};
 use lines::Lines;
 use options::Options;
 
-/// What takes part in a session.
+/// The state of a shell session.
 struct Shell<'s> {
     session: &'s mut Session,
     options: Options,
     manner: Manner,
-    /// Whether `.quit` was said.
+    /// Set by `.quit`.
     is_over: bool,
-    /// How many files being read have led here.
+    /// The nesting depth of `.read`.
     depth: usize,
-    /// Whether the schema may have changed since this was last looked at.
+    /// Whether the completion cache may be stale.
     is_schema_changed: bool,
 }
 
-/// What an error does.
+/// How errors are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Manner {
-    /// It is printed as rqlite's shell prints it, and the session goes on.
+    /// Print the error as rqlite's shell does, and continue.
     Lenient,
-    /// It ends the session.
+    /// End the session.
     Strict,
 }
 
-/// What a line came to grief over.
+/// The error of a statement or dot-command.
 #[derive(Debug)]
 enum Trouble {
-    /// An error of SQL.
     Sql(Failure),
-    /// Everything else.
     Other(Failure),
 }
 
-/// What a dot-command or a statement comes to.
+/// The result of a statement or dot-command.
 type Outcome = Result<(), Trouble>;
 
-/// The shell of a call without a command.
+/// Runs the shell when no command is given.
 pub(super) fn run_default(is_batch: bool, session: &mut Session) -> Result<(), Failure> {
     if is_batch {
         return batch(session);
@@ -143,8 +141,7 @@ impl<'s> Shell<'s> {
         Shell { session, options, manner, is_over: false, depth: 0, is_schema_changed: false }
     }
 
-    /// Greets whoever comes, once a node has answered. That it wants a password, say, shows at
-    /// the first statement.
+    /// Prints the banner once a node responds. An error such as 401 shows at the first statement.
     fn welcome(&mut self) -> Result<(), Failure> {
         let answer = self.session.client.get("status")?;
         let version = answer.header("x-rqlite-version").unwrap_or("unknown").to_owned();
@@ -165,12 +162,12 @@ impl<'s> Shell<'s> {
         Ok(self.session.output.flush()?)
     }
 
-    /// Names the node in use, which changes when it fails.
+    /// The prompt names the current node, which changes on failover.
     fn prompt(&self) -> String {
         format!("{}> ", self.session.client.node())
     }
 
-    /// Does what a dot-command or a statement asks for, which need not end in a semicolon.
+    /// Runs a dot-command or a statement. The semicolon is optional.
     fn answer(&mut self, line: &str) -> Outcome {
         let line = line.trim();
         match commands::find(line) {
@@ -179,7 +176,7 @@ impl<'s> Shell<'s> {
         }
     }
 
-    /// Prints an error as rqlite's shell does, or passes it on where errors end the session.
+    /// Prints an error as rqlite's shell does, or returns it in strict mode.
     fn complain(&mut self, trouble: Trouble) -> Result<(), Failure> {
         if self.manner == Manner::Strict {
             return Err(trouble.into());
@@ -199,7 +196,7 @@ impl<'s> Shell<'s> {
         Ok(writeln!(self.session.output, "{}", screen::message(text))?)
     }
 
-    /// Asks for something that changes nothing and must succeed.
+    /// Sends a GET request and fails on an error status.
     fn get(&mut self, target: &str) -> Result<Answer, Failure> {
         let answer = self.session.client.get(target)?;
         if answer.status == 401 {
@@ -208,7 +205,7 @@ impl<'s> Shell<'s> {
         answer.worded(explain)
     }
 
-    /// Gives an order with a JSON body, if any.
+    /// Sends a state-changing request with an optional JSON body.
     fn order(
         &mut self,
         method: &'static str,
@@ -220,25 +217,25 @@ impl<'s> Shell<'s> {
         self.session.client.send(Call { method, target, headers: &[], body, effect, patience })
     }
 
-    /// A line about what was done.
+    /// Prints a line on standard output.
     fn say(&mut self, text: &str) -> Outcome {
         Ok(writeln!(self.session.output, "{text}")?)
     }
 }
 
-/// How rqlite's shell words a refusal.
+/// Formats an HTTP error as rqlite's shell does.
 fn explain(line: &str, text: &str) -> String {
     format!("server responded with {line}: {text}")
 }
 
 impl Trouble {
-    /// The same, with where it was met in front.
+    /// Prefixes the message with a location.
     fn at(self, place: &str) -> Trouble {
         match self {
             Trouble::Sql(Failure { status, text }) => {
                 Trouble::Sql(Failure::new(status, format!("{place}: {text}")))
             }
-            // Of what was said already nothing more is to be said.
+            // A silent failure stays silent.
             Trouble::Other(failure) if failure.text.is_empty() => Trouble::Other(failure),
             Trouble::Other(Failure { status, text }) => {
                 Trouble::Other(Failure::new(status, format!("{place}: {text}")))

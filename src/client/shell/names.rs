@@ -1,7 +1,6 @@
-//! Tables and their columns, fetched when they are first asked for.
+//! Fetches and caches table and column names for completion, on demand.
 //!
-//! They are only offered, never relied on: a node that does not answer at once, or refuses, means
-//! that nothing is offered, and it is not asked again for a while.
+//! If the node is slow or refuses, no names are offered until the cache expires.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,14 +10,14 @@ use crate::client::failure::Failure;
 use crate::client::results::{Outcome, Results, Rows};
 use crate::client::terminal::Terminal;
 
-/// A person who presses TAB waits no longer.
+/// Short, because the user is waiting after pressing TAB.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// What was found out is used for so long; others may change the schema too.
+/// The cache lifetime. Other clients may change the schema.
 const FRESH: Duration = Duration::from_secs(10);
 
-/// Tables, with their columns one by one, then what views there are: a view that names a table
-/// that is gone cannot be asked for its columns.
+/// Queries for table columns, view columns and view names. They are separate because a view on a
+/// dropped table makes its column query fail.
 const QUESTIONS: [&str; 3] = [
     "SELECT s.name, c.name FROM sqlite_schema AS s, pragma_table_info(s.name) AS c \
      WHERE s.type = 'table' AND s.name NOT LIKE 'sqlite\\_%' ESCAPE '\\' LIMIT 20000",
@@ -30,39 +29,37 @@ const QUESTIONS: [&str; 3] = [
 /// The columns of every table and view.
 pub(super) type Columns = BTreeMap<String, Vec<String>>;
 
-/// What is known of a database.
+/// The cached names of a database.
 pub(super) struct Names {
     settings: Settings,
     columns: Columns,
-    /// When it was last asked for, with whatever success.
+    /// The time of the last fetch, successful or not.
     asked: Option<Instant>,
 }
 
 impl Names {
-    /// Knows nothing yet.
     pub(super) fn new(settings: &Settings, node: &str) -> Names {
         let (nodes, timeout) = (vec![node.to_owned()], ANSWER_MAX.min(settings.timeout));
-        // Nothing is said into the line that is being typed.
+        // Messages would disturb the line being edited.
         let terminal = Terminal { is_quiet: true };
         let settings = Settings { nodes, timeout, terminal, ..settings.clone() };
         Names { settings, columns: Columns::new(), asked: None }
     }
 
-    /// Has them fetched anew when next asked for, from this node.
+    /// Invalidates the cache and switches to `node`.
     pub(super) fn forget(&mut self, node: &str) {
         self.settings.nodes = vec![node.to_owned()];
         self.asked = None;
     }
 
-    /// Whether they come from this node.
+    /// Whether the cache is for `node`.
     pub(super) fn are_of(&self, node: &str) -> bool {
         self.settings.nodes.iter().all(|used| used == node)
     }
 
-    /// The tables and views, and what their columns are called.
+    /// Returns the names, fetching them if the cache has expired.
     pub(super) fn columns(&mut self) -> &Columns {
         if self.asked.is_none_or(|asked| asked.elapsed() > FRESH) {
-            // Without an answer there is nothing to offer.
             self.columns = fetch(self.settings.clone()).unwrap_or_default();
             self.asked = Some(Instant::now());
         }

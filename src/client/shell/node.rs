@@ -11,10 +11,10 @@ use super::{Outcome, Shell, Trouble, explain, usage};
 use crate::client::connection::{Client, Scheme, Settings, read_url};
 use crate::client::failure::{Failure, Status};
 
-/// What `.sysdump` asks every node.
+/// The endpoints that `.sysdump` fetches from every node.
 const SYSDUMP_TARGETS: [&str; 4] = ["status?pretty", "nodes?pretty", "readyz", "debug/vars"];
 
-/// What stands above every answer in a dump.
+/// The separator above each response.
 const SYSDUMP_RULE: &str = "=========================================";
 
 pub(super) fn status(shell: &mut Shell<'_>, _: &str) -> Outcome {
@@ -61,7 +61,7 @@ pub(super) fn extensions(shell: &mut Shell<'_>, _: &str) -> Outcome {
     let bytes = shell.get("status?key=extensions")?.bytes()?;
     let members: Members<'_> = serde_json::from_slice(&bytes).map_err(odd)?;
     let Some(names) = members.get("names") else { return Ok(()) };
-    // A server without any may give null.
+    // A server without extensions may return null.
     let names: Option<Vec<String>> = serde_json::from_str(names.get()).map_err(odd)?;
     for name in names.unwrap_or_default() {
         shell.say(&name)?;
@@ -120,7 +120,7 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     let mut file = BufWriter::new(File::create(path).map_err(|error| failed(&error))?);
     for node in nodes.values() {
         let members: Members<'_> = serde_json::from_str(node.get()).map_err(odd)?;
-        // A node that nobody can reach has told nobody its address.
+        // An unreachable node has no API address.
         let Some(url) = members.get("api_addr") else { continue };
         let url: String = serde_json::from_str(url.get()).map_err(odd)?;
         let settings = match settings_of(shell.session.client.settings(), &url) {
@@ -139,25 +139,24 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     Ok(file.flush().map_err(|error| failed(&error))?)
 }
 
-/// The settings in use, for the node at this URL alone; or why it is not asked.
+/// Returns the current settings for the node at `url`, or the reason to skip it.
 fn settings_of(used: &Settings, url: &str) -> Result<Settings, String> {
     let (scheme, node) = place(used.scheme, url)?;
     Ok(Settings { scheme, nodes: vec![node], ..used.clone() })
 }
 
-/// Where a node is that names itself like this. Who asks others by https, with a password perhaps,
-/// does not ask this one in clear.
+/// Parses a node's URL. Refuses a downgrade from https, which could expose the password.
 fn place(used: Scheme, url: &str) -> Result<(Scheme, String), String> {
     let (scheme, node) = read_url(url)?;
     match (used, scheme.unwrap_or(used)) {
         (Scheme::Https, Scheme::Http) => {
-            Err("its address is http, and what is asked by https is not asked in clear".to_owned())
+            Err("its address is http, and with https a node is not asked in clear".to_owned())
         }
         (_, scheme) => Ok((scheme, node)),
     }
 }
 
-/// Writes one answer, or why there is none.
+/// Writes one response or its error.
 fn dump(client: &mut Client, url: &str, target: &str, file: &mut dyn Write) -> io::Result<()> {
     let prefix = client.settings().prefix.clone();
     writeln!(file, "\n{SYSDUMP_RULE}\nURL: {}{prefix}{target}", url.trim_end_matches('/'))?;

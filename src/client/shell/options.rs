@@ -1,4 +1,4 @@
-//! What can be set, in one place: `.show` shows it.
+//! The shell's settings and the dot-commands that change them.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -8,7 +8,7 @@ use super::{Outcome, Shell, usage};
 use crate::client::failure::Failure;
 use crate::client::output::{Format, Style};
 
-/// Everything that is set.
+/// The settings that `.show` prints.
 pub(super) struct Options {
     pub(super) blobarray: bool,
     pub(super) changes: bool,
@@ -19,7 +19,7 @@ pub(super) struct Options {
     pub(super) timer: bool,
 }
 
-/// How fresh reads must be.
+/// The read consistency level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Consistency {
     None,
@@ -35,8 +35,8 @@ const CONSISTENCIES: [(&str, Consistency); 4] = [
     ("strong", Consistency::Strong),
 ];
 
-/// Formats by the names that `.mode` knows; the first four are rqlite's, and the
-/// first of a format is shown.
+/// The names that `.mode` accepts. The first four are rqlite's. A format is shown by its first
+/// name.
 pub(super) const MODES: [(&str, Format); 9] = [
     ("column", Format::Table),
     ("csv", Format::Csv),
@@ -73,7 +73,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// How rows are written, where standard output is a terminal or not, with colours or without.
+    /// Returns the output style. The arguments describe standard output.
     pub(super) fn style(&self, is_terminal: bool, has_colours: bool) -> Style {
         let is_standard = matches!(self.output, Output::Standard);
         Style {
@@ -88,7 +88,7 @@ impl Options {
         }
     }
 
-    /// Has `write` write rows to where they go.
+    /// Calls `write` with the destination set by `.output`.
     pub(super) fn write_rows(
         &mut self,
         standard: &mut dyn Write,
@@ -122,7 +122,7 @@ impl Options {
 }
 
 impl Consistency {
-    /// What rqlite's API calls it.
+    /// The level's name in the API.
     pub(super) fn name(self) -> &'static str {
         name(&CONSISTENCIES, self)
     }
@@ -140,7 +140,7 @@ fn on_off(is_on: bool) -> &'static str {
     if is_on { "on" } else { "off" }
 }
 
-/// Shows what is set, or sets it.
+/// Shows or sets an on/off option.
 fn toggle(shell: &mut Shell<'_>, argument: &str, of: fn(&mut Options) -> &mut bool) -> Outcome {
     let option = of(&mut shell.options);
     match argument {

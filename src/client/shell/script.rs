@@ -1,4 +1,4 @@
-//! Input cut into statements, which may span lines and end with `;`, and lines of dot-commands.
+//! Splits input into dot-command lines and statements that end with `;`.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -15,21 +15,20 @@ enum Piece {
     Command(String),
 }
 
-/// Takes the input apart, never holding more than one statement.
+/// Splits the input, buffering one statement at a time.
 struct Pieces<'r> {
     source: &'r mut dyn BufRead,
     splitter: Splitter,
-    /// What has been read.
+    /// The input buffer.
     text: Vec<u8>,
-    /// Where what has not yet been given out begins in it, and what the splitter has not yet seen.
+    /// The offset of the first byte not yet returned. The splitter has scanned up to `seen`.
     begin: usize,
     seen: usize,
-    /// Lines that have been given out.
+    /// The number of lines returned.
     lines: usize,
 }
 
-/// Runs everything in `source`, which errors call `name`. An error ends it where errors end the
-/// session; elsewhere it is printed, and the next statement runs.
+/// Runs `source`, called `name` in errors. Only strict mode stops at the first error.
 pub(super) fn run(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> Outcome {
     let mut pieces = Pieces::new(source);
     while !shell.is_over {
@@ -56,7 +55,7 @@ pub(super) fn run_lines(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &
     Ok(())
 }
 
-/// Ends everything with an error, or prints it: as the session does.
+/// Returns an error with its location in strict mode, and otherwise prints it.
 fn settle(shell: &mut Shell<'_>, outcome: Outcome, name: &str, line: usize) -> Outcome {
     match outcome {
         Ok(()) => Ok(()),
@@ -72,7 +71,7 @@ impl<'r> Pieces<'r> {
         Pieces { source, splitter: Splitter::new(), text: Vec::new(), begin: 0, seen: 0, lines: 0 }
     }
 
-    /// The next one and the line it begins on; the last statement needs no semicolon.
+    /// Returns the next piece and its line number. The last statement needs no semicolon.
     fn next(&mut self) -> io::Result<Option<(usize, Piece)>> {
         loop {
             while self.seen < self.text.len() {
@@ -94,7 +93,7 @@ impl<'r> Pieces<'r> {
                 return Ok((!sql.trim().is_empty()).then_some((at, Piece::Statement(sql))));
             }
             if is_between && is_command(&self.text[end..]) {
-                // Blanks and comments before it.
+                // Discard whitespace and comments before the command.
                 self.take(end)?;
                 self.seen = self.text.len();
                 return self.take(self.seen).map(|(at, line)| Some((at, Piece::Command(line))));
@@ -102,7 +101,7 @@ impl<'r> Pieces<'r> {
         }
     }
 
-    /// Gives out what is left before `end`, and tells the line that it begins on.
+    /// Consumes the text up to `end` and returns it with its line number.
     fn take(&mut self, end: usize) -> io::Result<(usize, String)> {
         let bytes = self.text[self.begin..end].to_vec();
         self.begin = end;
@@ -115,7 +114,7 @@ impl<'r> Pieces<'r> {
     }
 }
 
-/// Whether a line between statements is no SQL.
+/// Whether a line between statements is a shell command.
 fn is_command(line: &[u8]) -> bool {
     let line = line.trim_ascii();
     let is_word = std::str::from_utf8(line).is_ok_and(|line| commands::find(line).is_some());

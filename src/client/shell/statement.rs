@@ -1,4 +1,4 @@
-//! SQL, and what is printed of its results.
+//! Runs SQL in the shell and prints the results.
 
 use std::io::Write as _;
 
@@ -12,14 +12,14 @@ use crate::db::lexer::{Kind, Token, Tokens};
 use crate::db::scan;
 use crate::db::splitter::Splitter;
 
-/// Runs a text as one statement, as rqlite's shell sends it, and prints what came of it.
+/// Sends `sql` as one statement, as rqlite's shell does, and prints the result.
 pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> Outcome {
     let mut tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
     let Some(first) = tokens.next() else { return Ok(()) };
     let effect = if is_read(first, tokens) { Effect::None } else { Effect::Some };
     let path = if shell.options.forcewrites { "db/execute" } else { "db/request" };
     let answered = send(shell, path, sql, effect);
-    // Also when nobody knows what came of it.
+    // Set even on error, because the write may have been applied.
     shell.is_schema_changed |= effect == Effect::Some;
     answered
 }
@@ -37,8 +37,7 @@ pub(super) fn schema(shell: &mut Shell<'_>, _: &str) -> Outcome {
     send(shell, "db/query", "SELECT sql FROM sqlite_master", Effect::None)
 }
 
-/// Whether a text certainly changes nothing, so that it may be sent to another node when its
-/// answer is lost.
+/// Whether the SQL is certainly read-only, and so safe to retry on another node.
 fn is_read<'s>(first: Token<'s>, rest: impl Iterator<Item = Token<'s>>) -> bool {
     let is_query = ["SELECT", "VALUES", "EXPLAIN"].iter().any(|word| first.is_word(word));
     // What follows a semicolon is another statement.
@@ -49,7 +48,7 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str, effect: Effect) -> Outcome
     let mut parameters = Vec::new();
     let options = &shell.options;
     let wants_arrays = options.blobarray || options.mode.needs_blob_array();
-    // The level that servers have by themselves is left to them, as rqlite's shell leaves it.
+    // Omit the default level, as rqlite's shell does.
     if options.consistency != Consistency::Weak && !options.forcewrites {
         parameters.push(format!("level={}", options.consistency.name()));
     }
@@ -65,7 +64,7 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str, effect: Effect) -> Outcome
     let call = Call { method: "POST", target: &target, headers: &[], body, effect, patience };
     let answer = shell.session.client.send(call)?.worded(explain)?;
     let received = Received::of_success(answer, effect)?;
-    // After all else a server repeats the numbers of the write before.
+    // For other statements the server repeats the counts of the previous write.
     let counts = Splitter::pieces(sql).last().is_some_and(|last| scan::counts_changes(last));
     print(shell, &received.results()?, counts)
 }

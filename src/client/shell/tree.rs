@@ -7,10 +7,10 @@ use std::io::{self, Write};
 
 use serde_json::value::RawValue;
 
-/// An object's members; their values keep the digits that came.
+/// An object's members. Values stay raw to keep all digits.
 pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// What a value is.
+/// A JSON value, parsed one level deep.
 enum Value<'a> {
     Null,
     Object(Members<'a>),
@@ -20,8 +20,7 @@ enum Value<'a> {
     Plain(&'a str),
 }
 
-/// Writes an object's members, each on a line of its own, members of members below it. Members
-/// that are null are left out.
+/// Writes one line per member and indents nested objects. Omits null members.
 pub(super) fn write(output: &mut dyn Write, members: &Members<'_>) -> io::Result<()> {
     write_at(output, members, 0)
 }

@@ -1,11 +1,11 @@
-//! Statements on their way to the server, and where they came from.
+//! Collects statements and their line numbers for one request.
 
 use crate::client::Session;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::results::Received;
 
-/// The body of one request, `["SELECT 1",["SELECT ?",2]]`, while it grows.
+/// Builds a request body such as `[["SELECT 1"],["SELECT ?",2]]`.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     body: Vec<u8>,
@@ -38,12 +38,12 @@ impl Batch {
         self.body.len()
     }
 
-    /// The line of a statement, counted from 0; of what lies beyond, that of the last.
+    /// Returns the line of the statement at index `place`, or of the last one if out of range.
     pub(super) fn line(&self, place: usize) -> u64 {
         self.lines.get(place).or(self.lines.last()).copied().unwrap_or(1)
     }
 
-    /// Sends all of it to `path`. What is left is an empty batch; the lines are still known.
+    /// Sends the batch to `path`. Line numbers stay available. Call `clear` before reuse.
     pub(super) fn send(
         &mut self,
         session: &mut Session,
@@ -61,7 +61,6 @@ impl Batch {
         Received::of(answer, effect)
     }
 
-    /// Begins anew.
     pub(super) fn clear(&mut self) {
         self.body.clear();
         self.lines.clear();

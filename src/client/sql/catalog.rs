@@ -1,4 +1,4 @@
-//! `schema` and `tables`: what the database holds.
+//! The `schema` and `tables` commands.
 
 use std::io::Write as _;
 
@@ -13,8 +13,8 @@ use crate::client::results::{Outcome, Received};
 use crate::db::dump::literal;
 use crate::db::lexer::{Kind, Tokens};
 
-/// SQLite's own tables and indexes are nobody's schema. Neither are the shadow tables in which full
-/// text and R-Trees keep their content: they come with these, and cannot be created a second time.
+/// Lists the schema without SQLite's internal objects. Flags FTS and R-Tree shadow tables, which
+/// their virtual table creates and which must not be created twice.
 const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name), \
     tbl_name IN (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow') \
     FROM sqlite_schema \
@@ -44,14 +44,14 @@ impl Schema {
         let rows = rows(&received)?;
         let wanted: Vec<String> = self.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let belongs = |row: &[String], name: &String| row[1..3].contains(name);
-        // A user's table may have such a name, and is one when a full-text index has it for content.
+        // An external FTS content table is a user table, even if named like a shadow table.
         let is_shadow = |row: &[String]| {
             row[3] == "1" && !rows.iter().any(|other| is_content(&row[2], &other[0]))
         };
         for (name, given) in wanted.iter().zip(&self.names) {
             if !rows.iter().any(|row| belongs(row, name)) {
                 return Err(Failure::refused(format!(
-                    "there is no table or other thing {given:?}"
+                    "there is no table, index, view or trigger {given:?}"
                 )));
             }
         }
@@ -75,7 +75,7 @@ impl Tables {
     }
 }
 
-/// Whether a virtual table is said to keep its content in this table, which is in lower case.
+/// Whether `sql` has the option `content=table`.
 fn is_content(table: &str, sql: &str) -> bool {
     let mut tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
     while let Some(token) = tokens.next() {
@@ -109,7 +109,7 @@ fn ask(session: &mut Session, sql: &str, levels: &Levels) -> Result<Received, Fa
     batch.send(session, "db/query", &asked, Effect::None)
 }
 
-/// The rows of the one query, all of whose values are text.
+/// Returns the rows of the single result, with all values as text.
 fn rows(received: &Received) -> Result<Vec<Vec<String>>, Failure> {
     let results = received.results_of(1)?;
     match results.results.first() {

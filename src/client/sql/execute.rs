@@ -14,7 +14,7 @@ use crate::client::results::Done;
 use crate::client::values::read_duration;
 use crate::db::scan;
 
-/// What stands below the options in the help text.
+/// Help text below the options.
 const DETAILS: &str = "\
 Prints what each statement changed, and the rows of RETURNING. With json or jsonl that is an object,
 as {\"last_insert_id\":4,\"rows_affected\":1}; with csv, tsv, list and insert it goes to standard error.
@@ -34,8 +34,8 @@ pub(in crate::client) struct Execute {
     /// Run all statements or none of them
     #[arg(long)]
     transaction: bool,
-    /// Have it written soon, together with others: answers at once, before it is done; an SQL error
-    /// in it is never reported, also not with --wait
+    /// Queue the write and return before it is applied; SQL errors are never reported, even with
+    /// --wait
     #[arg(long, conflicts_with = "transaction")]
     queue: bool,
     /// With --queue: wait until it is done
@@ -83,7 +83,7 @@ impl Execute {
     }
 }
 
-/// Prints what was changed, where the format leaves room for it.
+/// Prints the change summary, on stderr if it would corrupt the output format.
 fn say(session: &mut Session, format: Format, sentence: &str, object: &str) -> Result<(), Failure> {
     match format {
         Format::Json | Format::Jsonl => writeln!(session.output, "{object}")?,
@@ -96,8 +96,8 @@ fn say(session: &mut Session, format: Format, sentence: &str, object: &str) -> R
     Ok(())
 }
 
-/// The rows that a statement changed, and the last id it gave out. Only INSERT and its like say
-/// something about rows: after anything else a server repeats the numbers of the write before.
+/// Returns the affected rows and the last insert id. `None` unless the statement changes rows,
+/// because the server then repeats the counts of the previous write.
 fn changes(sql: &str, done: Done) -> Option<(i64, Option<i64>)> {
     if !scan::counts_changes(sql) {
         return None;

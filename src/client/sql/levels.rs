@@ -1,4 +1,4 @@
-//! How fresh a read must be.
+//! The read consistency options.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::client::values::read_duration;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct Levels {
-    /// How a read is kept from being stale [default: weak; none on a read replica]
+    /// The read consistency level [default: weak; none on a read replica]
     #[arg(long, value_name = "LEVEL")]
     level: Option<Level>,
     /// With --level none: how old the data may be
@@ -20,18 +20,18 @@ pub(super) struct Levels {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Level {
-    /// What this node has
+    /// Read this node's data, which may be stale
     None,
-    /// What the node has that takes itself for the leader
+    /// Read from the node that believes it is the leader
     Weak,
-    /// What a majority agrees is the newest
+    /// Read the newest data, confirmed by a majority
     Linearizable,
-    /// The same, through the log
+    /// Read the newest data, through the Raft log
     Strong,
 }
 
 impl Levels {
-    /// Adds what is asked for to the parameters of a request.
+    /// Validates the options and adds them to the query parameters.
     pub(super) fn add_to(&self, parameters: &mut Vec<String>) -> Result<(), Failure> {
         let Some(level) = self.level else {
             return match self.freshness {

@@ -1,17 +1,17 @@
-//! SQL in and rows out.
+//! The commands that run SQL.
 //!
-//! | file       | is for                                                                    |
-//! |------------|---------------------------------------------------------------------------|
-//! | query      | SQL that reads                                                            |
-//! | execute    | SQL that writes                                                           |
-//! | script     | many statements from a file                                               |
-//! | catalog    | schema and tables                                                         |
-//! | import     | CSV into a table                                                          |
-//! | source     | SQL and files as they are named on the command line                       |
-//! | parameters | values for the `?` and `:name` of a statement                             |
-//! | batch      | statements on their way to the server, and where they came from           |
-//! | levels     | how fresh a read must be                                                  |
-//! | printing   | results in the format asked for                                           |
+//! | file       | purpose                                       |
+//! |------------|-----------------------------------------------|
+//! | query      | SQL that reads                                |
+//! | execute    | SQL that writes                               |
+//! | script     | many statements from a file                   |
+//! | catalog    | schema and tables                             |
+//! | import     | CSV into a table                              |
+//! | source     | input from arguments, files or standard input |
+//! | parameters | values for the `?` and `:name` of a statement |
+//! | batch      | builds request bodies                         |
+//! | levels     | read consistency options                      |
+//! | printing   | output options                                |
 
 mod batch;
 mod catalog;
@@ -35,8 +35,8 @@ pub(super) use query::Query;
 pub(super) use script::Script;
 pub(super) use source::unreadable;
 
-/// Says what went wrong where more is still to come; also with `--quiet`.
+/// Prints a non-fatal error, even with `--quiet`.
 fn complain(what: impl fmt::Display) {
-    // Nobody is left to tell when it fails.
+    // An error on stderr cannot be reported.
     writeln!(io::stderr(), "quorlite: {}", screen::message(what)).ok();
 }

@@ -1,9 +1,8 @@
 //! Values for the `?` and `:name` of a statement.
 //!
-//! A number is sent as a number, or `length(x) < ?` would be true of every row: SQLite finds every
-//! number less than any text. What a column of text would not give back as it was written (the zero of
-//! a postcode, the version 1.10) is text; SQLite makes a number of it where the column wants one.
-//! Whoever wants another type says so in JSON.
+//! Numbers are sent as numbers. Otherwise `length(x) < ?` would always be true, because SQLite
+//! sorts numbers before text. Values that would not round-trip, such as 01234 or 1.10, are sent as
+//! text, which a numeric column still converts. `--json-params` gives explicit types.
 
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -33,7 +32,7 @@ impl Parameters {
         self.given.is_empty()
     }
 
-    /// What follows the statement in a request: `,1,"b"` or `,{"a":1}`.
+    /// Returns the JSON that follows the statement in a request: `,1,"b"` or `,{"a":1}`.
     pub(super) fn json(&self) -> Result<String, Failure> {
         if self.is_empty() {
             return Ok(String::new());
@@ -44,7 +43,7 @@ impl Parameters {
         Ok(if self.named { format!(",{{{fields}}}") } else { format!(",{fields}") })
     }
 
-    /// Insists on a value for every position or name of the statement, and on nothing else.
+    /// Checks that no value is missing or surplus.
     pub(super) fn check(&self, sql: &str) -> Result<(), Failure> {
         let wanted = Wanted::by(sql);
         let Some(fault) =
@@ -109,7 +108,7 @@ impl Parameters {
         if let Ok(text) = serde_json::from_str::<String>(value.get()) {
             refuse_blob(given, &text)?;
         }
-        // With every digit that was given.
+        // The raw JSON keeps every digit.
         Ok(value.get().to_owned())
     }
 }
@@ -119,7 +118,7 @@ impl Parameters {
 struct Wanted<'a> {
     /// The highest number.
     positions: usize,
-    /// Of `:x`, `@x` and `$x`, without that sign, in order.
+    /// The names of `:x`, `@x` and `$x` without the prefix, in order.
     names: Vec<&'a str>,
     /// Whether there is a `?` or `?5`.
     has_unnamed: bool,
@@ -133,13 +132,13 @@ impl<'a> Wanted<'a> {
             let text = token.text;
             match text.strip_prefix('?') {
                 Some("") => wanted.positions += 1,
-                // What is no number is SQLite's to refuse.
+                // SQLite rejects an invalid number.
                 Some(number) => {
                     wanted.positions = wanted.positions.max(number.parse().unwrap_or(0));
                 }
                 None if !text.starts_with([':', '@', '$']) => continue,
                 None => {
-                    // `:a` and `@a` have a number each, and the same value where it has a name.
+                    // `:a` and `@a` have separate positions but share a named value.
                     if !seen.contains(&text) {
                         seen.push(text);
                         wanted.positions += 1;
@@ -165,10 +164,10 @@ fn bare(name: &str) -> &str {
     name.trim_start_matches([':', '@', '$'])
 }
 
-/// Digits that a real number surely has (SQLite: floatingpoint.html).
+/// Significant digits that a REAL always preserves (SQLite: floatingpoint.html).
 const REAL_DIGITS_MAX: usize = 15;
 
-/// Whether a number is written as SQLite writes it, so that a column of text holds the same.
+/// Whether `given` is a number that SQLite would print identically, as in a TEXT column.
 fn is_number(given: &str) -> bool {
     let digits = given.strip_prefix('-').unwrap_or(given);
     let Some((whole, part)) = digits.split_once('.') else {
@@ -198,7 +197,7 @@ fn refuse_blob(given: &str, text: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Whether the API makes a blob of this text.
+/// Whether the API would interpret this text as a blob.
 fn is_taken_for_blob(text: &str) -> bool {
     let text = text.trim();
     let inner = text.strip_prefix(['x', 'X']).and_then(|rest| rest.strip_prefix('\''));

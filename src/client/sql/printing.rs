@@ -1,4 +1,4 @@
-//! Results in the format asked for.
+//! The output options, and printing of results.
 
 use std::io::Write as _;
 
@@ -8,7 +8,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::output::{self, Format, Style};
 use crate::client::results::{Done, Outcome, Results, Rows};
 
-/// What servers say of a statement that writes where only reading is allowed.
+/// The server's error for a write sent to `/db/query`.
 const WRITE_IN_QUERY: &str = "attempt to change database via query operation";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -20,10 +20,10 @@ pub(super) struct Printing {
     /// Print the names of the columns, also with list and insert
     #[arg(long, overrides_with = "no_headers")]
     headers: bool,
-    /// Print no names of columns
+    /// Do not print column names
     #[arg(long)]
     no_headers: bool,
-    /// What stands for NULL, where the format has no word of its own for it
+    /// The text to print for NULL; not for json, jsonl and insert
     #[arg(long, value_name = "TEXT")]
     null: Option<String>,
     /// With --format insert: the table that the statements name
@@ -39,7 +39,7 @@ pub(super) struct Printing {
 }
 
 impl Printing {
-    /// The style, once it is known that the options go together.
+    /// Validates the options and returns the style.
     pub(super) fn style(&self, session: &Session) -> Result<Style, Failure> {
         let is_insert = self.format == Format::Insert;
         let has_names = matches!(self.format, Format::Json | Format::Jsonl | Format::Line);
@@ -52,8 +52,8 @@ impl Printing {
             _ if self.no_formulas && self.format != Format::Csv => {
                 Some("--no-formulas is for --format csv")
             }
-            _ if self.no_headers && has_names => Some("in this format every value has its name"),
-            _ if self.null.is_some() && has_null => Some("this format has its own word for NULL"),
+            _ if self.no_headers && has_names => Some("--no-headers is not for this format"),
+            _ if self.null.is_some() && has_null => Some("--null is not for this format"),
             _ => None,
         };
         if let Some(problem) = problem {
@@ -72,7 +72,7 @@ impl Printing {
         })
     }
 
-    /// Adds what the output needs to the parameters of a request.
+    /// Adds the query parameters that the output needs.
     pub(super) fn add_to(&self, parameters: &mut Vec<String>) {
         if self.timings {
             parameters.push("timings".to_owned());
@@ -86,7 +86,7 @@ impl Printing {
     }
 }
 
-/// Prints rows, and how long they took where that was asked for.
+/// Prints rows, and their timing if requested.
 pub(super) fn print_rows(
     session: &mut Session,
     style: &Style,
@@ -98,15 +98,15 @@ pub(super) fn print_rows(
     Ok(())
 }
 
-/// Says how long a statement took.
+/// Prints how long a statement took.
 pub(super) fn print_seconds(session: &Session, seconds: Option<f64>) {
     if let Some(seconds) = seconds {
         session.terminal.remark(format_args!("Run Time: {seconds:.6} seconds"));
     }
 }
 
-/// Prints all results but failures, which are complained about under the statement's number; a
-/// single statement's is the failure of the command.
+/// Prints all results, and errors with their statement number. With a single statement, its error
+/// is returned instead.
 pub(super) fn print_all(
     session: &mut Session,
     style: &Style,
@@ -131,10 +131,10 @@ pub(super) fn print_all(
     if has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
 }
 
-/// What the server says of a statement, with what to do where that is known.
+/// Adds a hint to a known server error.
 fn hinted(why: &str) -> String {
     match why {
-        WRITE_IN_QUERY => format!("{why}; what writes is for \"quorlite execute\""),
+        WRITE_IN_QUERY => format!("{why}; for writes, use \"quorlite execute\""),
         why => why.to_owned(),
     }
 }

@@ -9,9 +9,9 @@ use crate::client::Session;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 
-/// What stands below the options in the help text.
+/// Help text below the options.
 const DETAILS: &str = "\
-Options may stand before and after the SQL; what begins with a dash and is no number goes behind --.
+Options may come before or after the SQL. Put non-numeric arguments that begin with a dash after --.
 Several statements are printed one after the other; PARAM is for a single one.
 
   quorlite query 'SELECT name FROM users WHERE zip = ?' 01234
@@ -49,7 +49,7 @@ impl Query {
     }
 }
 
-/// The statements of the command line, with their parameters and as they are.
+/// Returns the batch for the given SQL and parameters, and the individual statements.
 pub(super) fn batch(
     sql: Option<&str>,
     parameters: &Parameters,

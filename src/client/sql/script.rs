@@ -1,8 +1,7 @@
-//! `script`: many statements from a file, cut where SQLite cuts them, one request each.
+//! `script` runs the statements of a file, split as SQLite splits them.
 //!
-//! Only what goes in one request is ever in memory. A request is a statement, or all of
-//! `BEGIN ... COMMIT`: a server of this API knows no transaction beyond one request, so what stands
-//! between is gathered and sent as one.
+//! Only one request is in memory at a time. It normally holds one statement or a whole `BEGIN ...
+//! COMMIT`, because a transaction cannot span requests.
 
 use super::batch::Batch;
 use super::complain;
@@ -20,15 +19,15 @@ use crate::db::part::foreign_keys;
 use crate::db::scan;
 use crate::db::splitter::Statements;
 
-/// Bytes of statements that go in one transaction. The server holds a request about three times
-/// and takes none of more than 256 MiB; what is larger is streamed by `restore`.
+/// Size limit of a transaction. The server needs about three times a request's size in memory and
+/// rejects requests over 256 MiB. `restore` streams larger files.
 const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 
-/// Statements, and their bytes, that share a request with `--keep-going`; more gets no faster.
+/// Batch limits with `--keep-going`. Larger batches are no faster.
 const SHARED_STATEMENTS_MAX: usize = 256;
 const SHARED_BYTES_MAX: usize = 1 << 20;
 
-/// What stands below the options in the help text.
+/// Help text below the options.
 const DETAILS: &str = "\
 Stops at the first error, with FILE:LINE and status 1: what came before it is done. What stands
 between BEGIN and COMMIT is sent as one transaction: all of it is done or nothing, up to 64 MiB.
@@ -41,10 +40,10 @@ A larger file that must be all or nothing is for `restore`, which runs SQL of an
 pub(in crate::client) struct Script {
     /// The file; - is standard input
     file: String,
-    /// Run all of it or nothing; a BEGIN and COMMIT in it are passed over
+    /// Run the file as one transaction, ignoring any BEGIN and COMMIT in it
     #[arg(long)]
     transaction: bool,
-    /// Go on after an error; the status is 1 all the same
+    /// Continue after an error; the exit status is still 1
     #[arg(long, conflicts_with = "transaction")]
     keep_going: bool,
     #[command(flatten)]
@@ -53,27 +52,27 @@ pub(in crate::client) struct Script {
     printing: Printing,
 }
 
-/// What a statement is to the script.
+/// The kind of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Begin,
     Commit,
     Rollback,
-    /// Refuses a whole request when it is not allowed, so it has one of its own.
+    /// Sent alone, because a disallowed pragma fails the whole request.
     Pragma,
     /// Changes nothing.
     Select,
     Work,
 }
 
-/// What the script has written so far.
+/// The script's progress, reported on a signal.
 #[derive(Default)]
 struct Done {
     statements: usize,
     line: u64,
 }
 
-/// Where the script stands.
+/// The state of a running script.
 struct Runner<'a> {
     script: &'a Script,
     session: &'a mut Session,
@@ -83,10 +82,10 @@ struct Runner<'a> {
     batch: Batch,
     /// The line of the BEGIN that has no COMMIT yet.
     begun: Option<u64>,
-    /// The last `PRAGMA foreign_keys = ...`. It holds for the script, and a server has it hold for one
-    /// request: so each that follows begins with it.
+    /// The last `PRAGMA foreign_keys = ...`. It is prepended to later writes, because the server
+    /// applies it to one request only.
     foreign_keys: Option<String>,
-    /// Whether the batch does.
+    /// Whether the batch starts with that pragma.
     is_led: bool,
     done: Done,
     has_failed: bool,
@@ -133,7 +132,7 @@ impl Runner<'_> {
         match (part(sql), self.begun) {
             (Part::Begin | Part::Commit, _) if self.script.transaction => Ok(()),
             (Part::Rollback, _) if self.script.transaction => {
-                let text = "a ROLLBACK cannot stand in a script that is one transaction";
+                let text = "ROLLBACK is not allowed in a script run with --transaction";
                 Err(self.at(line, &Failure::refused(text)))
             }
             (Part::Begin, None) => {
@@ -168,7 +167,7 @@ impl Runner<'_> {
             return self.gather(sql, line);
         }
         if part == Part::Pragma && foreign_keys(sql).is_some() {
-            // It leads each request that follows. Alone it would hold for everybody.
+            // Prepend it to later requests. Sent alone, it would affect all clients.
             self.foreign_keys = Some(sql.to_owned());
             return self.send(Effect::Some);
         }
@@ -187,7 +186,7 @@ impl Runner<'_> {
         self.send(if part == Part::Select { Effect::None } else { Effect::Some })
     }
 
-    /// Begins the batch with the pragma that holds, if one does.
+    /// Starts the batch with the current `foreign_keys` pragma, if any.
     fn lead(&mut self, line: u64) {
         if let Some(pragma) = &self.foreign_keys {
             self.batch.push(pragma, "", line);
@@ -212,7 +211,7 @@ impl Runner<'_> {
         Err(self.at(line, &Failure::refused(text)))
     }
 
-    /// Sends what has been gathered and prints what comes back.
+    /// Sends the batch and prints the results.
     fn send(&mut self, effect: Effect) -> Result<(), Failure> {
         if self.batch.is_empty() {
             return Ok(());
@@ -276,13 +275,13 @@ impl Runner<'_> {
         if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
     }
 
-    /// An error of a statement.
+    /// Handles the error of one statement.
     fn fail(&mut self, line: u64, why: &str) -> Result<(), Failure> {
         let failure = self.at(line, &Failure::refused(why));
         self.give_up(failure)
     }
 
-    /// An error of a whole request, named by all lines of what was sent.
+    /// Handles the error of a whole request, naming its line range.
     fn fail_all_of(&mut self, batch: &Batch, failure: &Failure) -> Result<(), Failure> {
         let (first, last) = (batch.line(0), batch.line(usize::MAX));
         let text = if first == last {
@@ -294,7 +293,7 @@ impl Runner<'_> {
         self.give_up(failure)
     }
 
-    /// The end; or a complaint, with `--keep-going` and where another statement may do better.
+    /// Returns the failure. With `--keep-going`, an SQL error or refusal is only printed.
     fn give_up(&mut self, failure: Failure) -> Result<(), Failure> {
         if !self.script.keep_going || failure.status != Status::Refused {
             return Err(failure);
@@ -309,7 +308,7 @@ impl Runner<'_> {
     }
 }
 
-/// Whether a statement runs in a transaction, and so behind a pragma.
+/// Whether a statement can run in a transaction, which prepending the pragma requires.
 fn can_be_led(sql: &str) -> bool {
     let alone = ["ATTACH", "DETACH", "VACUUM"];
     !scan::words(sql, 1)

@@ -1,7 +1,6 @@
-//! SQL and files as they are named on the command line.
+//! Reads SQL and files named on the command line.
 //!
-//! `-` is standard input everywhere; SQL that is missing is read from there too, unless a person
-//! sits at it.
+//! `-` means standard input. Omitted SQL is also read from there, unless it is a terminal.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -13,10 +12,10 @@ use crate::client::saved::Saved;
 use crate::client::terminal::{Progress, Terminal};
 use crate::db::splitter::Statements;
 
-/// Longest SQL that is held whole; a script may be of any length.
+/// Size limit of SQL held in memory. `script` has no such limit.
 const SQL_BYTES_MAX: u64 = 64 << 20;
 
-/// The statements of the SQL that was given, at least one.
+/// Splits the given SQL into at least one statement.
 pub(super) fn statements(sql: Option<&str>) -> Result<Vec<String>, Failure> {
     match sql {
         Some(sql) if sql != "-" => cut(&mut sql.as_bytes()),
@@ -28,7 +27,7 @@ pub(super) fn statements(sql: Option<&str>) -> Result<Vec<String>, Failure> {
 }
 
 fn cut(source: &mut dyn Read) -> Result<Vec<String>, Failure> {
-    // One byte more than allowed tells what is too long.
+    // The extra byte detects input over the limit.
     let mut limited = source.take(SQL_BYTES_MAX + 1);
     let mut found = Vec::new();
     let mut statements = Statements::new(&mut limited);
@@ -45,7 +44,7 @@ fn cut(source: &mut dyn Read) -> Result<Vec<String>, Failure> {
     Ok(found)
 }
 
-/// SQL on standard input is as wrong as it would be on the command line.
+/// Reports invalid SQL text on standard input as a usage error, like an invalid argument.
 fn bad_sql(error: &io::Error) -> Failure {
     let failure = unreadable("stdin", error);
     match failure.status {
@@ -54,7 +53,7 @@ fn bad_sql(error: &io::Error) -> Failure {
     }
 }
 
-/// What a file is to the caller that cannot be read, or is not what it should be.
+/// Maps a read error to `BadFile` for invalid data, and otherwise to `LocalFile`.
 pub(in crate::client) fn unreadable(what: &str, error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::InvalidData => Failure::new(Status::BadFile, format!("{what}: {error}")),
@@ -64,21 +63,19 @@ pub(in crate::client) fn unreadable(what: &str, error: &io::Error) -> Failure {
 
 /// An open file, or standard input.
 pub(super) struct Source {
-    /// As messages name it.
+    /// The name used in messages.
     pub(super) name: String,
-    /// Its length, where it has one.
+    /// The size, for a regular file.
     bytes: Option<u64>,
     reader: Box<dyn Read>,
     progress: Shown,
 }
 
-/// What moves as a file is read, until somebody takes it away: rows on the same terminal need
-/// the place.
+/// A shared progress bar. The caller removes it before printing rows to the same terminal.
 pub(super) type Shown = Rc<RefCell<Option<Progress>>>;
 
 impl Source {
-    /// # Errors
-    /// That the file cannot be opened.
+    /// Opens `path`, or standard input for `-`.
     pub(super) fn open(path: &str) -> Result<Source, Failure> {
         if path == "-" {
             let (name, reader) = ("stdin".to_owned(), Box::new(io::stdin()));
@@ -94,7 +91,7 @@ impl Source {
 }
 
 impl Source {
-    /// Shows on `terminal` how far it has been read.
+    /// Starts a progress bar for the bytes read.
     pub(super) fn show(&self, terminal: Terminal, what: &'static str) -> Shown {
         *self.progress.borrow_mut() = Some(terminal.progress(what, self.bytes));
         Rc::clone(&self.progress)

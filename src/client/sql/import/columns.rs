@@ -1,12 +1,9 @@
-//! The names of columns, as the first line has them.
+//! Reads column names from the header line.
 
 use super::csv::Record;
 
-/// The names in the first line. Columns at its end that have none are left out: spreadsheets write
-/// every column that ever held something.
-///
-/// # Errors
-/// What is wrong with them.
+/// Returns the column names, and fails on missing or duplicate ones. Drops unnamed trailing
+/// columns, because spreadsheets export every column that was ever used.
 pub(super) fn names(header: &Record) -> Result<Vec<String>, String> {
     let mut names: Vec<String> = Vec::new();
     let fields: Vec<(&[u8], bool)> = header.fields().collect();
@@ -22,7 +19,7 @@ pub(super) fn names(header: &Record) -> Result<Vec<String>, String> {
             return Err(format!("column {number} has no name: give the names with --columns"));
         }
         let name = if field.1 { name } else { name.trim_matches([' ', '\t']) };
-        // SQLite would take the values of one of them, and say nothing.
+        // SQLite would silently use only one of the two.
         if names.iter().any(|other| other.eq_ignore_ascii_case(name)) {
             let what = "two columns have the name";
             return Err(format!("{what} {name:?}: give other names with --columns"));

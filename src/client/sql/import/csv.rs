@@ -1,43 +1,43 @@
-//! CSV read a record at a time (RFC 4180), by the byte.
+//! A streaming CSV parser (RFC 4180).
 //!
-//! Written by hand for two things that matter here: whether a field stood in quotes, by which NULL
-//! and empty text are told apart, and the line on which a record begins or goes wrong.
+//! It is handwritten to report each record's line number and whether a field was quoted. Quoting
+//! distinguishes empty text from NULL.
 
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Read};
 
-/// Most bytes that a record takes in memory. A quote without an end would otherwise take in the rest of the file.
+/// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
 const RECORD_BYTES_MAX: usize = 64 << 20;
 
 /// One record.
 #[derive(Debug, Default)]
 pub(super) struct Record {
-    /// All fields, one behind the other.
+    /// All fields, concatenated.
     bytes: Vec<u8>,
-    /// Where each field ends, and whether it stood in quotes.
+    /// The end offset of each field, and whether it was quoted.
     ends: Vec<(usize, bool)>,
     /// The line it begins on; the first is 1.
     pub(super) line: u64,
 }
 
-/// Why there is no record.
+/// Why a record could not be read.
 #[derive(Debug)]
 pub(super) enum Bad {
-    /// What is wrong, and on which line.
+    /// A syntax error and its line.
     Record(u64, &'static str),
     /// The file cannot be read.
     File(io::Error),
 }
 
-/// How a file is written.
+/// The CSV dialect of a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Form {
     pub(super) separator: u8,
-    /// Whether quotes are signs like others, as `query --format tsv` writes them.
+    /// Whether quotes are ordinary characters, as in `query --format tsv`.
     pub(super) is_tsv: bool,
     /// Whether a carriage return alone ends a line.
     pub(super) ends_in_return: bool,
-    /// The line that it begins on.
+    /// The line number of the first record.
     pub(super) first_line: u64,
 }
 
@@ -48,25 +48,25 @@ pub(super) struct Reader<R> {
     line: u64,
 }
 
-/// Inside what the next byte stands.
+/// The parser state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     /// At the first byte of a field.
     Start,
-    /// Behind blanks that a field begins with. They belong to it, unless a quote follows.
+    /// After leading blanks. They belong to the field unless a quote follows.
     Blank,
     Bare,
     Quoted,
-    /// Behind a quote that ends the field, or is the first of two.
+    /// After a closing quote, or the first quote of an escaped pair.
     Quote,
-    /// Behind blanks that follow that quote.
+    /// After blanks that follow a closing quote.
     After,
-    /// Behind a carriage return that may belong to the line end.
+    /// After a carriage return that may be part of the line ending.
     Return,
 }
 
 impl<R: Read> Reader<R> {
-    /// Begins where `source` stands, which is text without a byte order mark.
+    /// Creates a reader. `source` must have no byte order mark.
     pub(super) fn new(source: R, form: Form) -> Reader<R> {
         let source = BufReader::with_capacity(64 << 10, source);
         Reader { source, form, line: form.first_line }
@@ -121,7 +121,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Takes a byte; `Start` after a line end means that the record is whole.
+/// Consumes one byte. `Start` after a newline means that the record is complete.
 fn step(record: &mut Record, state: State, byte: u8, separator: u8) -> Result<State, Bad> {
     let next = match (state, byte) {
         (State::Start, b'"') => State::Quoted,
@@ -150,7 +150,7 @@ fn step(record: &mut Record, state: State, byte: u8, separator: u8) -> Result<St
             if byte == separator =>
         {
             record.end_field(state);
-            // A line end behind a separator ends an empty field, which `Bare` does as well.
+            // A newline directly after the separator ends an empty field.
             return Ok(State::Start);
         }
         (State::Quote | State::After, b'\r' | b' ' | b'\t') => State::After,
@@ -159,7 +159,7 @@ fn step(record: &mut Record, state: State, byte: u8, separator: u8) -> Result<St
             return Err(Bad::Record(record.line, why));
         }
         (State::Return, _) => {
-            // It did not belong to a line end.
+            // The carriage return was data.
             record.bytes.push(b'\r');
             return step(record, State::Bare, byte, separator);
         }
@@ -175,14 +175,14 @@ fn step(record: &mut Record, state: State, byte: u8, separator: u8) -> Result<St
     Ok(next)
 }
 
-/// The same where tabs and line ends never stand in a field.
+/// Like `step` for TSV, where fields contain no raw tabs or newlines.
 fn step_tsv(record: &mut Record, state: State, byte: u8) -> State {
     match byte {
         b'\t' | b'\n' => {
             record.end_field(state);
             return State::Start;
         }
-        // Windows has put it before the line end.
+        // Part of a CRLF line ending.
         b'\r' => return state,
         _ => record.bytes.push(byte),
     }
@@ -210,7 +210,7 @@ impl Record {
         self.ends.last().map_or(0, |(end, _)| *end)
     }
 
-    /// Bytes that it takes: the end of a field takes more of them than a short field itself.
+    /// Memory used, including the field offsets, which can outweigh short fields.
     fn size(&self) -> usize {
         self.bytes.len() + size_of_val(self.ends.as_slice())
     }
@@ -220,17 +220,17 @@ impl Record {
         self.ends.len()
     }
 
-    /// Whether it is a line of nothing, or of blanks.
+    /// Whether the line is empty or only whitespace.
     pub(super) fn is_blank(&self) -> bool {
         matches!(self.ends[..], [(_, false)]) && self.bytes.trim_ascii().is_empty()
     }
 
-    /// Whether there is nothing in it but separators, as in a row that was emptied in a spreadsheet.
+    /// Whether the line has only separators, like a cleared spreadsheet row.
     pub(super) fn is_empty(&self) -> bool {
         self.ends.len() > 1 && self.ends.iter().all(|end| *end == (0, false))
     }
 
-    /// The fields, and whether each stood in quotes.
+    /// Yields each field and whether it was quoted.
     pub(super) fn fields(&self) -> impl Iterator<Item = (&[u8], bool)> {
         let mut start = 0;
         self.ends.iter().map(move |&(end, is_quoted)| {

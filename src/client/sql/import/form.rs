@@ -1,8 +1,7 @@
-//! How a file is written: its encoding, its separator and its line ends, told from its beginning.
+//! Detects a file's encoding, separator and line endings from its first bytes.
 //!
-//! Spreadsheets write other files in other countries, and each looks like the same CSV to whoever
-//! saved it. What can be read in one way only is read so; of what can be read in two ways the
-//! caller has to say which is meant.
+//! Spreadsheets write different CSV dialects in different locales. If the dialect is ambiguous, the
+//! user must specify it.
 
 use std::io::{Chain, Cursor, Read};
 
@@ -14,36 +13,33 @@ use crate::client::failure::{Failure, Status};
 use crate::client::sql::source::{self, Source};
 use crate::text::Utf8;
 
-/// So much of a file tells how it is written; more seldom says more.
+/// Bytes used for detection. More rarely help.
 const SAMPLE_BYTES: u64 = 64 << 10;
 
-/// What separates fields, with its name.
+/// Candidate separators and their names.
 const SEPARATORS: [(u8, &str); 4] =
     [(b',', "commas"), (b';', "semicolons"), (b'\t', "tabs"), (b'|', "bars")];
 
-/// What people take for CSV, by its first bytes.
+/// Magic bytes of formats that are often mistaken for CSV.
 const OTHERS: [(&[u8], &str); 4] = [
     (b"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old workbook: save the sheet as CSV"),
-    (b"\x1f\x8b", "packed: unpack it with gunzip"),
+    (b"\x1f\x8b", "compressed: unpack it with gunzip"),
     (b"SQLite format 3\0", "a database: \"quorlite restore\" reads it"),
 ];
 
 /// The text of a file, as UTF-8.
 pub(super) type Text = Chain<Cursor<Vec<u8>>, Utf8<Source>>;
 
-/// How a file begins.
+/// The first bytes of a file and the detected dialect.
 pub(super) struct Sample {
     bytes: Vec<u8>,
     form: Form,
-    /// Whether that is all of it.
+    /// Whether the sample is the whole file.
     pub(super) is_whole: bool,
 }
 
-/// Finds out how the file is written that begins where `source` stands.
-///
-/// # Errors
-/// That it cannot be read, or can be read in two ways.
+/// Detects the dialect and returns a reader. Fails if the separator is ambiguous.
 pub(super) fn open(import: &Import, source: Source) -> Result<(Reader<Text>, Sample), Failure> {
     let name = source.name.clone();
     let mut text = match import.encoding {
@@ -76,14 +72,13 @@ pub(super) fn open(import: &Import, source: Source) -> Result<(Reader<Text>, Sam
     Ok((Reader::new(start.chain(text), sample.form), sample))
 }
 
-/// A code page by the names that the web has for it (<https://encoding.spec.whatwg.org>).
+/// Looks up an encoding by its WHATWG label (<https://encoding.spec.whatwg.org>).
 pub(super) fn read_encoding(text: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(text.as_bytes())
         .ok_or_else(|| "not an encoding such as windows-1252, macintosh or shift_jis".to_owned())
 }
 
-/// Whether lines end with a carriage return alone, as old programs of the Macintosh end them. Line
-/// ends in quotes say nothing.
+/// Whether lines end with a lone carriage return, as on classic Mac OS. Ignores quoted text.
 fn ends_in_return(sample: &[u8]) -> bool {
     let mut is_quoted = false;
     let mut has_return = false;
@@ -98,7 +93,7 @@ fn ends_in_return(sample: &[u8]) -> bool {
     has_return
 }
 
-/// The separator that the first line tells to Excel, as `sep=;`, and the bytes of that line.
+/// Parses Excel's `sep=;` first line. Returns the separator and the line's length.
 fn told_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)> {
     let end = if ends_in_return { b'\r' } else { b'\n' };
     let line = sample.split_inclusive(|byte| *byte == end).next()?;
@@ -107,14 +102,14 @@ fn told_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)> {
     let told = inner.unwrap_or(told);
     match told {
         [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', separator] => Some((*separator, line.len())),
-        // The tab went with the blanks at the end.
+        // Trimming removed the tab.
         b"sep=" if line.starts_with(b"sep=\t") => Some((b'\t', line.len())),
         _ => None,
     }
 }
 
 impl Sample {
-    /// The records that are whole in it, as far as they can be read.
+    /// Returns the complete records in the sample, and whether it parsed without error.
     fn records(&self, separator: u8) -> (Vec<Record>, bool) {
         let mut reader = Reader::new(&self.bytes[..], Form { separator, ..self.form });
         let mut records = Vec::new();
@@ -134,20 +129,19 @@ impl Sample {
         (records, is_right)
     }
 
-    /// The rows in it, below so many lines of names.
+    /// Returns the sample's rows after skipping `names` header lines.
     pub(super) fn rows(&self, names: usize) -> impl Iterator<Item = Record> {
         let (records, _) = self.records(self.form.separator);
         records.into_iter().filter(|record| !record.is_blank()).skip(names)
     }
 
-    /// Whether numbers have decimal points for certain. Where they have commas, spreadsheets put
-    /// other signs between the fields.
+    /// Whether the dialect implies decimal points. Locales with a decimal comma use other
+    /// separators.
     pub(super) fn has_points(&self) -> bool {
         self.form.is_tsv || self.form.separator == b','
     }
 
-    /// Whether a blank follows each separator, also between the names. Then it belongs to the form, and
-    /// not to the values.
+    /// Whether a space follows every separator, including the header's. Such spaces are not data.
     pub(super) fn is_spaced(&self) -> bool {
         let (records, _) = self.records(self.form.separator);
         let is_spaced = |(field, is_quoted): (&[u8], bool)| is_quoted || field.starts_with(b" ");
@@ -157,7 +151,7 @@ impl Sample {
             && wide.all(|record| record.fields().skip(1).all(is_spaced))
     }
 
-    /// What separates the fields, of which there are `wanted`, or any number if that is 0.
+    /// Detects the separator. `wanted` is the expected field count, or 0 for any.
     fn separator(&self, wanted: usize) -> Result<u8, String> {
         // How many fields the first line has, and whether all others have as many.
         let look = |separator: u8| {
@@ -174,7 +168,7 @@ impl Sample {
             }
         }
         match even[..] {
-            // A single column, or a file that is wrong: its line is named when it comes.
+            // A single column, or a malformed file whose bad line is reported later.
             [] => Ok(b','),
             [(separator, _)] => Ok(separator),
             [(_, one), (_, other), ..] => Err(format!(

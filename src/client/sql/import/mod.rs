@@ -1,19 +1,18 @@
-//! `import`: the rows of a CSV file into a table, all of them or none.
+//! `import` inserts the rows of a CSV file into a table atomically.
 //!
-//! A row is an INSERT with its values as literals. What fits one request goes as a transaction of
-//! `/db/execute`, whose answer tells which row failed. What is larger is streamed as SQL text to
-//! `/db/load`, which runs it in one transaction too, whatever its size. Only `--batch` gives up
-//! all-or-nothing, for users who may not load.
+//! Each row becomes an INSERT with literal values. A small file is one `/db/execute` transaction,
+//! whose response identifies a failed row. A larger file is streamed as SQL to `/db/load`, also as
+//! one transaction. `--batch` gives up atomicity, for users without the load permission.
 //!
-//! | file    | is for                                                                       |
-//! |---------|------------------------------------------------------------------------------|
-//! | form    | how the file is written: encoding, separator, line ends                      |
-//! | csv     | records, with their quotes and lines                                         |
-//! | columns | the names of the columns                                                     |
-//! | types   | values as the types of their columns want them                               |
-//! | numbers | numbers with a decimal comma                                                 |
-//! | rows    | records as INSERT statements                                                 |
-//! | stream  | a file beyond one request                                                    |
+//! | file    | purpose                                      |
+//! |---------|----------------------------------------------|
+//! | form    | detects encoding, separator and line endings |
+//! | csv     | parses records                               |
+//! | columns | reads the header                             |
+//! | types   | converts values for their column types       |
+//! | numbers | parses localised numbers                     |
+//! | rows    | turns records into INSERT statements         |
+//! | stream  | streams a large file                         |
 
 mod columns;
 mod csv;
@@ -34,19 +33,19 @@ use super::batch::Batch;
 use numbers::Decimal;
 use rows::{Gathered, Rows};
 
-/// Bytes of SQL that go in one request. It is held here and on the server; more is streamed.
+/// Maximum SQL bytes in one request, which both sides buffer. More is streamed.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes of SQL in one request with `--batch`: a server takes no more than 256 MiB.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// What stands below the options in the help text.
+/// Help text below the options.
 const DETAILS: &str = "\
-All rows go in or none. What is more than 4 MiB as SQL is streamed to /db/load, for which the user
+All rows go in or none. An import of over 4 MiB of SQL is streamed to /db/load, for which the user
 needs the permission `load`; with --batch the permission `execute` is enough, but the batches before
 an error stay in.
 
-Values are text, of which the column's type makes numbers. A field that is empty and not quoted is
+Values are sent as text, which numeric columns convert. A field that is empty and not quoted is
 NULL, and \"\" is empty text, just as `query --format csv` writes them; with --null TEXT it is TEXT
 without quotes that is NULL. In a column of numbers an empty field is NULL, quoted or not, but for
 --tsv. Blobs are base64 in a CSV, and stay so: `query --format insert` keeps them.
@@ -64,50 +63,50 @@ pub(in crate::client) struct Import {
     file: String,
     /// The table
     table: String,
-    /// The columns that the fields go to, in the order of the fields, in place of the names in the
-    /// first line [default: the first line]
+    /// The target column of each field, in order, instead of the names in the first line [default:
+    /// the first line]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     columns: Vec<String>,
-    /// The first line is a row, not names; without --columns, a row is a row of the table
+    /// The first line is data; without --columns, fields follow the table's column order
     #[arg(long)]
     no_header: bool,
     /// Create the table, with columns of type TEXT, if it does not exist
     #[arg(long)]
     create: bool,
-    /// What separates the fields; tab or \t for a tab [default: a comma, or what the file shows]
+    /// The field separator; tab or \t for a tab [default: detected, else a comma]
     #[arg(long, value_name = "CHARACTER", value_parser = read_separator)]
     separator: Option<u8>,
     /// The file is as `query --format tsv` writes it: tabs, no quotes, \N for NULL, and \t, \n, \r and
     /// \\ in text
     #[arg(long, conflicts_with = "separator")]
     tsv: bool,
-    /// The encoding, as windows-1252 [default: UTF-8, or UTF-16 if the file shows it]
+    /// The encoding, such as windows-1252 [default: UTF-8, or UTF-16 if detected]
     #[arg(long, value_name = "NAME", value_parser = form::read_encoding)]
     encoding: Option<&'static Encoding>,
-    /// What stands before the decimals of a number [default: what the numbers show]
+    /// The decimal separator [default: detected]
     #[arg(long, value_name = "SIGN")]
     decimal: Option<Decimal>,
-    /// What a row of empty fields alone is, as spreadsheets write for rows that were emptied; in a
-    /// file of one column that is an empty line
+    /// How to treat rows whose fields are all empty, such as cleared spreadsheet rows, or empty
+    /// lines in a one-column file
     #[arg(long, value_name = "WHAT")]
     empty_rows: Option<EmptyRows>,
     /// The unquoted field that is NULL
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     null: String,
-    /// Write so many rows at a time, each time all of them or none
+    /// Commit this many rows per transaction
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..))]
     batch: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum EmptyRows {
-    /// No row
+    /// Skip the row
     Skip,
-    /// A row of NULL
+    /// Insert a row of NULLs
     Keep,
 }
 
-/// What is wrong with bytes that are in another encoding.
+/// Returns the error message for invalid UTF-8.
 fn not_utf8(what: &str) -> String {
     format!("{what} not UTF-8: name the encoding of the file, as with --encoding windows-1252")
 }
@@ -136,7 +135,7 @@ impl Import {
         Ok(())
     }
 
-    /// Imports all rows or none, and gives their number.
+    /// Imports all rows in one transaction and returns their count.
     fn at_once(&self, session: &mut Session, mut rows: Rows) -> Result<u64, Failure> {
         let none = |failure: Failure| with(failure, "nothing was imported");
         let mut gathered = Gathered::default();
@@ -162,7 +161,7 @@ impl Import {
                 }
                 if gathered.bytes() > BATCH_BYTES_MAX {
                     let limit = BATCH_BYTES_MAX >> 20;
-                    let text = format!("{size} rows are more than {limit} MiB: take fewer");
+                    let text = format!("{size} rows are more than {limit} MiB: lower --batch");
                     return Err(so_far(Failure::usage(text)));
                 }
             }
@@ -184,7 +183,7 @@ impl Import {
     }
 }
 
-/// Sends rows as one transaction, and gives their number.
+/// Sends rows as one transaction and returns their count.
 fn send(session: &mut Session, rows: &Rows, gathered: &Gathered) -> Result<u64, Failure> {
     let mut batch = Batch::default();
     let created = rows.create();
@@ -209,7 +208,7 @@ fn send(session: &mut Session, rows: &Rows, gathered: &Gathered) -> Result<u64, 
     Ok(u64::try_from(gathered.len()).unwrap_or(u64::MAX))
 }
 
-/// A failure with what it means for the table; where that is not known the failure says so itself.
+/// Appends the effect on the table to the message, unless the outcome is unknown.
 fn with(failure: Failure, what: &str) -> Failure {
     if failure.status == Status::Unknown {
         return failure;

@@ -1,41 +1,39 @@
-//! Numbers as people in different countries write them: 1,234.50 and 1.234,50.
+//! Parses localised numbers such as 1,234.50 and 1.234,50 for numeric columns.
 //!
-//! SQLite keeps `2,50` as text, also in a column of numbers, and a sum then counts 2. Only what goes
-//! into such a column is looked at.
+//! SQLite would store `2,50` as text even in such a column, and a sum would count it as 2.
 
 use std::borrow::Cow;
 
-/// What stands before the decimals.
+/// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Decimal {
     /// 1.234,50
     Comma,
     /// 1,234.50
     Point,
-    /// No number is read: all goes in as it stands
+    /// Do not convert numbers
     AsIs,
 }
 
-/// What may stand between thousands beside commas and points: blanks, also those that do not break
-/// a line, and apostrophes.
+/// Thousands separators other than comma and point: spaces, no-break spaces and apostrophes.
 const GROUPING: [char; 5] = [' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}'];
 
 /// Reads the numbers of one file, all written in the same way.
 #[derive(Debug)]
 pub(super) struct Numbers {
     decimal: Option<Decimal>,
-    /// Whether the caller said what stands before the decimals.
+    /// Whether `--decimal` was given.
     is_given: bool,
-    /// Whether the form of the file shows that `1.234` is a little more than 1.
+    /// Whether the CSV dialect implies that `1.234` has a decimal point.
     has_points: bool,
-    /// Whether `1.234` was read so.
+    /// Whether a number like `1.234` was already read that way.
     has_small: bool,
 }
 
-/// What the signs in a number tell.
+/// The decimal separator that a number's punctuation implies.
 #[derive(Debug, PartialEq, Eq)]
 enum Told {
-    /// There are none, or it is no number.
+    /// No punctuation, or not a number.
     Nothing,
     Decimal(Decimal),
     /// `1,234`
@@ -49,17 +47,15 @@ impl Numbers {
         Numbers { decimal, is_given: decimal.is_some(), has_points, has_small: false }
     }
 
-    /// Learns from a number that can be read in one way only how the others are written.
+    /// Infers the file's decimal separator from an unambiguous number.
     pub(super) fn learn(&mut self, text: &str) {
         if let (Told::Decimal(told), None) = (tell(&ungrouped(text)), self.decimal) {
             self.decimal = Some(told);
         }
     }
 
-    /// The number as SQLite reads it, or the text as it stands where it is none.
-    ///
-    /// # Errors
-    /// That it may be one of two numbers, or is not written as the others are.
+    /// Converts a number to SQLite's syntax and leaves other text unchanged. Fails if the number is
+    /// ambiguous or contradicts the known separator.
     pub(super) fn read<'t>(&mut self, text: &'t str) -> Result<Cow<'t, str>, String> {
         if self.decimal == Some(Decimal::AsIs) {
             return Ok(text.into());
@@ -88,13 +84,13 @@ impl Numbers {
         Ok(plain.into())
     }
 
-    /// What is wrong with a number that is written in the other way.
+    /// Returns the error message for a number with the other decimal separator.
     fn contradiction(&self, text: &str, told: Decimal) -> String {
         let (this, other) = match told {
             Decimal::Comma => ("comma", "point"),
             Decimal::Point | Decimal::AsIs => ("point", "comma"),
         };
-        let as_is = "--decimal as-is takes all as it stands";
+        let as_is = "--decimal as-is leaves numbers unchanged";
         if self.is_given {
             let what = format!("the number {text:?} contradicts --decimal {other}");
             return format!("{what}: it fits --decimal {this}, and {as_is}");
@@ -111,14 +107,14 @@ fn in_doubt(text: &str) -> String {
     )
 }
 
-/// Whether a field may be a number that SQLite would not read, or not as it is meant.
+/// Whether a field may be a number that needs conversion.
 pub(super) fn is_foreign(field: &[u8], decimal: Option<Decimal>, has_points: bool) -> bool {
     let mut numbers = Numbers::new(decimal, has_points);
     std::str::from_utf8(field)
         .is_ok_and(|text| numbers.read(text).map_or(true, |read| read != text))
 }
 
-/// Without the blanks or apostrophes between thousands, which are never decimals.
+/// Removes spaces and apostrophes that separate thousands.
 fn ungrouped(text: &str) -> Cow<'_, str> {
     let inner = text.trim_matches(' ');
     let whole = inner.strip_prefix(['-', '+']).unwrap_or(inner);
@@ -148,7 +144,7 @@ fn tell(text: &str) -> Told {
     let count = |sign| digits.matches(sign).count();
     match (count(','), count('.')) {
         (0, 0) => Told::Nothing,
-        // Nobody writes thousands before an exponent.
+        // A number with an exponent has no thousands separators.
         (1, 0) if has_exponent => Told::Decimal(Decimal::Comma),
         (0, 1) if has_exponent => Told::Decimal(Decimal::Point),
         _ if has_exponent => Told::Nothing,
@@ -164,19 +160,19 @@ fn tell(text: &str) -> Told {
     }
 }
 
-/// Whether this stands behind the `E` of a number.
+/// Whether `text` is valid after the `E` of a number.
 fn is_exponent(text: &str) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// What stands before the decimals, if all that is after them are digits.
+/// Returns the integer part, or an empty string if the fraction is not all digits.
 fn before(digits: &str, decimal: char) -> &str {
     let (whole, part) = digits.split_once(decimal).unwrap_or((digits, ""));
     if part.bytes().all(|byte| byte.is_ascii_digit()) { whole } else { "" }
 }
 
-/// Whether `sign` stands between groups of three digits.
+/// Whether `sign` separates groups of three digits.
 fn is_grouped(digits: &str, sign: char) -> bool {
     let mut groups = digits.split(sign);
     let first = groups.next().unwrap_or_default();

@@ -18,12 +18,12 @@ use crate::db::dump::literal;
 pub(super) struct Rows {
     reader: Reader<Text>,
     record: Record,
-    /// As messages name the file.
+    /// The file name for messages.
     name: String,
     null: String,
     is_tsv: bool,
     is_spaced: bool,
-    /// In quotes.
+    /// The quoted table name.
     table: String,
     /// `INSERT INTO "t"("a","b") VALUES(`
     head: Vec<u8>,
@@ -38,12 +38,12 @@ pub(super) struct Rows {
     untried: Option<u64>,
 }
 
-/// Statements on their way.
+/// A buffer of statements to send.
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
-    /// Each with `;` and a line end.
+    /// The statements, each ending in `;` and a newline.
     text: String,
-    /// Where each ends, and the line of its row.
+    /// The end offset and source line of each statement.
     ends: Vec<(usize, u64)>,
 }
 
@@ -86,19 +86,19 @@ impl Rows {
         rows.create = import.create.then(|| create(&import.table, &rows.names));
         let names = usize::from(!import.no_header);
         let asked = rows.types.ask(session, &import.table, &rows.names);
-        // Who may only write learns it where it matters.
+        // A write-only user cannot read the column types. Fail only if numbers need conversion.
         let is_foreign =
             |field: &[u8]| numbers::is_foreign(field, import.decimal, sample.has_points());
         let has_foreign = |row: Record| row.fields().any(|(field, _)| is_foreign(field));
         match asked {
-            // What follows would wait as long, and in vain.
+            // The import itself would wait and fail in the same way.
             Err(failure) if matches!(failure.status, Status::Unreachable | Status::NotReady) => {
                 return Err(failure);
             }
             Err(Failure { status, text }) if sample.rows(names).any(has_foreign) => {
                 let what =
                     "cannot see which columns hold numbers, and some have a comma or a point";
-                let text = format!("{text} ({what}; --decimal as-is takes all as it stands)");
+                let text = format!("{text} ({what}; --decimal as-is leaves numbers unchanged)");
                 return Err(Failure { status, text });
             }
             Ok(()) => sample.rows(names).for_each(|row| rows.types.learn(&row)),
@@ -110,7 +110,7 @@ impl Rows {
         Ok(rows)
     }
 
-    /// What does not fit its column so far, while it grows.
+    /// Returns the running count of values that do not fit their column type.
     pub(super) fn odd(&self) -> Rc<RefCell<Odd>> {
         self.types.odd()
     }
@@ -134,7 +134,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Says so where the line that was passed over for names looks like a row.
+    /// Warns if the skipped header line looks like data.
     fn doubt_header(&self, session: &Session) {
         let fields = self.record.fields().enumerate();
         let mut texts = fields.filter_map(|(place, (field, _))| {
@@ -149,12 +149,12 @@ impl Rows {
         }
     }
 
-    /// What creates the table, if that is asked for and not done yet.
+    /// Returns the pending CREATE TABLE statement, if any.
     pub(super) fn create(&self) -> Option<&str> {
         self.create.as_deref()
     }
 
-    /// Where no row tries the names: a statement that fails as a row would, and writes nothing.
+    /// For a file without rows, returns a no-op INSERT that validates the table and column names.
     pub(super) fn trial(&self) -> Option<(u64, String)> {
         let line = self.untried?;
         let names: Vec<String> = self.names.iter().map(|name| literal::quote_name(name)).collect();
@@ -162,7 +162,7 @@ impl Rows {
         Some((line, format!("INSERT INTO {table}({}) SELECT {nulls} WHERE 0", names.join(","))))
     }
 
-    /// The table exists by now.
+    /// Records that the table was created.
     pub(super) fn created(&mut self) {
         self.create = None;
     }
@@ -178,7 +178,7 @@ impl Rows {
                 let text = "all fields of the row are empty: --empty-rows skip leaves such rows out, \
                             and --empty-rows keep makes them rows of NULL";
                 let line = self.record.line;
-                // What looks like a column may be a title above a wider table.
+                // An apparent single column may be a title above a wider table.
                 while self.record.is_blank() && self.read()? {}
                 if !is_single || self.record.len() <= 1 || self.record.is_empty() {
                     return Err(self.bad(line, text));
@@ -194,7 +194,7 @@ impl Rows {
         if self.record.len() != width {
             let mut text = format!("a row of {} fields among rows of {width}", self.record.len());
             if width == 1 {
-                text.push_str(": does a title stand above the names, or is --separator another?");
+                text.push_str(": is there a title above the header, or is --separator wrong?");
             }
             return Err(self.bad(line, &text));
         }
@@ -213,7 +213,7 @@ impl Rows {
                     continue;
                 }
                 let what = "has a value, and its column has no name";
-                return Err(format!("field {number} {what}: does a title stand above the names?"));
+                return Err(format!("field {number} {what}: is there a title above the header?"));
             }
             let is_shifted = self.is_spaced && !is_quoted;
             let field = if is_shifted { field.trim_ascii_start() } else { field };
@@ -247,12 +247,12 @@ impl Rows {
         })
     }
 
-    /// The file is wrong there.
+    /// Returns the failure for a malformed line.
     fn bad(&self, line: u64, why: &str) -> Failure {
         Failure::new(Status::BadFile, format!("{}:{line}: {why}", self.name))
     }
 
-    /// The server would not take that row.
+    /// Returns the failure for a row that the server rejected.
     pub(super) fn at(&self, line: u64, why: &str) -> Failure {
         Failure::refused(format!("{}:{line}: {why}", self.name))
     }
@@ -262,7 +262,7 @@ impl Rows {
         self.width == Some(1)
     }
 
-    /// As messages name the file.
+    /// The file name for messages.
     pub(super) fn name(&self) -> &str {
         &self.name
     }
@@ -302,7 +302,7 @@ impl Gathered {
     }
 }
 
-/// The text of a field that `query --format tsv` has written.
+/// Reverses the escaping of `query --format tsv`.
 fn unescaped(field: &str) -> Cow<'_, str> {
     if !field.contains('\\') {
         return field.into();
@@ -324,8 +324,8 @@ fn unescaped(field: &str) -> Cow<'_, str> {
     text.into()
 }
 
-/// Whether a record is a row of empty fields alone. In a single column an empty line is one; else
-/// editors leave such lines at the end.
+/// Whether all fields of a row are empty. A blank line counts only in a one-column file, because
+/// editors often leave blank lines at the end.
 fn is_empty(record: &Record, is_single: bool) -> bool {
     record.is_empty() || (is_single && record.is_blank())
 }
@@ -354,7 +354,7 @@ fn create(table: &str, columns: &[String]) -> String {
     format!("CREATE TABLE IF NOT EXISTS {}({})", literal::quote_name(table), columns.join(","))
 }
 
-/// The line of a row of a file, rows counted from 1.
+/// Rereads the file to find the line of `row`, counted from 1.
 pub(super) fn line_of(import: &Import, row: u64, is_single: bool) -> Option<u64> {
     let (mut reader, _) = form::open(import, Source::open(&import.file).ok()?).ok()?;
     let mut record = Record::default();

@@ -1,7 +1,7 @@
-//! A file beyond one request: its rows as SQL text, made while they are sent.
+//! Streams a large import as SQL, generated during the upload.
 //!
-//! The text is `BEGIN; INSERT ...; COMMIT;`. When a row is bad the request is broken off: a server
-//! runs nothing of a body that did not come whole.
+//! The body is `BEGIN; INSERT ...; COMMIT;`. A bad row aborts the request, and the server runs
+//! nothing from an incomplete body.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -15,17 +15,16 @@ use crate::client::connection::{Body, Call, Effect, Opened, Patience};
 use crate::client::failure::Failure;
 use crate::client::results::Received;
 
-/// How long the server may work between the last byte and its answer. It runs the whole text then,
-/// so this is generous: a gigabyte takes minutes.
+/// Response timeout after the last byte. The server then runs the SQL, at minutes per gigabyte.
 const ANSWER_MAX: Duration = Duration::from_secs(3600);
 
-/// Bytes made at a time; more gets no faster.
+/// Bytes generated at a time. Larger pieces are no faster.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The text while it is sent.
+/// Generates the request body.
 struct Text {
     rows: Rows,
-    /// What is made and not sent yet begins at `at`.
+    /// `made[at..]` is generated but not yet sent.
     made: Vec<u8>,
     at: usize,
     count: u64,
@@ -34,7 +33,7 @@ struct Text {
     failure: Option<Failure>,
 }
 
-/// Sends all rows, those gathered first, and gives their number.
+/// Sends `gathered` and then the remaining rows. Returns the row count.
 pub(super) fn send(
     session: &mut Session,
     import: &Import,
@@ -68,10 +67,10 @@ pub(super) fn send(
     Ok(count)
 }
 
-/// Names the row instead of the statement.
+/// Translates the statement number in a server error to a line or row.
 fn refused(import: &Import, rows: &Rows, why: &str) -> Failure {
     let name = rows.name();
-    // BEGIN, and what creates the table.
+    // Skip BEGIN and the optional CREATE TABLE.
     let before = 1 + u64::from(import.create);
     let number = why.rsplit_once(" (statement ").and_then(|(what, rest)| {
         let number: u64 = rest.strip_suffix(')')?.parse().ok()?;
@@ -119,7 +118,7 @@ impl Text {
     }
 }
 
-/// The text, as the request reads it.
+/// Adapts `Text` to `Read` and saves its failure.
 struct Shared(Rc<RefCell<Text>>);
 
 impl Read for Shared {

@@ -1,8 +1,8 @@
-//! Values as the types of their columns want them.
+//! Converts values to suit their column types.
 //!
-//! SQLite takes every text into every column. `2,50` among numbers, `TRUE` among booleans and
-//! `31.12.2024` among dates go in without an error, and are found by no comparison. What is meant for
-//! certain is written as SQLite reads it; the rest goes in as it stands, and is spoken of at the end.
+//! SQLite accepts `2,50` as a number, `TRUE` as a boolean and `31.12.2024` as a date, but stores
+//! text that comparisons then miss. Unambiguous values are converted. Other mismatches are inserted
+//! unchanged and reported at the end.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -24,8 +24,8 @@ enum Kind {
     Other,
 }
 
-/// Parts of the names of types; the first that fits tells. The rest are numbers to SQLite
-/// (<https://sqlite.org/datatype3.html>, section 3.1), also those that people mean otherwise.
+/// Substrings of type names. The first match wins. Any other name counts as numeric, as in SQLite
+/// (<https://sqlite.org/datatype3.html>, section 3.1).
 const KINDS: [(&str, Kind); 18] = [
     ("INT", Kind::Number),
     ("CHAR", Kind::Other),
@@ -55,7 +55,7 @@ pub(super) struct Types {
     odd: Rc<RefCell<Odd>>,
 }
 
-/// What went in as it stands though its column has another type.
+/// Counts values inserted unchanged although they do not fit the column type.
 #[derive(Debug, Default)]
 pub(super) struct Odd {
     count: u64,
@@ -64,16 +64,13 @@ pub(super) struct Odd {
 }
 
 impl Types {
-    /// Where nothing is known of the columns.
+    /// Starts with no known column types.
     pub(super) fn new(numbers: Numbers) -> Types {
         Types { kinds: Vec::new(), numbers, odd: Rc::default() }
     }
 
-    /// Asks the server for the types of these columns of a table, or without names of all. A table
-    /// that does not exist has none.
-    ///
-    /// # Errors
-    /// That the server does not tell.
+    /// Fetches the types of the named columns, or of all if `names` is empty. A missing table is
+    /// not an error.
     pub(super) fn ask(
         &mut self,
         session: &mut Session,
@@ -95,7 +92,7 @@ impl Types {
         Ok(())
     }
 
-    /// Learns from a row how the numbers of the file are written.
+    /// Infers the decimal separator from a row.
     pub(super) fn learn(&mut self, row: &Record) {
         for (kind, (field, _)) in self.kinds.iter().zip(row.fields()) {
             if let (Kind::Number, Ok(text)) = (kind, std::str::from_utf8(field)) {
@@ -104,18 +101,17 @@ impl Types {
         }
     }
 
-    /// What does not fit so far, while it grows.
+    /// Returns the running count of values that do not fit their column type.
     pub(super) fn odd(&self) -> Rc<RefCell<Odd>> {
         Rc::clone(&self.odd)
     }
 
-    /// Whether the column at `place` holds numbers, of which an empty text is none.
+    /// Whether the column at `place` is numeric.
     pub(super) fn is_number(&self, place: usize) -> bool {
         self.kinds.get(place) == Some(&Kind::Number)
     }
 
-    /// Whether a text is a value of the column at `place`, and hardly a name. Of an unknown column
-    /// numbers are.
+    /// Whether `text` looks like data rather than a header. Unknown columns count as numeric.
     pub(super) fn is_value(&self, place: usize, text: &str) -> bool {
         match self.kinds.get(place) {
             Some(Kind::Other) => false,
@@ -127,10 +123,8 @@ impl Types {
         }
     }
 
-    /// The value of the column at `place`, counted from 0, as it goes in.
-    ///
-    /// # Errors
-    /// That it may be one of two numbers, or is not written as the others are.
+    /// Converts a value for the column at index `place`. Fails on an ambiguous or inconsistent
+    /// number.
     pub(super) fn read<'t>(
         &mut self,
         place: usize,
@@ -190,17 +184,17 @@ fn kind_of(declared: &str) -> Kind {
     known.map_or(rest, |(_, kind)| *kind)
 }
 
-/// Whether SQLite makes a number of a text.
+/// Whether SQLite would convert `text` to a number.
 fn is_number(text: &str) -> bool {
     let text = text.trim_ascii();
     text.parse::<f64>().is_ok() && !text.ends_with(|last: char| last.is_ascii_alphabetic())
 }
 
-/// Spreadsheets count the days since 1900 or 1904, of which there are fewer up to the year 2173. As
-/// seconds, which SQLite's dates may be counted in, that is the first day of 1970.
+/// Numbers up to this are taken for spreadsheet day counts since 1900 or 1904, which reach it in
+/// the year 2173. As Unix seconds they would cover only about the first day of 1970.
 const SPREADSHEET_DAYS_MAX: f64 = 100_000.0;
 
-/// Whether a text begins as SQLite's dates do, or counts seconds or Julian days.
+/// Whether `text` starts with `YYYY-MM-DD`, or is Unix seconds or a Julian day.
 fn is_date(text: &str) -> bool {
     let form = "0000-00-00".bytes();
     let is_alike = |(byte, form): (u8, u8)| match form {
