@@ -1,10 +1,9 @@
-//! `/db/sql`: what a statement would look like with its non-deterministic parts replaced.
+//! `/db/sql`: shows a statement with its non-deterministic parts replaced.
 //!
-//! For information only. Nodes here agree because an entry carries the leader's clock and a seed,
-//! not because statements were rewritten, so nothing that runs ever passes through this file.
-//! Clients of rqlite use the endpoint to check SQL and to see its rewriting; they get the same
-//! fields: `random()`, `randomblob(N)` and `'now'` replaced, the text kept as it is elsewhere.
-//! Definitions (CREATE) are left alone: there the call is what is stored.
+//! The output is informational. Statements that run are never rewritten: nodes agree because each
+//! log entry carries the leader's clock and a random seed. rqlite clients use this endpoint to
+//! check SQL and get the same fields here. Only `random()`, `randomblob(N)` and `'now'` are
+//! replaced. CREATE statements are left alone, because they store the call itself.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Instant;
@@ -19,14 +18,14 @@ use crate::http::{Method, Reply, Request};
 use crate::node::ReadError;
 use crate::os;
 
-/// Longest blob that `randomblob(N)` is replaced by; beyond it the call stays.
+/// Largest `N` for which `randomblob(N)` is replaced.
 const BLOB_BYTES_MAX: usize = 4096;
 /// The Julian day of 1970-01-01.
 const JULIAN_DAY_1970: f64 = 2_440_587.5;
 /// Without leap seconds, as SQLite counts.
 const SECONDS_PER_DAY: f64 = 86_400.0;
 
-/// Answers what each statement would be rewritten to, or why it is no SQL.
+/// Returns the rewritten form of each statement, or its syntax error.
 pub(super) fn sql(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     let started = Instant::now();
     let Submission { statements, held: _held, .. } = if request.method == Method::Get {
@@ -80,7 +79,7 @@ fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, 
     out.push(b'}');
 }
 
-/// SQLite also complains about tables that are not there, which is not what is asked.
+/// Separates syntax errors from other SQLite errors, such as a missing table.
 fn is_about_syntax(error: &str) -> bool {
     ["syntax error", "incomplete input", "unrecognized token"].iter().any(|t| error.contains(t))
 }
@@ -92,7 +91,7 @@ struct Rewriter<'r> {
     random: &'r mut dyn FnMut() -> u64,
 }
 
-/// An open parenthesis: the word before it and how many commas have passed.
+/// An open parenthesis, with the word before it and the current argument's index.
 struct Call {
     name: String,
     argument: usize,
@@ -129,7 +128,7 @@ impl Rewriter<'_> {
         splice(&all, &edits)
     }
 
-    /// How many tokens give way to which text.
+    /// Returns the number of tokens to replace and their replacement.
     fn replacement(
         &mut self,
         token: Token<'_>,
@@ -177,7 +176,7 @@ fn takes_time(call: &Call) -> bool {
     }
 }
 
-/// Follows parentheses, commas and ORDER BY.
+/// Tracks parentheses, commas and ORDER BY.
 fn track(calls: &mut Vec<Call>, token: Token<'_>, before: Option<Token<'_>>) {
     let call = calls.last_mut().expect("the outermost is never closed");
     if token.is_sign("(") {
@@ -197,7 +196,7 @@ fn track(calls: &mut Vec<Call>, token: Token<'_>, before: Option<Token<'_>>) {
     }
 }
 
-/// The tokens with those from first to last of each edit replaced.
+/// Joins the tokens, applying each `(first, last, text)` edit.
 fn splice(all: &[Token<'_>], edits: &[(usize, usize, String)]) -> String {
     let mut out = String::new();
     let mut next = 0;

@@ -1,12 +1,12 @@
-//! `/db/backup`: a copy of the database while everything goes on.
+//! `/db/backup`: online backups of the database.
 //!
-//! The copy stands at one index of the log, which the headers name. Its tag changes with its
-//! content, so a client that keeps copies can ask whether there is anything new. A copy that
-//! fails half way cuts the connection: no client can take it for a whole one.
+//! A backup reflects one log index, given in the headers. Its `ETag` changes with the content,
+//! which allows conditional requests. A failure in mid-transfer closes the connection, so that the
+//! client cannot mistake a partial backup for a complete one.
 //!
-//! `noleader` has this node answer, and `freshness` with it bounds how stale the copy may be, as
-//! for a read at level none. A node that has not applied what its log held at the start makes no
-//! copy, unless `incomplete` asks for it.
+//! With `noleader` this node serves the backup, and `freshness` bounds its staleness as for a read
+//! at level none. A node refuses until it has applied the entries that its log held at startup,
+//! unless the request has `incomplete`.
 
 use super::params::{self, Flag, Params};
 use super::remote::{Carried, Task};
@@ -15,16 +15,16 @@ use crate::http::{Content, Method, Reply, Request};
 use crate::node::{BackupHead, Format};
 use crate::stats::{self, Stat};
 
-/// The index of the last entry that is in the copy.
+/// Header with the index of the last entry in the backup.
 const INDEX_HEADER: &str = "X-QUORLITE-RAFT-INDEX";
-/// That entry's term.
+/// Header with the term of the last entry in the backup.
 const TERM_HEADER: &str = "X-QUORLITE-RAFT-TERM";
 
-/// What a node answers that may have missed too much.
+/// Error returned when the `freshness` check fails.
 const STALE: &str =
     "this node's copy may be staler than freshness allows: ask the leader, or allow more";
 
-/// Answers GET with a copy and HEAD with what is known of one.
+/// Returns a backup for GET, and only its headers for HEAD.
 pub(super) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     let Some(format) = format(params) else { return reply::text(400, "invalid backup format") };
     if params.has(Flag::NoLeader) {
@@ -46,7 +46,7 @@ pub(super) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> R
     reply
 }
 
-/// Answers with what this node has.
+/// Serves the backup from this node's database.
 fn copy(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Reply {
     let compress = params.has(Flag::Compress);
     let is_head = request.method == Method::Head;
@@ -84,7 +84,7 @@ fn copy(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> R
     reply
 }
 
-/// What is said instead of a copy that lacks this many entries.
+/// Builds the error for a backup that would lack `count` unapplied entries.
 fn refusal(count: u64, has_leader: bool) -> String {
     let (entries, they) = if count == 1 { ("entry", "it") } else { ("entries", "they") };
     let remedy = if has_leader {
@@ -100,7 +100,7 @@ fn refusal(count: u64, has_leader: bool) -> String {
     )
 }
 
-/// What was asked for; `None` for a vacuumed copy in another format than a plain file.
+/// Returns the requested format, or `None` if `vacuum` is combined with a non-binary one.
 fn format(params: &Params) -> Option<Format> {
     match (params.format, params.has(Flag::Vacuum)) {
         (params::Format::Binary, false) => Some(Format::Binary),

@@ -1,7 +1,7 @@
-//! Automatic backups, as `/readyz` asks for them: also on a node that takes none.
+//! The `/readyz` check on the age of automatic backups.
 //!
-//! Only the leader takes backups, so a follower asks it how old the last one is, and remembers the
-//! answer for some seconds: probes come often.
+//! Only the leader takes backups, so a follower asks it for the age of the last one. The follower
+//! caches the response for a few seconds, because probes are frequent.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -13,24 +13,21 @@ use crate::backup::Board;
 use crate::duration;
 use crate::os;
 
-/// How long an answer of the leader's is good for.
+/// How long the leader's response is cached.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Longest wait for it.
+/// Timeout for a request to another node.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// How old the last verified backup is; the error is why that is no age.
+/// The age of the last verified backup, or the reason it is unknown.
 type Age = Result<Duration, String>;
 
-/// What the leader has said last, and when.
+/// The leader's cached response and the time it arrived.
 #[derive(Default)]
 pub(super) struct LastAnswer(Mutex<Option<(Instant, Age)>>);
 
 impl Api {
-    /// Whether the last verified backup is young enough.
-    ///
-    /// # Errors
-    /// A sentence that says why not.
+    /// Checks that the last verified backup is at most `age_max` old.
     pub(super) fn check_backup_age(&self, age_max: Duration) -> Result<(), String> {
         let age = self.backup_age()?;
         if age <= age_max {
@@ -64,15 +61,13 @@ impl Api {
         let cluster = self.node.cluster();
         let leader = cluster.leader().ok_or("there is no leader to ask")?;
         let answer = self.ask_node(&leader.raft_address, "backups", &json!({}));
-        let answer = answer.map_err(|why| format!("the leader does not say: {why}"))?;
+        let answer =
+            answer.map_err(|why| format!("cannot get the backup age from the leader: {why}"))?;
         let age = answer["verified_age_ms"].as_u64().map(Duration::from_millis);
         named(answer["configured"] == true, age)
     }
 
-    /// Asks another node one of the questions between nodes.
-    ///
-    /// # Errors
-    /// Why there is no answer.
+    /// Sends `POST /node/<name>` to another node and returns its JSON response.
     pub fn ask_node(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
         self.remote.forwarder.ask(address, name, question, ASK_MAX)
     }

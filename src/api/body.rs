@@ -1,7 +1,7 @@
-//! Request bodies read to their end, and the statements in them.
+//! Reads request bodies and parses the statements in them.
 //!
-//! A body is held once. Its bytes become the payload of the log entry as they came, and memory
-//! grows with what has arrived, never with what a header announced.
+//! The body's buffer is reused as the payload of the log entry. Memory grows with the bytes
+//! received, never with the declared length.
 
 use std::io::{ErrorKind, Read};
 
@@ -12,59 +12,52 @@ use crate::command::{BadBody, Statement, parse_statements_up_to};
 use crate::http::{Reply, Request};
 use crate::text::{self, Utf8};
 
-/// Longest body of the requests that manage a cluster: a name or two.
+/// Body size limit for cluster management requests, which carry only a name or two.
 const SMALL_BODY_BYTES_MAX: u64 = 64 * 1024;
-/// What a statement counts for beside its own bytes: the shortest ones take 200 bytes of memory
-/// each, and a byte of a long one is there five times over.
+/// Overhead charged per statement, in body bytes. The shortest statement takes 200 bytes of memory,
+/// and each body byte takes five.
 const STATEMENT_BYTES: usize = 40;
-/// Bytes read at a time, and memory for a body before the first byte of it has arrived.
+/// Size of each read, and the largest initial capacity of the body buffer.
 const PIECE_BYTES: u64 = 64 * 1024;
 
-/// What an endpoint takes.
+/// The body formats that an endpoint accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// JSON whatever the header says.
+    /// JSON, regardless of `Content-Type`.
     Json,
     /// JSON, or with `Content-Type: text/plain` one statement.
     JsonOrText,
 }
 
-/// A body that has come whole.
+/// A fully received request body.
 pub(super) struct Body {
     pub(super) bytes: Vec<u8>,
-    /// Dropped when nothing is done with the bytes any more, nor with what was made of them.
+    /// Memory reservation, kept while the bytes or anything derived from them are in use.
     held: Held,
 }
 
 /// Statements with the JSON they were read from.
 pub(super) struct Submission {
     pub(super) statements: Vec<Statement>,
-    /// An array and nothing after it.
+    /// The JSON array, without trailing data.
     pub(super) payload: Vec<u8>,
-    /// As a body's.
+    /// Memory reservation taken over from the body.
     pub(super) held: Held,
 }
 
 impl Submission {
-    /// One that came without a body.
     pub(super) fn without_body(statements: Vec<Statement>, memory: &Memory) -> Self {
         Self { statements, payload: Vec::new(), held: memory.hold() }
     }
 
-    /// Counts what statements take beside their bytes, and what their results will.
-    ///
-    /// # Errors
-    /// The answer that refuses them: there is no memory for so many at the moment.
+    /// Reserves memory for the statements' overhead and results, or returns a 503 response.
     pub(super) fn weighed(mut self) -> Result<Self, Reply> {
         let bytes = (self.payload.len() + self.statements.len() * STATEMENT_BYTES) as u64;
         if self.held.grow_to(bytes) { Ok(self) } else { Err(no_memory()) }
     }
 }
 
-/// The statements in a body that was read.
-///
-/// # Errors
-/// The answer that refuses them.
+/// Parses the statements in a body, or returns the error response.
 pub(super) fn submission(
     request: &Request<'_>,
     body: Body,
@@ -77,24 +70,20 @@ pub(super) fn submission(
     parsed.map_err(|bad| refuse(&bad))?.weighed()
 }
 
-/// The answer to a body that holds no statements, or too many.
 pub(super) fn refuse(bad: &BadBody) -> Reply {
     let status = if matches!(bad, BadBody::TooManyStatements(_)) { 413 } else { 400 };
     reply::text(status, &bad.to_string())
 }
 
-/// The answer to what would take more memory than there is.
+/// The response when the memory budget for request bodies is exhausted.
 fn no_memory() -> Reply {
     reply::busy(
-        "requests hold as many statements as this node has memory for (-http-max-bodies): try \
-         again, or send fewer at once",
+        "requests in progress have reached this node's memory limit (-http-max-bodies): try \
+         again, or send fewer statements at once",
     )
 }
 
-/// Reads a body of statements to its end.
-///
-/// # Errors
-/// The answer that refuses it.
+/// Reads a whole body of statements, or returns the error response.
 pub(super) fn read(
     request: &mut Request<'_>,
     limits: &Limits,
@@ -105,10 +94,7 @@ pub(super) fn read(
     read_up_to(request, bytes_max, way_out, memory.hold())
 }
 
-/// Reads a body that names things.
-///
-/// # Errors
-/// The answer that refuses it.
+/// Reads the body of a cluster management request, or returns the error response.
 pub(super) fn read_small(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
     let held = Memory::new(u64::MAX).hold();
     read_up_to(request, SMALL_BODY_BYTES_MAX, "", held).map(|body| body.bytes)
@@ -150,7 +136,7 @@ fn read_up_to(
     }
 }
 
-/// The body as UTF-8 without a byte order mark, which files have that are sent as they are.
+/// Converts UTF-16 to UTF-8 and strips a byte order mark. Uploaded files may have either.
 fn decoded(body: Body) -> Result<Body, BadBody> {
     if !body.bytes.starts_with(b"\xef\xbb\xbf") && !text::is_utf16(&body.bytes) {
         return Ok(body);

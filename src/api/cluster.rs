@@ -1,7 +1,7 @@
-//! `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`: the members and the log.
+//! `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`: manage membership and the log.
 //!
-//! What is asked of the cluster is decided by the node; this file only words it. What only the
-//! leader can do is done by it, whoever was asked.
+//! The node makes the decisions; this file only translates to and from HTTP. Requests that need the
+//! leader are forwarded to it.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -19,10 +19,10 @@ use crate::http::{Reply, Request};
 use crate::node::{Cluster, Member, MemberError};
 use crate::stats::{self, Stat};
 
-/// Time between two looks at whether leadership has been handed over.
+/// Polling interval while waiting for a leadership transfer.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Answers the members, by id or as a list, after asking each how it is.
+/// Probes the members and returns them as a map by id, or as a list.
 pub(super) fn nodes(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let cluster = api.node.cluster();
     let is_shown = |member: &&Member| member.is_voter || params.has(Flag::NonVoters);
@@ -44,8 +44,8 @@ pub(super) fn nodes(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     json_reply(&answer, params)
 }
 
-/// How many entries each member has yet to apply; of one that does not answer, how many it lacks, if
-/// this node leads and has heard it.
+/// Returns how many entries each member has yet to apply. For an unreachable member, the leader
+/// uses the match index instead, if it has one.
 fn behind(api: &Api, health: &BTreeMap<&str, Health>) -> BTreeMap<String, u64> {
     let answered = health.iter().filter_map(|(id, health)| Some((*id, health.progress?)));
     let Some(commit) = answered.clone().map(|(_, (commit, _))| commit).max() else {
@@ -60,7 +60,7 @@ fn behind(api: &Api, health: &BTreeMap<&str, Health>) -> BTreeMap<String, u64> {
     held.into_iter().map(|(id, index)| (id, commit.saturating_sub(index))).collect()
 }
 
-/// Answers who leads.
+/// Returns a description of the leader.
 pub(super) fn leader(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     let cluster = api.node.cluster();
     let is_elsewhere = cluster.leader.as_ref() != Some(&cluster.id);
@@ -72,7 +72,7 @@ pub(super) fn leader(api: &Api, request: &mut Request<'_>, params: &Params) -> R
     json_reply(&describe(api, leader, &cluster, health.get(leader.id.as_str())), params)
 }
 
-/// Hands leadership to the member that the body names, or to any.
+/// Transfers leadership to the member named in the body, or to any member if none is named.
 pub(super) fn step_down(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     let body = match body::read_small(request) {
         Ok(body) => body,
@@ -122,7 +122,7 @@ pub(super) fn remove(api: &Api, request: &mut Request<'_>, params: &Params) -> R
     }
 }
 
-/// Sets the time of new entries to that of the leader's clock.
+/// Resets the timestamp for new entries to the leader's clock.
 pub(super) fn clock(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(b""), Task::Small) {
         return answer;
@@ -133,7 +133,7 @@ pub(super) fn clock(api: &Api, request: &mut Request<'_>, params: &Params) -> Re
     }
 }
 
-/// Makes a checkpoint and shortens the log.
+/// Takes a checkpoint and compacts the log.
 pub(super) fn snapshot(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     match api.node.checkpoint(params.trailing_logs) {
         Ok(true) => {
@@ -148,13 +148,12 @@ pub(super) fn snapshot(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply
     }
 }
 
-/// Answers that nothing was reaped: the database file is the only snapshot, there are no stored
-/// ones to put together.
+/// Always reports nothing reaped, because the database file is the only snapshot.
 pub(super) fn reap(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
     reply::bytes(b"{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n".to_vec())
 }
 
-/// Whether another node leads within `timeout`.
+/// Waits up to `timeout` for another node to become leader.
 fn is_handed_over(api: &Api, timeout: Duration) -> bool {
     let began = Instant::now();
     loop {
@@ -169,7 +168,7 @@ fn is_handed_over(api: &Api, timeout: Duration) -> bool {
     }
 }
 
-/// A member as clients know it.
+/// Builds the JSON description of a member.
 fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Health>) -> Value {
     let leads = cluster.leader.as_ref() == Some(&member.id);
     let unasked = Err("not asked".to_owned());
@@ -212,14 +211,14 @@ pub(super) fn target_of(body: &[u8]) -> Result<String, String> {
     }
 }
 
-/// The first character of a body, if no JSON begins with it.
+/// Returns the body's first character if it cannot start a JSON value.
 fn not_json(body: &[u8]) -> Option<char> {
     let text = std::str::from_utf8(body).ok()?;
     let is_start = |c: char| matches!(c, '{' | '[' | '"' | '-' | '0'..='9' | 't' | 'f' | 'n');
     text.trim_start().chars().next().filter(|first| !is_start(*first))
 }
 
-/// The id in a body that holds nothing else.
+/// Returns the body's `id` if it is the only field.
 pub(super) fn only_id(body: &[u8]) -> Option<String> {
     let fields: Map<String, Value> = serde_json::from_slice(body).ok()?;
     if fields.len() != 1 {
@@ -228,7 +227,7 @@ pub(super) fn only_id(body: &[u8]) -> Option<String> {
     fields.get("id")?.as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }
 
-/// 200 with JSON, indented where asked for.
+/// Builds a 200 response with JSON, indented if `pretty` is set.
 pub(super) fn json_reply(value: &Value, params: &Params) -> Reply {
     let compact = value.to_string().into_bytes();
     reply::bytes(if params.has(Flag::Pretty) { indent(&compact) } else { compact })

@@ -1,17 +1,16 @@
-//! Values of columns declared `date`, `datetime` or `timestamp`, as RFC 3339.
+//! Formats values of `date`, `datetime` and `timestamp` columns as RFC 3339.
 //!
-//! Clients split such values at the `T`, so text in the forms that SQLite's own functions write
-//! is rendered anew. What is not a date stays as it is: it is never replaced by a made-up one.
+//! Clients split such values at the `T`, so text in SQLite's own date formats is converted. A value
+//! that is not a date is returned unchanged.
 //!
-//! Read: `2020-01-02`, then optionally a blank or `T` and `03:04`, `03:04:05` or
-//! `03:04:05.678`, the latter two optionally with `+02:00`; a final `Z` may follow any of them.
+//! Accepted input: `2020-01-02`, then optionally a space or `T` and `03:04`, `03:04:05` or
+//! `03:04:05.678`. The last two may have an offset such as `+02:00`. Any form may end in `Z`.
 
 use std::fmt::Write;
 
 use time::OffsetDateTime;
 
-/// Above this an integer counts milliseconds since 1970, not seconds: as seconds it would be
-/// later than the year 33,000.
+/// Larger integers are Unix milliseconds: as seconds they would be past the year 33,000.
 const SECONDS_MAX: u64 = 1_000_000_000_000;
 
 /// A date with its parts as they will be printed.
@@ -132,7 +131,7 @@ fn is_offset(text: &str) -> bool {
     unsigned.split_once(':').is_some_and(|(hour, minute)| is_part(hour, 24) && is_part(minute, 59))
 }
 
-/// A number of digits alone.
+/// Parses a number that has only digits, with no sign.
 fn number(text: &str) -> Option<u32> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }

@@ -1,7 +1,6 @@
-//! `/db/digest`: one number for everything in the database, the same on every node.
+//! `/db/digest`: a hash of the database content, identical on every node.
 //!
-//! It is answered by the node that is asked, leader or not: nodes are compared with each other by
-//! asking each for the same index once nothing is written.
+//! The request is never forwarded. To compare nodes, stop writing and ask each for the same index.
 
 use serde_json::json;
 
@@ -11,7 +10,7 @@ use super::{Api, cluster};
 use crate::http::{Reply, Request};
 use crate::node::DigestError;
 
-/// Answers the digest at the index asked for, or at a later one.
+/// Returns the digest at the requested index or a later one.
 pub(super) fn digest(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     let digest = match api.node.digest(params.index, params.timeout) {
         Ok(digest) => digest,

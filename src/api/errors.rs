@@ -1,31 +1,30 @@
-//! What each failure of the node is to a client: the one place that decides it.
+//! Maps node errors to HTTP responses.
 //!
-//! Clients of rqlite look at three places: the status, the error beside the results and the error
-//! in a result. The last is never made here: a statement that SQLite refuses is an outcome.
+//! rqlite clients check the status, the top-level `error` and the `error` of each result. This file
+//! never produces the last kind, because an SQL error is an ordinary outcome.
 
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
 
-/// How a failure is answered.
+/// How a failure is reported to the client.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Somebody else leads, or nobody: a redirect where asked for and possible, else 503.
+    /// This node is not the leader. Redirects if requested and possible, else returns 503.
     NotLeader,
-    /// Status 200, no results, and this beside them (endpoints with results only).
+    /// Status 200 with a top-level `error` and no results; 500 on endpoints without results.
     InResults(String),
-    /// The same, and it is not known whether the request was carried out: a header says so.
+    /// Like `InResults`, plus a header saying that the outcome is unknown.
     Unknown(String),
-    /// Status 503, and beside no results where a client looks for some. Nothing was done: a client that
-    /// looks at the status alone must not take it for done.
+    /// Nothing was done. The status is 503, because some clients check only the status. Endpoints
+    /// with results put the message in the top-level `error`.
     NotDone(String),
-    /// Status 507, and beside no results where a client looks for some. Nothing was done.
+    /// Like `NotDone`, but with status 507 for lack of disk space.
     NoRoom(String),
-    /// This status and this sentence.
+    /// A status with a plain-text message.
     Text(u16, String),
-    /// 503 and this sentence, and that it is worth trying again soon.
+    /// Status 503 with a plain-text message and `Retry-After`.
     Busy(String),
 }
 
-/// What a client is told that came too late.
 const STOPPING: &str = "node is stopping";
 
 impl From<ReadError> for Failure {

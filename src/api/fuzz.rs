@@ -1,4 +1,4 @@
-//! Targets of the fuzzer: query strings, and bodies with statements or names.
+//! Fuzz targets for query strings and request bodies.
 
 use super::Limits;
 use super::body::{Submission, parse_json, parse_text};
@@ -24,7 +24,7 @@ pub(crate) fn query(data: &[u8]) {
 
 pub(crate) fn statements(data: &[u8]) {
     if data.starts_with(b"\xef\xbb\xbf") || is_utf16(data) {
-        // These are other bytes once they are decoded.
+        // Decoding changes these bytes, so they cannot be compared with the input.
         parse_text(data.into()).iter().for_each(survives_the_log);
         parse_json(data.into(), &Limits::default()).iter().for_each(survives_the_log);
         return;
@@ -37,7 +37,7 @@ pub(crate) fn statements(data: &[u8]) {
     let Ok(submission) = parse_json(data.into(), &Limits::default()) else { return };
     assert!(data.starts_with(&submission.payload), "a payload is the beginning of its body");
     survives_the_log(&submission);
-    // As the queue joins what several clients have sent.
+    // Join two payloads the way the write queue does.
     let inside = inside(&submission.payload);
     let joined = [b"[", inside, b",", inside, b"]"].concat();
     if !submission.statements.is_empty() {
@@ -56,7 +56,7 @@ pub(crate) fn statements(data: &[u8]) {
     }
 }
 
-/// What was read of a request is what all nodes read of its entry.
+/// Checks that the log entry decodes to the same statements as the request.
 fn survives_the_log(submission: &Submission) {
     let statements = submission.statements.clone();
     if statements.is_empty() || !statements.iter().all(Statement::is_for_first_releases) {

@@ -1,7 +1,6 @@
-//! `/readyz`: whether this node can do its work, as lines for people and a status for probes.
+//! `/readyz`: reports readiness as text for people and as a status code for probes.
 //!
-//! The checks run in the order in which each depends on the one before, and end at the first
-//! that fails. Nothing here changes anything.
+//! The checks are read-only. They run in dependency order and stop at the first failure.
 
 use std::time::Duration;
 
@@ -9,11 +8,11 @@ use super::params::{Flag, Params};
 use super::{Api, reply};
 use crate::http::{Content, Reply, Request};
 
-/// How long a read that the disk has failed makes the node one that is not ready: longer than probes
-/// are apart, and long enough for others to take its work.
+/// How long the node reports not ready after a disk read error. This exceeds typical probe
+/// intervals and gives other nodes time to take over.
 const READ_FAULT_SHOWN: Duration = Duration::from_secs(60);
 
-/// Answers 200 when all is well, else 503; either way with what was found.
+/// Returns the report with status 200 if the node is ready, else 503.
 pub(super) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let mut report = vec!["[+]node ok".to_owned()];
     let is_ready = params.has(Flag::NoLeader) || check(api, params, &mut report);
@@ -22,12 +21,12 @@ pub(super) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     reply
 }
 
-/// How far the database has come that this node is sent, if it is sent one.
+/// Reports the progress of an incoming database transfer, if any.
 fn incoming(api: &Api) -> Option<String> {
     api.node.incoming_copy().map(|copy| format!("[+]store not ready: {copy}"))
 }
 
-/// Adds a line a check; false when one failed, which is then the last line.
+/// Appends one line per check. Returns false at the first failure.
 fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> bool {
     match api.reach_leader(params.timeout) {
         None => {

@@ -1,23 +1,21 @@
-//! By which names this node may be called where it has no users.
+//! Checks the `Host` header on nodes without authentication, to prevent DNS rebinding.
 //!
-//! A web page may have its own name point to this machine (DNS rebinding). To a browser it is the
-//! node's own page then, and may read and write. So a node that asks for no password answers only to
-//! names that no stranger can have: addresses, its own names, and those that no public registry gives
-//! away. With TLS the page's name would have to be in the certificate.
+//! A web site can point its own name at this machine, and the browser then lets its pages read and
+//! write. So the node accepts only IP addresses, its own names, and names that cannot be publicly
+//! registered. TLS makes the check unnecessary, because the name must be in the certificate.
 
 use std::net::IpAddr;
 
 use crate::http::Request;
 
-/// What a caller reads who uses another name.
-pub const REFUSAL: &str = "this node has no users and does not go by the name in the Host header: call \
-                           it by its address, or name it with -http-allow-host";
+/// Error returned for a `Host` header that is not allowed.
+pub const REFUSAL: &str = "the name in the Host header is not allowed on a node without \
+    authentication: use the node's IP address, or add the name to -http-allow-host";
 
-/// Last labels of names that no public registry gives away (RFC 6761, 6762 and 8375; `internal` by a
-/// decision of ICANN).
+/// Suffixes closed to public registration (RFC 6761, 6762 and 8375; ICANN reserved `internal`).
 const PRIVATE: &[&str] = &["localhost", "local", "internal", "home.arpa"];
 
-/// The names.
+/// The allowed host names.
 #[derive(Clone, Debug, Default)]
 pub struct Hosts {
     names: Vec<String>,
@@ -25,19 +23,19 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// These names, beside those that nobody else can have; `*` stands for all.
+    /// Allows `names` in addition to IP addresses and private names. `*` allows any name.
     pub fn new(names: impl IntoIterator<Item = String>) -> Self {
         let names: Vec<String> =
             names.into_iter().map(|name| without_port(&name).to_owned()).collect();
         Self { admits_all: names.iter().any(|name| name == "*"), names }
     }
 
-    /// All names: for who asks for a password, or is encrypted.
+    /// Allows any name, for listeners with authentication or TLS.
     pub fn all() -> Self {
         Self { admits_all: true, ..Self::default() }
     }
 
-    /// Whether a request calls this node by one of its names.
+    /// Whether the request's `Host` header is allowed or absent.
     pub fn admit(&self, request: &Request<'_>) -> bool {
         self.admits_all || request.header("Host").is_none_or(|host| self.has(without_port(host)))
     }

@@ -1,8 +1,8 @@
-//! JSON, written straight into bytes.
+//! Writes JSON directly into a byte buffer.
 //!
-//! Answers are made of millions of small values, so nothing here builds a tree. Numbers and
-//! escapes look as Go prints them, which is what existing clients have seen: `<`, `>` and `&`
-//! escaped, doubles with the fewest digits that read back, an exponent below 1e-6 and from 1e21.
+//! A response can hold millions of values, so no tree is built. The output matches Go's, which
+//! existing clients expect. `<`, `>` and `&` are escaped. Doubles use the fewest digits that
+//! round-trip, with an exponent below 1e-6 and from 1e21.
 
 use std::io::Write;
 
@@ -17,7 +17,6 @@ pub(super) fn push_string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
 }
 
-/// Appends the inside of a string.
 fn push_escaped(out: &mut Vec<u8>, text: &str) {
     let bytes = text.as_bytes();
     let mut copied = 0;
@@ -57,7 +56,7 @@ fn push_escaped(out: &mut Vec<u8>, text: &str) {
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// Bytes that are not simply copied; 0xe2 begins U+2028 and U+2029, among others.
+/// Bytes that may need escaping. 0xe2 is the first byte of U+2028 and U+2029.
 const NEEDS_LOOK: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
@@ -74,7 +73,6 @@ const NEEDS_LOOK: [bool; 256] = {
     table
 };
 
-/// Appends an integer.
 pub(super) fn push_integer(out: &mut Vec<u8>, value: i64) {
     if value < 0 {
         out.push(b'-');
@@ -82,7 +80,6 @@ pub(super) fn push_integer(out: &mut Vec<u8>, value: i64) {
     push_unsigned(out, value.unsigned_abs());
 }
 
-/// Appends an integer that has no sign.
 pub(super) fn push_unsigned(out: &mut Vec<u8>, mut value: u64) {
     let mut digits = [0; 20];
     let mut start = digits.len();
@@ -97,8 +94,8 @@ pub(super) fn push_unsigned(out: &mut Vec<u8>, mut value: u64) {
     out.extend_from_slice(&digits[start..]);
 }
 
-/// Appends a double. JSON has no infinity: it becomes the string `"Infinity"` or `"-Infinity"`,
-/// from which most languages can make a number again, while null would hide that there is one.
+/// Appends a double. JSON has no infinity, so it becomes the string `"Infinity"` or `"-Infinity"`.
+/// Most languages can parse those, whereas null would lose the value.
 pub(super) fn push_double(out: &mut Vec<u8>, value: f64) {
     if !value.is_finite() {
         out.extend(if value > 0.0 { &b"\"Infinity\""[..] } else { b"\"-Infinity\"" });
@@ -149,19 +146,18 @@ pub(super) fn push_array<T>(
     out.push(b']');
 }
 
-/// The same JSON with four blanks a level, `"key": value`, and empty arrays and objects closed
-/// at once.
+/// Pretty-prints JSON with four spaces per level. Empty arrays and objects stay on one line.
 pub(super) fn indent(compact: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(compact.len() * 2);
     Indenter::default().feed(compact, &mut out);
     out
 }
 
-/// Indents JSON that comes piece by piece, cut anywhere.
+/// Pretty-prints a JSON stream that may be split at any byte.
 #[derive(Default)]
 pub(super) struct Indenter {
     depth: usize,
-    /// Where the last byte has left us.
+    /// Parser state after the last byte.
     place: Place,
 }
 
@@ -169,7 +165,7 @@ pub(super) struct Indenter {
 enum Place {
     #[default]
     Between,
-    /// Right after a bracket, which may be closed at once.
+    /// Directly after an opening bracket or brace.
     Opened,
     InString,
     /// After a backslash.

@@ -1,23 +1,22 @@
-//! What one request may ask of this node.
+//! Resource limits for API requests.
 
 use std::time::Duration;
 
-/// What one request may ask of this node.
+/// Size and time limits for SQL requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes of a body with statements. It is held in memory about three times (bytes, statements
-    /// and log entry) while it is worked on; larger data goes through `/db/load`, which streams.
+    /// Size limit for a body of statements. Processing keeps about three copies in memory: bytes,
+    /// statements and log entry. Larger data goes through `/db/load`, which streams.
     pub body_bytes_max: u64,
-    /// The same for all requests that are worked on at a time.
+    /// Limit on the total body size of all requests in progress.
     pub held_bytes_max: u64,
-    /// Statements in it. Short ones take many times their bytes once they are read.
+    /// Limit on statements per request. Short ones take many times their size once parsed.
     pub statements_max: usize,
-    /// Time one statement may read.
+    /// Time limit for one read statement.
     pub query_time_max: Option<Duration>,
-    /// Time one statement may write, as far as work can stand for time; `None`: as the database
-    /// has it.
+    /// Time limit for one write statement, enforced as a work budget. `None` uses the default.
     pub write_time_max: Option<Duration>,
-    /// Bytes of the rows that one statement reads, about; 0: no limit, for they cost no memory.
+    /// Approximate size limit for one statement's rows. 0 means no limit, since rows are streamed.
     pub result_bytes_max: u64,
 }
 
@@ -34,7 +33,7 @@ impl Default for Limits {
     }
 }
 
-/// The shorter of what a client asks for and what there is.
+/// Returns the shorter of the requested and the configured timeout.
 pub(super) fn shorter(asked: Option<Duration>, max: Option<Duration>) -> Option<Duration> {
     match (asked, max) {
         (Some(asked), Some(max)) => Some(asked.min(max)),

@@ -1,8 +1,7 @@
-//! `/db/load` and `/boot`: a database, or SQL text, from outside.
+//! `/db/load` and `/boot`: import a database file or SQL text.
 //!
-//! The body is never held: its first bytes are looked at, for answers that are known at once, and
-//! put back in front of the rest, which the node takes as a stream, checks and only then loads. A
-//! file that is no good is answered with what is wrong with it, and nothing has changed.
+//! The body is streamed. This file peeks at its first bytes to reject obvious errors early. The
+//! node then validates the upload before loading it, so an invalid file changes nothing.
 
 use std::io::{self, Read, sink};
 use std::time::Instant;
@@ -21,10 +20,10 @@ use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::stats::{self, Stat};
 use crate::text::Utf8;
 
-/// First bytes that are looked at: enough for the pragmas that a script begins with.
+/// Bytes to peek at, enough for the pragmas at the start of a script.
 const PEEK_BYTES: usize = 512;
-/// Bytes still read of a file whose header promises more than the disk holds, to see whether it is
-/// cut short: what a client has sent before it looks for an answer.
+/// How much more to read of a file that claims to be too large for the disk, to detect truncation.
+/// A client sends about this much before it checks for a response.
 const REST_BYTES_MAX: u64 = 16 << 20;
 /// A body shorter than this cannot be booted from.
 const BOOT_BYTES_MIN: usize = 32;
@@ -60,7 +59,7 @@ pub(super) fn load(api: &Api, request: &mut Request<'_>, params: &Params) -> Rep
     }
 }
 
-/// Replaces the database of a node that is alone.
+/// Replaces the database of a single-node cluster.
 pub(super) fn boot(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     if !api.node.is_leader() {
         return reply::text(503, "not leader");
@@ -88,8 +87,8 @@ pub(super) fn boot(api: &Api, request: &mut Request<'_>, params: &Params) -> Rep
     }
 }
 
-/// Hands the upload to the node. A header that promises more than the disk holds says little of a
-/// file that is shorter: then that is what is wrong with it.
+/// Passes the upload to the node. A file shorter than its header claims is reported as truncated,
+/// even if the claimed size exceeds the free disk space.
 fn take(
     api: &Api,
     request: &mut Request<'_>,
@@ -114,7 +113,7 @@ fn take(
     }
 }
 
-/// Counts what is read through it.
+/// A reader that counts bytes.
 struct Counted<R> {
     source: R,
     bytes: u64,
@@ -128,10 +127,10 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// Whether a text is nothing but pragmas that are refused. A script that has more passes over them.
+/// Whether the body has only disallowed pragmas. A script with other statements skips them.
 fn is_refused(start: &[u8]) -> bool {
     let mut text = Vec::new();
-    // What is no text is refused where all of it is read.
+    // Invalid text is rejected later, when the whole body is read.
     let is_whole = start.len() < PEEK_BYTES && Utf8::new(start).read_to_end(&mut text).is_ok();
     let text = String::from_utf8_lossy(&text);
     let pieces = Splitter::pieces(&text);

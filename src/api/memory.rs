@@ -1,21 +1,20 @@
-//! How many bytes of statements this node works on at a time, in all requests together.
+//! The memory budget for the bodies of all requests in progress.
 //!
-//! While it is worked on, a body is there several times over: as it came, as statements, as an
-//! entry of the log, and as what SQLite was given. An allocation that fails ends the process, and
-//! a group of processes that takes too much is ended by the system; so what would be too much is
-//! refused while it arrives.
+//! A body exists in several copies: raw bytes, statements, log entry and SQLite's input. A failed
+//! allocation or an exceeded cgroup limit kills the process. So a body that exceeds the budget is
+//! rejected while it is still arriving.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What all requests share. Cheap to clone; every clone is the same.
+/// The budget. Clones are cheap and share one counter.
 #[derive(Clone, Debug)]
 pub(super) struct Memory {
     held: Arc<AtomicU64>,
     bytes_max: u64,
 }
 
-/// The bytes of one request, until this is dropped.
+/// One request's reservation, released on drop.
 #[derive(Debug)]
 pub(super) struct Held {
     memory: Memory,
@@ -27,7 +26,7 @@ impl Memory {
         Self { held: Arc::default(), bytes_max }
     }
 
-    /// For a request of which nothing has come yet.
+    /// Creates an empty reservation.
     pub(super) fn hold(&self) -> Held {
         Held { memory: self.clone(), bytes: 0 }
     }
@@ -36,7 +35,6 @@ impl Memory {
         self.bytes_max
     }
 
-    /// Bytes that are held now.
     #[cfg(test)]
     fn bytes(&self) -> u64 {
         self.held.load(Ordering::Relaxed)
@@ -44,7 +42,7 @@ impl Memory {
 }
 
 impl Held {
-    /// Makes it so many bytes in all, if there is room for them: else false, and it stays as it is.
+    /// Grows the reservation to `bytes`. Returns false and changes nothing if over budget.
     #[must_use]
     pub(super) fn grow_to(&mut self, bytes: u64) -> bool {
         let more = bytes.saturating_sub(self.bytes);

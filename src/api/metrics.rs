@@ -1,7 +1,7 @@
-//! `/debug/vars`, `/metrics` and `/licenses`: counters, gauges and the small print.
+//! `/debug/vars`, `/metrics` and `/licenses`.
 //!
-//! Counters come from the table in `stats` and from the listener's own, under the same names in
-//! both forms; gauges are read from the node when asked for. Nothing is counted here.
+//! Counters come from `stats` and from the listener, and have the same names in both formats.
+//! Gauges are read from the node on each request.
 
 use std::fmt::Write;
 
@@ -14,16 +14,16 @@ use crate::http::{Count, Counters, Reply, Request};
 use crate::node::{Cluster, Status};
 use crate::stats;
 
-/// The type of Prometheus' text format.
+/// Content type of the Prometheus text format.
 pub(super) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// This program's licence and those of the crates in it, collected from their sources.
 const LICENSES: &str = include_str!("licenses.txt");
 
-/// The map of what the listener counts.
+/// Group name of the listener's counters.
 const LISTENER: &str = "listener";
 
-/// Answers all counters as maps, in the layout of Go's expvar package.
+/// Returns all counters in the layout of Go's expvar package.
 pub(super) fn vars(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let mut maps = counters(&api.listener.snapshot());
     if let Some(backups) = &api.settings.backups {
@@ -45,7 +45,7 @@ fn counters(listener: &Counters) -> Map<String, Value> {
         let map = maps.entry(row.group).or_insert_with(|| json!({}));
         map[row.key] = json!(value);
     }
-    // rqlite counts how often it shows its certificate.
+    // rqlite counts how often it presents its certificate.
     let shown = listener.get(Count::Handshakes) + listener.get(Count::FailedHandshakes);
     maps.entry("http").or_insert_with(|| json!({}))["tls_cert_fetched"] = json!(shown);
     let listener = listener.iter().map(|(row, value)| (row.name.to_owned(), json!(value)));
@@ -53,7 +53,7 @@ fn counters(listener: &Counters) -> Map<String, Value> {
     maps
 }
 
-/// Answers counters and gauges in Prometheus' text format.
+/// Returns counters and gauges in the Prometheus text format.
 pub(super) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
     let mut text = String::new();
     for (row, value) in stats::snapshot() {
@@ -98,9 +98,13 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
         ("raft_checkpoint_index", "Last entry in the checkpoint.", status.checkpoint.index),
         ("raft_log_bytes", "Bytes of the log.", status.log_bytes),
         ("node_fault", "1 when entries cannot be applied.", u64::from(status.fault.is_some())),
-        ("read_faults", "Reads that the disk has failed.", status.read_faults.count),
+        ("read_faults", "Reads that hit a disk error.", status.read_faults.count),
         ("disk_free_bytes", "Bytes free on the disk.", status.disk.free_bytes),
-        ("disk_short", "1 when writes are refused for room.", u64::from(status.disk.is_short)),
+        (
+            "disk_short",
+            "1 when writes are rejected for lack of disk space.",
+            u64::from(status.disk.is_short),
+        ),
         ("directory_bytes", "Bytes in the data directory.", status.directory_bytes),
         ("database_bytes", "Bytes of the database file.", status.database.bytes),
         ("database_wal_bytes", "Bytes of the WAL.", status.database.wal_bytes),
@@ -122,7 +126,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
     ]
 }
 
-/// Ages that are not known are left out, so that an alarm on their absence is possible.
+/// Returns the automatic backup gauges. Unknown ages are omitted, so alerts can test for absence.
 fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
     let Some(gauges) = api.settings.backups.as_ref().map(Board::gauges) else {
         return Vec::new();
@@ -137,7 +141,7 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
         ("uploader_kept", "Automatic backups that are kept.", count),
         (
             "uploader_failures",
-            "Failures since the last automatic backup that went well.",
+            "Failures since the last successful automatic backup.",
             u64::from(gauges.failures),
         ),
     ];
@@ -145,7 +149,7 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
         ("uploader_age_seconds", "Age of the newest automatic backup.", gauges.age),
         (
             "uploader_verified_age_seconds",
-            "Since the database was as in the newest verified backup.",
+            "Time since the database last matched the newest verified backup.",
             gauges.verified_age,
         ),
     ];
@@ -153,12 +157,11 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
     all
 }
 
-/// Answers this program's licence and those of its parts.
 pub(super) fn licenses(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
     reply::bytes(LICENSES.as_bytes().to_vec())
 }
 
-/// Memory of this process that is in RAM; 0 where the system does not tell.
+/// Returns the process's resident memory, or 0 if it is unavailable.
 pub(super) fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()

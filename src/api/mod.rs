@@ -1,28 +1,28 @@
-//! The HTTP API: rqlite's, on top of a running node.
+//! The rqlite-compatible HTTP API.
 //!
-//! A request is matched against the table in `routes`, its query string is checked in `params`,
-//! and one function answers it. This folder knows the node only through [`Handle`]: it never
-//! touches SQLite, a file of the node or a socket. Answers are rqlite's to the byte where clients
-//! could notice; where rqlite loses data or contradicts itself, the sane answer is given and the
-//! file says so.
+//! `routes` matches a request, `params` validates its query string, and one function handles it.
+//! This module reaches the node only through [`Handle`], never through SQLite, its files or its
+//! sockets. Responses match rqlite's byte for byte wherever clients could notice. They differ where
+//! rqlite loses data or is inconsistent, and each file documents those cases.
 //!
-//! | file                          | answers                                                    |
-//! |-------------------------------|------------------------------------------------------------|
-//! | `routes`                      | who answers what; `/`, `/debug/pprof`                      |
-//! | `sql`, `queue`                | `/db/execute`, `/db/query`, `/db/request`                  |
-//! | `analyze`                     | `/db/sql`                                                  |
-//! | `backup`, `digest`, `load`    | `/db/backup`; `/db/digest`; `/db/load`, `/boot`            |
-//! | `remote`, `forward`           | what only the leader may answer, through it                |
-//! | `peers`                       | what other nodes say of themselves                         |
-//! | `cluster`, `health`, `backups` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`; `/readyz` |
-//! | `scrub`                       | `/scrub`, `/repair`                                        |
-//! | `status`, `metrics`           | `/status`; `/debug/vars`, `/metrics`, `/licenses`          |
-//! | `params`, `body`, `limits`, `memory` | what comes in, and how much of it                   |
-//! | `behind`                      | answers that may lack acknowledged writes                  |
-//! | `foreign`, `hosts`            | what web sites have their visitors' browsers ask           |
-//! | `results`, `rows`, `table`, `json`, `dates`, `reply`, `errors` | what goes out             |
+//! | file | purpose |
+//! |---|---|
+//! | `routes` | the routing table; `/`, `/debug/pprof` |
+//! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request` |
+//! | `analyze` | `/db/sql` |
+//! | `backup`, `digest`, `load` | `/db/backup`; `/db/digest`; `/db/load`, `/boot` |
+//! | `remote`, `forward` | forwarding to the leader |
+//! | `peers` | probing other nodes |
+//! | `cluster` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap` |
+//! | `health`, `backups` | `/readyz` |
+//! | `scrub` | `/scrub`, `/repair` |
+//! | `status`, `metrics` | `/status`; `/debug/vars`, `/metrics`, `/licenses` |
+//! | `params`, `body`, `limits`, `memory` | request parsing and limits |
+//! | `behind` | marks responses that may lack acknowledged writes |
+//! | `foreign`, `hosts` | protection against CSRF and DNS rebinding |
+//! | `results`, `rows`, `table`, `json`, `dates`, `reply`, `errors` | response encoding |
 //!
-//! One thread belongs to this folder: `queue`, which owns the batch of queued writes.
+//! The module's one long-lived thread, `queue`, owns the batch of queued writes.
 
 mod analyze;
 mod backup;
@@ -84,73 +84,73 @@ use remote::Remote;
 use results::Envelope;
 use routes::{Match, Permission, Route};
 
-/// What `X-RQLITE-VERSION` says: the major version of rqlite whose API this is.
+/// Value of `X-RQLITE-VERSION`: the major rqlite version whose API is implemented.
 pub const RQLITE_VERSION: &str = "10";
 /// This program's own version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What `/status` shows of the listener's TLS.
+/// The listener's TLS settings as shown by `/status`.
 #[derive(Clone, Debug)]
 pub struct TlsShown {
-    /// The file with the certificate.
+    /// Path of the certificate file.
     pub certificate: String,
-    /// The file with its key.
+    /// Path of the private key file.
     pub key: String,
-    /// The file with the certificates of authorities; empty when the system's count.
+    /// Path of the CA file; empty if the system's CAs are used.
     pub authorities: String,
     /// Whether clients need a certificate.
     pub verifies_clients: bool,
-    /// The common name that theirs must have; empty when any will do.
+    /// Common name required in client certificates; empty to accept any.
     pub common_name: String,
 }
-/// What a caller is asked for, by rqlite's name for it.
+/// The authentication challenge, with rqlite's realm.
 const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
-/// The status of what was not done and may be tried again.
+/// Status of a request that was not executed and can be retried.
 const NOT_DONE: u16 = 503;
-/// The status of what is refused for want of room on the disk (RFC 4918, section 11.5).
+/// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
 const NO_ROOM: u16 = 507;
 
-/// What the API is told by the configuration.
+/// Configuration of the API.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The address clients are told to call, host:port.
+    /// The address advertised to clients, host:port.
     pub http_address: String,
     /// The address listened on, host:port.
     pub http_bind_address: String,
-    /// How it is encrypted; `None`: it is not.
+    /// TLS settings; `None` for plain HTTP.
     pub tls: Option<TlsShown>,
-    /// What `Access-Control-Allow-Origin` says; `None` leaves it out.
+    /// Value of `Access-Control-Allow-Origin`; `None` omits the header.
     pub allow_origin: Option<String>,
-    /// Longest wait for a write or strong read to be applied.
+    /// How long a write or strong read waits while the node cannot apply entries.
     pub apply_timeout: Duration,
-    /// By which names clients may call.
+    /// Names allowed in the `Host` header.
     pub hosts: Hosts,
     /// Queued writes.
     pub queue: QueueSettings,
-    /// What other nodes of the cluster want to see in requests.
+    /// The cluster secret sent to other nodes.
     pub secret: Option<SecretHeader>,
-    /// What one request may ask for.
+    /// Size and time limits for requests.
     pub limits: Limits,
-    /// How they are called; `None`: in clear.
+    /// TLS configuration for calling other nodes; `None` for plain TCP.
     pub caller: Option<Arc<Caller>>,
-    /// Who may ask; `None`: everybody may do everything.
+    /// Users and their permissions; `None` disables authentication.
     pub users: Option<Arc<Users>>,
-    /// More of the configuration for `/status` to show under `store`, by rqlite's names.
+    /// Extra settings that `/status` shows under `store`, with rqlite's key names.
     pub store: BTreeMap<&'static str, serde_json::Value>,
-    /// How automatic backups are doing, where there are any.
+    /// Status of automatic backups, if configured.
     pub backups: Option<Board>,
 }
 
-/// What answers clients.
+/// The handler for client requests.
 pub struct Api {
     node: Handle,
-    /// What the listener in front of us counts.
+    /// The HTTP listener's counters.
     listener: Arc<Tally>,
     settings: Settings,
     remote: Arc<Remote>,
     schemes: Schemes,
     queue: Queue,
-    /// For statements that are worked on.
+    /// Memory budget for request bodies.
     memory: Memory,
     started: Instant,
     started_wall: Duration,
@@ -159,11 +159,8 @@ pub struct Api {
     last_backup_answer: backups::LastAnswer,
 }
 
-/// Starts to answer for this node. The second value is stopped after the listener and before the
-/// node, so that what was queued gets written.
-///
-/// # Errors
-/// The system's, when it has no thread for the queue.
+/// Creates the API and starts the queue thread. Stop that thread after the listener and before the
+/// node, so that queued writes are flushed. Fails if the thread cannot be spawned.
 pub fn start(
     node: Handle,
     listener: Arc<Tally>,
@@ -197,10 +194,10 @@ impl Handler for Api {
 }
 
 impl Api {
-    /// Answers what another node has forwarded; its path is the client's again.
+    /// Handles a forwarded request whose path prefix has been stripped.
     fn answer_node(&self, request: &mut Request<'_>) -> Reply {
         if !routes::needs_leader(&request.method, &request.path) {
-            return reply::text(404, "nothing is forwarded here: ask at the HTTP address");
+            return reply::text(404, "this endpoint is not forwarded: use the HTTP address");
         }
         self.answer_from(request, Origin::Node)
     }
@@ -219,7 +216,7 @@ impl Api {
         if request.method == Method::Options {
             return reply::empty(200);
         }
-        // Another node has checked what it forwards.
+        // A forwarding node has already checked the Host header.
         if origin == Origin::Client && !self.settings.hosts.admit(request) {
             return reply::text(403, hosts::REFUSAL);
         }
@@ -243,8 +240,7 @@ impl Api {
         reply
     }
 
-    /// Nothing of the request's body is read, and nothing counted as asked, before its sender is
-    /// known to have the right to.
+    /// Runs a route. Authorization comes before reading the body and before the route's counter.
     fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: Origin) -> Reply {
         if let Some(refusal) = self.refusal(request, route.permission) {
             return refusal;
@@ -258,7 +254,7 @@ impl Api {
         }
     }
 
-    /// The answer to a caller who may not do this; `None` when it may.
+    /// Checks authorization. Returns the error response, or `None` if the request is allowed.
     fn refusal(&self, request: &Request<'_>, permission: Permission) -> Option<Reply> {
         let needed = permission.needed();
         let users = self.settings.users.as_ref().filter(|_| !needed.is_empty())?;
@@ -294,18 +290,18 @@ impl Api {
         }
     }
 
-    /// On each answer, as rqlite does: browsers ask for a password where they see them.
+    /// Adds the headers that make browsers ask for a password. As in rqlite, every response has
+    /// them.
     fn push_headers_about_users(&self, reply: &mut Reply) {
         let allowed = "Content-Type, Authorization";
         reply.headers.push(("Access-Control-Allow-Headers", allowed.into()));
         reply.headers.push(("Access-Control-Allow-Credentials", "true".into()));
-        // The leader's, where it has answered, says the same.
+        // A response relayed from the leader already has this header.
         reply.headers.retain(|(name, _)| *name != CHALLENGE.0);
         reply.headers.push((CHALLENGE.0, CHALLENGE.1.into()));
     }
 
-    /// The answer to a failure. Endpoints whose answers hold results have given theirs already
-    /// (see [`Self::fail_results`]); the others say the same with status 500.
+    /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.
     fn fail(&self, failure: Failure, request: &Request<'_>, params: &Params) -> Reply {
         match failure {
             Failure::NotLeader => self.not_leader(request, params),
@@ -318,7 +314,7 @@ impl Api {
         }
     }
 
-    /// The answer to a failure where a client looks for results.
+    /// Builds an error response for an endpoint that returns results.
     fn fail_results(
         &self,
         failure: Failure,
@@ -341,12 +337,11 @@ impl Api {
         }
     }
 
-    /// What the addresses of this node's API begin with.
     fn scheme(&self) -> &'static str {
         if self.settings.tls.is_some() { "https" } else { "http" }
     }
 
-    /// Says that this node has answered by itself.
+    /// Sets `X-RQLITE-SERVED-BY` to this node.
     fn served(&self, reply: Reply) -> Reply {
         reply::served_by(reply, &self.settings.http_address)
     }

@@ -1,9 +1,8 @@
-//! The query string, checked once: past here there are no strings left to misspell.
+//! Parses the query string into typed parameters.
 //!
-//! Every endpoint takes and checks all parameters, also those it has no use for, as rqlite does.
-//! The first of several values wins; a flag is on when its name is there, whatever its value.
-//! Some names have nothing to switch here and are only checked, such as `noparse` (statements are
-//! never parsed nor rewritten).
+//! As in rqlite, every endpoint validates all parameters, including those it does not use. The
+//! first of several values wins. A flag is on if its name is present, whatever its value. Some
+//! names have no effect, such as `noparse`: statements are never parsed or rewritten.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,9 +13,8 @@ use percent_encoding::percent_decode_str;
 use crate::duration::Span;
 use crate::node::Freshness;
 
-/// What a client waits for when it does not say.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-/// How long a linearizable read waits for its read index when the client does not say.
+/// Default time that a linearizable read waits for its read index.
 const LINEARIZABLE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Parameters that are on or off.
@@ -70,14 +68,14 @@ enum Name {
     Key(Key),
 }
 
-/// The level asked for; `auto` depends on what this node is.
+/// The requested read consistency level. `auto` depends on this node's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Level {
     Auto,
     Fixed(crate::node::Level),
 }
 
-/// The form of a backup asked for.
+/// The requested backup format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     Binary,
@@ -85,12 +83,12 @@ pub(super) enum Format {
     Sql,
 }
 
-/// Who asks.
+/// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A client of this node.
     Client,
-    /// Another node, for a client of its own, because it takes this one for the leader.
+    /// Another node that forwards a request because it considers this node the leader.
     Node,
 }
 
@@ -98,13 +96,13 @@ pub(super) enum Origin {
 #[derive(Debug, PartialEq)]
 pub(super) struct Params {
     flags: u32,
-    /// Not from the query: where the request came in.
+    /// Determined by the listener that received the request, not by the query string.
     pub(super) origin: Origin,
-    /// Attempts more to reach the leader.
+    /// Extra attempts to reach the leader.
     pub(super) retries: u32,
     /// Longest wait for a queued batch or another node.
     pub(super) timeout: Duration,
-    /// Longest run of a statement; `None` when not asked for.
+    /// Time limit per statement, if requested.
     pub(super) db_timeout: Option<Duration>,
     pub(super) linearizable_timeout: Duration,
     pub(super) freshness: Option<Freshness>,
@@ -125,7 +123,7 @@ pub(super) struct Params {
     pub(super) backup_max_age: Option<Duration>,
 }
 
-/// Why a query string is refused; `Display` is the whole answer.
+/// Why a query string is rejected. `Display` gives the response body.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BadParam {
     Semicolon,
@@ -173,10 +171,7 @@ impl Default for Params {
 }
 
 impl Params {
-    /// The parameters in what stands after `?`.
-    ///
-    /// # Errors
-    /// See [`BadParam`].
+    /// Parses a query string without its leading `?`.
     pub(super) fn parse(query: &str) -> Result<Self, BadParam> {
         let mut params = Self::default();
         let mut seen = 0_u32;
@@ -199,12 +194,10 @@ impl Params {
         params.settle()
     }
 
-    /// The same, asked by somebody.
     pub(super) fn asked_by(self, origin: Origin) -> Self {
         Self { origin, ..self }
     }
 
-    /// Whether this flag is there.
     pub(super) fn has(&self, flag: Flag) -> bool {
         self.flags & (1 << flag as u32) != 0
     }
@@ -248,7 +241,7 @@ impl Params {
         Ok(())
     }
 
-    /// What depends on two parameters, whose order is the client's.
+    /// Resolves parameters that depend on each other, since they can come in any order.
     fn settle(mut self) -> Result<Self, BadParam> {
         let strict = self.has(Flag::FreshnessStrict);
         if strict && self.freshness.is_none() {
@@ -304,7 +297,7 @@ fn lookup(name: &str) -> Option<Name> {
     })
 }
 
-/// Undoes `+` and `%41`. Bytes that are not UTF-8 become U+FFFD, as nothing here could use them.
+/// Decodes `+` and percent escapes. Invalid UTF-8, which no parameter can use, becomes U+FFFD.
 fn decode(text: &str) -> Result<Cow<'_, str>, BadParam> {
     if !text.contains(['%', '+']) {
         return Ok(Cow::Borrowed(text));
@@ -319,7 +312,7 @@ fn decode(text: &str) -> Result<Cow<'_, str>, BadParam> {
     Ok(Cow::Owned(percent_decode_str(&spaced).decode_utf8_lossy().into_owned()))
 }
 
-/// Negative ones, which nothing here can mean, count as zero.
+/// Parses a duration. Negative values count as zero.
 fn read_duration(name: &'static str, value: &str) -> Result<Duration, BadParam> {
     value.parse().map(Span::or_zero).map_err(|_| BadParam::Duration(name))
 }
@@ -332,7 +325,7 @@ fn read_integer(name: &'static str, value: &str) -> Result<i64, BadParam> {
     value.parse().map_err(|_| BadParam::Integer(name))
 }
 
-/// Unknown levels mean weak: so do clients that send their own names for it.
+/// Parses a level. Unknown names mean weak, because some clients use their own names for it.
 fn read_level(value: &str) -> Level {
     const LEVELS: &[(&str, Level)] = &[
         ("none", Level::Fixed(crate::node::Level::None)),

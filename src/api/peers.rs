@@ -1,7 +1,6 @@
-//! What other nodes say of themselves when they are asked.
+//! Probes other nodes for their version, progress and URL scheme.
 //!
-//! A node that does not answer soon is unreachable for now, and that is an answer too: nobody is
-//! waited for longer than [`ASK_MAX`]. All are asked at once.
+//! Probes run in parallel. A node that does not respond within [`ASK_MAX`] counts as unreachable.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -14,20 +13,19 @@ use super::{Api, RQLITE_VERSION, VERSION};
 use crate::node::{Cluster, Member};
 use crate::os;
 
-/// Longest wait for a node that is asked how it is.
+/// Timeout for a probe.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// How long what a node said of its API's scheme is taken for granted. It changes with a restart,
-/// and a client that is sent to the wrong one finds nobody there.
+/// How long a cached scheme is trusted. A restart can change it, which would break redirects.
 const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Nodes whose scheme is remembered; a cluster has far fewer.
+/// Capacity of the scheme cache, far above any cluster's size.
 const SCHEMES_MAX: usize = 1000;
 
-/// Whether the APIs of other nodes are encrypted, as they last said, by their Raft addresses.
+/// Caches whether each node's API uses HTTPS, by Raft address.
 ///
-/// Members hold no scheme: they are asked, so that nodes of different versions and nodes that were
-/// restarted with a certificate are told apart without a change of the members.
+/// The scheme is not part of the membership. That way, mixing versions or restarting a node with a
+/// certificate needs no membership change.
 #[derive(Default)]
 pub(super) struct Schemes(Mutex<BTreeMap<String, (bool, Instant)>>);
 
@@ -40,25 +38,25 @@ impl Schemes {
         known.insert(address.to_owned(), (is_https, Instant::now()));
     }
 
-    /// What was last said, and whether that is long ago.
+    /// Returns `(is_https, is_expired)`.
     fn find(&self, address: &str) -> Option<(bool, bool)> {
         let (is_https, since) = *os::lock(&self.0).get(address)?;
         Some((is_https, since.elapsed() >= SCHEME_AGE_MAX))
     }
 }
 
-/// How a member is.
+/// The result of probing a member.
 pub(super) struct Health {
-    /// What it runs; when it was not reached, why not.
+    /// The member's version, or the reason it was unreachable.
     pub(super) version: Result<String, String>,
-    /// How long that took.
+    /// Duration of the probe.
     pub(super) time: Duration,
-    /// The last entries that it knows to be committed, and has applied. Older versions do not say.
+    /// The member's commit and applied indexes. Older versions do not report them.
     pub(super) progress: Option<(u64, u64)>,
 }
 
 impl Api {
-    /// What this node answers when another asks how it is.
+    /// Builds this node's response to a probe.
     pub fn node_info(&self) -> Value {
         let (commit, applied) = self.node.progress();
         json!({
@@ -71,7 +69,7 @@ impl Api {
         })
     }
 
-    /// How these members are, by id, within `timeout`.
+    /// Probes `members` within `timeout` and returns the results by id.
     pub(super) fn ask_members<'m>(
         &self,
         members: &[&'m Member],
@@ -91,7 +89,7 @@ impl Api {
         })
     }
 
-    /// Whether this member answers within `timeout`. This node has reached itself.
+    /// Probes one member. This node always counts as reachable.
     fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> Health {
         let began = Instant::now();
         let mut progress = None;
@@ -104,7 +102,7 @@ impl Api {
             answer.and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());
-                // A node that does not say it knows of no TLS.
+                // A version that omits the field has no TLS support.
                 let is_https = info["https"].as_bool().unwrap_or(false);
                 self.schemes.note(&member.raft_address, is_https);
                 Ok(version)
@@ -113,8 +111,7 @@ impl Api {
         Health { version, time: began.elapsed(), progress }
     }
 
-    /// What the address of a member's API begins with, as far as is known without asking. Of one
-    /// that never answered it is taken to be as our own.
+    /// Returns a member's cached URL scheme, or this node's scheme if none is cached.
     pub(super) fn scheme_of(&self, member: &Member, cluster: &Cluster) -> &'static str {
         let is_own = member.id == cluster.id;
         let known = self.schemes.find(&member.raft_address).filter(|_| !is_own);
@@ -125,7 +122,7 @@ impl Api {
         }
     }
 
-    /// The same of the leader, which is asked if that was long ago.
+    /// Returns the leader's URL scheme, after a probe if the cached one is missing or expired.
     pub(super) fn scheme_of_leader(&self) -> &'static str {
         let cluster = self.node.cluster();
         let Some(leader) = cluster.leader() else { return self.scheme() };
@@ -136,7 +133,7 @@ impl Api {
         self.scheme_of(leader, &cluster)
     }
 
-    /// Whether the leader can be called; `None` when there is none.
+    /// Checks that the leader is reachable. Returns `None` if there is no leader.
     pub(super) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), String>> {
         let cluster = self.node.cluster();
         if cluster.leader.as_ref() == Some(&cluster.id) {
@@ -148,7 +145,7 @@ impl Api {
     }
 }
 
-/// The version in what a node says of itself, if it is the one that was called.
+/// Returns the version in a probe response. Fails if a node other than `id` responded.
 fn version(info: &Value, id: &str) -> Result<String, String> {
     match info["member"]["id"].as_str() {
         Some(other) if other != id => Err(format!("node {other} answers there")),

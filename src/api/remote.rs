@@ -1,7 +1,6 @@
-//! Whether another node must answer a request, and what a client is told when none does.
+//! Decides whether to forward a request, and builds the error response if forwarding fails.
 //!
-//! The first thing every endpoint that needs the leader asks. How a request gets there is
-//! `forward`'s business; who leads is the node's. Nothing here looks into a request.
+//! Every endpoint that needs the leader calls this first. The transport is in `forward`.
 
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
@@ -20,43 +19,43 @@ use crate::node::Handle;
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// How long a node that was just elected is waited for, until it may serve.
+/// How long to wait for this node to start serving after it wins an election.
 const TAKING_OFFICE_MAX: Duration = Duration::from_secs(1);
-/// Time between two looks at it.
+/// Polling interval while waiting for this node to start serving.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How long an answer is waited for from a node that leads no longer.
+/// How long to keep waiting for a response from a node that lost leadership.
 const LOST_LEADER_MAX: Duration = Duration::from_secs(5);
 
-/// What is asked of the leader.
+/// The kind of request being forwarded.
 #[derive(Clone, Copy)]
 pub(super) enum Task {
-    /// Results, where failures stand beside them.
+    /// SQL statements. Errors go in the response's top-level `error`.
     Data(Form),
-    /// Something small.
+    /// A cluster management request.
     Small,
-    /// A database, in one direction or the other.
+    /// A database upload or download.
     Transfer,
 }
 
-/// A request's body on its way to the leader.
+/// The state of the body to forward.
 #[derive(Clone, Copy)]
 pub(super) enum Carried<'b> {
-    /// Read, and as the client sent it.
+    /// Already read, and unchanged.
     AsSent(&'b [u8]),
-    /// Read, and JSON by now, whatever it was.
+    /// Already read, and converted to JSON.
     AsJson(&'b [u8]),
-    /// With the client.
+    /// Not yet read from the client.
     Unread,
 }
 
-/// The way to the leader.
+/// Finds the leader and forwards requests to it.
 pub(super) struct Remote {
     pub(super) node: Handle,
     pub(super) forwarder: Forwarder,
 }
 
 impl Remote {
-    /// Who leads. A node that was elected and may not serve yet is waited for.
+    /// Looks up the leader. Waits briefly if this node was elected but cannot serve yet.
     pub(super) fn find(&self) -> Lookup {
         let began = Instant::now();
         loop {
@@ -80,7 +79,7 @@ impl Remote {
         }
     }
 
-    /// Ends waits for an answer that nobody wants, or that will not come.
+    /// Builds a check that cancels forwarding if the client leaves or the target loses leadership.
     fn watch(&self, client: Client) -> Watch {
         let node = self.node.clone();
         let lost_since = Mutex::new(None);
@@ -98,13 +97,13 @@ impl Remote {
             if since.get_or_insert_with(Instant::now).elapsed() < LOST_LEADER_MAX {
                 return Ok(());
             }
-            Err("it leads no longer and has not answered".to_owned())
+            Err("it lost leadership and has not responded".to_owned())
         })
     }
 }
 
 impl Api {
-    /// Has the leader answer; `None` when that is this node.
+    /// Forwards or redirects the request to the leader. Returns `None` if this node is the leader.
     pub(super) fn elsewhere(
         &self,
         request: &mut Request<'_>,
@@ -140,7 +139,7 @@ impl Api {
             Passed::Here => None,
             Passed::Answer(reply) => {
                 stats::add(Stat::Forwarded, 1);
-                // It knows other users than this node, or this one knows none.
+                // A 401 means that the leader has different users, or that this node has none.
                 let is_refused = reply.status == 401;
                 Some(if is_refused { unauthorised(request, task) } else { reply })
             }
@@ -152,7 +151,7 @@ impl Api {
         }
     }
 
-    /// What a client is told whose request the leader has not answered.
+    /// Builds the error for a forwarded request that got no response.
     fn unanswered(
         &self,
         fate: Fate,
@@ -183,7 +182,7 @@ impl Api {
         }
     }
 
-    /// The answer of a node that does not lead to what only a leader may do.
+    /// Builds a non-leader's response to a request that needs the leader.
     pub(super) fn not_leader(&self, request: &Request<'_>, params: &Params) -> Reply {
         if params.origin == Origin::Node {
             let mut refusal = reply::text(NOT_LEADER_STATUS, "not leader");
@@ -203,7 +202,7 @@ impl Api {
     }
 }
 
-/// What a client is told whom this node lets do something, and the leader does not.
+/// Builds the error for a request that this node authorized but the leader did not.
 fn unauthorised(request: &Request<'_>, task: Task) -> Reply {
     let what = match task {
         Task::Data(Form { endpoint: Endpoint::Execute, .. }) => "Execute",
@@ -217,13 +216,13 @@ fn unauthorised(request: &Request<'_>, task: Task) -> Reply {
     reply::text(401, &format!("remote {what} not authorized"))
 }
 
-/// Whether a request may be repeated whatever became of it.
+/// Whether a request is read-only, and so always safe to retry.
 fn changes_nothing(method: &Method, task: Task) -> bool {
     let is_query = matches!(task, Task::Data(Form { endpoint: Endpoint::Query, .. }));
     is_query || matches!(method, Method::Get | Method::Head)
 }
 
-/// Where the leader answers clients, with the path and the query as they came.
+/// Builds the redirect URL, keeping the path and query unchanged.
 fn location(scheme: &str, http_address: &str, path: &str, query: &str) -> String {
     let separator = if query.is_empty() { "" } else { "?" };
     format!("{scheme}://{http_address}{path}{separator}{query}")

@@ -1,25 +1,24 @@
-//! Answers without a route's own logic: texts, JSON, nothing.
+//! Constructors for common responses.
 //!
-//! Texts look as Go's library sends them, since scripts compare them: a final newline, and a
-//! header against guessing at their type.
+//! Text errors match those of Go's HTTP library, because scripts compare them. They end in a
+//! newline and have a `nosniff` header.
 
 use std::time::Duration;
 
 use crate::http::{Content, Push, Reply};
 
-/// The types of most answers, as Go writes them.
+/// The JSON content type, spelled as in rqlite.
 pub(super) const JSON: &str = "application/json; charset=utf-8";
 pub(super) const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// Room for headers that one allocation makes; few replies have more.
+/// Initial capacity of the header list, enough for most responses.
 const HEADERS: usize = 8;
 
-/// A status and nothing else.
 pub(super) fn empty(status: u16) -> Reply {
     Reply { status, headers: Vec::with_capacity(HEADERS), content: Content::Empty }
 }
 
-/// A refusal: a sentence with a newline.
+/// A plain-text error response.
 pub(super) fn text(status: u16, sentence: &str) -> Reply {
     let mut reply = bytes(format!("{sentence}\n").into_bytes());
     reply.status = status;
@@ -28,14 +27,14 @@ pub(super) fn text(status: u16, sentence: &str) -> Reply {
     reply
 }
 
-/// A refusal that will be over soon.
+/// A 503 response that asks the client to retry in one second.
 pub(super) fn busy(sentence: &str) -> Reply {
     let mut reply = text(503, sentence);
     reply.headers.push(("Retry-After", "1".into()));
     reply
 }
 
-/// A refusal of whoever may be guessing passwords.
+/// A 429 response for an address that sent too many wrong passwords.
 pub(super) fn closed(rest: Duration) -> Reply {
     let sentence = "too many wrong passwords have come from this address: try again later";
     let mut reply = text(429, sentence);
@@ -44,24 +43,22 @@ pub(super) fn closed(rest: Duration) -> Reply {
     reply
 }
 
-/// 200 with a body whose type is the route's.
+/// A 200 response. The route supplies the content type.
 pub(super) fn bytes(body: Vec<u8>) -> Reply {
     Reply { content: Content::Bytes(body), ..empty(200) }
 }
 
-/// 200 with a body that is made while it is sent.
+/// A 200 response whose body is generated while it is sent.
 pub(super) fn pushed(make: Push) -> Reply {
     Reply { content: Content::Pushed(make), ..empty(200) }
 }
 
-/// The client is sent to `location`.
 pub(super) fn redirect(status: u16, location: String) -> Reply {
     let mut reply = empty(status);
     reply.headers.push(("Location", location.into()));
     reply
 }
 
-/// Adds who answered.
 pub(super) fn served_by(mut reply: Reply, address: &str) -> Reply {
     reply.headers.push(("X-RQLITE-SERVED-BY", address.to_owned().into()));
     reply

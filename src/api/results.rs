@@ -1,8 +1,7 @@
-//! Outcomes as JSON: what `/db/execute`, `/db/query`, `/db/request` and `/db/load` answer.
+//! Encodes the results of `/db/execute`, `/db/query`, `/db/request` and `/db/load` as JSON.
 //!
-//! Everything is written once, into one buffer, with the fields in the order in which rqlite's
-//! clients have always seen them. Rows are printed by `table`, and where they come while they are
-//! found, `rows` sends the same bytes piece by piece.
+//! Output goes into one buffer in a single pass, with fields in rqlite's order. `table` encodes the
+//! rows, and `rows` streams the same format.
 //!
 //! ```json
 //! {"results":[{"last_insert_id":1,"rows_affected":1,"time":0.1}],"time":0.2,"raft_index":7}
@@ -15,7 +14,7 @@ use super::table::Table;
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
 
-/// Which endpoint answers; failures and writes look a little different on each.
+/// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Endpoint {
     Execute,
@@ -23,34 +22,34 @@ pub(super) enum Endpoint {
     Request,
 }
 
-/// How a client wants its results.
+/// Output options for results.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Form {
     pub(super) endpoint: Endpoint,
     pub(super) associative: bool,
     pub(super) blob_array: bool,
-    /// Booleans and dates as they are stored, not as their type says.
+    /// Returns booleans and dates as stored, ignoring the declared type.
     pub(super) stored: bool,
     pub(super) timings: bool,
     pub(super) pretty: bool,
 }
 
-/// What stands beside the results.
+/// The top-level fields other than `results`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Envelope<'e> {
     /// A failure of the whole request.
     pub(super) error: Option<&'e str>,
-    /// Printed where timings are asked for.
+    /// Printed only with `timings`.
     pub(super) seconds: f64,
     pub(super) sequence_number: Option<u64>,
     /// Not printed when 0.
     pub(super) raft_index: u64,
 }
 
-/// Bytes to begin with: enough for most answers that are not rows.
+/// Initial buffer size, enough for most responses without rows.
 const CAPACITY: usize = 256;
 
-/// The whole answer.
+/// Encodes a complete response body.
 pub(super) fn encode(outcomes: &[Outcome], envelope: Envelope<'_>, form: Form) -> Vec<u8> {
     let mut out = Vec::with_capacity(CAPACITY);
     out.extend(HEAD);
@@ -59,10 +58,10 @@ pub(super) fn encode(outcomes: &[Outcome], envelope: Envelope<'_>, form: Form) -
     if form.pretty { indent(&out) } else { out }
 }
 
-/// What stands before the array of results.
+/// The start of a response, up to the results array.
 pub(super) const HEAD: &[u8] = b"{\"results\":";
 
-/// What stands after it.
+/// Appends the fields after the results array, and the closing brace.
 pub(super) fn push_envelope(out: &mut Vec<u8>, envelope: Envelope<'_>, form: Form) {
     if let Some(error) = envelope.error {
         out.extend(b",\"error\":");
@@ -83,7 +82,7 @@ pub(super) fn push_envelope(out: &mut Vec<u8>, envelope: Envelope<'_>, form: For
     out.push(b'}');
 }
 
-/// An outcome whose rows are held.
+/// Appends an outcome whose rows are in memory.
 fn push_held(out: &mut Vec<u8>, outcome: &Outcome, form: Form) {
     let seconds = outcome.seconds.filter(|_| form.timings);
     out.push(b'{');
@@ -104,7 +103,7 @@ fn push_held(out: &mut Vec<u8>, outcome: &Outcome, form: Form) {
     push_end(out, seconds);
 }
 
-/// The rest of an object that was begun, for a statement without rows.
+/// Completes the open result object of a statement without rows.
 pub(super) fn push_written(
     out: &mut Vec<u8>,
     last_insert_id: i64,
@@ -133,7 +132,7 @@ pub(super) fn push_written(
     push_end(out, None);
 }
 
-/// The error of a statement that has given no rows; the object goes on.
+/// Appends the error of a statement without rows. Leaves the object open.
 pub(super) fn push_failed(out: &mut Vec<u8>, error: &str, form: Form) {
     if form.endpoint == Endpoint::Query && form.associative {
         out.extend(b"\"rows\":[],");
@@ -141,17 +140,16 @@ pub(super) fn push_failed(out: &mut Vec<u8>, error: &str, form: Form) {
     push_error(out, error);
 }
 
-/// `"error":"...",`
 pub(super) fn push_error(out: &mut Vec<u8>, error: &str) {
     out.extend(b"\"error\":");
     push_string(out, error);
     out.push(b',');
 }
 
-/// The end of a statement's object.
+/// Closes a statement's result object.
 pub(super) fn push_end(out: &mut Vec<u8>, seconds: Option<f64>) {
     push_time(out, seconds);
-    // Each field above ends with a comma; the last one's gives way to the brace.
+    // Every field ends with a comma, so drop the last one.
     out.pop_if(|last| *last == b',');
     out.push(b'}');
 }
@@ -164,7 +162,7 @@ fn push_time(out: &mut Vec<u8>, seconds: Option<f64>) {
     }
 }
 
-/// A row that is held.
+/// A row in memory.
 struct Held<'r>(&'r [Value]);
 
 impl Row for Held<'_> {

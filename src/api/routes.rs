@@ -1,7 +1,6 @@
-//! Which function answers which request: the one table of endpoints.
+//! The routing table.
 //!
-//! Whether a path exists, what may be asked of it, which counter counts it, who may ask and what
-//! type the answer has is read from here and decided nowhere else.
+//! It alone defines each endpoint's path, method, permission, handler, counter and content type.
 
 use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
@@ -15,8 +14,7 @@ use crate::auth;
 use crate::http::{Content, Method, Reply, Request};
 use crate::stats::Stat;
 
-/// What a caller must be allowed to do. Shown in `/status`; without a file of users everybody may
-/// do everything.
+/// The permission that a route requires. Shown in `/status`, and enforced only with `-auth`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Permission {
     None,
@@ -33,7 +31,7 @@ pub(super) enum Permission {
 }
 
 impl Permission {
-    /// What a user must be allowed; all of it is needed.
+    /// Returns the user permissions, all of which are required.
     pub(super) const fn needed(self) -> &'static [auth::Permission] {
         match self {
             Self::None => &[],
@@ -50,18 +48,17 @@ impl Permission {
         }
     }
 
-    /// The same by name.
     pub(super) fn names(self) -> Vec<&'static str> {
         self.needed().iter().map(|one| one.name()).collect()
     }
 }
 
-/// How much of a path must be the route's.
+/// A path pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Path {
-    /// All of it.
+    /// Matches only this path.
     Exact(&'static str),
-    /// The beginning: anything may follow.
+    /// Matches any path that starts with this text.
     Prefix(&'static str),
 }
 
@@ -87,14 +84,13 @@ pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: Path,
     pub(super) permission: Permission,
-    /// Counts requests; `None` where the function counts by itself.
+    /// The request counter; `None` if there is none or the handler does the counting.
     pub(super) stat: Option<Stat>,
-    /// For answers that do not bring their own.
+    /// Default for responses that set no content type.
     pub(super) content_type: Option<&'static str>,
     pub(super) answer: Answer,
 }
 
-/// A row of the table: what is asked, who may, what answers it, what counts it, of which type.
 const fn route(
     method: Method,
     path: Path,
@@ -106,7 +102,7 @@ const fn route(
     Route { method, path, permission, stat, content_type, answer }
 }
 
-/// All endpoints; the busiest ones first. Loads are JSON under a type for text, as in rqlite.
+/// All routes, busiest first. As in rqlite, `/db/load` returns JSON labelled as plain text.
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/execute"), Permission::Execute, sql::execute, None, Some(JSON)),
@@ -151,20 +147,19 @@ const FORWARDED: &[Path] = &[
     Exact("/clock"),
 ];
 
-/// Whether another node may ask this for a client of its own.
+/// Whether another node may forward this request.
 pub(super) fn needs_leader(method: &Method, path: &str) -> bool {
     *method != Method::Options && FORWARDED.iter().any(|forwarded| forwarded.matches(path))
 }
 
-/// What the table says of a request.
+/// The result of a route lookup.
 pub(super) enum Match {
     Route(&'static Route),
-    /// The path is there, the method is not; with one of the path's routes.
+    /// The path exists, but not with this method. Holds one of the path's routes.
     WrongMethod(&'static Route),
     Unknown,
 }
 
-/// Looks a request up.
 pub(super) fn find(method: &Method, path: &str) -> Match {
     let mut on_path = ROUTES.iter().filter(|route| route.path.matches(path)).peekable();
     let Some(&first) = on_path.peek() else { return Match::Unknown };
@@ -177,7 +172,7 @@ fn to_console(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
     reply
 }
 
-/// Profiles are a matter of Go's runtime.
+/// Rejects pprof requests, which are specific to the Go runtime.
 fn no_profiles(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
     reply::text(501, "this is not a Go program and has no pprof profiles: use perf or gdb")
 }

@@ -1,10 +1,9 @@
-//! What comes of queries, sent while SQLite finds it.
+//! Streams query results while SQLite produces them.
 //!
-//! An answer that is short is kept until its end: it looks as if all of it had been held, and a
-//! failure is told instead of it. A long one leaves piece by piece, so that a million rows cost no
-//! more memory than a thousand. What fails then is told where it happened: the object of a statement
-//! ends with `"error"` after the rows that came before, and if all that follows is lost too, `"error"`
-//! stands beside `"results"` as well. So an answer that is whole JSON and has neither is complete.
+//! A short response is buffered, so an error can replace it entirely. A long one is sent in chunks
+//! and takes constant memory. An error then appears as `"error"` in the statement's object, after
+//! the rows already sent. If the remaining statements are lost too, there is also a top-level
+//! `"error"`. A response that is valid JSON and has neither error is complete.
 
 use std::io::{self, ErrorKind};
 use std::time::Instant;
@@ -19,20 +18,19 @@ use crate::db::outcome::{Columns, Outcome, Receiver, Row, StatementResult};
 use crate::http::Outlet;
 use crate::node::{ReadError, Reading};
 
-/// Bytes of an answer that are kept before they are sent. More make no answer faster, and each
-/// answer on its way has so many.
+/// Bytes buffered per response before sending. A larger buffer is no faster.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes to begin with: enough for most answers.
+/// Initial buffer size, enough for most responses.
 const CAPACITY: usize = 512;
 
-/// Queries that may run, and how their answer is to look.
+/// Queries that are ready to run, with their output options.
 pub(super) struct Answering {
     pub(super) reading: Reading,
     pub(super) statements: Vec<Statement>,
     pub(super) form: Form,
     pub(super) started: Instant,
-    /// Whether the client wants to see the entry that was made for it.
+    /// Whether the client asked for `raft_index`.
     pub(super) shows_index: bool,
 }
 
@@ -43,10 +41,8 @@ pub(super) struct Counted {
 }
 
 impl Answering {
-    /// Runs them; the answer goes to `outlet`, but for its end, which is returned.
-    ///
-    /// # Errors
-    /// The client has gone, or too much of the answer was sent for a failure to be told.
+    /// Runs the queries, streams the response to `outlet` and returns its final bytes unsent. Fails
+    /// if the client is gone or sending was abandoned.
     pub(super) fn run(
         self,
         outlet: &mut Outlet<'_>,
@@ -66,18 +62,18 @@ impl Answering {
     }
 }
 
-/// An answer, as far as it is printed.
+/// A response being encoded.
 struct Printed<'o, 'c> {
     outlet: &'o mut Outlet<'c>,
     form: Form,
     /// Not sent yet.
     kept: Vec<u8>,
     indenter: Indenter,
-    /// Where in `kept` the statement begins that is printed now; `None` when a part of it was sent.
+    /// Offset of the current statement in `kept`; `None` once part of it was sent.
     statement_at: Option<usize>,
-    /// Its rows, if it has begun to return some.
+    /// The current statement's row encoder, once its columns are known.
     table: Option<Table>,
-    /// The client has gone, or sending was given up.
+    /// The client is gone, or sending was abandoned.
     is_lost: bool,
     outcomes: u64,
     failures: u64,
@@ -98,7 +94,7 @@ impl<'o, 'c> Printed<'o, 'c> {
         self.kept.len() >= KEPT_BYTES_MAX
     }
 
-    /// Begins the object of a statement.
+    /// Opens a statement's result object.
     fn open(&mut self) {
         if self.outcomes > 0 {
             self.kept.push(b',');
@@ -106,7 +102,7 @@ impl<'o, 'c> Printed<'o, 'c> {
         self.kept.push(b'{');
     }
 
-    /// The error of a statement, instead of its rows or, if they were sent, after them.
+    /// Appends a statement's error. It replaces the rows unless some were already sent.
     fn push_failure(&mut self, error: &str) {
         let table = self.table.take();
         match (self.statement_at, table) {
@@ -160,7 +156,7 @@ impl<'o, 'c> Printed<'o, 'c> {
         Ok(self.finish(envelope))
     }
 
-    /// What is not sent yet, as it is to be sent.
+    /// Takes the buffered bytes, indented if requested.
     fn take_kept(&mut self) -> Vec<u8> {
         let kept = std::mem::take(&mut self.kept);
         if !self.form.pretty {
@@ -217,7 +213,7 @@ impl Receiver for Printed<'_, '_> {
             self.is_lost = self.outlet.send(&self.kept, is_wanted).is_err();
             self.kept.clear();
         }
-        // One enormous value must not keep its memory for all the rows that follow.
+        // Release the memory that a single huge value may have needed.
         self.kept.shrink_to(2 * KEPT_BYTES_MAX);
         self.statement_at = is_between.then_some(0);
         !self.is_lost

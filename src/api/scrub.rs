@@ -1,8 +1,6 @@
-//! `/scrub` and `/repair`: this node's database is read and compared now, or exchanged for the
-//! leader's.
+//! `/scrub` verifies this node's database, and `/repair` replaces it with the leader's.
 //!
-//! Both concern the node that is asked and no other. They are answered at once, with 202; with
-//! `wait` when they are done.
+//! Neither is forwarded. Both return 202 at once, or with `wait` return 200 when done.
 
 use serde_json::{Value, json};
 
@@ -14,13 +12,11 @@ use crate::duration;
 use crate::http::{Reply, Request};
 use crate::node::{Comparison, ScrubReport, ScrubStatus};
 
-/// Begins a scrub.
 pub(super) fn scrub(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let result = api.node.scrub(params.has(Flag::Wait));
     answer(api, result, params)
 }
 
-/// Begins a repair.
 pub(super) fn repair(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let result = api.node.repair(params.has(Flag::Wait));
     answer(api, result, params)
@@ -35,7 +31,7 @@ fn answer(api: &Api, result: Result<(), String>, params: &Params) -> Reply {
     api.served(reply)
 }
 
-/// What is known of scrubs, as `/status` shows it.
+/// Encodes the scrub status, as also shown by `/status`.
 pub(super) fn describe(status: &ScrubStatus) -> Value {
     let mut value = json!({
         "running": status.running.is_some(),

@@ -1,8 +1,8 @@
-//! `/db/execute`, `/db/query` and `/db/request`: statements in, results out.
+//! `/db/execute`, `/db/query` and `/db/request`: run SQL statements.
 //!
-//! A write goes through the log whole, with the JSON it came as. Reads run on the connection's
-//! own thread and end when the client has gone. Nothing here looks into SQL, but for the pragmas
-//! that would change the database file behind the node's back.
+//! A write request goes into the log as one unit, with its original JSON. Reads run on the
+//! connection's thread and stop if the client disconnects. This file inspects SQL only to reject
+//! pragmas that would change the database file outside the node's control.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,9 +22,9 @@ use crate::http::{Method, Reply, Request};
 use crate::node::{Answer, Level, ProposeError, Query, ReadError};
 use crate::stats::{self, Stat};
 
-/// Instructions of SQLite's virtual machine that stand for a microsecond of `db_timeout` in a
-/// write. Every node must give up at the same place, so a write is limited by work and not by a
-/// clock; on machines of today a microsecond is 20 to 100 of them, so the time is approximate.
+/// SQLite VM instructions per microsecond of a write's `db_timeout`. All nodes must abort at the
+/// same point, so writes are limited by work instead of time. Current machines run 20 to 100
+/// instructions per microsecond, so the limit is approximate.
 const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
 
 /// Runs statements that write.
@@ -78,7 +78,7 @@ pub(super) fn request(api: &Api, request: &mut Request<'_>, params: &Params) -> 
     }
 }
 
-/// What is answered, how fresh, and since when it is worked on.
+/// A request's output options, consistency level and start time.
 #[derive(Clone, Copy)]
 struct Call {
     form: Form,
@@ -87,11 +87,8 @@ struct Call {
 }
 
 impl Api {
-    /// Reads what a request asks for, or has the leader answer it: without a level, and at any
-    /// but none.
-    ///
-    /// # Errors
-    /// The answer, good or bad.
+    /// Reads and parses a request's statements. A follower forwards the request instead, unless the
+    /// level is `Level::None`. `Err` holds the final response, which may be the leader's success.
     fn submission(
         &self,
         request: &mut Request<'_>,
@@ -117,7 +114,7 @@ impl Api {
         body::submission(request, body, body_form, limits)
     }
 
-    /// What is answered after all when this node does not lead any more: nothing was done here.
+    /// Forwards a request that was not executed here because this node is not the leader.
     fn retry_elsewhere(
         &self,
         request: &mut Request<'_>,
@@ -201,7 +198,7 @@ impl Api {
         };
         let client = request.client.clone();
         let gone: Gone = Arc::new(move || client.is_gone());
-        // Asked first: what is applied meanwhile is not missed.
+        // Count before reading, or entries applied after the read began would go unreported.
         let unapplied = if level == Level::None { self.node.unapplied() } else { 0 };
         let reading = match self.node.begin_query(&query, &gone) {
             Ok(reading) => reading,
@@ -216,7 +213,7 @@ impl Api {
         let answering = Answering { reading, statements, form, started, shows_index };
         let count = move |counted| count_outcomes(&counted, form.endpoint, transaction);
         let mut reply = reply::pushed(Box::new(move |outlet| {
-            // The statements are there until the last row is sent.
+            // Keep the statements' memory reserved until the last row is sent.
             let _held = held;
             answering.run(outlet, count)
         }));
@@ -224,7 +221,7 @@ impl Api {
         self.served(reply)
     }
 
-    /// The level asked for. On its own, a replica answers for itself and a voter asks the leader.
+    /// Resolves the read level. `auto` means none on a read replica and weak on a voter.
     fn level(&self, params: &Params) -> Level {
         if let params::Level::Fixed(level) = params.level {
             return level;
@@ -247,23 +244,22 @@ impl Api {
         self.served(reply::bytes(results::encode(&answer.outcomes, envelope, call.form)))
     }
 
-    /// Refuses what a member of a first release could not read in an entry.
+    /// Rejects statements that a member running one of the first releases could not decode.
     pub(super) fn refuse_for_first_releases(&self, statements: &[Statement]) -> Option<Reply> {
         let is_readable = statements.iter().all(Statement::is_for_first_releases)
             || self.node.cluster().members.values().all(|member| member.writes_pages);
-        let sentence = "parameters are either positions or one object of names until all nodes of the \
-                        cluster are upgraded";
+        let sentence = "parameters must be either positional or a single object of named values \
+            until all nodes of the cluster are upgraded";
         (!is_readable).then(|| reply::text(400, sentence))
     }
 
-    /// Refuses a whole request for one of its pragmas.
+    /// Rejects a whole request because it contains a disallowed pragma.
     pub(super) fn disallowed(&self, form: Form) -> Reply {
         let envelope = Envelope { error: Some("disallowed pragma"), ..Envelope::default() };
         self.served(reply::bytes(results::encode(&[], envelope, form)))
     }
 }
 
-/// How this client wants its results.
 pub(super) fn form(endpoint: Endpoint, params: &Params) -> Form {
     Form {
         endpoint,
@@ -294,7 +290,7 @@ fn count_outcomes(counted: &Counted, endpoint: Endpoint, is_transaction: bool) {
     stats::add(failures, counted.failures);
 }
 
-/// A time as an amount of work; at least 1, since 0 means the default.
+/// Converts a time limit to VM instructions. Returns at least 1, since 0 means the default.
 pub(super) fn instructions(time: Duration) -> u64 {
     u64::try_from(time.as_micros())
         .unwrap_or(u64::MAX)

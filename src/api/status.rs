@@ -1,8 +1,7 @@
-//! `/status`: a picture of the node, under rqlite's names where they mean the same.
+//! `/status`: the node's state, with rqlite's key names where the meaning is the same.
 //!
-//! Keys that rqlite has and that have no meaning here are left out rather than filled with
-//! something made up. Ours are `store.quorlite`, `http.routes`, `http.users` and most of
-//! `auto_backups`.
+//! rqlite keys that do not apply are omitted. Quorlite adds `store.quorlite`, `http.routes`,
+//! `http.users` and most of `auto_backups`.
 
 use std::process;
 use std::sync::atomic::Ordering;
@@ -21,10 +20,10 @@ use crate::node::{DatabaseStatus, Status};
 use crate::os;
 use crate::stats;
 
-/// Longest wait for a leader that is asked whether it is there.
+/// Timeout for probing the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Answers the whole tree, or what `key` points at.
+/// Returns the status tree, or the part that `key` selects.
 pub(super) fn status(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let tree = tree(api);
     match &params.key {
@@ -33,7 +32,7 @@ pub(super) fn status(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     }
 }
 
-/// What a dotted path points at; an empty object when it points nowhere.
+/// Returns the value at a dotted path, or an empty object if there is none.
 fn select(tree: &Value, key: &str) -> Value {
     let mut found = Some(tree);
     for name in key.split('.') {
@@ -112,7 +111,7 @@ fn tls(api: &Api) -> Value {
     })
 }
 
-/// Where the users come from; nothing about any of them.
+/// Describes the users file without revealing any user.
 fn users(state: &auth::State) -> Value {
     let mut users = json!({
         "path": state.path,
@@ -162,7 +161,7 @@ fn runtime() -> Value {
 }
 
 fn store(api: &Api, status: &Status) -> Value {
-    // Whoever reads of a leader here finds that /readyz agrees.
+    // Report only a reachable leader, to agree with /readyz.
     let leader = status.cluster.leader.as_deref();
     let leader = leader.filter(|_| matches!(api.reach_leader(LEADER_TIMEOUT), Some(Ok(()))));
     let leader = leader.unwrap_or_default();
@@ -203,7 +202,7 @@ fn store(api: &Api, status: &Status) -> Value {
     store
 }
 
-/// What rqlite has no name for.
+/// Builds the fields that rqlite does not have.
 fn quorlite(api: &Api, status: &Status) -> Value {
     json!({
         "disk": {
@@ -241,7 +240,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
     })
 }
 
-/// Bytes written to the disk since the start, by what for.
+/// Bytes written to disk since startup, by purpose.
 fn written() -> Value {
     let rows = stats::snapshot().filter(|(row, _)| row.group == stats::WRITTEN);
     Value::Object(rows.map(|(row, value)| (row.key.to_owned(), json!(value))).collect())
@@ -279,7 +278,7 @@ fn raft(api: &Api, status: &Status) -> Value {
     })
 }
 
-/// How the other members are doing, by id.
+/// Replication state of the other members, by id.
 fn peers(api: &Api) -> Value {
     let peers = api.node.peers().into_iter().map(|peer| {
         let link = peer.link;
@@ -310,7 +309,7 @@ fn peers(api: &Api) -> Value {
     Value::Object(peers.collect())
 }
 
-/// The database file is the snapshot: there is one as soon as there was a checkpoint.
+/// Reports the database file as the only snapshot, once there has been a checkpoint.
 fn snapshot_store(status: &Status) -> Value {
     let name = format!("{}-{}", status.checkpoint.term, status.checkpoint.index);
     let snapshots = if status.checkpoint.index == 0 { vec![] } else { vec![name] };
@@ -358,7 +357,7 @@ fn unix_moment(milliseconds: i64) -> String {
     dates::from_nanoseconds(i128::from(milliseconds) * 1_000_000).unwrap_or_default()
 }
 
-/// Bytes as people read them, in powers of 1024: `4.2 MB`.
+/// Formats a size in powers of 1024, such as `4.2 MB`.
 fn friendly(bytes: u64) -> String {
     const UNITS: &[&str] = &["KB", "MB", "GB", "TB"];
     let mut unit = "B";

@@ -1,8 +1,7 @@
-//! The rows of one statement as JSON, printed row by row.
+//! Encodes one statement's rows as JSON, a row at a time.
 //!
-//! What a column is called in `types` also decides how its values look; the rules are in
-//! [`Rendering`]. Types come before the values, so nothing is printed before the first row is there,
-//! which gives the type of a column that declares none.
+//! A column's declared type determines how its values are formatted; see [`Rendering`]. Output
+//! starts only with the first row, because that row supplies the types of undeclared columns.
 
 use super::dates;
 use super::json::{
@@ -11,11 +10,10 @@ use super::json::{
 use super::results::Form;
 use crate::db::outcome::{Cell, Columns, Row};
 
-/// A table that is being printed.
+/// The encoder for one result set.
 pub(super) struct Table {
     columns: Vec<Column>,
-    /// With objects, where the columns are in the order of their names; of several with one name
-    /// the last.
+    /// Column order for associative output; see `sorted_places`.
     places: Vec<usize>,
     form: Form,
     has_rows: bool,
@@ -30,7 +28,6 @@ struct Column {
 }
 
 impl Table {
-    /// A table of which nothing is printed yet.
     pub(super) fn new(columns: Columns, form: Form) -> Self {
         let places = if form.associative { sorted_places(&columns.names) } else { Vec::new() };
         let columns = columns.names.into_iter().zip(columns.declared);
@@ -45,7 +42,7 @@ impl Table {
         Self { columns: columns.map(column).collect(), places, form, has_rows: false }
     }
 
-    /// The next row, with all that stands before the first.
+    /// Appends a row, preceded by the heading if it is the first.
     pub(super) fn push_row(&mut self, out: &mut Vec<u8>, row: &dyn Row) {
         if self.has_rows {
             out.push(b',');
@@ -67,7 +64,7 @@ impl Table {
         });
     }
 
-    /// What stands after the last row, or instead of rows.
+    /// Closes the array of rows, or appends the heading if there were none.
     pub(super) fn push_end(&self, out: &mut Vec<u8>) {
         if self.has_rows {
             out.extend(b"],");
@@ -117,7 +114,6 @@ fn push_object(
     out.push(b'}');
 }
 
-/// `"name":`
 fn key(name: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(name.len() + 3);
     push_string(&mut out, name);
@@ -125,7 +121,7 @@ fn key(name: &str) -> Vec<u8> {
     out
 }
 
-/// Where the columns are in the order of their names; of several with one name the last.
+/// Returns the column indexes sorted by name. The last of several equal names wins.
 fn sorted_places(names: &[String]) -> Vec<usize> {
     let mut places: Vec<usize> = (0..names.len()).rev().collect();
     places.sort_by_key(|place| &names[*place]);
@@ -133,10 +129,10 @@ fn sorted_places(names: &[String]) -> Vec<usize> {
     places
 }
 
-/// How the values of a column look, by its declared type.
+/// How a column's values are formatted, by declared type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rendering {
-    /// Text types: a blob is shown as text, with U+FFFD for what is not UTF-8.
+    /// Text types: a blob is shown as text, with U+FFFD for invalid UTF-8.
     Text,
     /// `boolean`: an integer is true when it is above 0.
     Boolean,
@@ -146,7 +142,7 @@ enum Rendering {
     Plain,
 }
 
-/// Beginnings of types that hold text, beside `text` and `json`.
+/// Prefixes of text types other than `text` and `json`.
 const TEXT_PREFIXES: &[&str] =
     &["varchar", "varying character", "nchar", "native character", "nvarchar", "clob"];
 

@@ -1,21 +1,21 @@
-//! What a caller says of itself: the header `Authorization`, in the form of RFC 7617.
+//! Parses the `Authorization` header (HTTP Basic authentication, RFC 7617).
 //!
-//! Name and password are bytes here: a client may send what is no UTF-8, and is then nobody. The
-//! name ends at the first colon, so no name has one.
+//! Name and password are bytes, because clients may send invalid UTF-8. Such a name matches no
+//! user. The name ends at the first colon.
 
 use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// Who a caller claims to be.
+/// The credentials of a request.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// Nobody.
+    /// No `Authorization` header.
     None,
-    /// Somebody, but it cannot be told who: another scheme, two headers, or no base64.
+    /// Another scheme, several headers, invalid base64 or no colon.
     Malformed,
-    /// A user, with a password that is to be checked.
+    /// A user name and an unverified password.
     Basic {
         /// The user's name.
         name: Vec<u8>,
@@ -25,7 +25,7 @@ pub enum Credentials {
 }
 
 impl Credentials {
-    /// Reads the values of all headers `Authorization` of a request.
+    /// Parses the values of a request's `Authorization` headers.
     pub fn read<'v>(mut values: impl Iterator<Item = &'v str>) -> Self {
         let Some(value) = values.next() else { return Self::None };
         if values.next().is_some() {
@@ -42,7 +42,7 @@ impl Credentials {
         Self::Basic { name: bytes[..colon].to_vec(), password: bytes[colon + 1..].to_vec() }
     }
 
-    /// The header's value for a user.
+    /// Builds an `Authorization` header value.
     pub fn header(name: &str, password: &str) -> String {
         format!("Basic {}", STANDARD.encode(format!("{name}:{password}")))
     }
@@ -70,7 +70,7 @@ mod tests {
         };
         let read = |values: &[&str]| Credentials::read(values.iter().copied());
         assert_eq!(read(&[]), Credentials::None);
-        // RFC 7617, section 2: the scheme has no case; section 2.1: its own two examples.
+        // Examples from RFC 7617, sections 2 and 2.1. The scheme is case-insensitive.
         let aladdin = basic(b"Aladdin", b"open sesame");
         assert_eq!(read(&["Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="]), aladdin);
         assert_eq!(read(&[" bAsIc   QWxhZGRpbjpvcGVuIHNlc2FtZQ== "]), aladdin);

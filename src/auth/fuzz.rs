@@ -1,4 +1,4 @@
-//! Targets of the fuzzer: files of users, and what callers say of themselves.
+//! Fuzz targets for users files and credentials.
 
 use super::credentials::Credentials;
 use super::password::{Key, Scheme, Stored};
@@ -26,7 +26,7 @@ pub(crate) fn users(data: &[u8]) {
     }
 }
 
-/// Whether a check takes no longer than a fuzzer has time for.
+/// Whether verifying this password is fast enough for fuzzing.
 fn is_cheap(stored: &str) -> bool {
     let is_bcrypt = Stored::read(stored).is_ok_and(|it| it.scheme() == Some(Scheme::Bcrypt));
     let is_hashed = stored.starts_with('$');

@@ -1,4 +1,4 @@
-//! What one reading of the file of users has given, and whose password is known since.
+//! One loaded version of the users file, with its cache of verified passwords.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,11 +8,11 @@ use super::password::Keyed;
 use super::roster::{Roster, User};
 use crate::os;
 
-/// How long after its last use a password that was right needs no look to be so again: what runs once a
-/// week is let in whoever guesses meanwhile.
+/// How long a verified password stays cached after its last use. Eight days lets a weekly job in
+/// even while its address is throttled.
 const REMEMBERED_FOR: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
-/// What somebody says to be a user's password.
+/// A login attempt.
 pub(super) struct Guess<'g> {
     /// The user, if there is one of that name.
     pub(super) user: Option<(&'g str, &'g User)>,
@@ -20,10 +20,10 @@ pub(super) struct Guess<'g> {
     pub(super) digest: Keyed,
 }
 
-/// What one reading of the file has given.
+/// One loaded version of the users file.
 pub(super) struct Generation {
     pub(super) roster: Roster,
-    /// By user: the password that was right, and when it was last used.
+    /// Each user's verified password digest and the time of its last use.
     pub(super) remembered: Mutex<BTreeMap<String, (Keyed, Instant)>>,
     pub(super) loaded: Duration,
 }
@@ -33,7 +33,7 @@ impl Generation {
         Self { roster, remembered: Mutex::default(), loaded: os::wall_clock() }
     }
 
-    /// With other users, of whom those are still known whose passwords are the same.
+    /// Builds the next generation, keeping the cache entries of unchanged passwords.
     pub(super) fn followed_by(&self, roster: Roster) -> Self {
         let mut remembered = os::lock(&self.remembered).clone();
         remembered.retain(|name, _| {
@@ -43,7 +43,7 @@ impl Generation {
         Self { remembered: Mutex::new(remembered), ..Self::new(roster) }
     }
 
-    /// Whether this password was right of late, which it goes on to be by being used.
+    /// Whether the password is in the cache. A hit renews the entry.
     pub(super) fn remembers(&self, guess: &Guess<'_>, now: Instant) -> bool {
         let Some((name, _)) = guess.user else { return false };
         let mut remembered = os::lock(&self.remembered);

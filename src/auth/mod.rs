@@ -1,29 +1,28 @@
-//! Who may do what: the users of a node, their passwords and their permissions.
+//! Authentication and authorization.
 //!
-//! A node that was given a file of users asks here before it does anything for anybody. The file
-//! is rqlite's: an array of `{"username": .., "password": .., "perms": [..]}`, in which the user
-//! `*` is everybody. A file that is wrong in any way is refused as a whole, at the start and later
-//! on: it never means fewer or more rights than it says.
+//! The users file has rqlite's format: an array of `{"username": .., "password": .., "perms":
+//! [..]}`, where the user `*` applies to everyone. A file with any error is rejected as a whole,
+//! both at startup and on reload.
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `permission` | rqlite's names of what may be allowed |
-//! | `roster` | what a file says, checked |
-//! | `password` | passwords as they are kept, plain or hashed; their checks |
-//! | `credentials` | what a caller says of itself: the header `Authorization` |
-//! | `throttle` | how long a wrong guess waits for its answer |
-//! | `turns` | whose password is looked at, and how many hashes run |
-//! | `users` | the users in force: asked for each request, read again when the file changes |
+//! | `permission` | permissions and their rqlite names |
+//! | `roster` | parses and validates the users file |
+//! | `password` | plain and hashed passwords |
+//! | `credentials` | parses the `Authorization` header |
+//! | `generation` | caches verified passwords |
+//! | `throttle` | delays responses to wrong passwords |
+//! | `turns` | limits concurrent password checks |
+//! | `users` | checks requests and reloads the file |
 //!
-//! **Invariant:** no password, and nothing made from one, is in an error, a log line or `Debug`.
-//! **Invariant:** how long a refusal takes does not tell whether the user exists, where all hashes
-//! of the file cost the same.
-//! **Invariant:** guesses of one address are looked at one after the other, and in the long run no
-//! faster than they are answered, however many are sent at once.
-//! **Invariant:** who gives a password that was right of late is let in at once, whatever others get
-//! wrong. Any other right password waits for others of the same address, and is turned away unseen
-//! while too many wrong ones of that address wait; those of other addresses cost it no more than
-//! the hashes that run at the same time.
+//! Invariants:
+//! * No password, and nothing derived from one, appears in an error, a log line or `Debug`.
+//! * Timing does not reveal whether a user exists, if all hashes in the file cost the same.
+//! * Attempts from one address are checked one at a time. Sending them in parallel does not raise
+//!   the long-term rate.
+//! * A cached password is accepted at once. Any other waits behind attempts from the same address,
+//!   and is rejected unchecked while that address is blocked. Other addresses delay it only by
+//!   competing for hashing slots.
 
 mod credentials;
 #[cfg(any(test, fuzzing))]

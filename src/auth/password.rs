@@ -1,6 +1,6 @@
-//! Passwords as they are kept: plain, or hashed by argon2id or bcrypt, told apart by their prefix.
+//! Stored passwords: plain text, argon2id or bcrypt, distinguished by prefix.
 //!
-//! What a file says a hash costs is bounded here, for each check of a password costs as much.
+//! The cost parameters of a stored hash are limited, because every check pays that cost.
 
 use std::fmt;
 
@@ -12,25 +12,24 @@ use subtle::ConstantTimeEq as _;
 
 use crate::os;
 
-/// KiB of memory that one check may take; the largest setting that libraries offer by name.
+/// Argon2 memory limit in KiB, the largest preset that libraries offer.
 const ARGON2_KIB_MAX: u32 = 256 * 1024;
 
-/// Passes over it; more than 16 of the largest take several seconds.
+/// Argon2 pass limit. More passes at the memory limit take several seconds.
 const ARGON2_PASSES_MAX: u32 = 16;
 
-/// Bcrypt's cost, a power of two: 16 takes some seconds.
+/// Limit on bcrypt's logarithmic cost. Cost 16 takes a few seconds.
 const BCRYPT_COST_MAX: u32 = 16;
 
-/// The cost of the hashes made here: a quarter of a second or so.
+/// Cost of new bcrypt hashes, about a quarter of a second.
 const BCRYPT_COST: u32 = 12;
 
-/// Bytes that bcrypt looks at, one of them for the end.
+/// Longest bcrypt password. Bcrypt uses 72 bytes including the terminating NUL.
 const BCRYPT_BYTES_MAX: usize = 71;
 
-/// Bytes of a salt.
 const SALT_BYTES: usize = 16;
 
-/// The ways to hash a password.
+/// A password hashing algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
     /// Argon2id (RFC 9106), with 19 MiB and two passes.
@@ -39,7 +38,7 @@ pub enum Scheme {
     Bcrypt,
 }
 
-/// Why a password cannot be hashed: a sentence.
+/// Why a password cannot be hashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashError(&'static str);
 
@@ -51,13 +50,10 @@ impl fmt::Display for HashError {
 
 impl std::error::Error for HashError {}
 
-/// What a password is called whose check did not come to an end.
-const NO_MEMORY: HashError = HashError("there is no memory for the hash of a password");
+const NO_MEMORY: HashError = HashError("not enough memory to hash the password");
 
-/// Hashes a password as it may stand in a file of users.
-///
-/// # Errors
-/// A sentence: bcrypt takes no password like this, or there is no memory.
+/// Hashes a password for the users file. Fails if memory runs out, or with bcrypt if the password
+/// is too long or contains NUL.
 pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
     let mut salt = [0; SALT_BYTES];
     os::fill_random(&mut salt);
@@ -79,10 +75,10 @@ pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
             Ok(whole.to_string())
         }
         Scheme::Bcrypt if password.len() > BCRYPT_BYTES_MAX => {
-            Err(HashError("bcrypt looks at 71 bytes of a password and no more: take argon2id"))
+            Err(HashError("bcrypt passwords are limited to 71 bytes: take argon2id"))
         }
         Scheme::Bcrypt if password.contains('\0') => {
-            Err(HashError("bcrypt takes no password with a zero byte: take argon2id"))
+            Err(HashError("bcrypt passwords cannot contain a zero byte: take argon2id"))
         }
         Scheme::Bcrypt => bcrypt::hash_with_salt(password, BCRYPT_COST, salt)
             .map(|parts| parts.to_string())
@@ -90,7 +86,7 @@ pub fn hash(password: &str, scheme: Scheme) -> Result<String, HashError> {
     }
 }
 
-/// A password as it stands in a file.
+/// A password as stored in the users file.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Stored {
     Plain(Box<str>),
@@ -99,10 +95,7 @@ pub(super) enum Stored {
 }
 
 impl Stored {
-    /// Reads what a file says.
-    ///
-    /// # Errors
-    /// What is wrong with it, without repeating it.
+    /// Parses a stored password. The error never quotes it.
     pub(super) fn read(text: &str) -> Result<Self, String> {
         let is_bcrypt = ["$2a$", "$2b$", "$2y$"].iter().any(|start| text.starts_with(start));
         if is_bcrypt {
@@ -126,7 +119,7 @@ impl Stored {
         Ok(Self::Plain(text.into()))
     }
 
-    /// How it is hashed, if it is.
+    /// Returns the hash algorithm, or `None` for plain text.
     pub(super) fn scheme(&self) -> Option<Scheme> {
         match self {
             Self::Plain(_) => None,
@@ -135,11 +128,8 @@ impl Stored {
         }
     }
 
-    /// Whether this is the password, found out in a time that does not tell how much of it is
-    /// right. Where it is hashed, this takes a while and much memory.
-    ///
-    /// # Errors
-    /// There is no memory.
+    /// Verifies `password` with a constant-time comparison. Hashing is slow and can run out of
+    /// memory.
     pub(super) fn is(&self, password: &[u8], key: &Key) -> Result<bool, HashError> {
         match self {
             Self::Plain(text) => Ok(key.digest(text.as_bytes()).is(&key.digest(password))),
@@ -180,8 +170,8 @@ fn argon2id_hash(text: &str) -> Result<Stored, String> {
     }
     if params.m_cost() > ARGON2_KIB_MAX || params.t_cost() > ARGON2_PASSES_MAX {
         return Err(format!(
-            "its argon2id hash takes more than m={ARGON2_KIB_MAX} or t={ARGON2_PASSES_MAX}, and \
-             each check would"
+            "its argon2id hash is too costly to check: the limits are m={ARGON2_KIB_MAX} and \
+             t={ARGON2_PASSES_MAX}"
         ));
     }
     Ok(Stored::Argon2id(Box::new(whole)))
@@ -209,7 +199,7 @@ impl fmt::Debug for Stored {
     }
 }
 
-/// What digests of passwords are keyed by: they mean nothing outside this process.
+/// A random key that makes password digests useless outside this process.
 pub(super) struct Key([u8; 32]);
 
 impl Key {

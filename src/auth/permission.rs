@@ -1,4 +1,4 @@
-//! What may be allowed, by rqlite's names.
+//! Permissions, with rqlite's names.
 
 use Permission::{
     All, Backup, Execute, Join, JoinReadOnly, JoinReadReplica, LeaderOps, Load, Query, Ready,
@@ -18,28 +18,28 @@ pub enum Permission {
     Backup,
     /// Replace the database.
     Load,
-    /// Cut the log, and remove snapshots.
+    /// Take and reap snapshots, and run scrubs and repairs.
     Snapshot,
     /// Remove members from the cluster.
     Remove,
     /// Hand over leadership.
     LeaderOps,
-    /// See how the node is.
+    /// Read the node's status and metrics.
     Status,
-    /// See whether it is ready.
+    /// Check readiness.
     Ready,
     /// Use the console in the browser.
     Ui,
     /// Join the cluster, as a voter or as a read replica.
     Join,
-    /// Join it as a read replica.
+    /// Join the cluster as a read replica.
     JoinReadOnly,
-    /// The same by its newer name.
+    /// The newer name of `JoinReadOnly`.
     JoinReadReplica,
 }
 
 impl Permission {
-    /// All of them.
+    /// Every permission.
     pub const ALL: [Self; 14] = [
         All,
         Execute,
@@ -57,7 +57,7 @@ impl Permission {
         JoinReadReplica,
     ];
 
-    /// Its name in a file of users.
+    /// Returns the name used in the users file.
     pub const fn name(self) -> &'static str {
         match self {
             All => "all",
@@ -77,7 +77,6 @@ impl Permission {
         }
     }
 
-    /// What a name stands for.
     pub(super) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|one| one.name() == name)
     }
@@ -87,16 +86,16 @@ impl Permission {
     }
 }
 
-/// What a caller must be allowed.
+/// The permissions that an operation requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed<'p> {
-    /// All of it; nothing, where it is empty.
+    /// All of these. An empty list requires nothing.
     All(&'p [Permission]),
-    /// Any of it.
+    /// At least one of these.
     OneOf(&'p [Permission]),
 }
 
-/// What one user may do.
+/// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Permissions(u16);
 
@@ -105,12 +104,12 @@ impl Permissions {
         self.0 |= permission.bit();
     }
 
-    /// With what everybody may do besides.
+    /// Returns the union of both sets.
     pub(super) fn and(self, others: Self) -> Self {
         Self(self.0 | others.0)
     }
 
-    /// Whether what is needed is allowed.
+    /// Whether this set satisfies `needed`.
     pub(super) fn cover(self, needed: Needed<'_>) -> bool {
         let has = |one: &Permission| self.0 & (one.bit() | All.bit()) != 0;
         match needed {

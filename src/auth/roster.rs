@@ -1,8 +1,8 @@
-//! What a file of users says, checked: rqlite's format, without what rqlite overlooks in it.
+//! Parses the users file. The format is rqlite's, with stricter validation.
 //!
-//! Taken as rqlite takes it: field names in any case, `perms` missing or `null`, permissions named
-//! twice, a password for `*`. Refused: anything from which a reader could take more rights, or
-//! other users, than whoever wrote it meant. Each entry stands for itself.
+//! Like rqlite, it accepts field names in any case, missing or `null` `perms`, repeated permissions
+//! and a password for `*`. It rejects anything that could yield unintended rights or users. Entries
+//! inherit no fields from each other.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,10 +14,9 @@ use serde_json::value::RawValue;
 use super::password::{Scheme, Stored};
 use super::permission::{Permission, Permissions};
 
-/// The user that is everybody.
+/// The user name that applies to every caller.
 const EVERYBODY: &str = "*";
 
-/// A user, but for the name.
 #[derive(Clone, Debug)]
 pub(super) struct User {
     pub(super) password: Stored,
@@ -28,19 +27,16 @@ pub(super) struct User {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     users: BTreeMap<String, User>,
-    /// What needs no password.
+    /// Permissions granted without a password.
     pub(super) everybody: Permissions,
-    /// Whose password a stranger's is compared with, so that it takes as long.
+    /// The password checked for unknown users, so that rejecting them takes equally long.
     decoy: Option<Stored>,
-    /// Sentences about what is allowed and probably not meant.
+    /// Warnings about content that is valid but probably unintended.
     pub(super) notices: Vec<String>,
 }
 
 impl Roster {
-    /// Reads a file's bytes.
-    ///
-    /// # Errors
-    /// A sentence that names the entry, and no password.
+    /// Parses a users file. An error names the entry and never includes a password.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, String> {
         let text = str::from_utf8(bytes)
             .map_err(|_| "it is not UTF-8: save it in that encoding".to_owned())?;
@@ -86,7 +82,7 @@ impl Roster {
             Stored::read(&text).map_err(|why| format!("its password cannot be used: {why}"))?;
         if entry.name.contains(':') {
             let name = &entry.name;
-            self.notices.push(format!("user {name:?} can never log in: a name has no colon"));
+            self.notices.push(format!("user {name:?} can never log in: its name contains a colon"));
         }
         if entry.name.trim() != entry.name || entry.name.contains(char::is_control) {
             let name = &entry.name;
@@ -99,8 +95,8 @@ impl Roster {
         Ok(())
     }
 
-    /// One password of the kind that most are of, but a hashed one if there is any: what takes no
-    /// time would tell who is no user of those whose check takes some.
+    /// Picks the decoy from the most common hash scheme. It is plain text only if nothing is
+    /// hashed, because a fast check would reveal that a user does not exist.
     fn commonest(&self) -> Option<Stored> {
         let mut counts: BTreeMap<Option<Scheme>, (usize, &Stored)> = BTreeMap::new();
         for user in self.users.values() {
@@ -111,23 +107,22 @@ impl Roster {
         decoy.map(|(_, (_, stored))| stored.clone())
     }
 
-    /// The user of this name. Everybody is nobody in particular.
+    /// Looks up a user. Never matches `*`.
     pub(super) fn find(&self, name: &[u8]) -> Option<(&str, &User)> {
         let name = str::from_utf8(name).ok()?;
         self.users.get_key_value(name).map(|(name, user)| (name.as_str(), user))
     }
 
-    /// What a stranger's password is compared with.
     pub(super) fn decoy(&self) -> Option<&Stored> {
         self.decoy.as_ref()
     }
 
-    /// How many users there are, without everybody.
+    /// The number of users, excluding `*`.
     pub(super) fn len(&self) -> usize {
         self.users.len()
     }
 
-    /// Whether somebody who can read the file has a password by that.
+    /// Whether any password is stored as plain text.
     pub(super) fn holds_plain(&self) -> bool {
         self.users.values().any(|user| user.password.scheme().is_none())
     }
@@ -154,7 +149,7 @@ impl Entry {
                 "perms" => permissions.replace(names(value)?).is_none(),
                 _ => {
                     return Err(format!(
-                        "there is no field {field:?}: they are username, password and perms"
+                        "there is no field {field:?}: the fields are username, password and perms"
                     ));
                 }
             };
@@ -178,7 +173,10 @@ impl Entry {
 
 fn unknown(user: &str, permission: &str) -> String {
     let known: Vec<&str> = Permission::ALL.iter().map(|one| one.name()).collect();
-    format!("user {user:?} has no permission {permission:?}: they are {}", known.join(", "))
+    format!(
+        "user {user:?} has no permission {permission:?}: valid permissions are {}",
+        known.join(", ")
+    )
 }
 
 fn text(value: Value, field: &str) -> Result<String, String> {
@@ -200,7 +198,7 @@ fn names(value: Value) -> Result<Vec<String>, String> {
     }
 }
 
-/// An object's fields as they stand there, doubles too.
+/// An object's fields in order, including duplicates.
 struct Fields(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Fields {

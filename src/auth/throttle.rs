@@ -1,38 +1,37 @@
-//! How long a wrong guess waits for its answer: pure, but that it is told the time.
+//! Computes how long to delay the response to a wrong password. The caller supplies the time.
 //!
-//! Each address has a heat that a failure raises by one and that time lowers. The first failures
-//! are answered at once, for people mistype; each further one waits twice as long, up to
-//! [`DELAY_MAX`], and begins to wait when the one before it is answered: guesses sent at once are
-//! answered no sooner than those sent one by one. Where too many wait, no more are looked at. An
-//! IPv6 network of 64 bits is one address: a guesser has all of it.
+//! Each address has a *heat* that rises by one per failure and decays over time. The first failures
+//! are not delayed, to allow for typos. After that the delay doubles, up to [`DELAY_MAX`]. Delays
+//! run one after another, so parallel guessing gains nothing. An address with too long a backlog is
+//! blocked. An IPv6 /64 counts as one address, because an attacker controls all of it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-/// Failures that are answered at once.
+/// Number of failures without a delay.
 const FREE: f64 = 5.0;
 
-/// The wait of the first that is not.
+/// The first delay.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 
-/// The longest wait. A thread and a connection wait with the caller, and connections are limited.
+/// The longest delay. Each delay occupies a thread and one of the limited connections.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// The longest wait behind others of the same address; some ten answers. A right password that is
-/// not known to be right is not looked at either in the meantime.
+/// Backlog of delays above which an address is blocked, about ten responses. Blocking also rejects
+/// correct passwords that are not cached.
 const LINE_MAX: Duration = Duration::from_secs(10);
 
-/// Time in which one failure is forgotten.
+/// Time for the heat to drop by one.
 const FORGOTTEN_IN: Duration = Duration::from_secs(5);
 
-/// The heat at which more failures change nothing: forgotten within a few minutes.
+/// Cap on the heat, so that it decays within a few minutes.
 const HEAT_MAX: f64 = 30.0;
 
-/// Addresses that are remembered; beyond it the coolest one is forgotten first.
+/// Limit on tracked addresses. The one with the lowest heat is evicted first.
 const ADDRESSES_MAX: usize = 4096;
 
-/// The failures of late, by address.
+/// Recent failures by address.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     heats: BTreeMap<IpAddr, Heat>,
@@ -42,7 +41,7 @@ pub(super) struct Throttle {
 struct Heat {
     value: f64,
     at: Instant,
-    /// When the last answer to a failure is due.
+    /// When the last delayed response is due.
     answered_at: Instant,
 }
 
@@ -54,14 +53,14 @@ impl Heat {
 }
 
 impl Throttle {
-    /// How long no password from there is looked at, because too many answers wait.
+    /// Returns how much longer `address` is blocked, if it is.
     pub(super) fn closed_for(&self, address: IpAddr, now: Instant) -> Option<Duration> {
         let heat = self.heats.get(&network(address))?;
         let line = heat.answered_at.saturating_duration_since(now);
         line.checked_sub(LINE_MAX).filter(|rest| !rest.is_zero())
     }
 
-    /// Counts a failure, and says how long its answer is to wait.
+    /// Records a failure and returns how long to delay its response.
     pub(super) fn fail(&mut self, address: IpAddr, now: Instant) -> Duration {
         let network = network(address);
         let known = self.heats.get(&network).copied();
@@ -91,7 +90,7 @@ impl Throttle {
     }
 }
 
-/// How long the answer to the failure that has made it this hot waits by itself.
+/// The delay for one failure at this heat, excluding the backlog.
 fn delay(heat: f64) -> Duration {
     if heat <= FREE {
         return Duration::ZERO;
@@ -99,7 +98,7 @@ fn delay(heat: f64) -> Duration {
     DELAY_MIN.mul_f64((heat - FREE - 1.0).max(0.0).exp2().min(1000.0)).min(DELAY_MAX)
 }
 
-/// What one caller can have for himself.
+/// Returns the throttling key: an IPv4 address or an IPv6 /64.
 pub(super) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
@@ -126,7 +125,7 @@ mod tests {
         for _ in 0..12 {
             let wait = throttle.fail(one, now);
             waits.push(wait.as_millis());
-            // Whoever waits for each answer is not forgotten anything to speak of.
+            // Ignore the slight decay during the wait.
             throttle.heats.values_mut().for_each(|heat| heat.at += wait);
             now += wait;
             assert_eq!(throttle.closed_for(one, now), None);

@@ -1,8 +1,7 @@
-//! Whose password is looked at: one of each address at a time, and few hashes at a time in all.
+//! Limits concurrent password checks: one per address, and a few hashes overall.
 //!
-//! A hash takes a processor for a while. However many guesses come from one address, they hold or
-//! wait for one of the places for hashes, and leave the others to everybody else. The next guess is
-//! looked at once it is known what became of the one before it.
+//! Hashing is CPU-intensive. An address holds or waits for at most one hashing slot, which leaves
+//! the rest to others. Its next attempt starts only once the previous result is known.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,26 +13,26 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::throttle::network;
 use crate::os;
 
-/// Hashes at the same time: each takes a processor, and 19 MiB where the file does not say more.
+/// Limit on concurrent hashes. Each takes a CPU core and, by default, 19 MiB.
 const HASHES_MAX: usize = 2;
 
-/// Longest wait for others of the same address, and for others' hashes.
+/// Timeout for the address's turn, and again for a hashing slot.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Who waits, and for what.
+/// The per-address locks and the hashing slots.
 pub(super) struct Turns {
-    /// By network, with the number of those who are there; gone with the last of them.
+    /// A reference count and a lock per network. An entry is removed when its count reaches zero.
     lines: Mutex<BTreeMap<IpAddr, (usize, Arc<Places>)>>,
     hashes: Places,
 }
 
-/// So many may be in at a time: each has put a message in.
+/// A semaphore built on a bounded channel. Each holder has one message in it.
 struct Places(Sender<()>, Receiver<()>);
 
-/// A place, until it is dropped.
+/// A semaphore permit, released on drop.
 pub(super) struct Place<'t>(&'t Places);
 
-/// The turn of one address, until it is dropped.
+/// An address's lock, released on drop.
 pub(super) struct Turn<'t> {
     turns: &'t Turns,
     network: IpAddr,
@@ -46,8 +45,7 @@ impl Turns {
         Self { lines: Mutex::default(), hashes: Places::new(HASHES_MAX) }
     }
 
-    /// Waits until nobody else of this address has a password looked at; `None` when that takes
-    /// too long.
+    /// Waits until no other check from this address is running. Returns `None` on timeout.
     pub(super) fn take(&self, address: IpAddr) -> Option<Turn<'_>> {
         let network = network(address);
         let line = {
@@ -64,7 +62,7 @@ impl Turns {
 }
 
 impl Turn<'_> {
-    /// The right to run a hash; `None` when too many do for too long.
+    /// Acquires a hashing slot. Returns `None` on timeout.
     pub(super) fn hash(&self) -> Option<Place<'_>> {
         let hashes = &self.turns.hashes;
         hashes.enter().then_some(Place(hashes))
@@ -103,7 +101,7 @@ impl Places {
     }
 
     fn leave(&self) {
-        // One's own message is in there.
+        // Remove the message that `enter` sent.
         self.1.try_recv().ok();
     }
 }

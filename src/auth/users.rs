@@ -1,9 +1,8 @@
-//! The users in force: asked for each request, and read again when their file changes.
+//! Checks requests against the current users, and reloads their file when it changes.
 //!
-//! A password that was found right is remembered by its keyed digest as long as it is used, so that
-//! not each request costs a hash, and others' guesses behind the same address keep nobody out; a new
-//! file forgets those that it changes. A new file that is wrong changes nothing but
-//! what [`State`] says: the users of before stay.
+//! A verified password is cached as a keyed digest while it stays in use. That saves a hash per
+//! request, and guesses from the same address cannot lock its user out. A reload evicts changed
+//! passwords. An invalid file leaves the previous users in force and is reported in [`State`].
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
@@ -24,39 +23,39 @@ use super::turns::{Turn, Turns};
 use crate::os;
 use crate::text::Utf8;
 
-/// Longest file: a hundred thousand users.
+/// File size limit, enough for a hundred thousand users.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// What is said to whose turn does not come.
+/// Shown to clients that waited too long for a password check.
 const BUSY: &str = "too many passwords are being checked: try again later";
 
-/// Who may read a file besides its owner.
+/// The read permission bits for group and others.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
-/// Whether a request is to be answered.
+/// The result of an authorization check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Yes.
+    /// The request may proceed.
     Allowed,
-    /// No: nobody, a wrong password or too few permissions. Which of these is not to be told.
+    /// Missing credentials, a wrong password or too few permissions. Clients must not learn which.
     Refused,
-    /// It could not be found out: a sentence for the caller, who may try again.
+    /// The check could not run. Holds a message for the client, which may retry.
     Busy(&'static str),
-    /// Nobody has looked: so many wrong passwords of this address wait for their answer that for so
-    /// long only those are let in that were right of late.
+    /// Not checked: after too many failures, the address may use only cached passwords for this
+    /// long.
     Closed(Duration),
 }
 
-/// Where the users come from, for people.
+/// The state of the users file, for `/status`.
 #[derive(Clone, Debug)]
 pub struct State {
-    /// The file.
+    /// Path of the file.
     pub path: PathBuf,
-    /// How many there are, without `*`.
+    /// The number of users, excluding `*`.
     pub users: usize,
-    /// When they were read: time since 1970.
+    /// Unix time of the last successful load.
     pub loaded: Duration,
-    /// When, since then, the file was refused, and why.
+    /// Unix time and error of the latest reload, if it failed.
     pub refused: Option<(Duration, String)>,
 }
 
@@ -70,25 +69,22 @@ pub struct Users {
     turns: Turns,
 }
 
-/// What was last seen of the file.
+/// State for detecting changes to the file.
 struct Seen {
-    /// As it was when it was read.
+    /// The stamp at the last read.
     read: Stamp,
-    /// As it was at the last look, if that was something else.
+    /// The stamp at the last poll, if it differed from `read`.
     changed: Option<Stamp>,
     refused: Option<(Duration, String)>,
-    /// A pipe is read once.
+    /// False for a pipe, which can be read only once.
     is_regular: bool,
 }
 
-/// Device, inode, size and time of the last change; `None` where there is no file.
+/// Device, inode, size and modification time; `None` if the file is missing.
 type Stamp = Option<(u64, u64, u64, i64, i64)>;
 
 impl Users {
-    /// Reads the file for the first time.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Loads the users file.
     pub fn load(path: &Path) -> Result<Self, String> {
         let (roster, metadata) = read(path)?;
         announce(path, &roster, &metadata);
@@ -103,8 +99,7 @@ impl Users {
         })
     }
 
-    /// Whether a caller at this address may do what is needed. It does not return soon for
-    /// one who guesses.
+    /// Authenticates and authorizes a caller. May sleep for seconds after a wrong password.
     pub fn check(&self, caller: &Credentials, address: IpAddr, needed: Needed<'_>) -> Verdict {
         let generation = Arc::clone(&os::lock(&self.now));
         let everybody = generation.roster.everybody;
@@ -123,14 +118,14 @@ impl Users {
         {
             return verdict;
         }
-        // Whoever is refused now has not guessed: it is somebody whom we know, and who may not.
+        // The password is correct, so a missing permission is not throttled.
         match user {
             Some((_, user)) if user.permissions.and(everybody).cover(needed) => Verdict::Allowed,
             _ => Verdict::Refused,
         }
     }
 
-    /// Finds out whether a password is right that is not known to be.
+    /// Verifies a password that is not cached.
     fn find_out(
         &self,
         generation: &Generation,
@@ -138,11 +133,11 @@ impl Users {
         address: IpAddr,
     ) -> Result<(), Verdict> {
         let turn = self.turns.take(address).ok_or(Verdict::Busy(BUSY))?;
-        // While it waited, another request may have found it out.
+        // Another request may have verified it during the wait.
         if generation.remembers(guess, Instant::now()) {
             return Ok(());
         }
-        // Before the look: a quick answer to wrong ones alone would be as good as no delay.
+        // Block before verifying. Quickly rejecting only wrong passwords would defeat the delay.
         if let Some(rest) = os::lock(&self.throttle).closed_for(address, Instant::now()) {
             return Err(Verdict::Closed(rest));
         }
@@ -156,7 +151,7 @@ impl Users {
         Err(Verdict::Refused)
     }
 
-    /// Takes as long for a stranger as for a user whose password is wrong.
+    /// Verifies a password. An unknown user takes as long as a wrong password.
     fn is_right(
         &self,
         generation: &Generation,
@@ -170,7 +165,7 @@ impl Users {
             return Ok(true);
         }
         if stored.scheme().is_none() {
-            // Others of this file may be hashed, and so may the decoy.
+            // Take as long as a hashed password would, if the file has any.
             self.compare(decoy, guess.password, turn)?;
         }
         Ok(false)
@@ -187,8 +182,8 @@ impl Users {
         compared.map_err(|_| "there is no memory to check a password: try again later")
     }
 
-    /// Answers what no password can be seen in, when it is time to. The wait is not cut short when
-    /// the caller hangs up, nor is that after a wrong password: it would be the way round it.
+    /// Rejects malformed credentials after the throttle delay. As for a wrong password,
+    /// disconnecting does not end the delay, because that would bypass it.
     fn refuse(&self, address: IpAddr) -> Verdict {
         let delay = {
             let (mut throttle, now) = (os::lock(&self.throttle), Instant::now());
@@ -201,10 +196,7 @@ impl Users {
         Verdict::Refused
     }
 
-    /// The password of a user, as a caller gives it.
-    ///
-    /// # Errors
-    /// A sentence: there is no such user, or only a hash is known.
+    /// Returns a user's plain-text password. Fails if the user is unknown or has only a hash.
     pub fn plain_password(&self, name: &str) -> Result<String, String> {
         let generation = Arc::clone(&os::lock(&self.now));
         let path = self.path.display();
@@ -214,14 +206,14 @@ impl Users {
             Some((_, user)) => match &user.password {
                 Stored::Plain(text) => Ok(text.as_ref().to_owned()),
                 Stored::Argon2id(_) | Stored::Bcrypt { .. } => Err(format!(
-                    "{path} has only a hash of the password of {name:?}, from which it cannot be \
-                     told: give that user its plain password in this node's file"
+                    "{path} has only a hash of the password of {name:?}: store that user's plain \
+                     password in this node's file"
                 )),
             },
         }
     }
 
-    /// Looks whether the file has changed and stands still since, and reads it again then.
+    /// Reloads the file if it has changed and has been stable since the previous call.
     pub fn look(&self) {
         let found = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
         let is_due = {
@@ -236,15 +228,15 @@ impl Users {
         }
     }
 
-    /// Reads the file again, whatever it looks like.
+    /// Reloads the file even if it appears unchanged.
     pub fn read_again(&self) {
         let mut seen = os::lock(&self.seen);
         if !seen.is_regular {
-            log::warn!("{} is no file that can be read twice", self.path.display());
+            log::warn!("{} is not a regular file and cannot be reloaded", self.path.display());
             return;
         }
         seen.changed = None;
-        // What is there now, also when it cannot be read: said once, and not each second.
+        // Record the stamp even if reading fails, so that the error is logged only once.
         seen.read = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
         match read(&self.path) {
             Ok((roster, metadata)) => {
@@ -261,7 +253,7 @@ impl Users {
         }
     }
 
-    /// Where they come from.
+    /// Returns the state of the users file.
     pub fn state(&self) -> State {
         let generation = Arc::clone(&os::lock(&self.now));
         State {
@@ -287,7 +279,7 @@ fn read(path: &Path) -> Result<(Roster, Metadata), String> {
     Utf8::new(file.take(FILE_BYTES_MAX + 1)).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         let path = path.display();
-        return Err(format!("{path} has over {FILE_BYTES_MAX} bytes, which no file of users has"));
+        return Err(format!("{path} exceeds the limit of {FILE_BYTES_MAX} bytes for a users file"));
     }
     let roster = Roster::read(&bytes).map_err(|why| format!("{}: {why}", path.display()))?;
     Ok((roster, metadata))
@@ -364,7 +356,7 @@ mod tests {
         for _ in 0..100 {
             os::lock(&users.throttle).fail(HERE, Instant::now());
         }
-        // No oracle: the right one is answered as the wrong ones are, and as fast.
+        // No oracle: right and wrong passwords get the same response, equally fast.
         for password in ["right", "wrong"] {
             assert!(matches!(ask("b", password, HERE), Verdict::Closed(_)), "{password}");
         }

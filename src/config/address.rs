@@ -1,4 +1,4 @@
-//! `host:port`, checked and kept as it was given; nothing here resolves a name.
+//! Parses `host:port` without resolving the host.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,23 +13,22 @@ pub struct Address {
     pub port: u16,
 }
 
-/// Why a text is no address.
+/// Why an address is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidAddress {
     /// It does not split into one host and one port.
     Shape,
-    /// What stands for the port is no number up to 65535.
+    /// The port is not a number from 0 to 65535.
     Port,
 }
 
 impl Address {
-    /// Whether the host is an IP address that means "all of this machine's" and so tells
-    /// another machine nothing.
+    /// Whether the host is a wildcard IP address, which other machines cannot connect to.
     pub fn is_unspecified(&self) -> bool {
         self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
 
-    /// Whether only this machine reaches it, as far as can be told without looking a name up.
+    /// Whether the host is `localhost` or a loopback IP address.
     pub fn is_loopback(&self) -> bool {
         let ip = self.host.parse::<IpAddr>();
         ip.map_or(self.host == "localhost", |ip| ip.to_canonical().is_loopback())

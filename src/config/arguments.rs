@@ -1,8 +1,8 @@
-//! Go's flag syntax: arguments to one value for every flag of the table.
+//! Parses the command line using Go's flag syntax.
 //!
-//! `-f v`, `-f=v`, `--f v` and `--f=v` are the same; a switch takes no separate argument, so
-//! `-fk true` makes `true` the data directory. Reading stops at the first argument that is no
-//! flag, or after `--`. Whether the values make sense together is for the rules to say.
+//! `-f v`, `-f=v`, `--f v` and `--f=v` are equivalent. A boolean flag takes no separate argument,
+//! so `-fk true` makes `true` the data directory. Parsing stops at the first non-flag argument or
+//! after `--`. `rules` validates the values.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,7 +12,7 @@ use super::{Failure, help};
 use crate::duration::Span;
 use crate::size;
 
-/// What a flag was given, or its default.
+/// A flag's value.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
     Switch(bool),
@@ -22,22 +22,19 @@ pub(super) enum Value {
     Text(String),
 }
 
-/// A value for every flag of the table.
-///
-/// The accessors take a flag's name; a name or type that is not the table's is a bug.
+/// A value for every flag. The accessors panic on a name or type that does not match the table.
 pub(super) struct Values(BTreeMap<&'static str, Value>);
 
-/// All that the arguments say.
+/// The parsed command line.
 pub(super) struct Arguments {
     pub(super) values: Values,
-    /// Whether `-h` or `-help` was met; nothing behind it was read.
+    /// Whether `-h` or `-help` was given. Parsing stops there.
     pub(super) wants_help: bool,
-    /// What follows the flags.
+    /// The arguments after the flags.
     pub(super) rest: Vec<OsString>,
 }
 
 impl Arguments {
-    /// Reads all flags.
     pub(super) fn read(given: impl Iterator<Item = OsString>) -> Result<Arguments, Failure> {
         let mut arguments =
             Arguments { values: Values::defaults(), wants_help: false, rest: Vec::new() };
@@ -119,7 +116,7 @@ fn parse_switch(text: &str) -> Option<bool> {
     }
 }
 
-/// A command line that cannot be read: the message, the usage, and exit code 2.
+/// Builds a syntax error with the usage text and exit code 2.
 fn misuse(message: &str) -> Failure {
     Failure { code: 2, text: format!("{message}\n{}", help::usage()) }
 }

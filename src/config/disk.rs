@@ -1,13 +1,13 @@
-//! What must stay free on the disk of the data directory: the flags about a disk that fills up.
+//! Flags for free disk space in the data directory.
 
 use super::arguments::Values;
 
-/// When writes are refused, and what is kept back.
+/// Disk space thresholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskLimits {
-    /// Free bytes below which writes are refused; 0 means that they are when none is left.
+    /// Free bytes below which writes are rejected; 0 rejects them only when the disk is full.
     pub free_bytes_min: u64,
-    /// Bytes kept back to make room with; 0 means none.
+    /// Bytes reserved for recovering from a full disk; 0 means no reserve.
     pub reserve_bytes: u64,
 }
 

@@ -1,20 +1,19 @@
-//! The table of all flags of `quorlited`: what they are called, take, default to and mean.
+//! The table of `quorlited` flags, with their types, defaults and help texts.
 //!
-//! It is the only place that names a flag's default. The parser, the help text, the sentence
-//! about a feature that does not exist and the tests all read it. The first 68 flags are
-//! rqlite's, with rqlite's defaults, so that its command lines are taken as they are.
+//! The parser, the help, the errors for unsupported features and the tests all read it. The first
+//! 68 flags are rqlite's, with the same defaults, so that rqlite command lines work unchanged.
 
 use Kind::{Bytes, Count, File, Span, Switch, Text, Whole};
 use Standing::{Here, Missing, NoEffect};
 
-/// What a flag takes, with its default.
+/// A flag's type and default.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
-    /// True or false; alone it means true.
+    /// A boolean. The bare flag means true.
     Switch(bool),
-    /// A signed whole number.
+    /// A signed integer.
     Whole(i64),
-    /// A whole number from 0.
+    /// An unsigned integer.
     Count(u64),
     /// A number of bytes; may end in K, M, G or T (powers of 1024).
     Bytes(u64),
@@ -26,42 +25,41 @@ pub(super) enum Kind {
     File,
 }
 
-/// Whether what a flag controls exists here.
+/// Whether a flag is supported.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Standing {
-    /// It works.
+    /// Supported.
     Here,
-    /// It is accepted and changes nothing, for the reason given; the log says so at start.
+    /// Accepted but ignored. The reason is logged at startup.
     NoEffect(&'static str),
-    /// It ends the start unless it has its default; the text says what is done instead.
+    /// Unsupported. A non-default value aborts startup with this explanation.
     Missing(&'static str),
 }
 
-/// One flag: its name without the dash, what it takes, and its meaning for the help text.
+/// A flag's name without the dash, its type and its help text.
 pub(super) struct Flag(pub(super) &'static str, pub(super) Kind, pub(super) &'static str);
 
-/// Flags of one standing.
+/// Flags with the same level of support.
 pub(super) struct Group(pub(super) Standing, pub(super) &'static [Flag]);
 
-/// All flags with their standing, in the order of the table.
+/// Returns all flags in table order.
 pub(super) fn all() -> impl Iterator<Item = (&'static Flag, Standing)> {
     TABLE.iter().flat_map(|Group(standing, flags)| flags.iter().map(|flag| (flag, *standing)))
 }
 
-/// The table. A flag moves to another group when its feature arrives.
 const TABLE: &[Group] = &[
     Group(
         Here,
         &[
             Flag("version", Switch(false), "Print version information and exit"),
             Flag("http-addr", Text("localhost:4001"), "Address the HTTP API binds to"),
-            Flag("http-adv-addr", Text(""), "HTTP address told to others; as -http-addr if empty"),
+            Flag("http-adv-addr", Text(""), "Advertised HTTP address; defaults to -http-addr"),
             Flag("http-allow-origin", Text(""), "Value of Access-Control-Allow-Origin, if any"),
-            Flag("node-id", Text(""), "Name of this node, never to change; empty: -raft-adv-addr"),
-            Flag("raft-addr", Text("localhost:4002"), "Address other nodes connect to"),
-            Flag("raft-adv-addr", Text(""), "Raft address told to others; as -raft-addr if empty"),
+            Flag("node-id", Text(""), "Permanent ID of this node; defaults to -raft-adv-addr"),
+            Flag("raft-addr", Text("localhost:4002"), "Address the Raft listener binds to"),
+            Flag("raft-adv-addr", Text(""), "Advertised Raft address; defaults to -raft-addr"),
             Flag("fk", Switch(false), "Enforce foreign keys"),
-            Flag("db-max-ro-conns", Whole(256), "Most read connections at a time; 0: no limit"),
+            Flag("db-max-ro-conns", Whole(256), "Maximum SQLite read connections; 0: no limit"),
             Flag("auto-vacuum-int", Span("0s"), "Time between automatic VACUUMs; 0: never"),
             Flag("auto-optimize-int", Span("24h"), "Time between PRAGMA optimize runs; 0: never"),
             Flag(
@@ -69,52 +67,76 @@ const TABLE: &[Group] = &[
                 Text("WARN"),
                 "Level of Raft log lines: ERROR, WARN, INFO, DEBUG",
             ),
-            Flag("raft-snap", Count(8192), "Log entries that make a checkpoint due; 0: default"),
-            Flag("raft-snap-wal-size", Bytes(4 << 20), "WAL bytes that make one due; 0: never"),
+            Flag("raft-snap", Count(8192), "Log entries that trigger a checkpoint; 0: default"),
+            Flag(
+                "raft-snap-wal-size",
+                Bytes(4 << 20),
+                "WAL size that triggers a checkpoint; 0: off",
+            ),
             Flag("raft-snap-int", Span("10s"), "Time between looking whether one is due"),
             Flag(
                 "raft-heartbeat-timeout",
                 Span("1s"),
-                "Silence of the leader after which a voter campaigns, if it is longer than \
-                 -raft-election-timeout; heartbeats come ten times as often",
+                "Time without leader contact before a voter starts an election. The larger of \
+                 this and -raft-election-timeout applies; heartbeats are sent ten times as often",
             ),
             Flag(
                 "raft-election-timeout",
                 Span("1s"),
-                "Time after which an election is held again, and the same silence, if it is \
-                 longer than -raft-heartbeat-timeout",
+                "Time before a failed election is retried. The larger of this and \
+                 -raft-heartbeat-timeout applies",
             ),
-            Flag("raft-apply-timeout", Span("10s"), "Time a write may wait for its turn"),
-            Flag("write-queue-capacity", Whole(1024), "Queued requests; further ones wait"),
-            Flag("write-queue-batch-size", Whole(128), "Queued statements written at once"),
-            Flag("write-queue-timeout", Span("50ms"), "Longest a queued statement is held back"),
+            Flag(
+                "raft-apply-timeout",
+                Span("10s"),
+                "Time a write waits while the node cannot apply entries; 0: no limit",
+            ),
+            Flag(
+                "write-queue-capacity",
+                Whole(1024),
+                "Requests the write queue holds before clients must wait",
+            ),
+            Flag("write-queue-batch-size", Whole(128), "Queued statements per batch"),
+            Flag("write-queue-timeout", Span("50ms"), "Maximum wait for a queued batch to fill"),
             Flag("write-queue-tx", Switch(false), "Write each batch of the queue in a transaction"),
         ],
     ),
     Group(
         Here, // The cluster.
         &[
-            Flag("join", Text(""), "Comma list of Raft addresses of nodes to join"),
-            Flag("join-attempts", Whole(5), "Attempts to join, for each address"),
+            Flag("join", Text(""), "Comma-separated Raft addresses of nodes to join"),
+            Flag("join-attempts", Whole(5), "Number of join attempts per address"),
             Flag("join-interval", Span("3s"), "Time between attempts to join"),
-            Flag("bootstrap-expect", Whole(0), "Nodes to wait for; 1: this node alone"),
-            Flag("bootstrap-expect-timeout", Span("120s"), "Time to wait for them"),
-            Flag("raft-non-voter", Switch(false), "Be a read replica"),
+            Flag(
+                "bootstrap-expect",
+                Whole(0),
+                "Nodes needed to form a new cluster; 1: this node alone",
+            ),
+            Flag(
+                "bootstrap-expect-timeout",
+                Span("120s"),
+                "Maximum wait for the -bootstrap-expect nodes; 0: no limit",
+            ),
+            Flag("raft-non-voter", Switch(false), "Join as a non-voting read replica"),
             Flag("raft-shutdown-stepdown", Switch(true), "Hand over leadership before stopping"),
             Flag("raft-remove-shutdown", Switch(false), "Stop when removed from the cluster"),
             Flag("raft-cluster-remove-shutdown", Switch(false), "Leave the cluster when stopping"),
-            Flag("raft-reap-node-timeout", Span("0h"), "Time until an absent voter is removed"),
-            Flag("raft-reap-read-only-node-timeout", Span("0h"), "The same for a read replica"),
             Flag(
-                "cluster-connect-timeout",
-                Span("30s"),
-                "Silence after which a node asked is given up",
+                "raft-reap-node-timeout",
+                Span("0h"),
+                "Time until an unreachable voter is removed; 0: never",
             ),
+            Flag(
+                "raft-reap-read-only-node-timeout",
+                Span("0h"),
+                "Time until an unreachable read replica is removed; 0: never",
+            ),
+            Flag("cluster-connect-timeout", Span("30s"), "Timeout for another node to respond"),
         ],
     ),
     Group(
-        NoEffect("a majority confirms reads, and a leader that none answers steps down"),
-        &[Flag("raft-leader-lease-timeout", Span("0s"), "Time a leader may be out of touch")],
+        NoEffect("a quorum confirms reads, and a leader without a quorum steps down"),
+        &[Flag("raft-leader-lease-timeout", Span("0s"), "Duration of the leader's lease")],
     ),
     Group(
         NoEffect("what is committed is announced at once"),
@@ -122,11 +144,11 @@ const TABLE: &[Group] = &[
     ),
     Group(
         NoEffect("what a node is sent goes as it is"),
-        &[Flag("compress-snap-transport", Switch(false), "Compress snapshots on their way")],
+        &[Flag("compress-snap-transport", Switch(false), "Compress snapshots sent to other nodes")],
     ),
     Group(
         Missing("it loads no SQLite extensions"),
-        &[Flag("extensions-path", Text(""), "Comma list of extension files and folders")],
+        &[Flag("extensions-path", Text(""), "Comma-separated extension files and directories")],
     ),
     Group(
         Missing("it does not publish changes"),
@@ -148,26 +170,42 @@ const TABLE: &[Group] = &[
         Here, // Who may ask, and over what.
         &[
             Flag("auth", File, "File of users, passwords and permissions"),
-            Flag("join-as", Text(""), "User of the -auth file to join a cluster as"),
+            Flag("join-as", Text(""), "User in the -auth file to authenticate as when joining"),
             Flag("http-cert", File, "HTTPS certificate"),
             Flag("http-key", File, "HTTPS private key"),
-            Flag("http-ca-cert", File, "CA certificate for clients, and for HTTPS of other nodes"),
+            Flag("http-ca-cert", File, "CA certificate for verifying HTTPS clients"),
             Flag("http-verify-client", Switch(false), "Require client certificates"),
-            Flag("http-verify-common-name", Text(""), "Required common name of clients"),
-            Flag("node-cert", File, "Certificate between nodes"),
-            Flag("node-key", File, "Private key between nodes"),
-            Flag("node-ca-cert", File, "CA certificate between nodes"),
+            Flag(
+                "http-verify-common-name",
+                Text(""),
+                "Common name required in client certificates",
+            ),
+            Flag("node-cert", File, "Certificate for TLS between nodes"),
+            Flag("node-key", File, "Private key for TLS between nodes"),
+            Flag("node-ca-cert", File, "CA certificate for verifying other nodes"),
             Flag("node-no-verify", Switch(false), "Do not check certificates of other nodes"),
-            Flag("node-verify-client", Switch(false), "Require certificates of other nodes"),
-            Flag("node-verify-server-name", Text(""), "Host name on certificates of other nodes"),
-            Flag("node-verify-common-name", Text(""), "Required common name of other nodes"),
+            Flag(
+                "node-verify-client",
+                Switch(false),
+                "Require client certificates from other nodes",
+            ),
+            Flag(
+                "node-verify-server-name",
+                Text(""),
+                "Host name required in other nodes' server certificates",
+            ),
+            Flag(
+                "node-verify-common-name",
+                Text(""),
+                "Common name required in other nodes' client certificates",
+            ),
         ],
     ),
     Group(
         Here, // Backups by themselves.
         &[
-            Flag("auto-backup", File, "Configuration of automatic backups"),
-            Flag("auto-restore", File, "Configuration of the restore at first start"),
+            Flag("auto-backup", File, "Configuration file for automatic backups"),
+            Flag("auto-restore", File, "Configuration file for restoring a backup at first start"),
         ],
     ),
     Group(
@@ -189,14 +227,27 @@ const TABLE: &[Group] = &[
     Group(
         Here, // Quorlite's own.
         &[
-            Flag("backup-wal-max", Bytes(1 << 30), "WAL bytes at which the oldest backup is ended"),
-            Flag("backup-age-max", Span("1h"), "Age at which a backup is ended"),
-            Flag("backup-free-min", Bytes(64 << 20), "Free disk at which the oldest one is ended"),
-            Flag("cluster-secret", File, "File with what all nodes of the cluster must know"),
+            Flag(
+                "backup-wal-max",
+                Bytes(1 << 30),
+                "WAL size at which the oldest running backup is aborted",
+            ),
+            Flag(
+                "backup-age-max",
+                Span("1h"),
+                "Time after which a running backup is aborted; 0: no limit",
+            ),
+            Flag(
+                "backup-free-min",
+                Bytes(64 << 20),
+                "Free disk space below which the oldest running backup is aborted",
+            ),
+            Flag("cluster-secret", File, "File with the secret shared by all nodes of the cluster"),
             Flag(
                 "cluster-secret-also",
                 Text(""),
-                "Secret that other nodes still have: a file, or none",
+                "File with a second secret to accept during rotation, or the word none to accept \
+                 nodes without a secret",
             ),
         ],
     ),
@@ -206,39 +257,53 @@ const TABLE: &[Group] = &[
             Flag(
                 "http-allow-host",
                 Text(""),
-                "Comma list of further names that clients may call by without users; *: any",
+                "Comma-separated extra names accepted in the Host header, which is checked \
+                 unless -auth or -http-cert is set; *: any",
             ),
-            Flag("http-max-conns", Count(1024), "Most connections of clients at a time"),
-            Flag("http-max-conns-per-addr", Count(768), "The same from one address"),
-            Flag("http-max-body", Bytes(256 << 20), "Most bytes of statements in a request"),
+            Flag("http-max-conns", Count(1024), "Maximum concurrent client connections"),
+            Flag("http-max-conns-per-addr", Count(768), "Maximum connections per client address"),
+            Flag("http-max-body", Bytes(256 << 20), "Maximum size of an SQL request body"),
             Flag(
                 "http-max-bodies",
                 Bytes(0),
-                "Most bytes of statements in all requests at a time; 0: a tenth of the memory",
+                "Maximum total size of concurrent SQL request bodies; 0: a tenth of the memory",
             ),
-            Flag("http-max-statements", Count(1_000_000), "Most statements in a request"),
-            Flag("db-query-timeout", Span("10m"), "Longest a statement may read; 0: no limit"),
+            Flag("http-max-statements", Count(1_000_000), "Maximum statements per request"),
+            Flag("db-query-timeout", Span("10m"), "Time limit for a read statement; 0: no limit"),
             Flag(
                 "db-write-timeout",
                 Span("0s"),
-                "Longest a statement may write, about, for it is counted in work; 0: minutes",
+                "Approximate time limit for a write statement, counted in SQLite instructions; \
+                 0: the built-in limit of some minutes",
             ),
-            Flag("db-max-result", Bytes(0), "Most bytes of rows a statement reads; 0: no limit"),
-            Flag("backup-max", Count(16), "Most backups sent at a time"),
+            Flag("db-max-result", Bytes(0), "Maximum result size of a read statement; 0: no limit"),
+            Flag("backup-max", Count(16), "Maximum concurrent backup downloads"),
         ],
     ),
     Group(
         Here, // Reading everything, to find what has rotted.
         &[
-            Flag("scrub-interval", Span("168h"), "Time between scrubs of the database; 0: never"),
-            Flag("scrub-rate", Bytes(8 << 20), "Bytes a scrub reads a second; 0: no limit"),
+            Flag(
+                "scrub-interval",
+                Span("168h"),
+                "Time between scrubs, which check the database for corruption; 0: never",
+            ),
+            Flag("scrub-rate", Bytes(8 << 20), "Bytes per second that a scrub reads; 0: no limit"),
         ],
     ),
     Group(
         Here, // A disk that fills up.
         &[
-            Flag("disk-free-min", Bytes(16 << 20), "Free disk below which writes are refused"),
-            Flag("disk-reserve", Bytes(16 << 20), "Disk kept back to make room with; 0: none"),
+            Flag(
+                "disk-free-min",
+                Bytes(16 << 20),
+                "Free disk space below which writes are rejected",
+            ),
+            Flag(
+                "disk-reserve",
+                Bytes(16 << 20),
+                "Disk space reserved for recovering from a full disk; 0: none",
+            ),
         ],
     ),
 ];

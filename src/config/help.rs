@@ -12,20 +12,22 @@ Usage: quorlited [flags] DIR
        quorlited rescue DIR FILE
        quorlited help [TOPIC]
 
-The first form runs a node whose data is in the directory DIR.
-The second prints the Raft log of a stopped node. The third sets aside what a stopped node had,
-so that one that cannot start can join its cluster again. The fourth writes everything that a
-stopped node has into the new SQLite file FILE, also writes that were never acknowledged, and
-changes nothing in DIR. It exits with 3 if a part of the log is not in FILE. The last prints a page
-of the manual, or this text and the list of pages.
+Without a command, quorlited runs a node whose data is in the directory DIR.
 
-It exits with 0 when it was told to stop, with 1 when it could not start, with 70 when it found
-that it must not go on, and with 74 when its disk failed; the last lines it logs say why.
+Commands:
+  log      Print the Raft log of a stopped node.
+  forget   Move a stopped node's data aside, so that a node that cannot start can rejoin.
+  rescue   Copy all of a stopped node's data, including unacknowledged writes, to the new SQLite
+           file FILE. Leaves DIR unchanged. Exits with 3 if FILE lacks part of the log.
+  help     Print a page of the manual, or this text and the list of pages.
+
+A node exits with 0 after a requested shutdown, 1 if it could not start, 70 if it was unsafe to
+continue, and 74 if its disk failed. Its last log lines give the reason.
 
 Flags:
 ";
 
-/// The whole help text: how to call it, and all flags in alphabetical order.
+/// Returns the usage text, with all flags in alphabetical order.
 pub(super) fn usage() -> String {
     let mut rows: Vec<_> = flags::all().collect();
     rows.sort_by_key(|(flag, _)| flag.0);
@@ -36,14 +38,13 @@ pub(super) fn usage() -> String {
     text
 }
 
-/// The usage, and the topics that have a page.
+/// Returns the usage text and the list of manual pages.
 pub(super) fn usage_and_topics() -> String {
     format!("{}\nPages of the manual (quorlited help TOPIC):\n{}", usage(), manual::topics())
 }
 
-/// What is said of a topic that has no page.
 pub(super) fn no_such_page(topic: &str) -> String {
-    format!("no page is called {topic:?}; these are there:\n{}", manual::topics())
+    format!("no page is called {topic:?}; the pages are:\n{}", manual::topics())
 }
 
 fn describe(text: &mut String, flag: &Flag, standing: Standing) -> std::fmt::Result {

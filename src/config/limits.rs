@@ -1,45 +1,45 @@
-//! How much clients may ask for: the flags that keep one of them from taking all there is.
+//! Flags that limit the resources clients can use.
 
 use std::time::Duration;
 
 use super::arguments::Values;
 use crate::duration::Span;
 
-/// Below this a browser's first page is refused.
+/// With fewer connections, a browser could not load its first page.
 const CONNECTIONS_MIN: u64 = 8;
 
-/// Each may cost a thread and two memory maps, of which a process has about 65,000.
+/// Each connection may cost a thread and two memory maps. A process gets about 65,000 maps.
 const CONNECTIONS_MAX: u64 = 30_000;
 
-/// Below this ordinary requests are refused.
+/// A lower body limit would reject ordinary requests.
 const BODY_BYTES_MIN: u64 = 64 << 10;
 
-/// Larger ones would find no room among the writes that wait for the disk.
+/// A larger body would not fit in the budget for writes waiting on the disk.
 const BODY_BYTES_MAX: u64 = 400 << 20;
 
-/// As many as there may be threads for.
+/// Bounds the number of backup threads.
 const BACKUPS_MAX: u64 = 1000;
 
-/// What clients may ask for.
+/// Resource limits for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientLimits {
-    /// Connections at a time.
+    /// Concurrent connections.
     pub connections_max: usize,
-    /// The same from one address.
+    /// Concurrent connections from one address.
     pub connections_per_address_max: usize,
     /// Bytes of statements in a request.
     pub body_bytes_max: u64,
-    /// Bytes of statements in all requests at a time; `None`: as the memory allows.
+    /// Bytes of statements in all concurrent requests; `None` derives it from the memory size.
     pub held_bytes_max: Option<u64>,
     /// Statements in a request.
     pub statements_max: usize,
-    /// Time a statement may read; `None` is no limit.
+    /// Time limit for a read statement; `None` is no limit.
     pub query_time_max: Option<Duration>,
-    /// Time a statement may write, about; `None` is the version's own limit.
+    /// Approximate time limit for a write statement; `None` uses the built-in limit.
     pub write_time_max: Option<Duration>,
     /// Bytes of the rows that a statement reads; `None` is no limit.
     pub result_bytes_max: Option<u64>,
-    /// Backups sent at a time.
+    /// Concurrent backup downloads.
     pub backups_max: usize,
 }
 
@@ -60,7 +60,7 @@ impl ClientLimits {
     }
 }
 
-/// The sentence for the first of these flags that makes no sense.
+/// Validates the limit flags and returns the first error.
 pub(super) fn check(values: &Values) -> Result<(), String> {
     let range = |name: &str, min: u64, max: u64| {
         let is_in = (min..=max).contains(&values.count(name));

@@ -1,8 +1,7 @@
-//! Log lines on stderr: `[module] YYYY/MM/DD HH:MM:SS text`, in UTC.
+//! Logs to stderr as `[module] YYYY/MM/DD HH:MM:SS text`, in UTC.
 //!
-//! The shape is the one that scripts around rqlite look for. It names the module before the
-//! time, in which `simplelog` has no say: it is given lines that are whole, and writes them. The
-//! clock is handed in.
+//! Scripts written for rqlite expect this format. `simplelog` cannot put the module before the
+//! time, so it only writes lines that are formatted here.
 
 use std::io::{self, Stderr};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use simplelog::{ConfigBuilder, WriteLogger};
 use time::{OffsetDateTime, UtcDateTime};
 
-/// Folders of the source whose lines appear under another name; all others are `quorlited`.
+/// Maps source modules to log prefixes. All others log as `quorlited`.
 const MODULES: &[(&str, &str)] = &[
     ("api", "http"),
     ("http", "http"),
@@ -24,13 +23,12 @@ const MODULES: &[(&str, &str)] = &[
     ("transport", "raft"),
 ];
 
-/// What a wall clock shows: time since 1970.
+/// A function that returns the Unix time.
 pub type Clock = fn() -> Duration;
 
-/// Sends all log lines to stderr from now on; a second call changes nothing.
+/// Installs the logger. Later calls have no effect.
 ///
-/// `raft` is the level of the consensus protocol's own lines. Everything else is shown from
-/// INFO on, or from DEBUG on if `raft` asks for that.
+/// `raft` is the level for Raft messages. The rest use INFO, or DEBUG if `raft` is DEBUG.
 pub fn start(raft: LevelFilter, clock: Clock) {
     let others = raft.max(LevelFilter::Info);
     let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
@@ -46,7 +44,7 @@ struct Lines {
     output: Box<WriteLogger<Stderr>>,
 }
 
-/// Nothing but the text.
+/// A `simplelog` configuration that prints only the message.
 fn bare() -> simplelog::Config {
     ConfigBuilder::new()
         .set_max_level(LevelFilter::Off)
@@ -76,7 +74,7 @@ impl Log for Lines {
     fn flush(&self) {}
 }
 
-/// One whole line, so that lines of different threads never mix.
+/// Formats a whole line, so that output from different threads never interleaves.
 fn line(record: &Record<'_>, now: Duration) -> String {
     let now = UtcDateTime::from(OffsetDateTime::UNIX_EPOCH + now);
     let (date, time) = (now.date(), now.time());
@@ -99,7 +97,7 @@ fn line(record: &Record<'_>, now: Duration) -> String {
     )
 }
 
-/// The name that stands in brackets; `None` for the lines of another crate.
+/// Returns the log prefix for a target, or `None` if it is in another crate.
 fn module(target: &str) -> Option<&'static str> {
     let mut parts = target.split("::");
     let first = parts.next().unwrap_or_default();

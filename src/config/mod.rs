@@ -1,9 +1,8 @@
-//! The server's command line: from arguments to one checked value.
+//! Turns the server's command line into a validated [`Config`].
 //!
-//! It is the one place that knows flags; everything behind it sees only [`Config`], in which
-//! addresses are split but not resolved, "0 means off" has become an `Option`, and every value
-//! is in range. Nothing here opens a socket, makes a folder or looks at the environment: apart
-//! from the check that named files exist it is plain data.
+//! Other modules never see flags. In a `Config`, addresses are parsed but not resolved, "0 means
+//! off" is an `Option`, and every value is in range. The only I/O in parsing is checking paths and
+//! reading the cluster secret.
 
 mod address;
 mod arguments;
@@ -37,22 +36,22 @@ pub use security::{Identity, Tls, Users};
 use crate::duration::Span;
 use crate::manual;
 
-/// The level of Raft's own log lines where `-raft-log-level` names none.
+/// Raft log level used when `-raft-log-level` is not recognized.
 const LOG_LEVEL: LevelFilter = LevelFilter::Warn;
 
-/// Heartbeat and election, where a flag says 0 for "the default".
+/// Heartbeat or election timeout used when its flag is 0.
 const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same for a connection to another node.
+/// Used when `-cluster-connect-timeout` is 0.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same for the entries that make a checkpoint due.
+/// Used when `-raft-snap` is 0.
 const CHECKPOINT_ENTRIES: u64 = 8192;
 
-/// The same for the time between looking at them.
+/// Used when `-raft-snap-int` is 0.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub enum Parsed {
     /// Run a node.
@@ -61,7 +60,7 @@ pub enum Parsed {
     Log {
         /// The node's data directory.
         folder: PathBuf,
-        /// As JSON, one object a line.
+        /// Print one JSON object per line.
         json: bool,
     },
     /// Set a stopped node's data aside: `quorlited forget DIR`.
@@ -69,7 +68,7 @@ pub enum Parsed {
         /// The node's data directory.
         folder: PathBuf,
     },
-    /// Write all that a stopped node has into a new SQLite file: `quorlited rescue DIR FILE`.
+    /// Export a stopped node's data to a new SQLite file: `quorlited rescue DIR FILE`.
     Rescue {
         /// The node's data directory.
         folder: PathBuf,
@@ -84,16 +83,16 @@ pub enum Parsed {
     Version,
 }
 
-/// Why nothing can be started.
+/// A command-line error.
 #[derive(Debug)]
 pub struct Failure {
     /// The process's exit code.
     pub code: u8,
-    /// What to print on stderr; one line, or a line and the usage.
+    /// The message for stderr, sometimes followed by the usage text.
     pub text: String,
 }
 
-/// Everything a node is told, checked.
+/// A node's validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The data directory, absolute; it may not exist yet.
@@ -102,19 +101,19 @@ pub struct Config {
     pub node_id: Option<String>,
     /// Where the HTTP API listens.
     pub http_address: Address,
-    /// What others are told to call for it.
+    /// The HTTP address advertised to clients.
     pub http_advertised: Address,
     /// The value of `Access-Control-Allow-Origin`.
     pub allow_origin: Option<String>,
-    /// Further names that clients may call it by; `*` for all.
+    /// Extra names allowed in the `Host` header; `*` allows any.
     pub allowed_hosts: Vec<String>,
-    /// Where other nodes connect to.
+    /// The address that the Raft listener binds to.
     pub raft_address: Address,
-    /// What other nodes are told to call.
+    /// The Raft address advertised to other nodes.
     pub raft_advertised: Address,
     /// Whether foreign keys are enforced.
     pub foreign_keys: bool,
-    /// Read connections at a time; `None` is no limit.
+    /// Limit on concurrent read connections; `None` is no limit.
     pub readers_max: Option<usize>,
     /// Time between automatic VACUUMs; `None` is never.
     pub auto_vacuum_interval: Option<Duration>,
@@ -122,23 +121,23 @@ pub struct Config {
     pub auto_optimize_interval: Option<Duration>,
     /// The level of Raft's own log lines.
     pub raft_log_level: LevelFilter,
-    /// When the database file is brought up to date and the log cut.
+    /// When to checkpoint the database and compact the log.
     pub checkpoint: CheckpointPolicy,
-    /// Times of the consensus protocol.
+    /// Raft timeouts.
     pub raft: RaftTimes,
-    /// Finding, joining and leaving other nodes.
+    /// Settings for joining and leaving a cluster.
     pub cluster: ClusterConfig,
     /// Queued writes.
     pub queue: Queue,
-    /// When a backup that is being fetched is ended.
+    /// Limits that abort a running backup.
     pub backup: BackupLimits,
-    /// What clients may ask for.
+    /// Resource limits for clients.
     pub limits: ClientLimits,
-    /// Looking for what has rotted.
+    /// Periodic checks for corruption.
     pub scrub: Scrub,
-    /// What must stay free on the disk.
+    /// Disk space thresholds.
     pub disk: DiskLimits,
-    /// Who may ask.
+    /// Authentication settings.
     pub users: Users,
     /// TLS of the API.
     pub http_tls: Tls,
@@ -148,47 +147,46 @@ pub struct Config {
     pub auto_backup: Option<PathBuf>,
     /// The configuration of the restore at first start.
     pub auto_restore: Option<PathBuf>,
-    /// Sentences about flags that were given and have no effect here, or less than whoever gave them
-    /// may think, for the log at start.
+    /// Warnings to log at startup, about ignored flags and gaps in the security settings.
     pub notices: Vec<String>,
 }
 
 /// When a checkpoint is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointPolicy {
-    /// Log entries since the last one; at least 1.
+    /// Log entries since the last checkpoint; at least 1.
     pub entries_max: u64,
     /// Bytes in SQLite's WAL; `None` is no limit.
     pub wal_bytes_max: Option<u64>,
-    /// Time between looking.
+    /// How often the thresholds are checked.
     pub interval: Duration,
 }
 
-/// Times of the consensus protocol; heartbeat and election are 5 ms at least.
+/// Raft timeouts. `heartbeat` and `election` are at least 5 ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimes {
-    /// Silence of the leader after which a follower acts.
+    /// How long a follower tolerates hearing nothing from the leader.
     pub heartbeat: Duration,
     /// Time after which an election without a winner is held again.
     pub election: Duration,
-    /// Time a write may wait to be proposed; `None` is no limit.
+    /// How long a write waits while the node cannot apply entries; `None` is no limit.
     pub apply: Option<Duration>,
 }
 
-/// How a node comes to other nodes, and how it leaves them.
+/// Settings for joining and leaving a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
     /// Raft addresses of nodes to join, as given.
     pub join: Vec<Address>,
     /// Attempts to join, for each address; at least 1.
     pub join_attempts: u32,
-    /// Time between them.
+    /// Time between join attempts.
     pub join_interval: Duration,
-    /// Nodes that make the first members; 0 when they are not waited for.
+    /// Number of nodes to wait for before bootstrapping; 0 means no waiting.
     pub bootstrap_expect: usize,
-    /// Time to wait for them; `None` is no limit.
+    /// Timeout for bootstrapping; `None` is no limit.
     pub bootstrap_expect_timeout: Option<Duration>,
-    /// Whether this node is to count towards a quorum.
+    /// Whether this node joins as a voter.
     pub is_voter: bool,
     /// Hand over leadership before stopping.
     pub steps_down_on_stop: bool,
@@ -196,22 +194,22 @@ pub struct ClusterConfig {
     pub stops_when_removed: bool,
     /// Leave the cluster when stopping.
     pub leaves_on_stop: bool,
-    /// Silence after which a voter is removed; `None` is never.
+    /// Time until an unreachable voter is removed; `None` is never.
     pub reap_voters_after: Option<Duration>,
-    /// The same for a read replica.
+    /// Time until an unreachable read replica is removed; `None` is never.
     pub reap_replicas_after: Option<Duration>,
     /// Longest wait for a connection to another node.
     pub connect_timeout: Duration,
-    /// What every node of the cluster must know, if anything.
+    /// The secret shared by all nodes, if any.
     pub secret: Option<Secret>,
 }
 
-/// How queued writes are gathered.
+/// Settings of the write queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Queue {
-    /// Requests that may wait; at least 1. Further callers are held up.
+    /// Queue capacity in requests; at least 1. Callers block when the queue is full.
     pub capacity: usize,
-    /// Statements that make a batch; at least 1.
+    /// Number of statements that fills a batch; at least 1.
     pub batch_size: usize,
     /// Longest time a statement waits for its batch to fill.
     pub timeout: Duration,
@@ -219,22 +217,19 @@ pub struct Queue {
     pub transaction: bool,
 }
 
-/// What a backup in progress may cost; on a breach the oldest one is ended, never a write.
+/// Limits for running backups. Exceeding one aborts the oldest backup, never a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupLimits {
-    /// Bytes in SQLite's WAL while it is held.
+    /// Maximum WAL size in bytes while a backup pins the WAL.
     pub wal_bytes_max: u64,
-    /// Age; `None` is no limit.
+    /// Maximum duration of a backup; `None` is no limit.
     pub age_max: Option<Duration>,
-    /// Free bytes on the file system of the data directory.
+    /// Minimum free bytes on the data directory's file system.
     pub free_bytes_min: u64,
 }
 
 impl Config {
-    /// Reads the arguments, without the program's name.
-    ///
-    /// # Errors
-    /// [`Failure`], to be printed on stderr; the process ends with its exit code.
+    /// Parses the arguments, excluding the program name.
     pub fn from_arguments(
         arguments: impl IntoIterator<Item = OsString>,
     ) -> Result<Parsed, Failure> {
@@ -252,7 +247,7 @@ impl Config {
         if given.len() > 1 && given[0] == "rescue" {
             return read_rescue_command(&given[1..]);
         }
-        // The first releases kept their data in a folder of any name.
+        // An existing data directory may be named "help".
         let is_data = given.len() == 1 && Path::new("help/identity").exists();
         if given.first().is_some_and(|word| word == "help") && !is_data {
             return read_help_command(&given[1..]);
@@ -365,12 +360,12 @@ fn protocol_timeout(span: Span) -> Duration {
     span.if_positive().unwrap_or(PROTOCOL_TIMEOUT)
 }
 
-/// A number the rules have checked, or 0 where they let a negative one stand for "none".
+/// Converts a validated number. Negative values mean "none" and become 0.
 fn size(number: i64) -> usize {
     usize::try_from(number).unwrap_or(0)
 }
 
-/// Names that are no level mean the default, as they do in rqlite.
+/// Parses a log level. As in rqlite, unknown names mean the default.
 fn level(name: &str) -> LevelFilter {
     match name {
         "ERROR" => LevelFilter::Error,

@@ -1,7 +1,6 @@
-//! What must hold between flags before a node starts, in rqlite's words where it has them.
+//! Validates flags and their combinations, with rqlite's error messages where they exist.
 //!
-//! Each rule either holds or gives the sentence that follows `fatal: `. What is wrong with the
-//! command line comes first, what does not exist in this version last.
+//! Each error is printed after `fatal: `. Unsupported features are checked last.
 
 use std::path::Path;
 use std::str::FromStr as _;
@@ -13,31 +12,30 @@ use super::flags::{self, Kind, Standing};
 use super::limits;
 use crate::duration::Span;
 
-/// A pair of files of which one is no use without the other.
+/// Flags that must be set together.
 const PAIRS: &[(&str, &str)] =
     &[("http-cert", "http-key"), ("node-cert", "node-key"), ("otlp-cert", "otlp-key")];
 
-/// A switch that keeps strangers out, and the certificate without which no hand is shaken and so
-/// nobody kept out.
+/// Client verification flags and the certificate each needs. Without TLS they would verify nothing.
 const SWITCHES: &[(&str, &str)] =
     &[("http-verify-client", "http-cert"), ("node-verify-client", "node-cert")];
 
-/// A name to check, and the switch without which nothing is there to be checked.
+/// Common name flags and the verification flag each needs.
 const NAME_CHECKS: &[(&str, &str)] = &[
     ("http-verify-common-name", "http-verify-client"),
     ("node-verify-common-name", "node-verify-client"),
 ];
 
-/// What makes no sense unless `-otlp-endpoint` is given, and what `-otlp-insecure` rules out.
+/// Flags that require `-otlp-endpoint` and conflict with `-otlp-insecure`.
 const OTLP_TLS: &[&str] = &["otlp-ca-cert", "otlp-cert", "otlp-key"];
 
-/// Below this a timeout of the protocol fires because of the scheduler, not of the network.
+/// Shorter Raft timeouts would fire from scheduling delays alone.
 const PROTOCOL_TIMEOUT_MIN: Duration = Duration::from_millis(5);
 
 /// More voters than this only make every write wait for more disks.
 const BOOTSTRAP_EXPECT_MAX: i64 = 99;
 
-/// Where the node listens and what it tells others to call.
+/// The node's bind and advertised addresses.
 pub(super) struct Addresses {
     pub(super) http: Address,
     pub(super) http_advertised: Address,
@@ -47,7 +45,7 @@ pub(super) struct Addresses {
 
 type Checked<T> = Result<T, String>;
 
-/// Checks all that this file checks and returns the addresses.
+/// Runs all checks and returns the parsed addresses.
 pub(super) fn check(values: &Values) -> Checked<Addresses> {
     check_files(values)?;
     check_pairs(values)?;
@@ -83,10 +81,7 @@ fn check_pairs(values: &Values) -> Checked<()> {
     })?;
     ensure(
         values.text("cluster-secret-also").is_empty() || !values.text("cluster-secret").is_empty(),
-        || {
-            "-cluster-secret-also requires -cluster-secret, which it is to be exchanged for"
-                .to_owned()
-        },
+        || "-cluster-secret-also requires -cluster-secret, the secret that replaces it".to_owned(),
     )?;
     for (name, switch) in NAME_CHECKS {
         ensure(values.text(name).is_empty() || values.switch(switch), || {
@@ -182,7 +177,7 @@ fn check_cluster(values: &Values) -> Checked<()> {
     })
 }
 
-/// The addresses in a comma list, none in an empty one.
+/// Splits a comma-separated list. An empty string has no items.
 pub(super) fn join_list(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(move |_| !list.is_empty())
 }
@@ -229,7 +224,7 @@ fn check_numbers(values: &Values) -> Checked<()> {
     Ok(())
 }
 
-/// The sentence for the first flag whose feature does not exist, if it was given.
+/// Rejects the first unsupported flag that has a non-default value.
 fn check_standing(values: &Values) -> Checked<()> {
     for (flag, standing) in values.changed() {
         let Standing::Missing(instead) = standing else { continue };

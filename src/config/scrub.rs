@@ -1,15 +1,15 @@
-//! Looking for what has rotted: the flags about the scrub of the database.
+//! Flags for scrubbing, the periodic check of the database for corruption.
 
 use std::time::Duration;
 
 use super::arguments::Values;
 
-/// When, and how fast.
+/// The scrub schedule and rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scrub {
-    /// Time between two; `None` is never.
+    /// Time between scrubs; `None` is never.
     pub interval: Option<Duration>,
-    /// Bytes read a second; `None` is no limit.
+    /// Bytes read per second; `None` is no limit.
     pub rate: Option<u64>,
 }
 

@@ -1,37 +1,32 @@
-//! What all nodes of a cluster know and strangers do not, read from a file.
-//!
-//! It must never be printed: neither a log line nor a dump of the configuration shows it.
+//! Reads the cluster's shared secret from a file. It must never appear in logs or `Debug` output.
 
 use std::fmt;
 use std::path::Path;
 
-/// Fewer bytes could be guessed.
+/// A shorter secret could be guessed.
 const BYTES_MIN: usize = 16;
 
-/// More are a wrong file.
+/// A longer file is probably the wrong one.
 const BYTES_MAX: usize = 4096;
 
-/// The word for nodes without a secret, in the place of a file.
+/// Value of `-cluster-secret-also` that accepts nodes without a secret.
 const NONE: &str = "none";
 
-/// The shared secret of a cluster, and what else is taken for it while it is exchanged.
+/// The cluster's shared secret, plus an alternative accepted during rotation.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<u8>, Option<Also>);
 
-/// What other nodes may know instead, until they have been restarted.
+/// The alternative accepted from nodes not yet restarted with the new secret.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Also {
-    /// They know no secret.
+    /// No secret at all.
     Nothing,
-    /// They know this one.
+    /// A different secret.
     Other(Vec<u8>),
 }
 
 impl Secret {
-    /// The secret in the file `path`. `also` is another file, the word `none`, or empty.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Reads the secret from `path`. `also` is another path, the word `none`, or empty.
     pub(super) fn read(path: &Path, also: &str) -> Result<Self, String> {
         let also = match also {
             "" => None,
@@ -41,18 +36,18 @@ impl Secret {
         Ok(Self(read(path)?, also))
     }
 
-    /// To be compared in constant time, and sent to nobody but other nodes.
+    /// Returns the secret. Compare it in constant time, and send it only to other nodes.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// What is taken for it from nodes that have not been restarted yet.
+    /// Returns the alternative accepted during rotation.
     pub fn also(&self) -> Option<&Also> {
         self.1.as_ref()
     }
 }
 
-/// The file's bytes, without white space around them; or a sentence.
+/// Reads a secret, trims surrounding whitespace and checks its length.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let bytes =
         std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
@@ -61,7 +56,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
         return Ok(secret.to_owned());
     }
     Err(format!(
-        "{} holds {} bytes: a cluster's secret has from {BYTES_MIN} to {BYTES_MAX}",
+        "{} holds {} bytes: a cluster secret must have from {BYTES_MIN} to {BYTES_MAX}",
         path.display(),
         secret.len()
     ))

@@ -1,6 +1,6 @@
-//! Who may ask, and over what: the flags about users and about TLS.
+//! Flags for authentication and TLS.
 //!
-//! Files are named here and read by whoever needs them, for they may change while the node runs.
+//! Only paths are stored here, because the files may change while the node runs.
 
 use std::path::PathBuf;
 
@@ -10,33 +10,33 @@ use super::arguments::Values;
 /// The users of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Users {
-    /// Names, passwords and permissions; `None`: everybody may do everything.
+    /// The users file; `None` disables authentication.
     pub file: Option<PathBuf>,
     /// The user this node joins a cluster as.
     pub join_as: Option<String>,
 }
 
-/// How one of the two listeners is encrypted, and the connections made to its like.
+/// TLS settings for a listener, and for connections to the same listener on other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// Its own certificate; `None`: it speaks plain HTTP.
+    /// This node's certificate; `None` means plain HTTP.
     pub identity: Option<Identity>,
-    /// Certificates of the authorities that others' are checked by; `None`: the system's.
+    /// CA file for verifying peers; `None` uses the system's CAs.
     pub authorities: Option<PathBuf>,
-    /// Whether whoever calls needs a certificate.
+    /// Whether clients must present a certificate.
     pub verifies_clients: bool,
     /// The common name that a caller's certificate must have.
     pub client_common_name: Option<String>,
-    /// Whether the certificates of nodes that are called are not checked.
+    /// Whether to skip verifying server certificates.
     pub trusts_any_server: bool,
-    /// The name their certificates must have, instead of the host's.
+    /// The name required in server certificates, instead of the host name.
     pub server_name: Option<String>,
 }
 
 /// A certificate and its key, in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The certificate, followed by those that lead to its authority.
+    /// The certificate, followed by its intermediates.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
@@ -49,12 +49,12 @@ impl Users {
 }
 
 impl Tls {
-    /// What addresses begin with that are called through it.
+    /// Returns the URL scheme, `http` or `https`.
     pub fn scheme(&self) -> &'static str {
         if self.identity.is_some() { "https" } else { "http" }
     }
 
-    /// Of the API.
+    /// Reads the settings for the HTTP API.
     pub(super) fn of_clients(values: &Values) -> Self {
         Self {
             identity: identity(values, "http-cert", "http-key"),
@@ -66,7 +66,7 @@ impl Tls {
         }
     }
 
-    /// Between nodes.
+    /// Reads the settings for traffic between nodes.
     pub(super) fn of_nodes(values: &Values) -> Self {
         Self {
             identity: identity(values, "node-cert", "node-key"),
@@ -79,22 +79,21 @@ impl Tls {
     }
 }
 
-/// What whoever protects the API may not have thought of, when other machines reach the address for
-/// nodes: sentences for the log at start.
+/// Returns startup warnings if the API is protected but a non-loopback Raft address is not.
 pub(super) fn gaps(values: &Values, raft: &Address) -> Vec<String> {
     let has = |name| !values.text(name).is_empty();
     let knows_nodes = has("cluster-secret") || values.switch("node-verify-client");
     let open = has("auth") && !knows_nodes;
     let open = open.then(|| {
         format!(
-            "ANYBODY who reaches the Raft address {raft} can write without a password, for he can \
-             pass for a node: set -cluster-secret, or -node-verify-client with -node-cert"
+            "ANYBODY who reaches the Raft address {raft} can write without a password by posing \
+             as a node: set -cluster-secret, or -node-verify-client with -node-cert"
         )
     });
     let clear = has("http-cert") && !has("node-cert");
     let clear = clear.then(|| {
         format!(
-            "what clients send by HTTPS, passwords too, goes on to other nodes IN CLEAR (Raft \
+            "HTTPS requests, including passwords, are forwarded to other nodes IN CLEAR (Raft \
              address {raft}): set -node-cert and -node-key"
         )
     });

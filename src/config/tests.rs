@@ -1,4 +1,4 @@
-//! Command lines and what becomes of them.
+//! Tests of command-line parsing.
 
 use std::fs;
 

@@ -1,8 +1,8 @@
-//! Bodies of requests: `Content-Length` or chunked, read strictly and never past their end.
+//! Reads request bodies, sized or chunked, strictly and never past their end.
 //!
-//! A body that stops short, stands still or is not framed as RFC 9112 (section 7.1) says is an
-//! error, never an end: half an SQL statement must not run. After an error it only gives errors,
-//! and the connection closes. What a client announces is counted down, never allocated.
+//! A truncated, stalled or malformed body (RFC 9112, section 7.1) is an error, because half an SQL
+//! statement must not run. After an error all reads fail and the connection closes. No allocation
+//! depends on a declared length.
 
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use super::input::Input;
 use super::limits::{CHUNK_LINE_BYTES_MAX, Limits, TRAILER_BYTES_MAX};
 use super::stream::Stream;
 
-/// A request's body: `Content-Length` or chunked, read strictly. The first read sends
-/// `100 Continue` where the client waits for it, so authorization comes before.
+/// A request body. The first read sends `100 Continue` if the client expects it, so check
+/// authorization before reading.
 pub struct Body<'c> {
     incoming: &'c mut Incoming,
 }
@@ -30,43 +30,41 @@ impl<'c> Body<'c> {
 }
 
 impl Read for Body<'_> {
-    /// # Errors
-    /// `UnexpectedEof` when the client stopped short, `TimedOut` when it is too slow, `InvalidData`
-    /// when the chunks are malformed, else the socket's.
+    /// Fails with `UnexpectedEof` if the body is truncated, `TimedOut` if the client is too slow,
+    /// and `InvalidData` if the chunks are malformed.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.incoming.read(buffer)
     }
 }
 
-/// What is left of a body.
+/// State of the body decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
-    /// So many bytes.
+    /// Inside a body with a `Content-Length`.
     Sized { left: u64 },
-    /// A line with the size of a chunk comes next.
+    /// Before a chunk-size line.
     ChunkSize,
-    /// So many bytes of a chunk, then its line end.
+    /// Inside a chunk's data.
     ChunkData { left: u64 },
-    /// The line end of a chunk.
+    /// Before the CRLF that ends a chunk.
     ChunkEnd,
-    /// Trailer lines, in so many bytes at most.
+    /// Inside the trailers, which may take `left` more bytes.
     Trailers { left: usize },
-    /// Nothing: the last chunk and its trailers are read.
+    /// After the last chunk and the trailers.
     Done,
 }
 
-/// What a handler has left of a body.
+/// How much of a body the handler left unread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rest {
-    /// Nothing.
     Nothing,
     /// So little that reading it is cheaper than a new connection.
     Little,
-    /// Too much, or it cannot be told.
+    /// Too much to drain, or an unknown amount.
     Much,
 }
 
-/// What a connection receives: its stream, its buffer, and where in a body it is.
+/// The receiving side of a connection.
 pub(super) struct Incoming {
     pub(super) stream: Stream,
     pub(super) input: Input,
@@ -90,7 +88,7 @@ impl Incoming {
         }
     }
 
-    /// Says that a body comes next.
+    /// Resets the decoder for a new body.
     pub(super) fn begin(&mut self, framing: Framing, expects_continue: bool, limits: &Limits) {
         self.length = if let Framing::Sized { left } = framing { Some(left) } else { None };
         self.framing = framing;
@@ -99,7 +97,7 @@ impl Incoming {
         self.patience = Patience::new(limits);
     }
 
-    /// Looks at what the handler has left, using up what is in the buffer already.
+    /// Discards buffered body bytes without blocking, and reports how much remains.
     pub(super) fn rest(&mut self, drain_bytes_max: u64) -> Rest {
         if !self.is_finished() && !self.expects_continue && self.failed.is_none() {
             self.patience.may_wait = false;
@@ -118,7 +116,7 @@ impl Incoming {
         }
     }
 
-    /// Reads and drops what is left; false when it is more than `bytes_max` or does not come.
+    /// Discards the rest of the body. Returns false if it exceeds `bytes_max` or reading fails.
     pub(super) fn drain(&mut self, bytes_max: u64) -> bool {
         let mut dropped = [0; 4096];
         let mut left = bytes_max;
@@ -201,7 +199,7 @@ impl Incoming {
         }
     }
 
-    /// Reads up to `left` bytes of the body, from the buffer or past it.
+    /// Reads up to `left` body bytes. Large reads bypass the input buffer.
     fn take(&mut self, buffer: &mut [u8], left: u64) -> io::Result<usize> {
         let wanted = at_most(buffer.len(), left);
         let buffer = &mut buffer[..wanted];
@@ -217,14 +215,16 @@ impl Incoming {
         Ok(count)
     }
 
-    /// Waits for a whole line of up to `bytes_max` bytes with its end; gives its length without.
+    /// Buffers a line of up to `bytes_max` bytes including CRLF. Returns its length without CRLF.
     fn line(&mut self, bytes_max: usize) -> io::Result<usize> {
         loop {
             let pending = self.input.pending();
             let seen = &pending[..pending.len().min(bytes_max)];
             if let Some(end) = seen.iter().position(|byte| *byte == b'\n') {
                 let is_whole = end > 0 && seen[end - 1] == b'\r';
-                return is_whole.then(|| end - 1).ok_or_else(|| invalid("a line has a bare end"));
+                return is_whole
+                    .then(|| end - 1)
+                    .ok_or_else(|| invalid("a line does not end in CRLF"));
             }
             if seen.len() == bytes_max {
                 return Err(invalid("a line between chunks is too long"));
@@ -240,15 +240,14 @@ impl Incoming {
     }
 }
 
-/// How long a body is waited for: it may stand still for a while, and must come at a rate. Only
-/// waiting counts, not the time the handler takes between two reads.
+/// Enforces a body's stall timeout and minimum rate. Time spent in the handler does not count.
 #[derive(Default)]
 struct Patience {
     still_max: Duration,
     rate_min: u64,
     received: u64,
     waited: Duration,
-    /// False while only what is there is looked at; then a read fails with `WouldBlock`.
+    /// When false, only buffered bytes are available and `receive` fails with `WouldBlock`.
     may_wait: bool,
 }
 
@@ -294,7 +293,7 @@ impl Patience {
     }
 }
 
-/// The size in a chunk-size line. An extension is skipped; what stands before it is exact.
+/// Parses a chunk-size line strictly, ignoring any extension.
 fn chunk_size(line: &[u8]) -> Option<u64> {
     let end = line.iter().position(|byte| *byte == b';').unwrap_or(line.len());
     let (digits, extension) = line.split_at(end);
@@ -317,7 +316,6 @@ fn is_printable(byte: u8) -> bool {
     byte == b'\t' || byte == b' ' || byte.is_ascii_graphic()
 }
 
-/// The smaller of a size in memory and a size that was announced.
 fn at_most(room: usize, left: u64) -> usize {
     usize::try_from(left).map_or(room, |left| room.min(left))
 }

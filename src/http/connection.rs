@@ -1,7 +1,6 @@
-//! The loop on one connection: a head, its answer, what is left of the body, and again.
+//! The request loop of one connection: read a head, respond, drain the body, repeat.
 //!
-//! One request at a time: what a client pipelines waits in the kernel until it is read. Whatever
-//! goes wrong ends this connection and nothing else.
+//! Pipelined requests are handled one at a time. An error ends only this connection.
 
 use std::io::{self, ErrorKind};
 use std::mem;
@@ -19,28 +18,28 @@ use super::stream::Stream;
 use super::types::{Client, Handler, Method, Request};
 use crate::tls::Doorkeeper;
 
-/// What all connections of a server share.
+/// State shared by all connections of a server.
 pub(super) struct Shared {
     pub(super) handler: Arc<dyn Handler>,
     pub(super) limits: Limits,
     pub(super) registry: Registry,
     pub(super) tally: Arc<Tally>,
-    /// Where connections are encrypted.
+    /// The TLS acceptor; `None` for plain HTTP.
     pub(super) doorkeeper: Option<Arc<Doorkeeper>>,
 }
 
 /// How a connection ends.
 #[derive(Clone, Copy)]
 enum Goodbye {
-    /// Closed: nothing is on its way, or nobody is there.
+    /// Close at once, because no data is in flight or the client is gone.
     Close,
-    /// Closed after the client had time to read: it may still be sending.
+    /// Close after giving the client time to read. It may still be sending.
     Linger,
-    /// Reset: a reply is incomplete.
+    /// Reset, because a response is incomplete.
     Reset,
 }
 
-/// Why there is no next head.
+/// Why no further request can be read.
 enum Stop {
     Quiet,
     Refused(Refusal),
@@ -77,7 +76,7 @@ pub(super) fn serve(shared: &Shared, link: &Arc<Link>) {
 struct Connection<'s> {
     shared: &'s Shared,
     incoming: Incoming,
-    /// Memory that is used again: the last request's strings, and what replies are printed into.
+    /// Reused across requests to avoid allocations, as is `scratch` for response heads.
     fields: Fields,
     scratch: Vec<u8>,
     /// Whether no request has been answered yet.
@@ -114,7 +113,7 @@ impl<'s> Connection<'s> {
             Goodbye::Close => stream.close(),
             Goodbye::Reset => stream.link().reset(),
             Goodbye::Linger => {
-                // At rest, it can be closed to make room; a shutdown does not wait for it.
+                // Mark the connection idle, so that eviction or shutdown can close it.
                 if self.shared.registry.begin_rest(stream.link()) {
                     stream.close_gently(self.shared.limits.linger);
                 } else {
@@ -183,7 +182,7 @@ impl<'s> Connection<'s> {
         }
     }
 
-    /// Has one request answered; an error is how the connection ends.
+    /// Handles one request. `Err` says how to end the connection.
     fn answer(&mut self, head: Head) -> Result<(), Goodbye> {
         let Shared { registry, limits, tally, .. } = self.shared;
         if !registry.begin_work(self.incoming.stream.link()) {
@@ -221,7 +220,7 @@ impl<'s> Connection<'s> {
         self.go_to_rest()
     }
 
-    /// Lets the handler answer; `None` when it panicked.
+    /// Calls the handler. Returns `None` if it panicked.
     fn ask_handler(&mut self, method: Method) -> Option<super::Reply> {
         let Fields { path, query, headers } = mem::take(&mut self.fields);
         let link = Arc::clone(self.incoming.stream.link());
@@ -250,13 +249,13 @@ impl<'s> Connection<'s> {
         sent.map_err(|error| {
             if let SendError::Source(error) = error {
                 self.shared.tally.one(Count::BrokenReplies);
-                log::warn!("a reply was cut, because its source failed: {error}");
+                log::warn!("a response was aborted because its source failed: {error}");
             }
             Goodbye::Reset
         })
     }
 
-    /// Gives back the memory of anything large, and waits longer from the first answer on.
+    /// Frees oversized buffers, and switches to the idle timeout after the first response.
     fn go_to_rest(&mut self) -> Result<(), Goodbye> {
         self.incoming.input.shrink();
         if self.scratch.capacity() > INPUT_BYTES {
@@ -277,7 +276,7 @@ impl<'s> Connection<'s> {
     }
 }
 
-/// The answer to what made the handler panic. Nobody knows how far it came.
+/// The response after a handler panic. The request may have been partly executed.
 fn internal_error(may_change: bool) -> super::Reply {
     let reply = reply::text(500, "the request could not be answered: internal error");
     if may_change { reply.of_unknown_outcome() } else { reply }

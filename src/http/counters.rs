@@ -1,41 +1,41 @@
-//! What the listener counts, for metrics and tests.
+//! The listener's counters, for metrics and tests.
 //!
-//! Plain atomics without order between them: a snapshot may be a moment old in any of its numbers.
+//! They are relaxed atomics, so a snapshot is not consistent across counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What is counted.
+/// Identifies a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
-    /// Connections taken from the kernel.
+    /// Connections accepted.
     Accepted,
-    /// Connections refused with a 503: too many of them, or no thread.
+    /// Connections rejected at a connection or thread limit.
     Refused,
     /// Idle connections closed to make room for new ones.
     Evicted,
     /// Connections open now.
     Open,
-    /// Threads alive now, with and without a connection.
+    /// Connection threads, busy or idle.
     Threads,
-    /// Failures of accept, descriptors running out among them.
+    /// Accept errors, including running out of file descriptors.
     AcceptErrors,
     /// Requests given to the handler.
     Requests,
-    /// Heads refused by the listener.
+    /// Request heads rejected by the listener.
     BadRequests,
     /// Handlers that panicked.
     Panics,
-    /// Heads that took too long.
+    /// Timeouts while reading a request head.
     HeadTimeouts,
-    /// Connections closed because nothing was asked for too long.
+    /// Connections closed by the idle timeout.
     IdleTimeouts,
-    /// Bodies that were cut short, broken or too slow.
+    /// Request bodies that were truncated, malformed or too slow.
     BadBodies,
-    /// Replies that the client did not accept in time.
+    /// Responses that the client read too slowly.
     WriteTimeouts,
-    /// Replies cut because their source failed or ended short.
+    /// Responses aborted because their source failed or ended early.
     BrokenReplies,
-    /// TLS handshakes that came to their end.
+    /// TLS handshakes completed.
     Handshakes,
     /// TLS handshakes that failed or took too long.
     FailedHandshakes,
@@ -46,20 +46,20 @@ pub enum Count {
 }
 
 impl Count {
-    /// Whether it also shrinks: it says how many there are, not how many there were.
+    /// Whether this is a gauge, which can also decrease.
     pub fn is_gauge(self) -> bool {
         matches!(self, Self::Open | Self::Threads)
     }
 }
 
-/// How a count is shown.
+/// A counter's name and description.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
-    /// Which one.
+    /// The counter.
     pub count: Count,
-    /// Its name, which suits a metric or a JSON key.
+    /// The name used in metrics and JSON.
     pub name: &'static str,
-    /// What it counts, as a sentence.
+    /// The metric's help text.
     pub help: &'static str,
 }
 
@@ -69,11 +69,11 @@ const fn row(count: Count, name: &'static str, help: &'static str) -> Row {
 
 /// All counts, in the order of [`Count`].
 const TABLE: [Row; 18] = [
-    row(Count::Accepted, "connections_accepted", "Connections taken from the kernel."),
+    row(Count::Accepted, "connections_accepted", "Connections accepted."),
     row(
         Count::Refused,
         "connections_refused",
-        "Connections refused with a 503: too many of them, or no thread.",
+        "Connections rejected at a connection or thread limit.",
     ),
     row(
         Count::Evicted,
@@ -81,29 +81,29 @@ const TABLE: [Row; 18] = [
         "Idle connections closed to make room for new ones.",
     ),
     row(Count::Open, "connections_open", "Connections open now."),
-    row(Count::Threads, "threads", "Threads alive now, with and without a connection."),
+    row(Count::Threads, "threads", "Connection threads, busy or idle."),
     row(
         Count::AcceptErrors,
         "accept_errors",
-        "Failures of accept, descriptors running out among them.",
+        "Accept errors, including running out of file descriptors.",
     ),
     row(Count::Requests, "requests", "Requests given to the handler."),
-    row(Count::BadRequests, "bad_requests", "Heads refused by the listener."),
+    row(Count::BadRequests, "bad_requests", "Request heads rejected by the listener."),
     row(Count::Panics, "panics", "Handlers that panicked."),
-    row(Count::HeadTimeouts, "head_timeouts", "Heads that took too long."),
+    row(Count::HeadTimeouts, "head_timeouts", "Timeouts while reading a request head."),
+    row(Count::IdleTimeouts, "idle_timeouts", "Connections closed by the idle timeout."),
     row(
-        Count::IdleTimeouts,
-        "idle_timeouts",
-        "Connections closed because nothing was asked for too long.",
+        Count::BadBodies,
+        "bad_bodies",
+        "Request bodies that were truncated, malformed or too slow.",
     ),
-    row(Count::BadBodies, "bad_bodies", "Bodies that were cut short, broken or too slow."),
-    row(Count::WriteTimeouts, "write_timeouts", "Replies that the client did not accept in time."),
+    row(Count::WriteTimeouts, "write_timeouts", "Responses that the client read too slowly."),
     row(
         Count::BrokenReplies,
         "broken_replies",
-        "Replies cut because their source failed or ended short.",
+        "Responses aborted because their source failed or ended early.",
     ),
-    row(Count::Handshakes, "tls_handshakes", "TLS handshakes that came to their end."),
+    row(Count::Handshakes, "tls_handshakes", "TLS handshakes completed."),
     row(
         Count::FailedHandshakes,
         "tls_handshakes_failed",
@@ -113,23 +113,23 @@ const TABLE: [Row; 18] = [
     row(Count::BytesOut, "bytes_out", "Bytes written to clients."),
 ];
 
-/// What a server had counted at one moment.
+/// A snapshot of a server's counters.
 #[derive(Clone, Copy, Debug)]
 pub struct Counters([u64; TABLE.len()]);
 
 impl Counters {
-    /// One number.
+    /// Returns one counter's value.
     pub fn get(&self, count: Count) -> u64 {
         self.0[count as usize]
     }
 
-    /// All numbers, with how they are shown.
+    /// Iterates over all counters and their values.
     pub fn iter(&self) -> impl Iterator<Item = (&'static Row, u64)> + '_ {
         TABLE.iter().map(|row| (row, self.get(row.count)))
     }
 }
 
-/// The numbers as they grow, shared by the listener and whoever shows them.
+/// The live counters, shared by the listener and the metrics endpoints.
 #[derive(Default)]
 pub struct Tally([AtomicU64; TABLE.len()]);
 
@@ -142,12 +142,12 @@ impl Tally {
         self.add(count, 1);
     }
 
-    /// For gauges.
+    /// Decrements a gauge.
     pub(super) fn one_less(&self, count: Count) {
         self.0[count as usize].fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// All numbers now.
+    /// Returns the current values.
     pub fn snapshot(&self) -> Counters {
         Counters(std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed)))
     }

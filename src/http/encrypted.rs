@@ -1,7 +1,7 @@
-//! The encrypted half of a stream: bytes through TLS, with the same deadlines as plain ones.
+//! TLS I/O for a server connection, with the same deadlines as plain I/O.
 //!
-//! The socket is read when nothing is left to decrypt, and what is encrypted is sent before any
-//! call returns. An end without the other side's word for it is an error here.
+//! The socket is read only when no plaintext is buffered. Pending records are sent before each call
+//! returns. EOF without `close_notify` is an error.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::time::{Duration, Instant};
@@ -15,26 +15,26 @@ use super::stream::timespec;
 use super::writing::Writing;
 use crate::tls::Session;
 
-/// What each TLS connection begins with: a record of the type "handshake".
+/// The first byte of every TLS connection: the record type "handshake".
 const FIRST_BYTE: u8 = 22;
 
-/// What a client is told that does not encrypt, printed beforehand.
+/// The fixed response to plain HTTP on a TLS port.
 pub(super) const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nServer: quorlite\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 50\r\nConnection: close\r\n\r\n\
     this port speaks HTTPS: the request was plain HTTP";
 
-/// Whether an answer is that one.
+/// Whether a response is this server's rejection of plain HTTP on a TLS port.
 pub fn is_refusal_of_clear(status: u16, body: &[u8]) -> bool {
     status == 400 && !body.is_empty() && IN_CLEAR.ends_with(body)
 }
 
 /// Why a handshake failed.
 pub(super) enum Refusal {
-    /// The client speaks plain HTTP, and can be told so.
+    /// The client sent plain HTTP, so it can be sent an HTTP error.
     InClear,
-    /// It closed the connection without a word, as one does who only looks whether we listen.
+    /// The client closed without sending anything, as a port probe does.
     Looked,
-    /// It is gone, slow, not wanted, or speaks something else.
+    /// The client disconnected, timed out, was rejected or used another protocol.
     Broken(io::Error),
 }
 
@@ -44,13 +44,13 @@ impl From<io::Error> for Refusal {
     }
 }
 
-/// A connection that is encrypted.
+/// An established TLS session.
 pub(super) struct Encrypted {
     session: Session,
 }
 
 impl Encrypted {
-    /// Shakes hands before `deadline`.
+    /// Completes the handshake before `deadline`.
     pub(super) fn new(
         mut session: Session,
         link: &Link,
@@ -68,7 +68,7 @@ impl Encrypted {
                     continue;
                 }
                 Err(error) => {
-                    // There is a reason to tell; whether it arrives makes no difference here.
+                    // Try to send the alert that explains the failure.
                     send(&mut session, socket).ok();
                     return Err(error.into());
                 }
@@ -78,7 +78,7 @@ impl Encrypted {
         Ok(Self { session })
     }
 
-    /// Reads what is there; `WouldBlock` when nothing is; 0 is the end.
+    /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
     pub(super) fn read_at_once(
         &mut self,
         link: &Link,
@@ -92,13 +92,12 @@ impl Encrypted {
                 done => return done,
             }
             let received = self.session.receive(socket);
-            // An alert, or an answer to a change of keys.
+            // Send any alert or key update response.
             send(&mut self.session, socket)?;
             received?;
         }
     }
 
-    /// Sends all of `parts`.
     pub(super) fn write_all(
         &mut self,
         writing: &mut Writing<'_>,
@@ -113,10 +112,10 @@ impl Encrypted {
         Ok(())
     }
 
-    /// Says that nothing more will come.
+    /// Sends `close_notify`.
     pub(super) fn close(&mut self, link: &Link, tally: &Tally) {
         self.session.close();
-        // The client may have gone, and then it needs no word.
+        // The client may already be gone.
         send(&mut self.session, &mut Socket { link, tally }).ok();
     }
 }
@@ -132,7 +131,7 @@ fn send(session: &mut Session, socket: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for the first byte and looks at it. Whatever begins with a letter is no TLS.
+/// Waits for the first byte and peeks at it. A letter means plain HTTP.
 fn wait_for_first(link: &Link, deadline: Instant) -> Result<(), Refusal> {
     let mut first = [0];
     loop {
@@ -150,7 +149,7 @@ fn wait_for_first(link: &Link, deadline: Instant) -> Result<(), Refusal> {
     }
 }
 
-/// Waits until there is something to read, or the end.
+/// Waits until the socket is readable or at EOF.
 fn wait(link: &Link, deadline: Instant) -> io::Result<()> {
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -167,7 +166,7 @@ fn wait(link: &Link, deadline: Instant) -> io::Result<()> {
     }
 }
 
-/// The socket under TLS: reads never wait, writes (of what belongs to TLS itself) for a moment.
+/// The socket under TLS. Reads never block. Writes carry only TLS messages and block briefly.
 struct Socket<'s> {
     link: &'s Link,
     tally: &'s Tally,

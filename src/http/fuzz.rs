@@ -1,7 +1,7 @@
-//! Target of the fuzzer: a whole connection, as the server serves it.
+//! Fuzz target for a whole server connection.
 //!
-//! What a client sends is served over a pair of sockets, at once and then byte by byte: the same
-//! requests with the same bodies must come out. A difference is a way to smuggle a request.
+//! The input goes through a socket pair twice: in one piece, then byte by byte. Both runs must
+//! yield the same requests and bodies, because a difference would allow request smuggling.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
@@ -15,23 +15,23 @@ use super::registry::Registry;
 use super::{Content, Handler, Limits, Reply, Request};
 use crate::os;
 
-/// Bytes of one connection: more would have to be read while they are written.
+/// Input limit. All input must fit in the socket buffer before the server reads it.
 const BYTES_MAX: usize = 2048;
 
 pub(crate) fn connection(data: &[u8]) {
-    // The first byte says in which pieces a body is read.
+    // The first byte sets the size of the handler's reads.
     let Some((piece, sent)) = data.split_first() else { return };
     let sent = &sent[..sent.len().min(BYTES_MAX)];
     let piece = usize::from(*piece) + 1;
     let at_once = served(sent, SocketType::STREAM, piece);
     let at_once = at_once.expect("the buffers of a socket hold this");
-    // Sockets that keep messages apart give one byte at a time; they hold fewer.
+    // SEQPACKET delivers one byte per read, but its buffer holds fewer bytes.
     if let Some(one_by_one) = served(sent, SocketType::SEQPACKET, piece) {
         assert_eq!(at_once, one_by_one, "other requests came out of single bytes");
     }
 }
 
-/// What the handler has seen of a request: its head, its body, and how that ended.
+/// A request as the handler saw it: request line, headers, body and read error.
 type Seen = (String, Vec<(String, String)>, Vec<u8>, Option<ErrorKind>);
 
 struct Recorder {
@@ -61,7 +61,7 @@ impl Handler for Recorder {
     }
 }
 
-/// What comes out of a connection; `None` when its buffers do not hold what is sent.
+/// Serves `sent` and returns the requests seen, or `None` if it overflows the socket buffer.
 fn served(sent: &[u8], kind: SocketType, piece: usize) -> Option<Vec<Seen>> {
     let pair = socketpair(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None);
     let (client, server) = pair.expect("there are sockets");

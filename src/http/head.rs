@@ -1,7 +1,7 @@
-//! Heads of requests: found, parsed by httparse, and checked for everything it lets pass.
+//! Parses request heads with httparse and adds stricter checks. Does no I/O.
 //!
-//! Two parsers that disagree about where a request ends let one smuggle a request past the other, so
-//! whatever RFC 9112 lets a server refuse is refused here. Pure: bytes in, a head or a refusal out.
+//! Parsers that disagree about where a request ends allow request smuggling. So this file rejects
+//! everything that RFC 9112 permits a server to reject.
 
 use std::borrow::Cow;
 use std::mem::MaybeUninit;
@@ -10,18 +10,18 @@ use super::body::Framing;
 use super::limits::{HEADERS_MAX, Limits};
 use super::types::Method;
 
-/// What a head says beside its fields.
+/// A parsed head, apart from the strings in `Fields`.
 pub(super) struct Head {
     pub(super) method: Method,
     pub(super) is_http_1_0: bool,
-    /// Whether the client would go on with this connection.
+    /// Whether the client wants to keep the connection open.
     pub(super) keeps_alive: bool,
     pub(super) framing: Framing,
     /// Whether the client waits for `100 Continue`.
     pub(super) expects_continue: bool,
 }
 
-/// The strings of a head, kept by the connection so that their memory is used again.
+/// The strings of a head. The connection reuses their allocations.
 #[derive(Default)]
 pub(super) struct Fields {
     pub(super) path: String,
@@ -29,7 +29,7 @@ pub(super) struct Fields {
     pub(super) headers: Vec<(String, String)>,
 }
 
-/// Why a request is not taken up: the status and the sentence it is answered with.
+/// The status and message for a rejected request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: u16,
@@ -44,13 +44,13 @@ const fn bad(reason: &'static str) -> Refusal {
     refusal(400, reason)
 }
 
-/// A search for the end of a head that goes on where it stopped when more bytes have come, so that
-/// a head in a thousand pieces costs no more than one.
+/// An incremental search for the end of a head. It scans each byte once, however the input is
+/// split.
 #[derive(Default)]
 pub(super) struct Scan {
     at: usize,
     line_start: usize,
-    /// Length of the request line with its line end, once it is there.
+    /// Length of the request line including CRLF, once it is complete.
     request_line: Option<usize>,
 }
 
@@ -94,7 +94,7 @@ impl Scan {
 const LINE_TOO_LONG: Refusal = refusal(414, "the request line is too long");
 const HEADERS_TOO_LONG: Refusal = refusal(431, "the headers are too long");
 
-/// Parses a complete head, its strings into `fields`.
+/// Parses a complete head and stores its strings in `fields`.
 pub(super) fn parse(head: &[u8], fields: &mut Fields) -> Result<Head, Refusal> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
@@ -144,7 +144,7 @@ pub(super) fn parse(head: &[u8], fields: &mut Fields) -> Result<Head, Refusal> {
     })
 }
 
-/// What the headers that concern the connection say.
+/// The parsed headers that control framing and the connection.
 #[derive(Default)]
 struct Special {
     hosts: usize,
@@ -187,7 +187,7 @@ impl Special {
             }
         } else if name.eq_ignore_ascii_case("expect") {
             if !value.eq_ignore_ascii_case("100-continue") {
-                return Err(refusal(417, "only 100-continue can be expected here"));
+                return Err(refusal(417, "Expect must be 100-continue"));
             }
             self.expects_continue = true;
         }
@@ -204,12 +204,11 @@ impl Special {
     }
 }
 
-/// What httparse did not like, as a status.
 fn explain(error: httparse::Error, head: &[u8]) -> Refusal {
     match error {
         httparse::Error::TooManyHeaders => refusal(431, "there are too many headers"),
         httparse::Error::Version if names_other_version(head) => {
-            refusal(505, "only HTTP/1.0 and HTTP/1.1 are spoken here")
+            refusal(505, "only HTTP/1.0 and HTTP/1.1 are supported")
         }
         httparse::Error::Version => bad("the request line does not end with HTTP/1.1"),
         httparse::Error::HeaderName => bad("a header has no valid name"),
@@ -220,7 +219,7 @@ fn explain(error: httparse::Error, head: &[u8]) -> Refusal {
     }
 }
 
-/// Whether the request line is well formed but for the number of its version.
+/// Whether the request line is valid except for its version number.
 fn names_other_version(head: &[u8]) -> bool {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let mut words = line.split(|byte| *byte == b' ').skip(2);
@@ -232,7 +231,7 @@ fn names_other_version(head: &[u8]) -> bool {
 
 /// Path and query of a request target (RFC 9112, section 3.2).
 fn split_target<'t>(method: &Method, target: &'t str) -> Result<(&'t str, &'t str), Refusal> {
-    // UTF-8 as it is stands in queries that people type; the grammar wants it encoded.
+    // Allow raw UTF-8 in the query. The grammar forbids it, but hand-typed queries contain it.
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let is_fine = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
     if !path.bytes().all(is_fine) || !query.bytes().all(|byte| is_fine(byte) || !byte.is_ascii()) {
@@ -249,7 +248,7 @@ fn split_target<'t>(method: &Method, target: &'t str) -> Result<(&'t str, &'t st
     Ok((if path.is_empty() { "/" } else { path }, query))
 }
 
-/// What follows the host in `http://host/...`.
+/// Returns the part of `http://host/...` after the host.
 fn strip_authority(target: &str) -> Result<&str, Refusal> {
     let (scheme, rest) = target.split_once("://").unwrap_or_default();
     let end = rest.find(['/', '?']).unwrap_or(rest.len());
@@ -268,11 +267,11 @@ fn parse_length(value: &str) -> Result<u64, Refusal> {
     if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(bad("Content-Length is not a number"));
     }
-    value.parse().map_err(|_| refusal(413, "Content-Length is beyond any limit"))
+    value.parse().map_err(|_| refusal(413, "Content-Length is too large"))
 }
 
-/// Accepts `chunked` alone. A body in another coding below it could be found the end of, so that is
-/// "not implemented"; anything else could not.
+/// Accepts only `chunked`. Known codings inside `chunked` get 501, because the framing is still
+/// valid. Anything else gets 400.
 fn check_coding(value: &str) -> Result<(), Refusal> {
     if value.eq_ignore_ascii_case("chunked") {
         return Ok(());
@@ -283,7 +282,7 @@ fn check_coding(value: &str) -> Result<(), Refusal> {
         ["gzip", "x-gzip", "deflate", "compress"].iter().any(|k| coding.eq_ignore_ascii_case(k))
     };
     if is_framed && codings.all(is_known) {
-        return Err(refusal(501, "the only Transfer-Encoding known here is chunked"));
+        return Err(refusal(501, "the only supported Transfer-Encoding is chunked"));
     }
     Err(bad("Transfer-Encoding is not chunked"))
 }

@@ -1,11 +1,11 @@
-//! The input buffer of one connection: bytes read and not yet used.
+//! A connection's input buffer.
 //!
-//! It grows only while a head does, within the head's limits, and shrinks again at rest. Bodies
-//! pass through it only as far as they came with the head or in small pieces.
+//! It grows only for a long head, within the head limits, and shrinks when the connection is idle.
+//! Large body reads bypass it.
 
 use super::limits::INPUT_BYTES;
 
-/// Bytes `start..end` of `bytes` are pending; the rest is room.
+/// `bytes[start..end]` is pending input. The rest is free.
 pub(super) struct Input {
     bytes: Vec<u8>,
     start: usize,
@@ -17,7 +17,7 @@ impl Input {
         Self { bytes: vec![0; INPUT_BYTES], start: 0, end: 0 }
     }
 
-    /// What was read and not yet used.
+    /// Returns the bytes read but not yet consumed.
     pub(super) fn pending(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
     }
@@ -26,8 +26,8 @@ impl Input {
         self.start == self.end
     }
 
-    /// Where the next read may put bytes; never empty. Doubles when all is pending, so a caller
-    /// that bounds what is pending bounds this.
+    /// Returns non-empty space for the next read. A full buffer doubles, so the caller must limit
+    /// the pending bytes.
     pub(super) fn room(&mut self) -> &mut [u8] {
         if self.end == self.bytes.len() {
             if self.start > 0 {
@@ -41,13 +41,13 @@ impl Input {
         &mut self.bytes[self.end..]
     }
 
-    /// Says that a read put `count` bytes into the room.
+    /// Records that `count` bytes were read into `room()`.
     pub(super) fn filled(&mut self, count: usize) {
         self.end += count;
         assert!(self.end <= self.bytes.len(), "a read gave more bytes than there was room");
     }
 
-    /// Says that the first `count` pending bytes have been used.
+    /// Discards the first `count` pending bytes.
     pub(super) fn consume(&mut self, count: usize) {
         self.start += count;
         assert!(self.start <= self.end, "more bytes were used than were pending");
@@ -57,7 +57,7 @@ impl Input {
         }
     }
 
-    /// Gives back what a long head made it grow to.
+    /// Shrinks an empty buffer to its initial size.
     pub(super) fn shrink(&mut self) {
         if self.is_empty() && self.bytes.len() > INPUT_BYTES {
             *self = Self::new();

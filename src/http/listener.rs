@@ -1,7 +1,7 @@
-//! Addresses, the accept loop, and shutting down.
+//! Binding, the accept loop and shutdown.
 //!
-//! The accept loop survives whatever accept gives: it pauses, makes room, and goes on. It never
-//! reads from a client and never waits for one, so nobody can hold it up.
+//! After an accept error, the loop evicts an idle connection, pauses and continues. It never blocks
+//! on a client.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -24,12 +24,12 @@ use super::types::Handler;
 use crate::os;
 use crate::tls::Doorkeeper;
 
-/// What a client beyond the limits is told, printed beforehand: memory or descriptors may be short.
+/// The response at the connection limit. It is static because memory may be scarce.
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nServer: quorlite\r\n\
     Content-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\nContent-Length: 46\r\n\
     Connection: close\r\n\r\nthere are too many connections, try again soon";
 
-/// An address that is bound, and not served yet.
+/// A bound socket that is not serving yet.
 pub struct Listener {
     socket: TcpListener,
     address: SocketAddr,
@@ -39,11 +39,8 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds `host:port`: a name, an IPv4 address, an IPv6 address in brackets, or no host for all
-    /// addresses. Of a name's addresses the first that can be bound is taken, IPv4 before IPv6.
-    ///
-    /// # Errors
-    /// The system's, with the address: not found, in use, not allowed.
+    /// Binds `host:port`. The host is a name, an IPv4 address, a bracketed IPv6 address, or empty
+    /// for all interfaces. A name uses its first address that can be bound, IPv4 before IPv6.
     pub fn bind(address: &str, limits: Limits) -> io::Result<Self> {
         let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
         for candidate in resolve(address).map_err(|error| at(address, &error))? {
@@ -59,26 +56,23 @@ impl Listener {
         Err(at(address, &last))
     }
 
-    /// Has all connections encrypted.
+    /// Enables TLS for all connections.
     #[must_use]
     pub fn encrypted(self, doorkeeper: Arc<Doorkeeper>) -> Self {
         Self { doorkeeper: Some(doorkeeper), ..self }
     }
 
-    /// Where it listens; the port is a real one, also if 0 was asked for.
+    /// Returns the bound address, with the actual port if 0 was requested.
     pub fn local_address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What will be counted, for whoever shows it.
+    /// Returns the live counters.
     pub fn tally(&self) -> Arc<Tally> {
         Arc::clone(&self.tally)
     }
 
-    /// Serves requests until the server is shut down or dropped. `name` begins the threads' names.
-    ///
-    /// # Errors
-    /// The system's, when there is no thread or descriptor to begin with.
+    /// Starts serving until the server is shut down or dropped. `name` prefixes the thread names.
     pub fn start(self, name: &str, handler: Arc<dyn Handler>) -> io::Result<Server> {
         let tally = self.tally;
         let shared = Arc::new(Shared {
@@ -105,22 +99,22 @@ impl Listener {
     }
 }
 
-/// A listener at work. Dropping it shuts it down without grace.
+/// A running listener. Dropping it shuts it down with no grace period.
 pub struct Server {
     shared: Arc<Shared>,
     pool: Arc<Pool>,
-    /// The accept thread, and what ends it when dropped.
+    /// The accept thread, and a socket whose closing stops it.
     running: Option<(JoinHandle<()>, UnixStream)>,
 }
 
 impl Server {
-    /// What was counted up to now.
+    /// Returns a snapshot of the counters.
     pub fn counters(&self) -> Counters {
         self.shared.tally.snapshot()
     }
 
-    /// Stops accepting, closes idle connections, and lets requests in flight be answered, with
-    /// `Connection: close`. Returns when all are, or when `grace` is over; then it cuts the rest.
+    /// Stops accepting and closes idle connections. Requests in flight get up to `grace` to finish,
+    /// with `Connection: close`. Any remaining connections are then closed.
     pub fn shutdown(mut self, grace: Duration) {
         self.stop(grace);
     }
@@ -142,14 +136,14 @@ impl Drop for Server {
     }
 }
 
-/// What the accept thread owns.
+/// State of the accept thread.
 struct Acceptor {
     listener: TcpListener,
-    /// Readable (ended) when it is time to stop.
+    /// Reaches EOF when the server stops.
     woken: UnixStream,
     shared: Arc<Shared>,
     pool: Arc<Pool>,
-    /// A descriptor to give up when none is left, so that a client can be told.
+    /// A reserved descriptor, released when they run out so that clients can still get a 503.
     spare: Option<File>,
 }
 
@@ -181,7 +175,7 @@ impl Acceptor {
         }
     }
 
-    /// Finds a connection its place and its thread.
+    /// Registers a connection and hands it to a thread, or rejects it.
     fn welcome(&self, socket: TcpStream, peer: SocketAddr) {
         let Shared { registry, limits, .. } = &*self.shared;
         match registry.admit(socket, peer, limits) {
@@ -195,7 +189,7 @@ impl Acceptor {
         }
     }
 
-    /// Says 503, as far as that can be done without waiting, and without shaking hands.
+    /// Sends a 503 without blocking. Sends nothing on a TLS listener, which would need a handshake.
     fn refuse(&self, mut socket: &TcpStream) {
         self.shared.tally.one(Count::Refused);
         if self.shared.doorkeeper.is_some() {
@@ -203,16 +197,16 @@ impl Acceptor {
         }
         let told = socket.set_nonblocking(true).and_then(|()| socket.write_all(TOO_MANY));
         if told.is_ok() {
-            // What has come is read, for closing with unread bytes is a reset, which may overtake
-            // the reply. Whatever that gives, and though the client may be gone: the end is next.
+            // Read pending input, because closing with unread bytes sends a reset that may overtake
+            // the response. Errors do not matter here.
             match socket.read(&mut [0; 4096]) {
                 Ok(_) | Err(_) => socket.shutdown(Shutdown::Write).ok(),
             };
         }
     }
 
-    /// With no descriptor left and no idle connection: uses the spare one to refuse, one after the
-    /// other, the clients that wait and would otherwise hang.
+    /// Uses the spare descriptor to reject waiting clients that would otherwise hang. Called when
+    /// there is no descriptor left and no idle connection to evict.
     fn refuse_with_spare(&mut self) {
         self.spare = None;
         for _ in 0..BACKLOG {
@@ -222,13 +216,13 @@ impl Acceptor {
         self.spare = File::open("/dev/null").ok();
     }
 
-    /// Waits until a client is there; false when it is time to stop.
+    /// Waits for a connection. Returns false when the server stops.
     fn wait_for_client(&self) -> bool {
         let mut polled =
             [PollFd::new(&self.woken, PollFlags::IN), PollFd::new(&self.listener, PollFlags::IN)];
         match rustix::event::poll(&mut polled, None) {
             Ok(_) => polled[0].revents().is_empty(),
-            // Interrupted or out of memory: accept will say what is the matter.
+            // Interrupted or out of memory. Let accept report the error.
             Err(_) => true,
         }
     }
@@ -240,7 +234,7 @@ impl Acceptor {
     }
 }
 
-/// Failures of accept that concern one client only, or none.
+/// Whether an accept error is transient or affects only one client.
 fn is_passing(kind: ErrorKind) -> bool {
     matches!(
         kind,
@@ -263,7 +257,7 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(found)
 }
 
-/// A listening socket. What is set here holds for accepted sockets too, on Linux and the BSDs.
+/// Creates the listening socket. Accepted sockets inherit its options on Linux and the BSDs.
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {

@@ -1,36 +1,30 @@
-//! The listener: connections become requests, replies become bytes.
+//! A small, strict HTTP/1.0 and HTTP/1.1 server.
 //!
-//! A small, strict HTTP/1.0 and HTTP/1.1 server for one process that faces a network. It knows no
-//! routes: a `Handler` answers, on the connection's own thread. Message parts (`Method`, `Header`,
-//! `Response` and how a head is printed) are tiny_http's, heads are parsed by httparse, and
-//! everything between the two is here:
+//! It has no routing: a `Handler` processes each request on the connection's thread. httparse
+//! parses request heads. `tiny_http` supplies the message types and formats response heads.
 //!
 //! ```text
 //!  listener -> registry -> pool -> connection: head -> body -> Handler -> reply
-//!  (accept)    (who may    (threads)            (parsed,  (framed   (above)   (printed,
-//!               stay)                            checked)  reader)             one write)
 //! ```
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `listener` | addresses, the accept loop, shutting down |
-//! | `registry` | the connections that are open, and which of them has to go |
-//! | `pool` | the threads that serve them |
-//! | `stream` | the socket of one: reads and writes with deadlines |
-//! | `encrypted` | the same through TLS |
-//! | `input` | its buffer |
-//! | `connection` | the loop: head, answer, what is left, again |
-//! | `head` | strict parsing of a head |
-//! | `body` | strict reading of a body |
-//! | `reply`, `outlet` | printing and sending of replies; of those that are made meanwhile |
-//! | `writing`, `pace` | their bytes into the socket; how long a client may take to accept one |
-//! | `types` | what the layers above see |
-//! | `limits`, `counters` | every number, and what was counted |
+//! | `listener` | binding, the accept loop, shutdown |
+//! | `registry` | open connections, admission and eviction |
+//! | `pool` | connection threads |
+//! | `stream`, `encrypted` | socket I/O with deadlines, plain and over TLS |
+//! | `input` | the input buffer |
+//! | `connection` | the request loop |
+//! | `head`, `body` | strict request parsing |
+//! | `reply`, `outlet` | sending responses; sending bodies as they are generated |
+//! | `writing`, `pace` | socket writes; timeouts for slow clients |
+//! | `types` | the interface for handlers |
+//! | `limits`, `counters` | limits and metrics |
 //!
-//! **Invariant:** no allocation is sized by a number that a client sent.
-//! **Invariant:** what was not parsed as a whole, strictly, is never executed: a connection whose
-//! framing is in doubt is closed.
-//! **Invariant:** a reply that broke never looks complete.
+//! Invariants:
+//! * No allocation is sized by a number that a client sent.
+//! * Only complete, strictly parsed requests are executed. Ambiguous framing closes the connection.
+//! * A truncated response never looks complete.
 
 mod body;
 mod connection;

@@ -1,7 +1,7 @@
-//! A body on its way out while it is made.
+//! Sends a response body while it is being generated.
 //!
-//! The head leaves with the first bytes; a body that was never begun when its maker is done is sent
-//! whole, with its length. What was begun and not finished never looks complete.
+//! The head goes out with the first bytes. If the producer finishes without sending anything, the
+//! body is sent with a `Content-Length`. An unfinished body never looks complete.
 
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,10 +11,10 @@ use super::reply::{self, Ending, SendError, Terms};
 use super::stream::Stream;
 use super::types::{Header, Push};
 
-/// Where the maker of a body puts what it has made.
+/// The sink that a body's producer writes to.
 pub struct Outlet<'o> {
     pub(super) stream: &'o mut Stream,
-    /// Memory to print the head into.
+    /// Buffer for the response head.
     pub(super) head: &'o mut Vec<u8>,
     pub(super) status: u16,
     pub(super) headers: &'o [Header],
@@ -22,26 +22,24 @@ pub struct Outlet<'o> {
     pub(super) state: State,
 }
 
-/// How far a body is.
+/// Progress of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// Not even the head was sent.
     NotBegun,
-    /// Some of it was.
+    /// Part of the body was sent.
     Begun,
-    /// A write was given up in the middle, because the client or the maker had enough.
+    /// The producer cancelled a write in progress.
     Broken,
-    /// There is no client any more.
+    /// The client disconnected or timed out.
     Gone,
 }
 
 impl Outlet<'_> {
-    /// Sends a part of the body. While the client accepts nothing, `is_wanted` is asked now and
-    /// then; when it says no, the reply is given up.
+    /// Sends part of the body. Polls `is_wanted` while the write is blocked.
     ///
-    /// # Errors
-    /// The client has gone, is too slow, or the part is not wanted any more: the body cannot be
-    /// finished.
+    /// Fails if the client is gone or too slow, or if `is_wanted` returns false. The body cannot be
+    /// finished after an error.
     pub fn send(&mut self, part: &[u8], is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
         if part.is_empty() {
             return Ok(()); // An empty chunk would be the end.
@@ -64,17 +62,17 @@ impl Outlet<'_> {
         sent
     }
 
-    /// Whether something was sent, so that the status and what was sent cannot be taken back.
+    /// Whether sending has started, which makes the status final.
     pub fn has_begun(&self) -> bool {
         self.state != State::NotBegun
     }
 
-    /// Another status than the reply had. Has no effect once the body has begun.
+    /// Changes the status. Has no effect once sending has started.
     pub fn set_status(&mut self, status: u16) {
         self.status = status;
     }
 
-    /// Has `make` make the body; says whether the connection may go on.
+    /// Runs the producer `make` and returns whether the connection can be kept alive.
     pub(super) fn run(mut self, make: Push) -> Result<bool, SendError> {
         let made = catch_unwind(AssertUnwindSafe(|| make(&mut self)));
         match made {
@@ -86,9 +84,9 @@ impl Outlet<'_> {
             Err(_) => {
                 self.stream.tally().one(Count::Panics);
                 if self.has_begun() {
-                    return Err(SendError::Source(io::Error::other("what made it panicked")));
+                    return Err(SendError::Source(io::Error::other("the body producer panicked")));
                 }
-                self.send_internal_error("what made it panicked")
+                self.send_internal_error("the body producer panicked")
             }
         }
     }
@@ -122,7 +120,7 @@ impl Outlet<'_> {
         reply::send(self.stream, self.head, reply, terms)
     }
 
-    /// How a client knows where a body ends whose length is not known.
+    /// Returns the framing for a body of unknown length.
     fn open_end(&self) -> Ending {
         if self.terms.is_http_1_0 { Ending::Close } else { Ending::Chunks }
     }

@@ -1,18 +1,17 @@
-//! How long a client may take to accept a reply.
+//! Detects clients that read a response too slowly.
 //!
-//! Counted is only the time spent waiting for the client, never the time that making the reply
-//! takes. Nothing here touches the socket.
+//! Only time spent waiting for the client counts, not time spent generating the response.
 
 use std::time::Duration;
 
 use super::limits::Limits;
 
-/// The pace of one reply.
+/// Tracks the write rate of one response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
     still_max: Duration,
     rate_min: u64,
-    /// Since a byte was accepted last.
+    /// Time since the client last accepted a byte.
     still: Duration,
     waited: Duration,
     bytes: u64,
@@ -29,12 +28,12 @@ impl Pace {
         }
     }
 
-    /// Says that a new reply begins.
+    /// Resets the measurements for a new response.
     pub(super) fn begin(&mut self) {
         (self.still, self.waited, self.bytes) = (Duration::ZERO, Duration::ZERO, 0);
     }
 
-    /// Says that a write has taken so long and sent so much; false when it is too slow.
+    /// Records a write's duration and size. Returns false if the client is too slow.
     pub(super) fn keeps_up(&mut self, time: Duration, bytes: usize) -> bool {
         self.bytes += bytes as u64;
         self.waited += time;

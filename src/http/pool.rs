@@ -1,8 +1,7 @@
-//! The threads that serve connections: made when needed, used again, gone when idle.
+//! The pool of connection threads, which start on demand and exit when idle.
 //!
-//! A connection goes to a waiting thread if there is one *for it* (those that were woken for others
-//! and have not run yet do not count), else to a new thread. It never waits behind a connection
-//! that is being served, unless there are as many threads as there may be.
+//! A connection goes to an idle thread that no other connection has claimed, or else to a new
+//! thread. It waits behind other connections only at the thread limit.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -12,7 +11,7 @@ use super::limits::{STACK_BYTES, THREAD_IDLE};
 use super::registry::Link;
 use crate::os;
 
-/// What a thread does with each connection. It must not panic.
+/// The function that serves a connection. It must not panic.
 pub(super) type Work = Box<dyn Fn(Arc<Link>) + Send + Sync>;
 
 /// A bounded set of threads.
@@ -27,18 +26,18 @@ pub(super) struct Pool {
 
 #[derive(Default)]
 struct State {
-    /// Connections that wait for a thread: bounded by the connections there may be.
+    /// Connections waiting for a thread, bounded by the connection limit.
     queue: VecDeque<Arc<Link>>,
     /// Threads that wait for a connection.
     waiting: usize,
     threads: usize,
-    /// Threads ever made, which is the number in the next one's name.
+    /// Threads spawned so far, used to name the next one.
     made: u64,
     is_closed: bool,
 }
 
 impl Pool {
-    /// A pool without threads, which will be called `name-0`, `name-1` and so on.
+    /// Creates an empty pool whose threads will be named `name-0`, `name-1` and so on.
     pub(super) fn new(name: &str, threads_max: usize, tally: Arc<Tally>, work: Work) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -50,7 +49,7 @@ impl Pool {
         })
     }
 
-    /// Has `link` served by a thread; gives it back when the system has no thread for it.
+    /// Hands `link` to a thread. Returns it if spawning a thread fails.
     pub(super) fn serve(self: &Arc<Self>, link: Arc<Link>) -> Result<(), Arc<Link>> {
         let mut state = self.lock();
         if state.queue.len() < state.waiting || state.threads >= self.threads_max {
@@ -72,13 +71,12 @@ impl Pool {
         Ok(())
     }
 
-    /// Lets threads without a connection end, now and from now on.
+    /// Makes each thread exit as soon as it is idle.
     pub(super) fn close(&self) {
         self.lock().is_closed = true;
         self.wake.notify_all();
     }
 
-    /// The life of one thread.
     fn run(&self) {
         while let Some(link) = self.next() {
             (self.work)(link);

@@ -1,8 +1,8 @@
-//! The connections that are open: who may come, who has to go, who is still at work.
+//! Tracks open connections for admission, eviction and shutdown.
 //!
-//! A connection is *at rest* while it waits for a whole head and *at work* from then until its reply
-//! is sent. Only one at rest is ever closed from outside (or any, once a shutdown's grace is over),
-//! so no request is cut after it was taken up. The two sides meet in one atomic word.
+//! A connection is idle (*at rest*) until a whole head arrives, and busy (*at work*) until its
+//! response is sent. Other threads close only idle connections, until a shutdown's grace period
+//! ends. One atomic state word settles the race between closing and starting a request.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
@@ -17,11 +17,11 @@ use super::counters::{Count, Tally};
 use super::limits::Limits;
 use crate::os;
 
-/// States of a link beside "at rest since millisecond N", which is N.
+/// `Link::state` is `AT_WORK`, `CLOSED`, or the millisecond at which the link became idle.
 const AT_WORK: u64 = u64::MAX;
 const CLOSED: u64 = u64::MAX - 1;
 
-/// A connection's socket as everybody else sees it.
+/// A connection's socket and state, shared between threads.
 pub(super) struct Link {
     pub(super) socket: TcpStream,
     pub(super) peer: SocketAddr,
@@ -30,7 +30,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Whether the client has closed or reset the connection, by one look.
+    /// Checks without blocking whether the client has closed or reset the connection.
     pub(super) fn is_gone(&self) -> bool {
         let gone = PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR;
         let mut polled = [PollFd::from_borrowed_fd(self.socket.as_fd(), PollFlags::RDHUP)];
@@ -41,20 +41,20 @@ impl Link {
         }
     }
 
-    /// Closes both directions, which wakes whoever reads or writes.
+    /// Shuts down both directions, which wakes any blocked reader or writer.
     pub(super) fn cut(&self) {
-        // It fails when the client has closed already, and then nothing is left to do.
+        // This fails harmlessly if the client has already closed.
         self.socket.shutdown(Shutdown::Both).ok();
     }
 
-    /// Ends the connection with a reset, which no client takes for the end of a message.
+    /// Sends a TCP reset, which clients cannot mistake for the end of a message.
     pub(super) fn reset(&self) {
         if rustix::net::connect_unspec(&self.socket).is_err() {
             self.cut();
         }
     }
 
-    /// Closes it if it was at rest; a request that comes in the same moment is not taken up.
+    /// Closes the connection if it is still idle. A request that races with this is not executed.
     fn cut_at_rest(&self, since: u64) -> bool {
         let state = &self.state;
         let free = state.compare_exchange(since, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
@@ -92,8 +92,7 @@ impl Registry {
         }
     }
 
-    /// Lets a connection in, closing the longest idle one if there is no room; gives it back when
-    /// there is none even so.
+    /// Registers a connection. At a limit, evicts the longest idle one, or else returns the socket.
     pub(super) fn admit(
         &self,
         socket: TcpStream,
@@ -120,7 +119,7 @@ impl Registry {
         Ok(link)
     }
 
-    /// Closes the longest idle connection, if one is idle: for when descriptors have run out.
+    /// Evicts the longest idle connection, if any, to free a descriptor.
     pub(super) fn make_room(&self) -> bool {
         let mut open = self.lock();
         self.evict(&mut open, None)
@@ -145,7 +144,7 @@ impl Registry {
         false
     }
 
-    /// Takes a connection off the list; its thread calls this, whoever closed it.
+    /// Unregisters a connection. Its own thread calls this, even after an eviction.
     pub(super) fn remove(&self, link: &Link) {
         let mut open = self.lock();
         self.forget(&mut open, link.number);
@@ -164,7 +163,7 @@ impl Registry {
         self.changed.notify_all();
     }
 
-    /// Says that a whole head has come; false when the connection was closed before.
+    /// Marks a connection busy. Returns false if it was already closed.
     pub(super) fn begin_work(&self, link: &Link) -> bool {
         if link.state.swap(AT_WORK, Ordering::SeqCst) == CLOSED {
             link.state.store(CLOSED, Ordering::SeqCst);
@@ -173,8 +172,8 @@ impl Registry {
         true
     }
 
-    /// Says that the reply is sent; false when no further request may be waited for. (First the
-    /// state, then the question: a shutdown that was not seen here sees the connection at rest.)
+    /// Marks a connection idle. Returns false during shutdown. The state is stored before `closing`
+    /// is read, so a shutdown that is missed here sees the connection as idle.
     pub(super) fn begin_rest(&self, link: &Link) -> bool {
         link.state.store(self.now(), Ordering::SeqCst);
         !self.is_closing()
@@ -185,8 +184,7 @@ impl Registry {
         self.closing.load(Ordering::SeqCst)
     }
 
-    /// Closes what is at rest, waits for what is at work, and cuts what still is when `grace` is
-    /// over.
+    /// Closes idle connections, waits up to `grace` for busy ones, then closes the rest.
     pub(super) fn close(&self, grace: Duration) {
         self.closing.store(true, Ordering::SeqCst);
         let deadline = Instant::now() + grace;
@@ -220,8 +218,7 @@ impl Registry {
     }
 }
 
-/// Whom an address belongs to: an IPv4 address, or a /64 network, which is what one subscriber of
-/// IPv6 has.
+/// Returns the key for per-address limits: an IPv4 address, or an IPv6 /64 (one subscriber).
 fn origin(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),

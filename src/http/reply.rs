@@ -1,8 +1,8 @@
-//! Replies: the head printed by tiny_http, the framing and the body by us.
+//! Sends responses. `tiny_http` formats the head, and this file frames the body.
 //!
-//! tiny_http chooses chunking by its own rules, buffers what HTTP/1.0 asks for, and ends a chunked
-//! body cleanly even when its source failed. So it prints heads only, always with a length of 0,
-//! and that last line is replaced by the one that is true.
+//! `tiny_http` has its own chunking rules, buffers HTTP/1.0 bodies, and ends a chunked body cleanly
+//! even if its source failed. So it is given a length of 0, and that last header line is then
+//! replaced with the real framing.
 
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,10 +14,10 @@ use super::outlet::{Outlet, State};
 use super::stream::Stream;
 use super::types::{Content, Header, Reply};
 
-/// The product, in the `Server` header. Without a version: scanners look for those.
+/// Value of the `Server` header. It omits the version, which scanners look for.
 const SERVER: &str = "quorlite";
 
-/// Headers that are set here and by nobody else.
+/// Headers that handlers may not set.
 const RESERVED: [&str; 8] = [
     "connection",
     "content-length",
@@ -35,32 +35,32 @@ const PRINTED_END: &[u8] = b"Content-Length: 0\r\n\r\n";
 /// How a reply is to be sent.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
-    /// Whether the request was HEAD: the head of the reply is all.
+    /// Whether the request was HEAD, so that no body is sent.
     pub(super) is_head: bool,
     pub(super) is_http_1_0: bool,
-    /// Whether the connection shall go on; a body of unknown length for HTTP/1.0 overrules it.
+    /// Whether to keep the connection open. An HTTP/1.0 body of unknown length overrides this.
     pub(super) keeps_alive: bool,
 }
 
-/// Why a reply was not sent to its end. The connection must be reset then.
+/// Why a response was not fully sent. The caller must reset the connection.
 #[derive(Debug)]
 pub(super) enum SendError {
     /// The client went away, or did not accept bytes in time.
     Client,
-    /// The source failed, panicked or ended short.
+    /// The body's source failed, panicked or ended early.
     Source(io::Error),
 }
 
-/// How a client knows where a body ends.
+/// The framing of a response body.
 pub(super) enum Ending {
-    /// There is none and may be none: 204, 304.
+    /// The status forbids a body: 204 or 304.
     NoBody,
     Length(u64),
     Chunks,
     Close,
 }
 
-/// Sends `reply`; says whether the connection may go on. `scratch` is memory to print into.
+/// Sends `reply` and returns whether the connection can be kept alive. `scratch` buffers the head.
 pub(super) fn send(
     stream: &mut Stream,
     scratch: &mut Vec<u8>,
@@ -106,7 +106,7 @@ pub(super) fn send(
     Ok(keeps_alive)
 }
 
-/// A reply of one sentence.
+/// A plain-text response.
 pub(super) fn text(status: u16, sentence: &str) -> Reply {
     Reply {
         status,
@@ -115,7 +115,7 @@ pub(super) fn text(status: u16, sentence: &str) -> Reply {
     }
 }
 
-/// Prints a head over what `out` held; `None` when a header cannot be sent.
+/// Replaces `out` with a response head. Returns `None` if the status or a header is invalid.
 pub(super) fn print_head(
     out: &mut Vec<u8>,
     status: u16,
@@ -157,7 +157,7 @@ pub(super) fn print_head(
     Some(())
 }
 
-/// A header that cannot become two.
+/// Builds a header, rejecting characters that would allow header injection.
 fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
     let is_sound = !name.is_empty()
         && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':')
@@ -168,7 +168,7 @@ fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
     tiny_http::Header::from_bytes(name, value).ok()
 }
 
-/// A body on its way from its source to the client. The head leaves with the first bytes.
+/// Copies a body from its source to the client. The head is sent with the first bytes.
 struct Streaming<'s> {
     stream: &'s mut Stream,
     head: &'s mut Vec<u8>,
@@ -211,7 +211,7 @@ impl Streaming<'_> {
         Ok(())
     }
 
-    /// Reads from the source, whose panic is a failure like any other.
+    /// Reads from the source, treating a panic as an error.
     fn read(&mut self, buffer: &mut [u8]) -> Result<usize, SendError> {
         loop {
             let source = &mut self.source;
@@ -235,7 +235,7 @@ pub(super) fn write(stream: &mut Stream, parts: &[&[u8]]) -> Result<(), SendErro
     write_while(stream, parts, &|| true).map_err(|_| SendError::Client)
 }
 
-/// The same, given up with `Interrupted` when it is not wanted any more.
+/// Like `write`, but fails with `Interrupted` if `is_wanted` returns false while blocked.
 pub(super) fn write_while(
     stream: &mut Stream,
     parts: &[&[u8]],

@@ -1,8 +1,7 @@
-//! The socket of one connection: reads and writes that end, whatever the client does.
+//! Socket I/O with timeouts for one connection. TLS is delegated to `encrypted`.
 //!
-//! Everything a connection sends or receives passes here, and through `encrypted` where there is
-//! TLS. Nothing here knows HTTP. Waiting is by the socket's own timeouts where that saves a system call on each
-//! request (the first read of a head, every write), else by `poll`, and only when nothing is there.
+//! Writes and the first read of a head use socket timeouts, which saves a system call per request.
+//! Other reads call `poll`, and only when no data is available.
 
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::net::Shutdown;
@@ -31,7 +30,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// Sets the timeouts that stay. A new connection's silence is bounded by the head's time.
+    /// Sets the socket timeouts. A new connection may stay silent for `head_timeout`.
     pub(super) fn new(link: Arc<Link>, tally: Arc<Tally>, limits: &Limits) -> io::Result<Self> {
         link.socket.set_read_timeout(Some(limits.head_timeout))?;
         link.socket.set_write_timeout(Some(WRITE_LOOK_EVERY.min(limits.write_timeout)))?;
@@ -39,7 +38,7 @@ impl Stream {
         Ok(Self { link, tally, pace, rest: limits.head_timeout, encrypted: None })
     }
 
-    /// Shakes hands; false when that failed, and the connection is over.
+    /// Performs the TLS handshake. Returns false if it failed, which ends the connection.
     pub(super) fn encrypt(&mut self, doorkeeper: &Doorkeeper, limits: &Limits) -> bool {
         let Self { link, tally, .. } = self;
         let deadline = Instant::now() + limits.handshake_timeout;
@@ -62,7 +61,7 @@ impl Stream {
             }
             Err(Refusal::Broken(error)) => {
                 doorkeeper.note_refusal(link.peer, &tls::describe(&error));
-                // The alert that says why is lost if what is still on its way meets a reset.
+                // Linger, or data in flight could trigger a reset that discards our alert.
                 let is_told = error.kind() == ErrorKind::InvalidData;
                 self.close_gently(if is_told { limits.linger / 8 } else { Duration::ZERO });
             }
@@ -79,14 +78,13 @@ impl Stream {
         &self.tally
     }
 
-    /// How long `read_at_rest` waits from now on.
+    /// Sets the timeout of `read_at_rest`.
     pub(super) fn set_rest(&mut self, rest: Duration) -> io::Result<()> {
         self.rest = rest;
         self.link.socket.set_read_timeout(Some(rest))
     }
 
-    /// Reads what comes next, waiting as long as a connection may rest; 0 is the end. `TimedOut`
-    /// when it has rested too long.
+    /// Reads with the idle timeout. Returns 0 at EOF, and `TimedOut` on timeout.
     pub(super) fn read_at_rest(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.encrypted.is_some() {
             return self.read_until(buffer, Instant::now() + self.rest);
@@ -103,7 +101,7 @@ impl Stream {
         }
     }
 
-    /// Reads what is there; `WouldBlock` when nothing is; 0 is the end.
+    /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
     pub(super) fn read_at_once(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(encrypted) = &mut self.encrypted {
             return encrypted.read_at_once(&self.link, &self.tally, buffer);
@@ -112,7 +110,7 @@ impl Stream {
         Ok(self.counted(count))
     }
 
-    /// Reads what comes before `deadline`, else fails with `TimedOut`; 0 is the end.
+    /// Reads with a deadline. Returns 0 at EOF, and `TimedOut` on timeout.
     pub(super) fn read_until(&mut self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
         loop {
             match self.read_at_once(buffer) {
@@ -127,7 +125,7 @@ impl Stream {
         }
     }
 
-    /// Waits until there is something to read (or the end); false when time was up first.
+    /// Waits until the socket is readable or at EOF. Returns false on timeout.
     pub(super) fn wait(&self, time: Duration) -> io::Result<bool> {
         let mut polled = [PollFd::new(&self.link.socket, PollFlags::IN)];
         match rustix::event::poll(&mut polled, Some(&timespec(time))) {
@@ -137,14 +135,13 @@ impl Stream {
         }
     }
 
-    /// Says that a new reply begins, for which the client has its time anew.
+    /// Resets the slow-client timers for a new response.
     pub(super) fn begin_reply(&mut self) {
         self.pace.begin();
     }
 
-    /// Sends all of `parts`, in one write where the kernel takes it so. Fails with `TimedOut` when
-    /// the client is too slow, and with `Interrupted` when `is_wanted`, which is asked while
-    /// the client accepts nothing, says no.
+    /// Sends all of `parts`, in one write if possible. Fails with `TimedOut` if the client is too
+    /// slow, and with `Interrupted` if `is_wanted` returns false while the write is blocked.
     pub(super) fn write_all(
         &mut self,
         parts: &mut [IoSlice<'_>],
@@ -158,7 +155,7 @@ impl Stream {
         }
     }
 
-    /// Ends the connection: everything was said.
+    /// Closes the connection cleanly.
     pub(super) fn close(&mut self) {
         if let Some(mut encrypted) = self.encrypted.take() {
             encrypted.close(&self.link, &self.tally);
@@ -166,8 +163,8 @@ impl Stream {
         self.link.cut();
     }
 
-    /// Ends the connection so that the client can still read what was sent: closes our direction,
-    /// then drops what arrives for a while, encrypted or not.
+    /// Shuts down the write side, then discards input for up to `linger`, so that the client can
+    /// still read the response.
     pub(super) fn close_gently(&mut self, linger: Duration) {
         if let Some(mut encrypted) = self.encrypted.take() {
             encrypted.close(&self.link, &self.tally);
@@ -192,7 +189,7 @@ impl Stream {
     }
 }
 
-/// A time to wait as the system wants it. Longer than a day is a day: nothing waits that long.
+/// Converts a timeout, capped at one day. No caller waits that long.
 pub(super) fn timespec(time: Duration) -> Timespec {
     Timespec::try_from(time.min(Duration::from_secs(86_400))).expect("a day fits a timespec")
 }

@@ -1,7 +1,4 @@
-//! Requests and replies as the layers above see them.
-//!
-//! Nothing here reads or writes a socket: a request is made by `connection`, a reply is sent by
-//! `reply`.
+//! The request and response types that handlers use.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
@@ -14,27 +11,26 @@ use super::body::Body;
 use super::outlet::Outlet;
 use super::registry::Link;
 
-/// One request, its head parsed and checked; the body is still on the wire.
+/// A request with a validated head and an unread body.
 pub struct Request<'c> {
     /// The method; one that is not registered is `NonStandard`.
     pub method: Method,
-    /// What stands before `?`, not decoded; begins with `/`, or is `*` for `OPTIONS *`.
+    /// The path, not decoded. Starts with `/`, or is `*` for `OPTIONS *`.
     pub path: String,
-    /// What stands after `?`, not decoded; empty when there is none.
+    /// The query string, not decoded; empty if there is none.
     pub query: String,
-    /// Names as sent, values trimmed and without control characters. What is not UTF-8 in them has
-    /// become U+FFFD.
+    /// Names as sent, and trimmed values without control characters. Invalid UTF-8 becomes U+FFFD.
     pub headers: Vec<(String, String)>,
-    /// Who is at the other end.
+    /// The client's address.
     pub peer: SocketAddr,
-    /// The body; reading it fails, rather than ends, when the client stops short.
+    /// The body. Reading a truncated body fails instead of returning EOF.
     pub body: Body<'c>,
-    /// Tells whether the client is still there while its request is being worked on.
+    /// Detects a disconnect while the request is being handled.
     pub client: Client,
 }
 
 impl Request<'_> {
-    /// The first header of this name, compared without case.
+    /// Returns the first header with this name, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers_named(name).next()
     }
@@ -46,49 +42,47 @@ impl Request<'_> {
     }
 }
 
-/// A cheap, cloneable look at the connection from another place than the thread that reads it.
+/// A cheap handle for checking the connection from any thread.
 #[derive(Clone)]
 pub struct Client {
     pub(super) link: Arc<Link>,
 }
 
 impl Client {
-    /// Whether the peer has closed or reset the connection. Costs one `poll`.
+    /// Whether the peer has closed or reset the connection. Costs one `poll` and ignores unread
+    /// data.
     ///
-    /// Bytes that wait to be read, such as a next request, do not matter. A client that only shuts
-    /// down its sending side counts as gone: on the wire that is the same as closing, TCP has no
-    /// sign for the difference, and a client that left must be found while its query runs. No HTTP
-    /// library does it before it has its answer. Only work that asks here is affected: an answer
-    /// that is ready is sent to such a client too.
+    /// A half-close counts as gone, because TCP cannot distinguish it from a close, and queries
+    /// must stop when their client leaves. No HTTP library half-closes before it has the response.
+    /// A response that is already complete is still sent to such a client.
     pub fn is_gone(&self) -> bool {
         self.link.is_gone()
     }
 }
 
-/// What is sent back.
+/// An HTTP response.
 pub struct Reply {
     /// The status.
     pub status: u16,
-    /// Headers beside those that the listener itself sets (length, date, connection, server), which
-    /// are ignored here. Values are ASCII without control characters; a reply with any other is
-    /// sent as a 500.
+    /// Response headers. Those that the listener sets (length, date, connection, server) are
+    /// ignored. A value with non-ASCII or control characters turns the response into a 500.
     pub headers: Vec<Header>,
     /// The body; not sent for HEAD, 204 and 304.
     pub content: Content,
 }
 
-/// A header on answers to requests that may have been carried out or not, and what it says then.
+/// The header that marks a request's outcome as unknown.
 const OUTCOME: (&str, &str) = ("X-QUORLITE-OUTCOME", "unknown");
 
 impl Reply {
-    /// The same, saying that what the request asked for may have been done or not.
+    /// Adds the header saying that the request may or may not have been executed.
     #[must_use]
     pub fn of_unknown_outcome(mut self) -> Self {
         self.headers.push((OUTCOME.0, OUTCOME.1.into()));
         self
     }
 
-    /// Whether it says so.
+    /// Whether the response has the unknown-outcome header.
     pub fn is_of_unknown_outcome(&self) -> bool {
         self.headers.iter().any(|(name, value)| *name == OUTCOME.0 && value == OUTCOME.1)
     }
@@ -101,30 +95,27 @@ pub type Header = (&'static str, Cow<'static, str>);
 pub enum Content {
     /// None: `Content-Length: 0` (or nothing, for 204 and 304).
     Empty,
-    /// All of it at hand.
+    /// A body in memory.
     Bytes(Vec<u8>),
-    /// Made while it is sent. With a length it is sent as is, without one it is chunked (for
-    /// HTTP/1.0 it ends with the connection).
-    /// If the source fails or ends short, the connection is reset, without a clean ending.
+    /// A body read from a source. Without a length it is chunked, or for HTTP/1.0 ends with the
+    /// connection. If the source fails or ends early, the connection is reset.
     Stream {
         /// Exact length in bytes, if known.
         length: Option<u64>,
-        /// Where the bytes come from; dropped as soon as the client is gone.
+        /// The source, dropped as soon as the client is gone.
         source: Box<dyn Read + Send>,
     },
-    /// Made while it is sent, by work that gives its bytes when it has them.
+    /// A body that a producer writes as it is generated.
     Pushed(Push),
 }
 
-/// Work that makes a body, on the connection's own thread. It hands what it has made so far to the
-/// outlet and returns the rest. If it never used the outlet, the rest is all: it goes out with its
-/// length, as [`Content::Bytes`] would. Else the body is chunked (for HTTP/1.0 it ends with the
-/// connection), and if the work fails then, the connection is reset, without a clean ending.
+/// A body producer that runs on the connection's thread. It writes to the outlet and returns the
+/// final bytes. If it never writes, those bytes are sent like [`Content::Bytes`]. Otherwise the
+/// body is sent like a stream without a length, and an error resets the connection.
 pub type Push = Box<dyn FnOnce(&mut Outlet<'_>) -> io::Result<Vec<u8>> + Send>;
 
-/// What answers requests. Runs on the connection's own thread; a panic is answered with 500.
+/// Handles requests on the connection's thread. A panic produces a 500 response.
 pub trait Handler: Send + Sync + 'static {
-    /// Answers one request. What it leaves of the body is drained up to a limit, else the
-    /// connection closes.
+    /// Handles one request. A small unread body is drained; a large one closes the connection.
     fn answer(&self, request: &mut Request<'_>) -> Reply;
 }

@@ -1,6 +1,4 @@
-//! What a connection sends through: writes that wait for a slow client, but not for ever.
-//!
-//! Plain replies and encrypted ones leave by the same door, so both are held to the same pace.
+//! Socket writes with the timeouts for slow clients, used for both plain and TLS responses.
 
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::time::Instant;
@@ -9,17 +7,17 @@ use super::counters::{Count, Tally};
 use super::pace::Pace;
 use super::registry::Link;
 
-/// One connection's way out, for the length of a call.
+/// A short-lived writer for one connection.
 pub(super) struct Writing<'s> {
     pub(super) link: &'s Link,
     pub(super) tally: &'s Tally,
     pub(super) pace: &'s mut Pace,
-    /// Asked while the client does not accept all that is there.
+    /// Polled after each incomplete write. Returning false cancels the write.
     pub(super) is_wanted: &'s dyn Fn() -> bool,
 }
 
 impl Writing<'_> {
-    /// Sends all of `parts`, in one write where the kernel takes it so.
+    /// Sends all of `parts`, in one write if possible.
     pub(super) fn write_all_parts(&mut self, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
@@ -35,8 +33,8 @@ impl Write for Writing<'_> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
-    /// Sends at least a byte. Fails with `TimedOut` when the client is too slow, and with
-    /// `Interrupted` when what is sent is not wanted any more.
+    /// Sends at least one byte. Fails with `TimedOut` for a slow client, `Interrupted` if
+    /// cancelled.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let all: usize = parts.iter().map(|part| part.len()).sum();
         loop {

@@ -1,21 +1,21 @@
-//! Each counter, and what it counts.
+//! The list of counters.
 
 /// A counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stat {
-    /// Requests refused for want of a password or a permission.
+    /// Requests that failed authentication or authorization.
     AuthFailures,
-    /// Requests of users that were allowed.
+    /// Requests that passed authorization.
     AuthSuccesses,
-    /// Backups asked for.
+    /// Backups requested.
     Backups,
     /// Files sent to /boot.
     Boots,
-    /// Digests asked for.
+    /// Digests requested.
     Digests,
-    /// Requests that the leader has answered for this node.
+    /// Requests forwarded to the leader that got a response.
     Forwarded,
-    /// Requests that the leader should have answered for this node, and has not.
+    /// Requests forwarded to the leader that got no response.
     ForwardedFailed,
     /// Statements received by /db/execute.
     ExecuteStatements,
@@ -37,7 +37,7 @@ pub enum Stat {
     QueuedExecutions,
     /// Attempts to write a queued batch that failed.
     QueuedFailed,
-    /// Failed attempts because this node did not lead.
+    /// Attempts to write a queued batch that found no leader.
     QueuedNotLeader,
     /// Statements queued.
     QueuedStatementsIn,
@@ -49,7 +49,7 @@ pub enum Stat {
     QueuedUnknown,
     /// Queued requests that waited for their batch.
     QueuedWaits,
-    /// Queued requests that waited in vain.
+    /// Queued requests whose wait timed out.
     QueuedWaitTimeouts,
     /// Statements received by /db/request.
     RequestStatements,
@@ -81,25 +81,25 @@ pub enum Stat {
     NumSnapshotsFailed,
     /// Databases replaced by a load.
     NumRestores,
-    /// Starts that went on from the database on disk.
+    /// Startups that reused the database on disk.
     NumRestoresStartSkipped,
-    /// First databases restored.
+    /// Automatic restores completed.
     AutoRestores,
-    /// Attempts to do so that failed.
+    /// Automatic restore attempts that failed.
     AutoRestoresFailed,
-    /// Restores that were not wanted: there was data.
+    /// Automatic restores skipped because data existed.
     AutoRestoresSkipped,
-    /// VACUUMs by the timetable.
+    /// Scheduled VACUUM runs.
     AutoVacuums,
-    /// VACUUMs by the timetable that failed.
+    /// Scheduled VACUUM runs that failed.
     AutoVacuumsFailed,
-    /// PRAGMA optimize by the timetable.
+    /// Scheduled PRAGMA optimize runs.
     AutoOptimizes,
-    /// PRAGMA optimize by the timetable that failed.
+    /// Scheduled PRAGMA optimize runs that failed.
     AutoOptimizesFailed,
     /// Changes of leader seen.
     LeaderChanges,
-    /// Transactions asked of /db/execute.
+    /// Transactions run by /db/execute.
     DbExecuteTransactions,
     /// Statements that failed in writes.
     DbExecutionErrors,
@@ -109,9 +109,9 @@ pub enum Stat {
     DbQueries,
     /// Statements that failed in reads.
     DbQueryErrors,
-    /// Read transactions asked of /db/query.
+    /// Transactions run by /db/query.
     DbQueryTransactions,
-    /// Transactions asked of /db/request.
+    /// Transactions run by /db/request.
     DbRequestTransactions,
     /// Statements run by /db/request.
     DbRequests,
@@ -119,21 +119,21 @@ pub enum Stat {
     DbCheckpoints,
     /// WAL checkpoints that failed.
     DbCheckpointErrors,
-    /// WAL checkpoints that a reader made partial.
+    /// WAL checkpoints left incomplete because of a reader.
     DbCheckpointPartial,
-    /// Batches handed on.
+    /// Batches flushed.
     QueueFlushes,
-    /// Batches handed on because time was up.
+    /// Batches flushed on timeout.
     QueueTimeouts,
     /// Requests put into the queue.
     QueueObjectsIn,
-    /// Requests handed on in batches.
+    /// Requests flushed in batches.
     QueueObjectsOut,
-    /// Copies fetched for a restore.
+    /// Backups downloaded for a restore.
     DownloadsOk,
-    /// Copies that could not be fetched.
+    /// Backup downloads for a restore that failed.
     DownloadsFailed,
-    /// Bytes of copies fetched, as they were stored.
+    /// Stored size of downloaded backups, in bytes.
     DownloadBytes,
     /// Automatic backups taken.
     UploadsOk,
@@ -143,7 +143,7 @@ pub enum Stat {
     UploadsSkipped,
     /// Automatic backups not taken: nothing has changed since the newest at the target.
     UploadsSkippedId,
-    /// Times the target did not tell what it holds.
+    /// Failed attempts to query the backup target's contents.
     UploadSumsFailed,
     /// Bytes of all automatic backups taken.
     UploadBytes,
@@ -153,29 +153,29 @@ pub enum Stat {
     LogBytes,
     /// Times the Raft log was synced.
     LogSyncs,
-    /// Appends of a leader that were not taken for want of room.
+    /// Appends from the leader rejected for lack of disk space.
     LogRefusedForRoom,
-    /// Writes refused for want of room.
+    /// Writes rejected for lack of disk space.
     NoRoom,
     /// Bytes written to the Raft log, in whole blocks: it is synced after each batch.
     WrittenLog,
     /// Bytes written to SQLite's WAL.
     WrittenWal,
-    /// Bytes written to the database file, which is what checkpoints do.
+    /// Bytes written to the database file by checkpoints.
     WrittenCheckpoint,
-    /// Bytes written of databases and scripts that are loaded, and of other nodes' databases.
+    /// Bytes written for loads and for databases received from other nodes.
     WrittenBodies,
     /// Bytes written to make backups.
     WrittenBackups,
     /// Bytes written to temporary files by statements that write.
     WrittenTemporary,
-    /// Bytes written to the small files that say what the others stand for, in whole blocks.
+    /// Bytes written to small metadata files, in whole blocks.
     WrittenOther,
     /// Small messages sent to other nodes.
     TransportMessagesSent,
     /// Appends sent to other nodes.
     TransportAppendsSent,
-    /// Snapshots sent to other nodes, complete.
+    /// Snapshots fully sent to other nodes.
     TransportSnapshotsSent,
     /// Bytes sent to other nodes.
     TransportBytesSent,
@@ -183,12 +183,12 @@ pub enum Stat {
     TransportFailures,
     /// Messages dropped because another node was too slow.
     TransportDropped,
-    /// Requests of other nodes that were taken in.
+    /// Requests accepted from other nodes.
     TransportReceived,
-    /// Requests to the address for nodes that were refused.
+    /// Requests rejected on the Raft address.
     TransportRefused,
-    /// Detached bodies received, complete.
+    /// Detached bodies fully received.
     TransportBodiesReceived,
-    /// Snapshots received, complete.
+    /// Snapshots fully received.
     TransportSnapshotsReceived,
 }

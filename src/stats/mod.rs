@@ -1,8 +1,7 @@
-//! Counters of what happened since the start, by name.
+//! Process-wide event counters for `/debug/vars` and `/metrics`.
 //!
-//! `/debug/vars` and `/metrics` are read from the one table in `table`. Keys are those of rqlite's
-//! expvar maps where they mean the same; `http.all_*` and the group `log` are ours. Counting is
-//! one relaxed addition: nothing may take a lock here, and nothing may decide by a counter.
+//! Keys match rqlite's expvar names where the meaning is the same; `http.all_*` and `log` are ours.
+//! Counting is one relaxed atomic addition. It must stay lock-free, and no logic may depend on it.
 
 mod counters;
 mod table;
@@ -12,26 +11,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub use counters::Stat;
 pub use table::{Row, TABLE};
 
-/// The map of bytes written to the disk, by what for.
+/// The counter group for bytes written to disk, by purpose.
 pub const WRITTEN: &str = "written";
 
-/// What a disk writes at least, however little is changed.
+/// The smallest unit that a disk writes.
 const BLOCK_BYTES: u64 = 4096;
 
 static COUNTERS: [AtomicU64; TABLE.len()] = [const { AtomicU64::new(0) }; TABLE.len()];
 
-/// Counts `n` more.
+/// Adds `n` to a counter.
 pub fn add(stat: Stat, n: u64) {
     COUNTERS[stat as usize].fetch_add(n, Ordering::Relaxed);
 }
 
-/// Counts a write of these bytes of a file that is synced afterwards, in whole blocks.
+/// Counts a synced write to the file range `from..to`, rounded out to whole blocks.
 pub fn add_blocks(stat: Stat, from: u64, to: u64) {
     let blocks = to.div_ceil(BLOCK_BYTES).saturating_sub(from / BLOCK_BYTES);
     add(stat, blocks * BLOCK_BYTES);
 }
 
-/// All counters and their values now.
+/// Returns all counters with their current values.
 pub fn snapshot() -> impl Iterator<Item = (&'static Row, u64)> {
     TABLE.iter().map(|row| (row, COUNTERS[row.stat as usize].load(Ordering::Relaxed)))
 }

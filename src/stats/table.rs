@@ -1,17 +1,17 @@
-//! How each counter is shown.
+//! The names and help texts of the counters.
 
 use super::{Stat, WRITTEN};
 
-/// How a counter is shown.
+/// A counter's name and description.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
-    /// Which one.
+    /// The counter.
     pub stat: Stat,
-    /// The map it is in.
+    /// The expvar map that contains it.
     pub group: &'static str,
-    /// Its name there.
+    /// Its key within the group.
     pub key: &'static str,
-    /// What it counts, as a sentence.
+    /// The metric's help text.
     pub help: &'static str,
 }
 
@@ -19,29 +19,29 @@ const fn row(stat: Stat, group: &'static str, key: &'static str, help: &'static 
     Row { stat, group, key, help }
 }
 
-/// All counters, in the order of [`Stat`], each group in one run.
+/// All counters, in the order of [`Stat`]. Each group is contiguous.
 pub const TABLE: [Row; 94] = [
     row(
         Stat::AuthFailures,
         "http",
         "auth_fail",
-        "Requests refused for want of a password or a permission.",
+        "Requests that failed authentication or authorization.",
     ),
-    row(Stat::AuthSuccesses, "http", "auth_ok", "Requests of users that were allowed."),
-    row(Stat::Backups, "http", "backups", "Backups asked for."),
+    row(Stat::AuthSuccesses, "http", "auth_ok", "Requests that passed authorization."),
+    row(Stat::Backups, "http", "backups", "Backups requested."),
     row(Stat::Boots, "http", "boot", "Files sent to /boot."),
-    row(Stat::Digests, "http", "digests", "Digests asked for."),
+    row(Stat::Digests, "http", "digests", "Digests requested."),
     row(
         Stat::Forwarded,
         "http",
         "forwarded",
-        "Requests that the leader has answered for this node.",
+        "Requests forwarded to the leader that got a response.",
     ),
     row(
         Stat::ForwardedFailed,
         "http",
         "forwarded_failed",
-        "Requests that the leader should have answered for this node, and has not.",
+        "Requests forwarded to the leader that got no response.",
     ),
     row(Stat::ExecuteStatements, "http", "execute_stmts_rx", "Statements received by /db/execute."),
     row(Stat::Executions, "http", "executions", "Requests to /db/execute that were not queued."),
@@ -67,7 +67,7 @@ pub const TABLE: [Row; 94] = [
         Stat::QueuedNotLeader,
         "http",
         "queued_executions_not_leader",
-        "Failed attempts because this node did not lead.",
+        "Attempts to write a queued batch that found no leader.",
     ),
     row(Stat::QueuedStatementsIn, "http", "queued_executions_num_stmts_rx", "Statements queued."),
     row(
@@ -93,7 +93,7 @@ pub const TABLE: [Row; 94] = [
         Stat::QueuedWaitTimeouts,
         "http",
         "queued_executions_wait_timeout",
-        "Queued requests that waited in vain.",
+        "Queued requests whose wait timed out.",
     ),
     row(Stat::RequestStatements, "http", "request_stmts_rx", "Statements received by /db/request."),
     row(Stat::Requests, "http", "requests", "Requests to /db/request."),
@@ -119,62 +119,52 @@ pub const TABLE: [Row; 94] = [
         Stat::NumRestoresStartSkipped,
         "store",
         "num_restores_start_skipped",
-        "Starts that went on from the database on disk.",
+        "Startups that reused the database on disk.",
     ),
-    row(Stat::AutoRestores, "store", "num_auto_restores", "First databases restored."),
+    row(Stat::AutoRestores, "store", "num_auto_restores", "Automatic restores completed."),
     row(
         Stat::AutoRestoresFailed,
         "store",
         "num_auto_restores_failed",
-        "Attempts to restore a first database that failed.",
+        "Automatic restore attempts that failed.",
     ),
     row(
         Stat::AutoRestoresSkipped,
         "store",
         "num_auto_restores_skipped",
-        "Restores that were skipped because there was data.",
+        "Automatic restores skipped because data existed.",
     ),
-    row(Stat::AutoVacuums, "store", "num_auto_vacuums", "VACUUMs by the timetable."),
+    row(Stat::AutoVacuums, "store", "num_auto_vacuums", "Scheduled VACUUM runs."),
     row(
         Stat::AutoVacuumsFailed,
         "store",
         "num_auto_vacuums_failed",
-        "VACUUMs by the timetable that failed.",
+        "Scheduled VACUUM runs that failed.",
     ),
-    row(
-        Stat::AutoOptimizes,
-        "store",
-        "num_auto_optimizes",
-        "Runs of PRAGMA optimize by the timetable.",
-    ),
+    row(Stat::AutoOptimizes, "store", "num_auto_optimizes", "Scheduled PRAGMA optimize runs."),
     row(
         Stat::AutoOptimizesFailed,
         "store",
         "num_auto_optimizes_failed",
-        "Runs of PRAGMA optimize by the timetable that failed.",
+        "Scheduled PRAGMA optimize runs that failed.",
     ),
     row(Stat::LeaderChanges, "store", "leader_changes_observed", "Changes of leader seen."),
     row(
         Stat::DbExecuteTransactions,
         "db",
         "execute_transactions",
-        "Transactions asked of /db/execute.",
+        "Transactions run by /db/execute.",
     ),
     row(Stat::DbExecutionErrors, "db", "execution_errors", "Statements that failed in writes."),
     row(Stat::DbExecutions, "db", "executions", "Statements run by /db/execute and the queue."),
     row(Stat::DbQueries, "db", "queries", "Statements run by /db/query."),
     row(Stat::DbQueryErrors, "db", "query_errors", "Statements that failed in reads."),
-    row(
-        Stat::DbQueryTransactions,
-        "db",
-        "query_transactions",
-        "Read transactions asked of /db/query.",
-    ),
+    row(Stat::DbQueryTransactions, "db", "query_transactions", "Transactions run by /db/query."),
     row(
         Stat::DbRequestTransactions,
         "db",
         "request_transactions",
-        "Transactions asked of /db/request.",
+        "Transactions run by /db/request.",
     ),
     row(Stat::DbRequests, "db", "requests", "Statements run by /db/request."),
     row(Stat::DbCheckpoints, "db", "checkpoints", "WAL checkpoints run."),
@@ -183,24 +173,24 @@ pub const TABLE: [Row; 94] = [
         Stat::DbCheckpointPartial,
         "db",
         "checkpoint_partial",
-        "WAL checkpoints that a reader made partial.",
+        "WAL checkpoints left incomplete because of a reader.",
     ),
-    row(Stat::QueueFlushes, "queue", "num_flush", "Batches handed on."),
-    row(Stat::QueueTimeouts, "queue", "num_timeout", "Batches handed on because time was up."),
+    row(Stat::QueueFlushes, "queue", "num_flush", "Batches flushed."),
+    row(Stat::QueueTimeouts, "queue", "num_timeout", "Batches flushed on timeout."),
     row(Stat::QueueObjectsIn, "queue", "objects_rx", "Requests put into the queue."),
-    row(Stat::QueueObjectsOut, "queue", "objects_tx", "Requests handed on in batches."),
-    row(Stat::DownloadsOk, "downloader", "num_downloads_ok", "Copies fetched for a restore."),
+    row(Stat::QueueObjectsOut, "queue", "objects_tx", "Requests flushed in batches."),
+    row(Stat::DownloadsOk, "downloader", "num_downloads_ok", "Backups downloaded for a restore."),
     row(
         Stat::DownloadsFailed,
         "downloader",
         "num_downloads_fail",
-        "Copies that could not be fetched for a restore.",
+        "Backup downloads for a restore that failed.",
     ),
     row(
         Stat::DownloadBytes,
         "downloader",
         "download_bytes",
-        "Bytes of copies fetched, as they were stored.",
+        "Stored size of downloaded backups, in bytes.",
     ),
     row(Stat::UploadsOk, "uploader", "num_uploads_ok", "Automatic backups taken."),
     row(Stat::UploadsFailed, "uploader", "num_uploads_fail", "Automatic backups that failed."),
@@ -220,7 +210,7 @@ pub const TABLE: [Row; 94] = [
         Stat::UploadSumsFailed,
         "uploader",
         "num_sum_get_fail",
-        "Times the target did not tell what it holds.",
+        "Failed attempts to query the backup target's contents.",
     ),
     row(
         Stat::UploadBytes,
@@ -235,22 +225,22 @@ pub const TABLE: [Row; 94] = [
         Stat::LogRefusedForRoom,
         "log",
         "refused_for_room",
-        "Appends of a leader that were not taken for want of room on the disk.",
+        "Appends from the leader rejected for lack of disk space.",
     ),
-    row(Stat::NoRoom, "log", "no_room", "Writes refused for want of room on the disk."),
+    row(Stat::NoRoom, "log", "no_room", "Writes rejected for lack of disk space."),
     row(Stat::WrittenLog, WRITTEN, "log", "Bytes written to the Raft log, in whole blocks."),
     row(Stat::WrittenWal, WRITTEN, "wal", "Bytes written to SQLite's WAL."),
     row(
         Stat::WrittenCheckpoint,
         WRITTEN,
         "checkpoint",
-        "Bytes written to the database file, which is what checkpoints do.",
+        "Bytes written to the database file by checkpoints.",
     ),
     row(
         Stat::WrittenBodies,
         WRITTEN,
         "bodies",
-        "Bytes written of what is loaded, and of other nodes' databases.",
+        "Bytes written for loads and for databases received from other nodes.",
     ),
     row(Stat::WrittenBackups, WRITTEN, "backups", "Bytes written to make backups."),
     row(
@@ -263,7 +253,7 @@ pub const TABLE: [Row; 94] = [
         Stat::WrittenOther,
         WRITTEN,
         "other",
-        "Bytes written to the small files beside these, in whole blocks.",
+        "Bytes written to small metadata files, in whole blocks.",
     ),
     row(
         Stat::TransportMessagesSent,
@@ -276,7 +266,7 @@ pub const TABLE: [Row; 94] = [
         Stat::TransportSnapshotsSent,
         "transport",
         "snapshots_sent",
-        "Snapshots sent to other nodes, complete.",
+        "Snapshots fully sent to other nodes.",
     ),
     row(Stat::TransportBytesSent, "transport", "bytes_sent", "Bytes sent to other nodes."),
     row(
@@ -291,28 +281,18 @@ pub const TABLE: [Row; 94] = [
         "dropped",
         "Messages dropped because another node was too slow.",
     ),
-    row(
-        Stat::TransportReceived,
-        "transport",
-        "received",
-        "Requests of other nodes that were taken in.",
-    ),
-    row(
-        Stat::TransportRefused,
-        "transport",
-        "refused",
-        "Requests to the address for nodes that were refused.",
-    ),
+    row(Stat::TransportReceived, "transport", "received", "Requests accepted from other nodes."),
+    row(Stat::TransportRefused, "transport", "refused", "Requests rejected on the Raft address."),
     row(
         Stat::TransportBodiesReceived,
         "transport",
         "bodies_received",
-        "Detached bodies received, complete.",
+        "Detached bodies fully received.",
     ),
     row(
         Stat::TransportSnapshotsReceived,
         "transport",
         "snapshots_received",
-        "Snapshots received, complete.",
+        "Snapshots fully received.",
     ),
 ];

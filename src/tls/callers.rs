@@ -1,4 +1,4 @@
-//! Whether the certificate of a caller is good: its authority, its time, its common name.
+//! Verifies client certificates: issuer, validity period and common name.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
 use super::flaws;
 
-/// The id of a name's part that holds the common name (X.520).
+/// The OID of the common name attribute (X.520).
 const COMMON_NAME: &str = "2.5.4.3";
 
-/// How callers are checked.
+/// The client certificate verifier.
 #[derive(Debug)]
 pub(super) struct Callers {
     checks: Arc<dyn ClientCertVerifier>,
-    /// Certificates that are trusted by name, and not only as authorities.
+    /// The CA file's certificates, which are also accepted as client certificates.
     named: Vec<CertificateDer<'static>>,
     common_name: Option<String>,
 }
@@ -45,7 +45,7 @@ impl ClientCertVerifier for Callers {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = match self.checks.verify_client_cert(certificate, chain, now) {
-            // An authority is nobody's certificate, but this very one was named.
+            // webpki rejects a CA certificate as a leaf. Accept it if it is in the CA file.
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if self.named.contains(certificate) =>
             {
@@ -84,8 +84,7 @@ impl ClientCertVerifier for Callers {
     }
 }
 
-/// The common name of a certificate's owner; the last one where there are several, as Go takes it.
-/// Only text whose bytes are UTF-8 counts.
+/// Returns the subject's common name if it is valid UTF-8. As in Go, the last of several wins.
 fn common_name(certificate: &[u8]) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let subject = certificate.tbs_certificate().subject();

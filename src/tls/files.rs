@@ -1,4 +1,4 @@
-//! Certificates and keys in PEM files, read and checked against each other.
+//! Loads certificates and keys from PEM files and checks that they match.
 
 use std::fmt;
 use std::fs;
@@ -14,17 +14,17 @@ use rustls::sign::CertifiedKey;
 
 use super::flaws;
 
-/// A file that cannot be read, or is of no use: what could not be done, and why.
+/// The error for an unreadable or invalid certificate or key file.
 #[derive(Debug)]
 pub struct Unusable {
-    /// What could not be done, with the file's name.
+    /// The failed operation, with the file name.
     pub what: String,
-    /// Why.
+    /// The cause.
     pub why: io::Error,
 }
 
 impl Unusable {
-    /// A file that is there and of no use.
+    /// Creates the error for a file with invalid content.
     pub(super) fn new(path: &Path, why: &str) -> Self {
         Self { what: format!("cannot use {}", path.display()), why: io::Error::other(why) }
     }
@@ -42,18 +42,17 @@ impl fmt::Display for Unusable {
 
 impl std::error::Error for Unusable {}
 
-/// What changes when a file does: its place, its length, and two times in seconds and nanoseconds.
+/// Detects file changes by mtime, ctime, size, inode and device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp([i64; 4], [u64; 3]);
 
-/// The stamp of a file; `None` when it is not there.
 pub(super) fn stamp(path: &Path) -> Option<Stamp> {
     let found = path.metadata().ok()?;
     let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
     Some(Stamp(times, [found.len(), found.ino(), found.dev()]))
 }
 
-/// These as authorities.
+/// Builds a root store from `named`. `path` is used only in errors.
 pub(super) fn roots(
     named: &[CertificateDer<'static>],
     path: Option<&Path>,
@@ -66,15 +65,15 @@ pub(super) fn roots(
     Ok(roots)
 }
 
-/// The text of a file in PEM, which is ASCII: what else is in it was added by an editor, or by
-/// PowerShell, which saves UTF-16.
+/// Reads a PEM file and drops non-ASCII and NUL bytes. This handles byte order marks, and the
+/// UTF-16 that PowerShell writes.
 fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
     let mut text = fs::read(path).map_err(|error| Unusable::unread(path, error))?;
     text.retain(|byte| byte.is_ascii() && *byte != 0);
     Ok(text)
 }
 
-/// All certificates of a file, at least one.
+/// Loads all certificates in a file. Fails if there are none.
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Unusable> {
     let text = read(path)?;
     match CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>() {
@@ -84,7 +83,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// A certificate with those that lead to its authority, and its key.
+/// Loads a certificate chain and its private key.
 pub(super) fn identity(
     certificate: &Path,
     key: &Path,

@@ -1,6 +1,6 @@
-//! Certificates that `openssl` makes and that are no use here: the cause, and the option that mends it.
+//! Explains unsupported certificates that `openssl` can produce, and how to fix them.
 //!
-//! What rustls says of them names neither: it knows X.509 version 3 only, and ring no curve P-521.
+//! rustls requires X.509 version 3 and ring lacks the curve P-521, but their errors do not say so.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use x509_cert::Certificate;
 use x509_cert::certificate::Version;
 use x509_cert::der::Decode as _;
 
-/// The id of the curve P-521 (RFC 5480).
+/// The OID of the curve P-521 (RFC 5480).
 const P521: &str = "1.3.132.0.35";
 
 const OF_VERSION_1: &str = "it is of X.509 version 1, which names no hosts: make it with \"openssl \
      x509 -req -extfile FILE\", where FILE has the line subjectAltName=DNS:NAME";
 
-const KEY_OF_P521: &str = "its key is of the curve P-521, which is not known here: make the key with \
-     \"openssl ecparam -genkey -name prime256v1\"";
+const KEY_OF_P521: &str = "its key uses the curve P-521, which is not supported: make the key with \
+    \"openssl ecparam -genkey -name prime256v1\"";
 
-const SIGNED_UNKNOWN: &str = "its authority signs with a key that is not known here, such as one of \
-     the curve P-521: make that key with \"openssl ecparam -genkey -name prime256v1\"";
+const SIGNED_UNKNOWN: &str = "its CA signs with an unsupported key, such as one on the curve \
+    P-521: make that key with \"openssl ecparam -genkey -name prime256v1\"";
 
-/// A cause in words, as an error.
+/// An error that is just a message.
 #[derive(Debug)]
 struct Words(&'static str);
 
@@ -34,7 +34,7 @@ impl fmt::Display for Words {
 
 impl std::error::Error for Words {}
 
-/// Why a certificate is no use whoever trusts it.
+/// Returns the reason if a certificate is unsupported, regardless of trust.
 pub(super) fn of(certificate: &[u8]) -> Option<&'static str> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let certificate = certificate.tbs_certificate();
@@ -47,7 +47,7 @@ pub(super) fn of(certificate: &[u8]) -> Option<&'static str> {
     curve.is_ok_and(|curve| curve.to_string() == P521).then_some(KEY_OF_P521)
 }
 
-/// The error of a check, with the cause in words where it is one of these.
+/// Replaces a verification error with a clearer one if the cause is known.
 pub(super) fn explain(certificate: &[u8], error: Error) -> Error {
     let Error::InvalidCertificate(why) = &error else { return error };
     let words = match why {
@@ -72,7 +72,7 @@ mod tests {
 
     use crate::tls::files::identity;
 
-    /// What `openssl x509 -req` makes by itself, and its key.
+    /// A version 1 certificate from plain `openssl x509 -req`, and its key.
     const PLAIN: [&str; 2] = [
         "\
 -----BEGIN CERTIFICATE-----\n\
@@ -94,7 +94,7 @@ dGK6mFmzRxeAcuSvAaCuFDFjePyswOs3Yg==\n\
 ",
     ];
 
-    /// One with a key of P-521.
+    /// A P-521 certificate and its key.
     const LARGE: [&str; 2] = [
         "\
 -----BEGIN CERTIFICATE-----\n\

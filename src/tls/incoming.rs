@@ -1,7 +1,7 @@
-//! Connections that are made to this program: its own certificate, and who may come in.
+//! Server-side TLS: the listener's certificate and client verification.
 //!
-//! The files are read again when they change, and on request. HTTP/1.1 is all that is offered: a
-//! client that insists on another protocol is refused in the handshake.
+//! Files are reloaded when they change and on request. A client whose ALPN list lacks HTTP/1.x
+//! fails the handshake.
 
 use std::fmt;
 use std::io;
@@ -21,30 +21,30 @@ use super::files::{self, Unusable};
 use super::session::Session;
 use super::watched::Watched;
 
-/// What a client may choose from.
+/// The ALPN protocols offered.
 const PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"http/1.0"];
 
-/// Between two warnings of callers that did not get in; those in between are seen when debugging.
+/// Minimum time between warnings about failed handshakes. The others are logged at DEBUG.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
-/// What a listener shows of itself, and what it wants to see.
+/// A listener's TLS settings.
 #[derive(Clone, Debug)]
 pub struct Demands {
-    /// Its certificate, followed by those that lead to its authority, in PEM.
+    /// PEM file with the certificate, followed by its intermediates.
     pub certificate: PathBuf,
     /// The certificate's key, in PEM.
     pub key: PathBuf,
-    /// Certificates of the authorities of callers; `None`: those of the system.
+    /// CA file for client certificates; `None` uses the system's CAs.
     pub authorities: Option<PathBuf>,
-    /// Whether callers need a certificate.
+    /// Whether clients must present a certificate.
     pub verifies_callers: bool,
-    /// The common name that it must have.
+    /// The common name required in client certificates.
     pub common_name: Option<String>,
-    /// Whether a failed handshake is worth a warning: where only a few known ones call.
+    /// Whether to warn about failed handshakes. Suits a listener with a few known clients.
     pub warns: bool,
 }
 
-/// Begins encrypted connections.
+/// A TLS acceptor: creates sessions for incoming connections.
 pub struct Doorkeeper {
     demands: Demands,
     config: Watched<ServerConfig>,
@@ -58,9 +58,7 @@ impl fmt::Debug for Doorkeeper {
 }
 
 impl Doorkeeper {
-    /// # Errors
-    /// [`Unusable`]: a file that cannot be read or holds something else, a key that is not the
-    /// certificate's.
+    /// Loads the files. Fails if one is unreadable or invalid, or the key does not match.
     pub fn new(demands: Demands) -> Result<Self, Unusable> {
         warn_of_mode(&demands.key);
         let mut paths = vec![demands.certificate.clone(), demands.key.clone()];
@@ -69,22 +67,19 @@ impl Doorkeeper {
         Ok(Self { demands, config, complained: Mutex::default() })
     }
 
-    /// A connection that has just come in.
-    ///
-    /// # Errors
-    /// None that is known.
+    /// Creates the session for a new connection.
     pub fn welcome(&self) -> io::Result<Session> {
         let config = self.config.get(|| config(&self.demands));
         let connection = ServerConnection::new(config).map_err(io::Error::other)?;
         Ok(Session::new(connection.into()))
     }
 
-    /// Reads the files again, changed or not.
+    /// Reloads the files even if they appear unchanged.
     pub fn look_again(&self) {
         self.config.renew(|| config(&self.demands));
     }
 
-    /// Tells, not too often, of one who did not get in.
+    /// Logs a failed handshake. Warnings are rate-limited.
     pub fn note_refusal(&self, caller: SocketAddr, why: &str) {
         let text = format!("{caller} was not let in by TLS: {why}");
         let mut complained = self.complained.lock().unwrap_or_else(PoisonError::into_inner);
@@ -101,7 +96,7 @@ impl Doorkeeper {
 fn config(demands: &Demands) -> Result<ServerConfig, Unusable> {
     let provider = Arc::new(ring::default_provider());
     let identity = files::identity(&demands.certificate, &demands.key, &provider)?;
-    // A file that is named is read, so that it is of use on the day it is needed.
+    // Load the CA file even if it is unused, so that errors in it show up early.
     let named = demands.authorities.as_deref().map(files::certificates).transpose()?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
@@ -133,7 +128,6 @@ fn verifier(
     })
 }
 
-/// The authorities that this system trusts.
 fn system_roots() -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
@@ -149,7 +143,7 @@ fn system_roots() -> Result<RootCertStore, Unusable> {
     Ok(roots)
 }
 
-/// A key that everybody on this machine can read is no secret.
+/// Warns if the key file is world-readable.
 fn warn_of_mode(key: &Path) {
     if key.metadata().is_ok_and(|found| found.mode() & 0o004 != 0) {
         log::warn!("everybody on this machine may read {}: chmod o-r it", key.display());

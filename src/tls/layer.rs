@@ -1,8 +1,8 @@
-//! The layer of a ureq agent that encrypts.
+//! A TLS connector for ureq.
 //!
-//! ureq's own layer is not used: it panics on a key that does not belong to its certificate, it
-//! refuses the certificate that a server signed by itself even where it is named, and it would
-//! come with every other use of ureq.
+//! ureq's own connector panics if a key does not match its certificate, and rejects a self-signed
+//! server certificate even if it is in the CA file. Enabling it would also affect every other use
+//! of ureq.
 
 use std::fmt;
 use std::io::{Read as _, Write as _};
@@ -19,24 +19,23 @@ use super::files::Unusable;
 use super::outgoing::{Caller, Trust};
 use super::session;
 
-/// The layer of a ureq agent that encrypts connections to https.
+/// A ureq connector that adds TLS for https URLs.
 pub struct Layer {
     caller: Arc<Caller>,
-    /// Who is called, where the URL has numbers only.
+    /// The host name to verify, for URLs that hold only an IP address.
     host: Option<String>,
 }
 
 impl Layer {
-    /// # Errors
-    /// [`Unusable`] for a file that holds no certificate or no key, or not the one that
-    /// belongs to the other.
+    /// Loads the files in `trust`. Fails if one is unreadable or invalid, or the key does not
+    /// match.
     pub fn new(trust: &Trust) -> Result<Layer, Unusable> {
         let caller = Arc::new(Caller::new(trust.clone())?);
         Ok(Layer { caller, host: None })
     }
 
-    /// For one host, whatever the URL calls it. A handshake that fails is told in words, by an
-    /// error that [`super::is_not_begun`] knows.
+    /// Creates a connector that verifies `host` instead of the URL's host. Its handshake errors are
+    /// recognized by [`super::is_not_begun`].
     pub fn to(caller: Arc<Caller>, host: &str) -> Layer {
         Layer { caller, host: Some(host.to_owned()) }
     }

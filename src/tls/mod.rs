@@ -1,12 +1,12 @@
-//! TLS by rustls: 1.2 and up, with the suites of ring.
+//! TLS 1.2 and later, using rustls with ring's cipher suites.
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `files`, `watched` | certificates and keys in PEM files, read again when they change |
-//! | `flaws` | certificates that are no use here, and what mends them |
-//! | `incoming`, `callers` | connections to this program, and whom it lets in |
-//! | `outgoing`, `layer` | connections that this program makes, also as a layer of ureq |
-//! | `session` | one encrypted connection, without its socket |
+//! | `files`, `watched` | loads PEM files and reloads them on change |
+//! | `flaws` | explains unsupported certificates |
+//! | `incoming`, `callers` | the server side and client verification |
+//! | `outgoing`, `layer` | the client side and its ureq connector |
+//! | `session` | one TLS session, independent of its socket |
 
 mod callers;
 mod files;

@@ -1,7 +1,7 @@
-//! Connections that this program makes: how servers are checked.
+//! Client-side TLS and server verification.
 //!
-//! Nothing is read or built before it is needed where no file is named: a connection by http costs
-//! nothing here. Files that are named are read at once, and again when they change.
+//! Configured files are loaded at once and reloaded when they change. Without any, the
+//! configuration is built on first use, so plain HTTP costs nothing.
 
 use std::fmt;
 use std::io;
@@ -23,23 +23,23 @@ use super::flaws;
 use super::session::Session;
 use super::watched::Watched;
 
-/// How servers are checked, and what this program shows of itself.
+/// TLS settings for outgoing connections.
 #[derive(Clone, Debug, Default)]
 pub struct Trust {
-    /// Whether any server will do.
+    /// Whether to skip verifying the server's certificate.
     pub trusts_any: bool,
-    /// Certificates of authorities, or of servers, in PEM; `None`: what the system trusts.
+    /// PEM file with trusted CA or server certificates; `None` uses the system's CAs.
     pub authorities: Option<PathBuf>,
-    /// Certificate and key of this program, in PEM.
+    /// PEM files with the client certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// The name that certificates must have, instead of the host's that is called.
+    /// The name required in server certificates, instead of the host name.
     pub server_name: Option<String>,
 }
 
-/// Begins encrypted connections to others.
+/// Creates TLS sessions for outgoing connections.
 pub struct Caller {
     trust: Trust,
-    /// Built ahead where files are named, else when it is first needed.
+    /// Built at once if files are configured, otherwise on first use.
     config: OnceLock<Watched<ClientConfig>>,
 }
 
@@ -50,9 +50,8 @@ impl fmt::Debug for Caller {
 }
 
 impl Caller {
-    /// # Errors
-    /// [`Unusable`] for a file that holds no certificate or no key, or not the one that
-    /// belongs to the other.
+    /// Loads the files in `trust`. Fails if one is unreadable or invalid, or the key does not
+    /// match.
     pub fn new(trust: Trust) -> Result<Self, Unusable> {
         let caller = Self { trust, config: OnceLock::new() };
         if caller.trust.authorities.is_some() || caller.trust.identity.is_some() {
@@ -61,15 +60,13 @@ impl Caller {
         Ok(caller)
     }
 
-    /// A connection to this host, by name or number, which has said nothing yet.
-    ///
-    /// # Errors
-    /// The name cannot stand in a certificate, or the system's certificates cannot be read.
+    /// Creates a session for a host name or IP address. Fails if the name is invalid or the
+    /// system's CAs cannot be loaded.
     pub fn session(&self, host: &str) -> io::Result<Session> {
         self.connection(host).map(|connection| Session::new(connection.into()))
     }
 
-    /// Reads the files again, changed or not.
+    /// Reloads the files even if they appear unchanged.
     pub fn look_again(&self) {
         if let Some(config) = self.config.get() {
             config.renew(|| config_of(&self.trust));
@@ -79,7 +76,7 @@ impl Caller {
     pub(super) fn connection(&self, host: &str) -> io::Result<ClientConnection> {
         let host = self.trust.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-            .map_err(|_| io::Error::other(format!("{host:?} cannot stand in a certificate")))?;
+            .map_err(|_| io::Error::other(format!("{host:?} is not a valid TLS server name")))?;
         let config = self.config().map_err(|unusable| unusable.why)?;
         ClientConnection::new(config, name).map_err(io::Error::other)
     }
@@ -154,11 +151,11 @@ fn named_roots(
 /// How a server is checked.
 #[derive(Debug)]
 enum Checks {
-    /// Not at all.
+    /// No verification.
     Nothing,
-    /// By what the system trusts.
+    /// Against the system's CAs.
     System(Arc<dyn ServerCertVerifier>),
-    /// By the certificates of a file.
+    /// Against the CA file.
     Named { verifier: Arc<WebPkiServerVerifier>, named: Vec<CertificateDer<'static>> },
 }
 
@@ -185,7 +182,7 @@ impl ServerCertVerifier for Verifier {
             }
             Checks::Named { verifier, named } => {
                 match verifier.verify_server_cert(certificate, chain, name, ocsp, now) {
-                    // An authority is no server's certificate, but this very one was named.
+                    // webpki rejects a CA certificate as a leaf. Accept it if it is in the CA file.
                     Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
                         if named.contains(certificate) =>
                     {

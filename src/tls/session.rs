@@ -1,21 +1,20 @@
-//! One encrypted connection, either end, without its socket.
+//! A client or server TLS session, independent of its socket.
 //!
-//! Whoever has the socket says when bytes may move; nothing here waits. Memory is bounded: what is
-//! received is decrypted a record at a time, and no more is taken to be sent than
-//! [`BUFFER_BYTES_MAX`].
+//! The caller drives all I/O and does all waiting. Memory is bounded: input is decrypted one record
+//! at a time, and pending output is limited to [`BUFFER_BYTES_MAX`].
 
 use std::fmt;
 use std::io::{self, BufRead as _, ErrorKind, IoSlice, Read, Write};
 
 use rustls::{AlertDescription, CertificateError, Connection, Error, InvalidMessage};
 
-/// Bytes that wait to be sent: a piece of a streamed reply with its head is one write.
+/// Limit on pending output, enough to send a response head and one chunk in a single write.
 const BUFFER_BYTES_MAX: usize = 80 * 1024;
 
-/// Why the other end breaks a handshake off before it shows a certificate.
-pub const NOTHING_IN_COMMON: &str = "it knows no way to encrypt that is known here (HandshakeFailure); \
-     if its certificate has a key of the curve P-521, make one with \"openssl ecparam -genkey -name \
-     prime256v1\"";
+/// The message for a `HandshakeFailure` alert, which the peer sends before its certificate.
+pub const NOTHING_IN_COMMON: &str = "it has no TLS algorithms in common with this program \
+    (HandshakeFailure); if its certificate has a key of the curve P-521, make one with \"openssl \
+    ecparam -genkey -name prime256v1\"";
 
 /// An encrypted connection.
 pub struct Session {
@@ -28,16 +27,15 @@ impl Session {
         Self { connection }
     }
 
-    /// Whether nothing may be said yet.
+    /// Whether the handshake is still in progress.
     pub fn is_shaking_hands(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// Takes in what the socket has; 0 when it has ended.
+    /// Reads and processes records from the socket. Returns 0 at EOF.
     ///
-    /// # Errors
-    /// The socket's; [`ErrorKind::InvalidData`] when what came breaks the protocol or was refused.
-    /// There may be an alert to send then.
+    /// A protocol error or rejection gives [`ErrorKind::InvalidData`], and may leave an alert to
+    /// send.
     pub fn receive(&mut self, socket: &mut dyn Read) -> io::Result<usize> {
         let count = self.connection.read_tls(socket)?;
         let processed = self.connection.process_new_packets();
@@ -45,49 +43,41 @@ impl Session {
         Ok(count)
     }
 
-    /// What the other end has said; 0 is its end. `WouldBlock` when there is nothing.
-    ///
-    /// # Errors
-    /// [`ErrorKind::UnexpectedEof`] when the socket ended and the other end had not said so.
+    /// Reads plaintext. Returns `WouldBlock` if there is none, and 0 after `close_notify`. EOF
+    /// without `close_notify` gives [`ErrorKind::UnexpectedEof`].
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.connection.reader().read(buffer)
     }
 
-    /// Whether there is something to read, or the end.
+    /// Whether plaintext or the end of the stream is available.
     pub fn has_input(&mut self) -> bool {
         let mut reader = self.connection.reader();
         let ahead = reader.fill_buf();
         !matches!(ahead, Err(error) if error.kind() == ErrorKind::WouldBlock)
     }
 
-    /// Takes what is to be sent, as far as there is room.
-    ///
-    /// # Errors
-    /// None that is known.
+    /// Queues as much plaintext as fits in the output buffer.
     pub fn write(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         self.connection.writer().write_vectored(parts)
     }
 
-    /// Whether something waits to be sent.
+    /// Whether records are waiting to be sent.
     pub fn wants_to_send(&self) -> bool {
         self.connection.wants_write()
     }
 
-    /// Sends some of it.
-    ///
-    /// # Errors
-    /// The socket's.
+    /// Writes some pending records to the socket.
     pub fn send(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
         self.connection.write_tls(socket)
     }
 
-    /// Says that this end has said all; it has to be sent.
+    /// Queues `close_notify`. The caller must still send it.
     pub fn close(&mut self) {
         self.connection.send_close_notify();
     }
 }
 
-/// A handshake that failed: nothing was said yet.
+/// A handshake failure, before any application data was sent.
 #[derive(Debug)]
 struct NotBegun(String);
 
@@ -99,13 +89,13 @@ impl fmt::Display for NotBegun {
 
 impl std::error::Error for NotBegun {}
 
-/// The error of a handshake, in words.
+/// Marks an error as a handshake failure and gives it a readable message.
 pub fn not_begun(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), NotBegun(describe(error)))
 }
 
-/// Whether an error shows that the other end has let nothing in: the words for it. With TLS 1.3
-/// the certificate of the one who calls is refused after the first request has left.
+/// Returns the message of a handshake failure, which proves that the peer accepted no data. In TLS
+/// 1.3, a client learns that its certificate was rejected only after sending its first request.
 pub fn is_not_begun(error: &io::Error) -> Option<String> {
     let inner = error.get_ref()?;
     if let Some(NotBegun(words)) = inner.downcast_ref() {
@@ -117,8 +107,7 @@ pub fn is_not_begun(error: &io::Error) -> Option<String> {
     }
 }
 
-/// Whether the other end has refused the handshake by this: it has taken nothing that was said
-/// (RFC 8446, section 6.2).
+/// Whether an alert rejects the handshake, so the peer accepted no data (RFC 8446, section 6.2).
 pub fn is_of_handshake(alert: AlertDescription) -> bool {
     matches!(
         alert,
@@ -136,7 +125,7 @@ pub fn is_of_handshake(alert: AlertDescription) -> bool {
     )
 }
 
-/// Why a handshake failed, as a person would say it.
+/// Describes a handshake error for users.
 pub fn describe(error: &io::Error) -> String {
     let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     match found {
@@ -177,7 +166,7 @@ fn of_certificate(error: &CertificateError) -> String {
 
 fn of_alert(alert: AlertDescription) -> String {
     match alert {
-        AlertDescription::CertificateRequired => "it wants a certificate of this end".to_owned(),
+        AlertDescription::CertificateRequired => "it requires a client certificate".to_owned(),
         AlertDescription::BadCertificate
         | AlertDescription::CertificateExpired
         | AlertDescription::CertificateUnknown
@@ -187,6 +176,6 @@ fn of_alert(alert: AlertDescription) -> String {
             format!("it refuses the certificate of this end ({alert:?})")
         }
         AlertDescription::HandshakeFailure => NOTHING_IN_COMMON.to_owned(),
-        alert => format!("it breaks the handshake off ({alert:?})"),
+        alert => format!("it aborted the handshake ({alert:?})"),
     }
 }

@@ -1,8 +1,7 @@
-//! What was made of files, made again when they have changed.
+//! A value built from files and rebuilt when they change.
 //!
-//! The files are looked at when the value is wanted, at most once a second, so there is no thread
-//! and nothing is read while nothing happens. What cannot be used is refused as a whole, with a line
-//! in the log, and the value there was goes on.
+//! The files are checked on access, at most once a second, so no thread is needed. If rebuilding
+//! fails, the error is logged and the previous value stays in use.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use super::files::{self, Stamp, Unusable};
 
-/// Time between two looks at the files; a look costs a system call for each.
+/// Minimum time between checks. Each check costs one system call per file.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A value made of files.
+/// A value built from the files in `paths`.
 pub(super) struct Watched<T> {
     paths: Vec<PathBuf>,
     state: Mutex<State<T>>,
@@ -26,21 +25,17 @@ struct State<T> {
 }
 
 impl<T> Watched<T> {
-    /// Makes the first value.
-    ///
-    /// # Errors
-    /// What `make` gives.
     pub(super) fn new(
         paths: Vec<PathBuf>,
         make: impl FnOnce() -> Result<T, Unusable>,
     ) -> Result<Self, Unusable> {
-        // First the stamps: a file that changes while it is read is read again.
+        // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
         let value = Arc::new(make()?);
         Ok(Self { paths, state: Mutex::new(State { looked: Instant::now(), stamps, value }) })
     }
 
-    /// The value as of now.
+    /// Returns the value, rebuilding it first if the files have changed.
     pub(super) fn get(&self, make: impl FnOnce() -> Result<T, Unusable>) -> Arc<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.looked.elapsed() >= LOOK_EVERY {
@@ -54,7 +49,7 @@ impl<T> Watched<T> {
         Arc::clone(&state.value)
     }
 
-    /// Reads the files again, changed or not.
+    /// Rebuilds the value even if the files appear unchanged.
     pub(super) fn renew(&self, make: impl FnOnce() -> Result<T, Unusable>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.looked = Instant::now();
@@ -67,10 +62,10 @@ impl<T> Watched<T> {
             Ok(value) => {
                 state.value = Arc::new(value);
                 if let Some(first) = self.paths.first() {
-                    log::info!("{} and what belongs to it were read again", first.display());
+                    log::info!("{} and its related files were read again", first.display());
                 }
             }
-            Err(error) => log::warn!("{error}: what was read of it before stays in force"),
+            Err(error) => log::warn!("{error}: the previous version stays in force"),
         }
     }
 }

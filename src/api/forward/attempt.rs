@@ -1,8 +1,7 @@
-//! One request to one node, sent once: what came of it.
+//! A single attempt to forward a request to one node.
 //!
-//! Bodies stream both ways through buffers of fixed size. An answer is passed on as soon as its
-//! head is there; if its body then ends short, the source of our own reply fails, so that no
-//! client can take a part for the whole.
+//! Bodies stream both ways through fixed-size buffers. A long response is relayed as soon as its
+//! head arrives. If its body is truncated, our own response fails too, so that the client notices.
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
@@ -20,29 +19,28 @@ use super::{Outgoing, SecretHeader, Terms, Upload};
 use crate::http::{Content, Method, Reply};
 use crate::tls;
 
-/// Time to connect within; a machine that is up answers within a round trip.
+/// Connect timeout. A running machine responds within one round trip.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// Time for the leader to ask for an upload that was announced.
+/// Timeout for sending the request head, and for the leader's `100 Continue`.
 const CONTINUE_MAX: Duration = Duration::from_secs(20);
 /// Stands for no limit.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
-/// Answers up to this size are read before they are passed on: then their connection is free
-/// again, and a cut can still be told with a status.
+/// Responses up to this size are buffered before relaying. That frees the connection early, and a
+/// truncation can still be reported with a status code.
 const SHORT_BYTES_MAX: u64 = 64 * 1024;
 
-/// Longest answer to a small question: a list of a thousand backups.
+/// Size limit for `/node/` responses, enough for a list of a thousand backups.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// Why there is no answer.
+/// Why an attempt got no response.
 pub(super) struct Failed {
     pub(super) fate: Fate,
     pub(super) why: String,
 }
 
-/// One attempt.
 pub(super) struct Attempt<'r> {
     pub(super) pool: &'r Arc<Pool>,
-    /// The leader's, for nodes.
+    /// The leader's Raft address.
     pub(super) address: &'r str,
     pub(super) secret: Option<&'r SecretHeader>,
     pub(super) outgoing: Outgoing<'r>,
@@ -50,7 +48,7 @@ pub(super) struct Attempt<'r> {
 }
 
 impl Attempt<'_> {
-    /// Sends the request and waits for the beginning of its answer.
+    /// Sends the request and waits for the response to start.
     pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, Failed> {
         let link =
             if self.terms.is_transfer { self.pool.large() } else { self.pool.take(self.address) };
@@ -111,7 +109,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Adds the headers that go on, and a timeout for each phase.
+    /// Adds the forwarded headers and a timeout for each phase.
     fn prepare<B>(
         &self,
         mut builder: RequestBuilder<B>,
@@ -141,7 +139,7 @@ impl Attempt<'_> {
             .build()
     }
 
-    /// The leader's answer as ours.
+    /// Turns the leader's response into the response to the client.
     fn relay(&self, response: Response<Body>, link: Link) -> Result<Reply, String> {
         let (head, body) = response.into_parts();
         let status = head.status.as_u16();
@@ -160,7 +158,7 @@ impl Attempt<'_> {
         let content = if is_head || matches!(status, 204 | 304) {
             source.free();
             match length {
-                // A head only: the length is what a body would have.
+                // A HEAD response declares the length that the body would have.
                 Some(_) if is_head => Content::Stream { length, source: Box::new(io::empty()) },
                 Some(_) | None => Content::Empty,
             }
@@ -171,21 +169,21 @@ impl Attempt<'_> {
         } else if length.is_some() || head.headers.contains_key("transfer-encoding") {
             Content::Stream { length, source: Box::new(source) }
         } else {
-            // It would end with the connection, so nobody could tell the end from a cut.
-            return Err("its answer has no length".to_owned());
+            // The body would end with the connection, so truncation could not be detected.
+            return Err("its response is neither sized nor chunked".to_owned());
         };
         Ok(Reply { status, headers, content })
     }
 }
 
-/// What has left of a request's body.
+/// How much of the request body has been sent.
 #[derive(Default)]
 struct Sent {
-    /// Its end was taken.
+    /// The body was read to its end.
     is_whole: bool,
-    /// Some of the client's stream is used up.
+    /// Part of the client's stream has been consumed.
     is_stream_begun: bool,
-    /// Why the client's stream cannot be read on.
+    /// The error from reading the client's stream.
     client_error: Option<String>,
 }
 
@@ -202,7 +200,7 @@ impl Sent {
     }
 }
 
-/// A body at hand.
+/// A request body in memory.
 struct Source<'s> {
     rest: &'s [u8],
     sent: &'s mut Sent,
@@ -216,7 +214,7 @@ impl Read for Source<'_> {
     }
 }
 
-/// A client's body as it comes. Ends early when the leader has answered already.
+/// A request body streamed from the client. Ends early if the leader has already responded.
 struct Stream<'s> {
     body: &'s mut dyn Read,
     sent: &'s mut Sent,
@@ -243,10 +241,10 @@ impl Read for Stream<'_> {
     }
 }
 
-/// The body of an answer; its connection is free when it is read to its end.
+/// A response body. Releases its connection once it is fully read.
 struct Relay {
     body: BodyReader<'static>,
-    /// Bytes to come, if known.
+    /// Bytes remaining, if known.
     left: Option<u64>,
     link: Option<Link>,
     address: String,
@@ -272,7 +270,7 @@ impl Read for Relay {
             }
             Ok(count) => {
                 self.left = self.left.map(|left| left.saturating_sub(count as u64));
-                // Nobody reads beyond the last byte, but ureq must see that it was the last.
+                // The caller stops at the last byte, but ureq must see the end of the body.
                 if self.left == Some(0) && self.body.read(&mut [0]).is_ok_and(|more| more == 0) {
                     self.free();
                 }
@@ -287,7 +285,7 @@ impl Read for Relay {
     }
 }
 
-/// Asks a node by `POST /node/<name>`, on a connection of its own.
+/// Sends `POST /node/<name>` on a dedicated connection.
 pub(super) fn ask(
     link: &Link,
     address: &str,
@@ -312,7 +310,7 @@ pub(super) fn ask(
     let mut text = Vec::new();
     let mut source = answer.into_body().into_reader().take(ANSWER_BYTES_MAX);
     source.read_to_end(&mut text).map_err(|error| error.to_string())?;
-    serde_json::from_slice(&text).map_err(|_| "what answers is no node".to_owned())
+    serde_json::from_slice(&text).map_err(|_| "the response is not from a Quorlite node".to_owned())
 }
 
 fn words(error: &Error) -> String {
@@ -333,7 +331,7 @@ fn words(error: &Error) -> String {
             "the connection was closed before an answer".to_owned()
         }
         Error::Io(error) => error.to_string(),
-        Error::HostNotFound => "its name has no address".to_owned(),
+        Error::HostNotFound => "its host name resolves to no address".to_owned(),
         other => other.to_string(),
     }
 }

@@ -1,8 +1,7 @@
-//! The other end of forwarding: what the Raft listener does with requests under the prefix.
+//! Receives forwarded requests on the Raft listener.
 //!
-//! They reach the same endpoints as a client's, with the client's own credentials, and go no
-//! further than this node. Only what needs a leader is let in; everything else that a client may
-//! ask is asked at the client's address. Nothing here is for messages between nodes.
+//! They reach the normal endpoints with the client's own credentials, and are never forwarded
+//! again. Only endpoints that need the leader are available this way.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -12,14 +11,14 @@ use super::PREFIX;
 use crate::api::{Api, reply};
 use crate::http::{Content, Handler, Reply, Request};
 
-/// Forwarded requests answered at a time: three quarters of the connections that the nodes' listener
-/// takes. A flood at a follower must leave connections to the protocol.
+/// Limit on concurrent forwarded requests: three quarters of the Raft listener's connections. The
+/// rest stay available for Raft when a follower is flooded with requests.
 const FORWARDED_MAX: usize = 768;
 
-/// Whether a request's secret, if it has one, is the cluster's.
+/// Checks a request's cluster secret.
 pub type Admits = Arc<dyn Fn(&Request<'_>) -> bool + Send + Sync>;
 
-/// Answers forwarded requests, and lets the next handler answer all others.
+/// Handles forwarded requests and passes all others to the next handler.
 pub struct Gate {
     api: Arc<Api>,
     admits: Admits,
@@ -27,7 +26,7 @@ pub struct Gate {
     forwarded: Arc<AtomicUsize>,
 }
 
-/// One of the requests that may be answered; dropping it makes room for another.
+/// A permit for one forwarded request, released on drop.
 struct Slot(Arc<AtomicUsize>);
 
 impl Drop for Slot {
@@ -36,7 +35,7 @@ impl Drop for Slot {
     }
 }
 
-/// A body on its way out, which holds its slot.
+/// A streamed response body that holds its request's slot.
 struct Slotted {
     source: Box<dyn Read + Send>,
     _slot: Slot,
@@ -49,7 +48,7 @@ impl Read for Slotted {
 }
 
 impl Gate {
-    /// `admits` is asked for each request under the prefix; `next` answers what is not.
+    /// Creates a gate. `admits` checks each forwarded request, and `next` handles all others.
     pub fn new(api: Arc<Api>, admits: Admits, next: Arc<dyn Handler>) -> Self {
         Self { api, admits, next, forwarded: Arc::default() }
     }
@@ -79,7 +78,7 @@ impl Handler for Gate {
     }
 }
 
-/// The same content, which holds `slot` until it is sent.
+/// Wraps streamed content so that it holds `slot` until it is sent.
 fn held(content: Content, slot: Slot) -> Content {
     match content {
         Content::Empty | Content::Bytes(_) => content,

@@ -1,20 +1,20 @@
-//! Which headers pass from a client to the leader, and from the leader to a client.
+//! Selects the headers relayed between the client and the leader.
 //!
-//! To the leader everything goes that is not about one connection. Back come the headers that say
-//! what the answer is; those that say who this node is are added by itself, as to any answer.
+//! The leader gets all headers that are not specific to the connection. The client gets only those
+//! that describe the response; this node then adds its usual ones.
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ureq::http::HeaderMap;
 
 use crate::http::Header;
 
-/// A node that is asked as the leader and does not lead says so by this header.
+/// Header set by a node that gets a forwarded request but is not the leader.
 pub(in crate::api) const NOT_LEADER: &str = "X-QUORLITE-NOT-LEADER";
-/// And by this status (RFC 9110, section 15.5.20: misdirected request).
+/// Status sent with `NOT_LEADER` (RFC 9110, section 15.5.20: Misdirected Request).
 pub(in crate::api) const NOT_LEADER_STATUS: u16 = 421;
 
-/// About one connection, or set by the client that makes the next one; and what only browsers
-/// send, which the first node has looked at.
+/// Request headers that are not forwarded: hop-by-hop headers, headers that the forwarder sets
+/// itself, and browser headers that this node has already checked.
 const STAYS: [&str; 14] = [
     "connection",
     "content-length",
@@ -32,7 +32,7 @@ const STAYS: [&str; 14] = [
     "x-quorlite-secret",
 ];
 
-/// Headers of answers that pass, as this node spells them.
+/// Response headers relayed to the client, in the spelling that this node sends.
 const RETURNS: [&str; 18] = [
     "Accept-Ranges",
     "Allow",
@@ -54,8 +54,8 @@ const RETURNS: [&str; 18] = [
     "X-QUORLITE-UNAPPLIED",
 ];
 
-/// What may stand in a client's query and not in a URI (RFC 3986, section 3.4); our own parser of
-/// queries reads both forms alike.
+/// Characters accepted in a client's query but invalid in a URI (RFC 3986, section 3.4). Our query
+/// parser treats the raw and the escaped form alike.
 const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -69,12 +69,12 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'}');
 
-/// Whether a client's header is passed on.
+/// Whether a request header is forwarded.
 pub(super) fn goes_on(name: &str) -> bool {
     !STAYS.iter().any(|stays| name.eq_ignore_ascii_case(stays))
 }
 
-/// The headers of an answer that are passed on.
+/// Returns the response headers to relay.
 pub(super) fn returned(headers: &HeaderMap) -> Vec<Header> {
     let mut found = Vec::with_capacity(12);
     for name in RETURNS {
@@ -87,7 +87,7 @@ pub(super) fn returned(headers: &HeaderMap) -> Vec<Header> {
     found
 }
 
-/// Where a request goes on the leader's Raft address.
+/// Builds the URI of the forwarded request.
 pub(super) fn uri(raft_address: &str, path: &str, query: &str) -> String {
     let path = utf8_percent_encode(path, NOT_IN_URI);
     let separator = if query.is_empty() { "" } else { "?" };

@@ -1,21 +1,20 @@
-//! Requests that the leader must answer, sent there and answered with what it says.
+//! Forwards requests to the leader and relays its responses.
 //!
 //! A request goes to the leader's Raft address under [`PREFIX`] with its own path, query, headers
-//! and body, and the answer comes back as it is, with the leader's Raft address in
-//! `X-RQLITE-SERVED-BY`. One hop only: a node that gets such a request and does not lead says so
-//! and does nothing.
+//! and body. The response is relayed with that address in `X-RQLITE-SERVED-BY`. There is only one
+//! hop: a receiver that is not the leader rejects the request.
 //!
-//! **Invariant:** a request whose last byte may have left is never sent again. What became of it
-//! is not known then, and the answer says so.
-//! **Invariant:** memory does not grow with a body that is streamed, in either direction.
+//! * **Invariant:** a request that may have been fully sent is never retried, unless the receiver
+//!   rejected it. The client is informed that the outcome is unknown.
+//! * **Invariant:** streaming a body takes constant memory, in either direction.
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `attempt` | one request to one node, once |
-//! | `verdict` | what is certain after a failure, and whether to try again |
-//! | `wire`, `sealed`, `pool` | connections, in use (also through TLS) and at rest |
-//! | `headers` | what passes, and where a request goes |
-//! | `gate` | the other end: forwarded requests on the Raft listener |
+//! | `attempt` | a single attempt |
+//! | `verdict` | classifies failures and decides on retries |
+//! | `wire`, `sealed`, `pool` | socket I/O, TLS, idle connections |
+//! | `headers` | relayed headers and the target URI |
+//! | `gate` | the receiving side, on the Raft listener |
 
 mod attempt;
 mod gate;
@@ -45,90 +44,89 @@ use verdict::Patience;
 
 pub(super) use headers::{NOT_LEADER, NOT_LEADER_STATUS};
 
-/// What forwarded paths begin with on the Raft listener.
+/// Path prefix of forwarded requests on the Raft listener.
 pub const PREFIX: &str = "/forward";
 
-/// How long another leader is looked for after one could not be reached, before the same is tried
-/// again; about what an election takes.
+/// How long to wait for a new leader before retrying the same one: about one election.
 const LOOK_FOR: Duration = Duration::from_secs(1);
-/// Time between two such looks.
+/// Polling interval while waiting for a new leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Where the leader is.
+/// The leader's addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Where nodes call it, host:port.
+    /// Address for other nodes, host:port.
     pub raft_address: String,
-    /// Where clients call it, host:port.
+    /// Address for clients, host:port.
     pub http_address: String,
 }
 
-/// Who leads.
+/// The result of looking up the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// This node.
+    /// This node is the leader.
     Here,
-    /// Another one.
+    /// Another node is the leader.
     There(Leader),
-    /// Nobody, as far as is known.
+    /// No leader is known.
     Nobody,
 }
 
-/// A request as it goes on, but for its body.
+/// A request to forward, without its body.
 #[derive(Clone, Copy)]
 pub struct Outgoing<'r> {
-    /// The client's.
+    /// The request method.
     pub method: &'r Method,
-    /// The client's, not decoded.
+    /// The path, not decoded.
     pub path: &'r str,
-    /// The client's, not decoded.
+    /// The query string, not decoded.
     pub query: &'r str,
-    /// The client's; those about its connection stay here.
+    /// The client's headers. Hop-by-hop headers are dropped when sending.
     pub headers: &'r [(String, String)],
 }
 
-/// Where the body of a request is.
+/// The body of a request to forward.
 pub enum Upload<'u> {
-    /// Here, and of this type if it is no longer what the client sent.
+    /// A body in memory, with its content type if that differs from the client's.
     Bytes(&'u [u8], Option<&'static str>),
-    /// Still with the client, to be streamed once the leader asks for it.
+    /// An unread body, streamed from the client after the leader's `100 Continue`.
     Stream(&'u mut dyn Read),
 }
 
-/// How long and how often.
+/// Timeout and retry settings for forwarding.
 #[derive(Clone)]
 pub struct Terms {
-    /// Time for an answer to begin. A transfer has it only until it begins itself.
+    /// Time allowed until the response starts, or for a transfer until the transfer starts.
     pub timeout: Duration,
-    /// Attempts on top of two; see [`Fate`] for when there is another at all.
+    /// Attempts in addition to the default two. [`Fate`] decides whether a retry is safe.
     pub retries: u32,
-    /// Takes as long as it makes progress.
+    /// Marks a bulk transfer, which has no time limit while it makes progress.
     pub is_transfer: bool,
-    /// Asked while waiting.
+    /// Called periodically while waiting; can cancel the request.
     pub watch: Option<Watch>,
 }
 
-/// What came of it.
+/// The result of forwarding.
 pub enum Passed {
-    /// This node leads by now; the body is as it was.
+    /// This node is now the leader. The body has not been consumed.
     Here,
-    /// The leader's answer.
+    /// The leader's response.
     Answer(Reply),
     /// There is no leader; nothing was done.
     NoLeader,
-    /// There is no answer.
+    /// No response arrived.
     Failed {
-        /// What is certain.
+        /// Whether the request may have been executed.
         fate: Fate,
-        /// A sentence without its end: which node, and what was the matter.
+        /// Names the node and the error, for use inside a longer message.
         why: String,
     },
 }
 
-/// The header by which nodes of a cluster know each other.
+/// The header that carries the cluster secret.
 #[derive(Clone)]
 pub struct SecretHeader {
-    /// Its name.
+    /// The header name.
     pub name: &'static str,
     /// The secret, as it is sent.
     pub value: String,
@@ -140,7 +138,7 @@ impl fmt::Debug for SecretHeader {
     }
 }
 
-/// What sends requests to the leader.
+/// Sends requests to the leader.
 #[derive(Default)]
 pub struct Forwarder {
     pool: Arc<Pool>,
@@ -149,18 +147,18 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// With the header, if any, that other nodes want to see.
+    /// Creates a forwarder that adds `secret`, if any, to each request.
     pub fn new(secret: Option<SecretHeader>) -> Self {
         Self { secret, ..Self::default() }
     }
 
-    /// Has all nodes called through TLS, if there is any.
+    /// Enables TLS for all connections if `caller` is set.
     #[must_use]
     pub fn encrypted(self, caller: Option<Arc<Caller>>) -> Self {
         Self { pool: Arc::new(Pool::new(caller.clone())), caller, ..self }
     }
 
-    /// Has a request answered by whom `find` names.
+    /// Forwards a request to the leader that `find` returns, retrying when that is safe.
     pub fn pass_on(
         &self,
         outgoing: Outgoing<'_>,
@@ -198,10 +196,7 @@ impl Forwarder {
         }
     }
 
-    /// Asks a node by `POST /node/<name>`, within `timeout` in all.
-    ///
-    /// # Errors
-    /// Why there is no answer.
+    /// Sends `POST /node/<name>` to a node. `timeout` covers the whole exchange.
     pub(super) fn ask(
         &self,
         raft_address: &str,
@@ -214,7 +209,7 @@ impl Forwarder {
     }
 }
 
-/// Waits until somebody else leads; the same one after all when time is up.
+/// Waits for a leader other than `failed`. On timeout, returns the latest lookup.
 fn look_for_another(failed: &Leader, until: Instant, find: &dyn Fn() -> Lookup) -> Lookup {
     loop {
         let found = find();

@@ -1,8 +1,7 @@
-//! Connections to the leader that wait for their next request.
+//! The pool of idle connections to the leader.
 //!
-//! A connection is one ureq agent with its signals, so that what is known of one never touches
-//! another. Only a connection whose last answer was read to its end is kept: one that failed is
-//! dropped with its agent. There is one leader at a time, so only its connections are kept.
+//! Each connection has its own ureq agent and signals, so that no state is shared. A connection is
+//! kept only if its last response was fully read. The pool serves one leader address at a time.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -15,15 +14,15 @@ use super::wire::{Dial, NoResolver, Signals};
 use crate::os;
 use crate::tls::Caller;
 
-/// Connections kept; each costs its buffers here and a thread at the leader.
+/// Limit on idle connections. Each costs buffers here and a thread on the leader.
 const KEPT_MAX: usize = 128;
-/// How long one is kept; less than our listener lets a connection rest.
+/// Idle timeout, shorter than the listener's.
 const KEPT_FOR: Duration = Duration::from_secs(20);
-/// Buffer of a connection for requests and answers that are small, each way.
+/// Buffer size per direction for ordinary requests.
 const SMALL_BYTES: usize = 16 * 1024;
-/// Buffer of a connection that moves a database, each way.
+/// Buffer size per direction for database transfers.
 const LARGE_BYTES: usize = 128 * 1024;
-/// Longest head of an answer.
+/// Size limit for a response head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// One connection, open or not.
@@ -35,12 +34,10 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// For one large transfer.
     fn large(caller: Option<Arc<Caller>>) -> Self {
         Self { is_large: true, ..Self::with_buffers(LARGE_BYTES, caller) }
     }
 
-    /// For requests and answers that are small.
     pub(super) fn new(caller: Option<Arc<Caller>>) -> Self {
         Self::with_buffers(SMALL_BYTES, caller)
     }
@@ -67,24 +64,22 @@ impl Link {
     }
 }
 
-/// The connections at rest.
 #[derive(Default)]
 pub(super) struct Pool {
     resting: Mutex<Resting>,
-    /// What encrypts new ones.
+    /// TLS configuration for new connections.
     caller: Option<Arc<Caller>>,
 }
 
 #[derive(Default)]
 struct Resting {
-    /// Where they lead.
+    /// The address that all `links` connect to.
     address: String,
-    /// The one used last is at the end, and used next.
+    /// Idle connections. The most recently used is at the end and is reused first.
     links: VecDeque<(Link, Instant)>,
 }
 
 impl Pool {
-    /// Without a connection yet.
     pub(super) fn new(caller: Option<Arc<Caller>>) -> Self {
         Self { resting: Mutex::default(), caller }
     }
@@ -94,7 +89,7 @@ impl Pool {
         Link::large(self.caller.clone())
     }
 
-    /// A connection to `address`, perhaps a new one.
+    /// Returns an idle connection to `address`, or a new one.
     pub(super) fn take(&self, address: &str) -> Link {
         let mut resting = os::lock(&self.resting);
         if resting.address == address
@@ -108,7 +103,7 @@ impl Pool {
         Link::new(self.caller.clone())
     }
 
-    /// Keeps a connection whose last answer was read to its end.
+    /// Adds a connection to the pool. Its last response must have been fully read.
     pub(super) fn keep(&self, address: &str, link: Link) {
         link.signals.rest();
         let mut resting = os::lock(&self.resting);

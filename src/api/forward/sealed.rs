@@ -1,9 +1,9 @@
-//! The bytes of a connection to a leader, through TLS.
+//! TLS I/O on a connection to the leader.
 //!
-//! What `wire` promises holds here too. A request counts as sent from its first encrypted byte that
-//! the kernel takes; one whose last bytes were not taken cannot be read by the leader, for half a
-//! record is none. Records that bring no part of an answer, such as tickets for a later session, are
-//! taken in and are not mistaken for one.
+//! The guarantees of `wire` also hold here. Sending starts when the kernel accepts the first
+//! encrypted byte. The leader cannot read a request whose last bytes were not accepted, because a
+//! partial record cannot be decrypted. Records without application data, such as session tickets,
+//! are consumed and not mistaken for a response.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::TcpStream;
@@ -19,7 +19,7 @@ use super::wire::Line;
 use crate::tls::Session;
 
 impl Line {
-    /// Begins the session, if there is one, before `deadline`. Nothing of a request is sent.
+    /// Completes the TLS handshake, if TLS is on, before `deadline`. Sends no request data.
     pub(super) fn shake_hands(&mut self, deadline: Instant) -> io::Result<()> {
         let Some(mut session) = self.session.take() else { return Ok(()) };
         let socket = &mut Socket { stream: &self.stream, has_sent: None };
@@ -56,7 +56,7 @@ impl Line {
         Ok(())
     }
 
-    /// Sends all that is encrypted.
+    /// Sends all pending TLS records.
     fn flush(&mut self, timeout: NextTimeout) -> Result<(), Error> {
         loop {
             let Some(session) = &mut self.session else { return Ok(()) };
@@ -71,7 +71,7 @@ impl Line {
         }
     }
 
-    /// Takes in what has come without waiting; whether there is something to read, or the end.
+    /// Receives without blocking. Returns whether data or the end of the stream is available.
     pub(super) fn has_encrypted_input(&mut self) -> io::Result<bool> {
         let Some(session) = &mut self.session else { return Ok(true) };
         let socket = &mut Socket { stream: &self.stream, has_sent: None };
@@ -79,7 +79,7 @@ impl Line {
             match session.receive(socket) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-                // A broken session has nothing more to take, and that is an end as well.
+                // A broken session counts as the end of the stream.
                 Err(_) => return Ok(true),
             }
         }
@@ -104,7 +104,7 @@ impl Line {
     }
 }
 
-/// Sends what is encrypted, as far as the socket takes it.
+/// Sends pending TLS records until the socket would block.
 fn send(session: &mut Session, socket: &mut Socket<'_>) -> io::Result<()> {
     while session.wants_to_send() {
         match session.send(socket) {
@@ -116,10 +116,10 @@ fn send(session: &mut Session, socket: &mut Socket<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// The socket under TLS; it never waits.
+/// The non-blocking socket under TLS.
 struct Socket<'s> {
     stream: &'s TcpStream,
-    /// Set by the first byte that the kernel takes.
+    /// Set when the kernel accepts the first byte.
     has_sent: Option<&'s AtomicBool>,
 }
 

@@ -1,32 +1,31 @@
-//! What is certain of a request that got no answer, and what may be done about it.
+//! Classifies a forwarded request that got no response, and decides whether to retry it.
 //!
-//! Pure decisions, for they are what a client's data depends on: a request is sent again only
-//! when it is certain that nothing was done. Nothing here knows a socket.
+//! A request is retried only if it was certainly not executed. Client data depends on this logic,
+//! so it is kept free of I/O.
 
-/// Attempts without `retries`: a leader may have gone since it was last heard, so there is one
-/// more look at who leads.
+/// Attempts without `retries`. The second covers a recent change of leader.
 const ATTEMPTS: u32 = 2;
-/// What is certain of a request that got no answer.
+/// The outcome of a request that got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Not done, and its body is still whole.
+    /// Not executed, and the body can be sent again.
     Unsent,
-    /// Not done, for no leader has had all of it or one has said so; its body is used up.
+    /// Not executed, because it was incomplete or rejected. The body cannot be sent again.
     Undone,
-    /// It may have been done, may be done later, or not at all.
+    /// The request may have been executed, may be executed later, or never.
     Unknown,
-    /// The client has not sent all of it. Not done.
+    /// Not executed, because the client did not send the whole body.
     CutByClient,
 }
 
-/// What was seen of an attempt that failed.
+/// The facts known about a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Evidence {
     /// The client's body could not be read.
     pub(super) has_client_failed: bool,
     /// The last byte of the request was handed to the kernel.
     pub(super) has_all_left: bool,
-    /// The leader itself has said that nothing was done.
+    /// The receiver rejected the request without executing it.
     pub(super) is_refused: bool,
     /// The body can be sent from its beginning again.
     pub(super) is_body_whole: bool,
@@ -34,7 +33,7 @@ pub(super) struct Evidence {
 
 impl Evidence {
     pub(super) fn fate(self) -> Fate {
-        // A request whose end has not left was not carried out: half a body is never executed.
+        // A partly sent request is never executed.
         let is_undone = self.is_refused || !self.has_all_left;
         match (self.has_client_failed, is_undone, self.is_body_whole) {
             (true, _, _) => Fate::CutByClient,
@@ -45,19 +44,18 @@ impl Evidence {
     }
 }
 
-/// How often a request is tried.
+/// The retry budget of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
     attempts_left: u32,
 }
 
 impl Patience {
-    /// `retries` come on top.
     pub(super) fn new(retries: u32) -> Self {
         Self { attempts_left: ATTEMPTS.saturating_add(retries) }
     }
 
-    /// Counts an attempt that ended so; true when there may be another.
+    /// Counts a failed attempt and returns whether to retry.
     pub(super) fn allows_another(&mut self, fate: Fate) -> bool {
         self.attempts_left = self.attempts_left.saturating_sub(1);
         self.attempts_left > 0 && fate == Fate::Unsent

@@ -1,15 +1,12 @@
-//! The connection to a leader under ureq: a socket that knows what has left it.
+//! A ureq transport that tracks how much of a request was sent.
 //!
-//! ureq prints and parses the messages; this file moves their bytes, because what may be done
-//! after a failure depends on what was sent before it, and because waiting here must end when
-//! nobody waits for the answer any more. It resolves names only to connect, never uses a proxy,
-//! and never repeats anything.
+//! ureq formats and parses the messages, and this file does the socket I/O. It is needed because
+//! retry safety depends on the bytes sent, and because waits must be cancellable. It resolves names
+//! only when connecting, uses no proxy and never retries. TLS is in `sealed`.
 //!
-//! A leader may answer before it has read a whole upload (the file is no good, the disk is full).
-//! Then sending stops, the rest is not taken from the client, and the answer is still read: the
-//! connection is *deaf* from there on, and is not used again.
-//!
-//! How the bytes pass through TLS is in `sealed`.
+//! The leader may respond before it has read a whole upload (invalid file, disk full). The
+//! connection then becomes *deaf*: it stops relaying the upload, still reads the response, and is
+//! not reused.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read};
@@ -34,33 +31,33 @@ use ureq::{Error, Timeout};
 use crate::os;
 use crate::tls::{self, Caller, Session};
 
-/// Longest sleep between two looks at whether somebody still waits for the answer.
+/// Interval between cancellation checks while waiting.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Longest time in which not one byte moves while a body is sent or received. A leader that makes
-/// a slow backup moves some; one that moves none for this long is stopped or cut off.
+/// Timeout for a body transfer without progress. Even a slow backup sends some bytes, so a leader
+/// that is silent this long has stopped or is unreachable.
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// Silence after which the kernel asks whether the leader's machine is still there.
+/// Idle time before TCP keepalive probes, and the interval between them.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// Asked, with the address of the node that is waited for, whether to go on; the text says why not.
+/// A cancellation check, called with the target node's address. An error cancels the request.
 pub type Watch = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
-/// What the connection and the one who uses it tell each other.
+/// State shared between a connection and its user.
 #[derive(Default)]
 pub(super) struct Signals {
     /// A byte was handed to the kernel.
     pub(super) has_sent: AtomicBool,
     /// A write failed: the leader cannot have the whole request.
     has_failed_to_send: AtomicBool,
-    /// Nothing more is sent, only the answer is read.
+    /// Sending has stopped, but the response is still read.
     is_deaf: AtomicBool,
-    /// An answer may come before the body has left.
+    /// The response may arrive before the body is fully sent.
     is_upload: AtomicBool,
     watch: Mutex<Option<(Watch, String)>>,
 }
 
 impl Signals {
-    /// A new request begins.
+    /// Resets the state for a new request.
     pub(super) fn begin(&self, is_upload: bool, watch: Option<(Watch, String)>) {
         self.has_sent.store(false, Ordering::Relaxed);
         self.has_failed_to_send.store(false, Ordering::Relaxed);
@@ -69,7 +66,7 @@ impl Signals {
         *os::lock(&self.watch) = watch;
     }
 
-    /// Nobody is waited for any more.
+    /// Drops the cancellation check when the connection becomes idle.
     pub(super) fn rest(&self) {
         *os::lock(&self.watch) = None;
     }
@@ -96,7 +93,7 @@ impl Signals {
 /// Opens connections whose state is in `signals`.
 pub(super) struct Dial {
     pub(super) signals: Arc<Signals>,
-    /// What encrypts them, if they are.
+    /// TLS configuration; `None` for plain TCP.
     pub(super) caller: Option<Arc<Caller>>,
 }
 
@@ -150,8 +147,7 @@ impl Connector for Dial {
     }
 }
 
-/// The addresses of `host:port`, IPv4 first. A name is looked up on a thread of its own, for the
-/// system's resolver knows no deadline.
+/// Resolves `host:port`, IPv4 first. Uses a thread, because the system resolver has no timeout.
 fn addresses(authority: &str, time: Duration) -> Result<Vec<SocketAddr>, Error> {
     if let Ok(address) = authority.parse() {
         return Ok(vec![address]);
@@ -165,7 +161,7 @@ fn addresses(authority: &str, time: Duration) -> Result<Vec<SocketAddr>, Error> 
     Ok(found)
 }
 
-/// Leaves resolving to [`Dial`]: a connection that is used again needs none.
+/// Leaves name resolution to [`Dial`], so that reused connections skip it.
 #[derive(Debug)]
 pub(super) struct NoResolver;
 
@@ -190,7 +186,7 @@ impl fmt::Debug for Line {
 }
 
 impl Line {
-    /// Waits until the socket is ready; fails when time is up or nobody waits any more.
+    /// Waits until the socket is ready. Fails on timeout or cancellation.
     pub(super) fn wait(&self, flags: PollFlags, timeout: NextTimeout) -> Result<(), Error> {
         let time_max = timeout.not_zero().map_or(STALL_MAX, |time| *time);
         let began = Instant::now();
@@ -206,7 +202,7 @@ impl Line {
         }
     }
 
-    /// Whether something has come, or the end.
+    /// Whether data or the end of the stream is available.
     fn has_input(&mut self) -> io::Result<bool> {
         match self.session {
             None => self.is_ready(PollFlags::IN, Duration::ZERO),
@@ -267,7 +263,7 @@ impl Transport for Line {
         let sent = self.send(amount, timeout);
         if let Err(error) = sent {
             signals.has_failed_to_send.store(true, Ordering::Relaxed);
-            // Its reason may be in the answer, which has come before the end of the connection.
+            // The leader may have sent an error response before it closed the connection.
             let is_cut = matches!(&error, Error::Io(error) if is_cut(error.kind()));
             if !is_cut || !signals.has_sent() {
                 return Err(error);
@@ -282,7 +278,7 @@ impl Transport for Line {
             None => self.receive(timeout),
             Some(_) => self.receive_encrypted(timeout),
         };
-        // Without a word from the leader, ureq would send the body all the same.
+        // On this timeout ureq would send the body anyway, so return a different error.
         if matches!(received, Err(Error::Timeout(Timeout::Await100))) {
             return Err(Error::Io(ErrorKind::TimedOut.into()));
         }
@@ -291,7 +287,7 @@ impl Transport for Line {
         Ok(count > 0)
     }
 
-    /// Nothing to read and not ended: what else could be there is not ours.
+    /// Whether the connection is reusable: not closed, and without unexpected input.
     fn is_open(&mut self) -> bool {
         !self.signals.is_deaf() && self.has_input().is_ok_and(|has| !has)
     }

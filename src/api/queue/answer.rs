@@ -1,7 +1,6 @@
-//! Which statements of a batch the leader says have failed.
+//! Extracts statement errors from the leader's response to a queued batch.
 //!
-//! An answer may be long and have rows in it, so it is read from the stream, and nothing but the errors
-//! is kept.
+//! The response may contain many rows, so it is parsed as a stream and only the errors are kept.
 
 use std::fmt;
 use std::io::{BufReader, Read};
@@ -10,16 +9,13 @@ use serde_core::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 
 use super::deliver::{Failure, failures};
 
-/// Reads an answer of `/db/execute` to its end.
-///
-/// # Errors
-/// It ends too early, or is none.
+/// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
 pub(super) fn read(answer: impl Read) -> serde_json::Result<Vec<Failure>> {
     let answer: Said = serde_json::from_reader(BufReader::new(answer))?;
     Ok(failures(answer.results.into_iter().map(|result| result.error)))
 }
 
-/// An answer, or a result in it.
+/// A response, or one result in it.
 #[derive(Default)]
 struct Said {
     error: Option<String>,

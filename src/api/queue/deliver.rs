@@ -1,8 +1,7 @@
-//! One attempt to write a batch: here, or through the leader.
+//! A single attempt to write a queued batch, locally or through the leader.
 //!
-//! Decides what became of the batch and nothing else; when to try again is the queue's business.
-//! The leader's answer is read as a client's would be: a batch that may have been written is
-//! never written again.
+//! This file classifies the outcome, and the queue decides when to retry. A batch that may have
+//! been written is never retried.
 
 use std::io::Read;
 use std::time::Duration;
@@ -15,20 +14,20 @@ use crate::db::outcome::StatementResult;
 use crate::http::{Content, Method, Reply};
 use crate::node::ProposeError;
 
-/// How long the leader may take for a batch.
+/// Timeout for a batch forwarded to the leader.
 const FORWARD_MAX: Duration = Duration::from_secs(60);
-/// What the leader's answer begins with when the batch as a whole was not written.
+/// Prefix of the leader's response when the whole batch failed.
 const FAILED: &[u8] = b"{\"results\":[],\"error\":";
 
-/// A statement of a batch that was written but for it, or undone with it.
+/// A statement that failed in an executed batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// Its place in the batch.
+    /// Index of the statement in the batch.
     pub(super) statement: usize,
     pub(super) why: String,
 }
 
-/// The failures among the results of a batch, of each its error.
+/// Collects the failures from each statement's optional error.
 pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<Failure> {
     let failure =
         |(statement, why): (usize, Option<String>)| Some(Failure { statement, why: why? });
@@ -38,28 +37,27 @@ pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<Fail
 /// Why a batch is not known to be written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Undelivered {
-    /// There is no leader: it can be tried again.
+    /// There is no leader. A retry is safe.
     NoLeader,
-    /// Not written, and why: it can be tried again.
+    /// Not written. A retry is safe.
     Refused(String),
     /// It may have been written.
     Unknown(String),
-    /// It will never be written: the leader refuses it, or the node has stopped. The status says so too.
+    /// Rejected permanently, or the node has stopped. Holds the HTTP status and the reason.
     Lost(u16, String),
 }
 
-/// Who writes batches, and how.
+/// Writes batches.
 pub(super) struct Delivery {
     pub(super) remote: std::sync::Arc<Remote>,
     pub(super) apply_timeout: Duration,
     pub(super) is_transaction: bool,
-    /// For each statement; 0: as many as the database lets it have. A leader elsewhere has its own.
+    /// Instruction limit per statement; 0 means the default. A remote leader applies its own.
     pub(super) instructions_max: u64,
 }
 
 impl Delivery {
-    /// Writes a batch and tells which statements failed, in their order; `payload` is the same statements
-    /// as JSON.
+    /// Writes a batch and returns its failed statements in order. `payload` is the batch as JSON.
     pub(super) fn write(
         &self,
         statements: Vec<Statement>,
@@ -99,7 +97,7 @@ impl Delivery {
         }
     }
 
-    /// Has the leader write it; `None` when that is this node.
+    /// Forwards the batch to the leader. Returns `None` if this node is the leader.
     fn forward(
         &self,
         payload: &[u8],
@@ -128,13 +126,13 @@ impl Delivery {
     }
 }
 
-/// What the leader's answer says of a batch.
+/// Derives the batch's outcome from the leader's response.
 fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
-    // A node says 500 of what has failed amid its work; the first releases leave it at that.
+    // 500 means a failure during execution. The first releases add no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
     let body = match reply.content {
         Content::Bytes(bytes) => bytes,
-        // A long answer is one with many results.
+        // A response with many results arrives as a stream.
         Content::Stream { source, .. } if reply.status == 200 && !is_unknown => {
             return read(source);
         }
@@ -147,7 +145,7 @@ fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
     match reply.status {
         200 if body.starts_with(FAILED) => Err(Undelivered::Refused(text())),
         200 => read(body.as_slice()),
-        // Somebody guesses passwords from here, which says nothing of this batch.
+        // The leader is throttling password guesses from this address. The batch may be fine.
         429 => Err(Undelivered::Refused(text())),
         401 => Err(Undelivered::Lost(401, "remote Execute not authorized".to_owned())),
         status @ 400..=499 => Err(Undelivered::Lost(status, text())),
@@ -155,7 +153,6 @@ fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
     }
 }
 
-/// The failures in the answer to a batch that was carried out.
 fn read(answer: impl Read) -> Result<Vec<Failure>, Undelivered> {
     answer::read(answer).map_err(|error| {
         Undelivered::Unknown(format!("the leader's answer cannot be read: {error}"))

@@ -1,19 +1,18 @@
-//! Queued writes: `/db/execute?queue` answers at once, a thread writes many requests as one.
+//! Queued writes: `/db/execute?queue` responds at once, and a thread writes the requests in
+//! batches.
 //!
-//! What was accepted is written in the order in which it was accepted, in batches of so many
-//! statements or so much time, each one entry of the log. A batch is no larger than a request may
-//! be: the leader would take it for ever for too large, or the log would. A batch that cannot be proposed now
-//! waits and is tried again; nothing is given up but by a stop that cannot reach the log. A batch
-//! whose outcome is unknown is never repeated: it may have been written. A crash loses what had
-//! not become an entry, which is the bargain of a queue.
+//! Requests are written in the order accepted. A batch closes at a statement count or a timeout and
+//! becomes one log entry. It stays within the limits of a single request, or else the leader or the
+//! log would always reject it.
 //!
-//! A node that does not lead has the leader write its batches, with the credentials of the
-//! requests in them: requests with other credentials begin another batch.
+//! A batch that cannot be proposed is retried until the leader rejects it permanently or the node
+//! stops. A batch with an unknown outcome is never retried. A crash loses writes not yet in the
+//! log.
 //!
-//! A request that others would notice in their batch, as by its `BEGIN` or `PRAGMA`, is a batch alone.
+//! A follower forwards each batch with its requests' credentials, so different credentials start a
+//! new batch. A request that would affect others, as with `BEGIN` or `PRAGMA`, gets its own batch.
 //!
-//! The statements are read once, by the thread that took the request; a batch's payload is the
-//! requests' own JSON, joined.
+//! The request's thread parses the statements. The batch payload is the requests' JSON, joined.
 
 mod answer;
 mod deliver;
@@ -44,27 +43,27 @@ use crate::http::{Reply, Request};
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// Time between attempts to write a batch that the node would not take.
+/// Delay before retrying a batch.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Attempts for each batch once the node is stopping; more would hold up the stop.
+/// Attempts per batch during shutdown. More would delay the shutdown.
 const ATTEMPTS_WHEN_STOPPING: u32 = 3;
-/// Longest time since a batch was written in which a leader is taken to be there still.
+/// How long after a successful write the queue assumes that there is still a leader.
 const LEADER_MEMORY: Duration = Duration::from_secs(1);
 
 /// How writes are queued.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueSettings {
-    /// Requests that may wait; when it is full, callers wait, and are refused after their timeout.
+    /// Queue capacity in requests. When the queue is full, callers block until their timeout.
     pub capacity: usize,
-    /// Statements that make a batch.
+    /// Number of statements that fills a batch.
     pub batch_size: usize,
-    /// Longest time until a batch is written that is not full.
+    /// Longest wait for a batch to fill.
     pub timeout: Duration,
     /// Whether a batch is one transaction.
     pub transaction: bool,
 }
 
-/// The end of the queue that requests are put into.
+/// The sending side of the queue.
 pub(super) struct Queue {
     messages: Sender<Message>,
     settings: QueueSettings,
@@ -79,21 +78,20 @@ pub struct QueueThread {
     thread: JoinHandle<()>,
 }
 
-/// What the thread and the requests tell each other beside the messages.
+/// State shared between the queue thread and request handlers.
 struct Signs {
     started: Instant,
-    /// Milliseconds from the start until a batch was last written; 0 before.
+    /// Time of the last written batch in milliseconds since `started`; 0 if none.
     last_written: AtomicU64,
     is_stopping: AtomicBool,
 }
 
 enum Message {
     Write(Item),
-    /// Everything before this is written, then the thread ends.
+    /// Ends the thread after all earlier messages are written.
     Stop,
 }
 
-/// Starts the thread.
 pub(super) fn start(
     remote: Arc<Remote>,
     settings: QueueSettings,
@@ -112,7 +110,7 @@ pub(super) fn start(
     let signs_of_writer = Arc::clone(&signs);
     let writer = Writer { delivery, settings, limits, messages: receiver, signs: signs_of_writer };
     let thread = os::spawn("queue", move || writer.run())?;
-    // Larger than any number of an earlier run, unless the clock was put back.
+    // Start above all sequence numbers of earlier runs, unless the clock went backwards.
     let first = u64::try_from(os::wall_clock().as_nanos()).unwrap_or(0) + 1;
     let queue = Queue {
         messages: sender.clone(),
@@ -124,7 +122,7 @@ pub(super) fn start(
 }
 
 impl QueueThread {
-    /// Writes what is queued, then ends the thread. Requests that come later are refused.
+    /// Flushes the queue and stops the thread. Later requests are rejected.
     pub fn stop(self) {
         self.signs.is_stopping.store(true, Ordering::Relaxed);
         let is_running = self.messages.send(Message::Stop).is_ok();
@@ -136,12 +134,12 @@ impl QueueThread {
 }
 
 impl Queue {
-    /// Settings and the last number given, for `/status`.
+    /// Returns the settings and the last sequence number, for `/status`.
     pub(super) fn state(&self) -> (QueueSettings, u64) {
         (self.settings, self.sequence.load(Ordering::Relaxed) - 1)
     }
 
-    /// Whether a batch was written just now, which takes a leader.
+    /// Whether a batch was written recently, which implies that there is a leader.
     fn has_written_lately(&self) -> bool {
         let last = self.signs.last_written.load(Ordering::Relaxed);
         let age = self.signs.started.elapsed().saturating_sub(Duration::from_millis(last));
@@ -150,7 +148,7 @@ impl Queue {
 }
 
 impl Api {
-    /// Queues a request and answers with its number.
+    /// Queues a request and responds with its sequence number.
     pub(super) fn enqueue(&self, request: &mut Request<'_>, params: &Params) -> Reply {
         let started = Instant::now();
         stats::add(Stat::QueuedExecutions, 1);
@@ -162,7 +160,7 @@ impl Api {
         let is_empty = body.bytes.is_empty();
         let submission = match body::parse_json(body, &self.settings.limits) {
             Ok(submission) => submission,
-            // Nothing to write, but something to wait for: what is queued already.
+            // An empty array with `wait` waits for the writes already queued.
             Err(BadBody::NoStatements) if waits && !is_empty => {
                 Submission::without_body(Vec::new(), &self.memory)
             }
@@ -244,7 +242,7 @@ impl Api {
     }
 }
 
-/// What the thread owns.
+/// State of the queue thread.
 struct Writer {
     delivery: Delivery,
     settings: QueueSettings,
@@ -253,13 +251,13 @@ struct Writer {
     signs: Arc<Signs>,
 }
 
-/// Why a batch is as it is.
+/// Why a batch was closed.
 enum End {
-    /// Full, or old enough.
+    /// The batch is full or timed out.
     Ready,
-    /// This comes next and does not go with it.
+    /// This request cannot join the batch and starts the next one.
     Other(Item),
-    /// Nothing more will come.
+    /// The queue is stopping.
     Last,
 }
 
@@ -287,7 +285,7 @@ impl Writer {
         }
     }
 
-    /// Adds what comes until the batch is full, its time is up, or something else comes.
+    /// Adds requests until the batch is full, times out, or cannot take the next one.
     fn collect(&self, pending: &mut Pending) -> End {
         let deadline = Instant::now() + self.settings.timeout;
         while !pending.is_alone && pending.statements.len() < self.settings.batch_size {
@@ -328,7 +326,8 @@ impl Writer {
         pending.tell(&result, self.settings.transaction);
     }
 
-    /// Writes a batch, however long it takes, and tells which statements failed; only a stop or an unknown outcome ends the attempts.
+    /// Writes a batch and returns its failed statements. Retries until success, shutdown, a
+    /// permanent rejection or an unknown outcome.
     fn write(
         &self,
         mut statements: Vec<Statement>,
@@ -363,7 +362,7 @@ impl Writer {
             if self.signs.is_stopping.load(Ordering::Relaxed) {
                 attempts_left -= 1;
                 if attempts_left == 0 {
-                    return Err(Unwritten::Lost(503, format!("lost by stopping: {why}")));
+                    return Err(Unwritten::Lost(503, format!("lost during shutdown: {why}")));
                 }
             }
             sleep(RETRY_INTERVAL);

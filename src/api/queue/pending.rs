@@ -1,4 +1,4 @@
-//! Requests that will be one entry of the log, and what their senders are told of it.
+//! Builds a batch from queued requests and reports its outcome to waiting clients.
 
 use std::ops::Range;
 
@@ -18,21 +18,21 @@ pub(super) struct Item {
     pub(super) submission: Submission,
     /// The request's `Authorization`.
     pub(super) credentials: Option<String>,
-    /// Whether it shares its batch with no other.
+    /// Whether the request needs its own batch.
     pub(super) is_alone: bool,
-    /// Told what became of it.
+    /// Receives the outcome, if the client is waiting.
     pub(super) waiter: Option<Sender<Result<(), Unwritten>>>,
 }
 
-/// Whether others would notice that they share a request with these: a transaction left open, a pragma
-/// and a temporary table hold until the request ends.
+/// Whether the statements need their own batch. An open transaction, a pragma or a temporary table
+/// lasts until the batch ends and would affect other requests.
 pub(super) fn must_be_alone(statements: &[Statement]) -> bool {
     statements
         .iter()
         .any(|statement| must_run_alone(&statement.sql) || is_temporary(&statement.sql))
 }
 
-/// Whether it makes or names something temporary.
+/// Whether `sql` creates a temporary object or refers to the `temp` schema.
 fn is_temporary(sql: &str) -> bool {
     let mut before = None;
     Tokens::of(sql).filter(|token| token.kind != Kind::Blank).any(|token| {
@@ -46,12 +46,12 @@ fn is_temporary(sql: &str) -> bool {
     })
 }
 
-/// Why a request is not known to be written, or not all of it.
+/// Why a queued request was not confirmed as fully written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unwritten {
     /// It may have been written.
     Unknown(String),
-    /// It never will be; with the status that says why.
+    /// It will never be written. Holds the HTTP status and the reason.
     Lost(u16, String),
     /// A statement failed, and this is its error.
     Failed(String),
@@ -64,26 +64,26 @@ impl Unwritten {
         }
     }
 
-    /// Has an answer say it beside its body too, for clients that look no further.
+    /// Reflects the failure in the status or headers, for clients that ignore the body.
     pub(super) fn mark(&self, reply: Reply) -> Reply {
         match self {
             Self::Unknown(_) => reply.of_unknown_outcome(),
             Self::Lost(status, _) => Reply { status: *status, ..reply },
-            // As without a queue, the body alone says it.
+            // As for unqueued writes, an SQL error appears only in the body.
             Self::Failed(_) => reply,
         }
     }
 }
 
-/// A request whose sender waits.
+/// A request whose client waits for the outcome.
 pub(super) struct Waiter {
     sender: Sender<Result<(), Unwritten>>,
-    /// Which of the batch's statements are its own.
+    /// The request's statements, as indexes into the batch.
     statements: Range<usize>,
 }
 
 impl Waiter {
-    /// What became of its statements, given the failures of the batch in their order.
+    /// Returns this request's outcome. `failures` must be in statement order.
     fn outcome(&self, failures: &[Failure], is_transaction: bool) -> Result<(), Unwritten> {
         let own = failures.partition_point(|failure| failure.statement < self.statements.start);
         let own = failures.get(own).filter(|failure| failure.statement < self.statements.end);
@@ -101,28 +101,28 @@ impl Waiter {
     }
 }
 
-/// Requests that will be one entry.
+/// A batch being collected. It becomes one log entry.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// Of all the requests.
+    /// The `Authorization` header shared by all its requests.
     pub(super) credentials: Option<String>,
     pub(super) statements: Vec<Statement>,
     /// The array so far, without its closing bracket; empty before the first statement.
     pub(super) payload: Vec<u8>,
-    /// The requests' own; their bytes are in `payload` now.
+    /// The requests' memory reservations, which now cover `payload`.
     pub(super) held: Vec<Held>,
     pub(super) waiters: Vec<Waiter>,
     pub(super) requests: u64,
-    /// Whether its only request must have no other beside it.
+    /// Whether the batch holds a request that must run alone.
     pub(super) is_alone: bool,
 }
 
 impl Pending {
-    /// Whether a request may go with those that are here, as if one client had sent them all.
+    /// Whether the batch would still be a valid single request after adding `item`.
     pub(super) fn takes(&self, item: &Item, limits: &Limits) -> bool {
         let Submission { statements, payload, .. } = &item.submission;
         let count = self.statements.len() + statements.len();
-        // Its own brackets are as long as the comma before it and the bracket after all.
+        // The item's two brackets account for the joining comma and the final bracket.
         let bytes = (self.payload.len() + payload.len()) as u64;
         !(item.is_alone || self.is_alone)
             && item.credentials == self.credentials
@@ -145,20 +145,20 @@ impl Pending {
         self.held.push(item.submission.held);
     }
 
-    /// Tells each sender that waits what became of its own statements.
+    /// Sends each waiting client the outcome of its own statements.
     pub(super) fn tell(self, result: &Result<Vec<Failure>, Unwritten>, is_transaction: bool) {
         for waiter in self.waiters {
             let outcome = match result {
                 Ok(failures) => waiter.outcome(failures, is_transaction),
                 Err(unwritten) => Err(unwritten.clone()),
             };
-            // One that has stopped waiting needs no answer.
+            // The client may have stopped waiting.
             drop(waiter.sender.try_send(outcome));
         }
     }
 }
 
-/// What stands between an array's brackets.
+/// Returns a JSON array without its brackets.
 pub(in crate::api) fn inside(array: &[u8]) -> &[u8] {
     let start = array.iter().position(|byte| *byte == b'[').map_or(0, |place| place + 1);
     &array[start..array.len().saturating_sub(1).max(start)]
