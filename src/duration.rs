@@ -1,14 +1,13 @@
-//! Lengths of time as Go writes them: `300ms`, `1m30s`, `-2h45m`, `0`.
+//! Parses and prints durations in Go's notation: `300ms`, `1m30s`, `-2h45m`, `0`.
 //!
-//! Flags, query parameters and reports all use this notation, so it is read and written in this
-//! one place, and a script gets the same refusal from all of them. There is no unit longer than
-//! an hour. Nothing here looks at a clock.
+//! Flags, query parameters and reports all share this code, so they accept the same syntax. The
+//! largest unit is the hour. Nothing here reads a clock.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Units with their nanoseconds; both spellings of "micro" that Unicode has are taken.
+/// Units in nanoseconds, including both Unicode characters for "micro".
 const UNITS: &[(&str, u64)] = &[
     ("ns", 1),
     ("us", 1_000),
@@ -22,22 +21,22 @@ const UNITS: &[(&str, u64)] = &[
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Digits behind the point that count; further ones are far below a nanosecond.
+/// Fraction digits to use. Further ones are far below a nanosecond.
 const FRACTION_DIGITS_MAX: usize = 18;
 
-/// A signed length of time in nanoseconds, read and printed in Go's notation.
+/// A signed duration, parsed and printed in Go's notation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
     /// Nanoseconds; may be negative.
     pub nanoseconds: i64,
 }
 
-/// The text is no duration: a number lacks its unit, a unit is unknown, or it is too long.
+/// A parse error: a unit is missing or unknown, or the value is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidDuration;
 
 impl Span {
-    /// The same length without a sign; what is negative becomes zero.
+    /// Converts to a `Duration`. Negative values become zero.
     pub fn or_zero(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.nanoseconds).unwrap_or(0))
     }
@@ -49,7 +48,7 @@ impl Span {
 }
 
 impl From<Duration> for Span {
-    /// What does not fit (292 years) becomes the longest span there is.
+    /// Saturates at about 292 years.
     fn from(length: Duration) -> Span {
         Span { nanoseconds: i64::try_from(length.as_nanos()).unwrap_or(i64::MAX) }
     }
@@ -82,7 +81,7 @@ impl FromStr for Span {
     }
 }
 
-/// A length of time for a reader who knows Go's notation: `1h2m3.5s`, `50ms`.
+/// Formats a duration in Go's notation: `1h2m3.5s`, `50ms`.
 pub fn print(length: Duration) -> String {
     Span::from(length).to_string()
 }

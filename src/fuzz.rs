@@ -1,17 +1,16 @@
-//! Everything that reads bytes from outside, as targets of the fuzzer; built for it and for tests.
+//! The fuzz targets for all parsers of external input. Built only for fuzzing and tests.
 //!
-//! Each folder with such readers has its targets in a `fuzz.rs`, since its readers are its own. A
-//! target takes any bytes and panics when what must hold does not: not only that nothing panics
-//! by itself, but that what is read can be written and read again, and that it does not matter in
-//! how many pieces it came. `scripts/fuzz` makes up the bytes. The best of them are kept in
-//! `tests/fuzz/corpus`, with those that found a fault, and every `cargo test` runs them again.
+//! Parsers are private, so each folder has its targets in its own `fuzz.rs`. A target accepts any
+//! bytes and panics if an invariant fails: parsed values must round-trip, and splitting the input
+//! must not change the result. `scripts/fuzz` generates inputs. The most useful ones, and those
+//! that found a bug, are kept in `tests/fuzz/corpus` and replayed by `cargo test`.
 
 use crate::{api, auth, backup, command, db, http, node, raft, storage, transport};
 
-/// Takes any bytes; a panic is a finding.
+/// A fuzz target. It accepts any bytes, and a panic indicates a bug.
 pub type Target = fn(&[u8]);
 
-/// All targets by their names, which are those of their folders in the corpus too.
+/// All targets by name. Each has a corpus folder of the same name.
 pub const TARGETS: [(&str, Target); 16] = [
     ("catalogue", backup::fuzz::catalogue),
     ("configuration", backup::fuzz::configuration),

@@ -1,7 +1,6 @@
-//! `quorlited log DIR`: a node's Raft log as a person reads it.
+//! `quorlited log DIR`: prints a node's Raft log.
 //!
-//! Changes nothing, and may look at the directory of a running node. One line a record, or one
-//! JSON object a line:
+//! It only reads, so it is safe on a running node. Each record is one line of text or JSON:
 //!
 //! ```text
 //! 0000000001-00000000000000000001.log 128 entry 3@2 execute 2026-11-21T03:04:05.678Z seed=1f ["INSERT ..."]
@@ -24,22 +23,20 @@ use crate::storage::inspect::{self, Condition, Piece, Record};
 /// Characters of a request that a line of text shows; JSON shows all of it.
 const REQUEST_CHARACTERS_MAX: usize = 200;
 
-/// Exit code when the log is damaged: a start would be refused.
+/// Exit code for a damaged log, with which the node would refuse to start.
 const DAMAGED: u8 = 3;
 
 /// How records are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// A line for a person.
+    /// One line of text per record.
     Text,
-    /// A JSON object on a line.
+    /// One line of JSON per record.
     Json,
 }
 
-/// Prints all records of the log in a data directory. The code is 0, or 3 if any is damaged.
-///
-/// # Errors
-/// When the directory holds no log or cannot be read, or nobody takes the output.
+/// Prints all log records in a data directory. The exit code is 0, or 3 if any is damaged. Fails if
+/// the log is missing or unreadable, or the output cannot be written.
 pub fn print(directory: &Path, form: Form, output: &mut impl Write) -> io::Result<ExitCode> {
     let folder = directory.join("raft");
     if !folder.is_dir() {
@@ -85,7 +82,7 @@ fn text_of(piece: &Piece) -> String {
     line
 }
 
-/// What a body says, on one line.
+/// Describes a record's body as text.
 fn content_of(record: &Record) -> Option<String> {
     let body = record.body.as_deref()?;
     if record.kind == Kind::Entry(EntryKind::Command) {
@@ -141,7 +138,7 @@ fn json_of(piece: &Piece) -> Value {
                 .insert("payload".into(), json_or_text(&String::from_utf8_lossy(outline.payload)));
             let asked = Command::requests(body).unwrap_or_default();
             if !asked.is_empty() {
-                // One entry may hold what many have asked for; the payload is that of the first.
+                // An entry may hold many requests. `payload` shows only the first.
                 let requests: Vec<Value> = asked.iter().map(request_to_json).collect();
                 object.insert("requests".into(), json!(requests));
             }

@@ -1,7 +1,7 @@
-//! The machine: threads with names, locks, clocks, memory and free space.
+//! Operating system services: named threads, locks, clocks, memory and disk space.
 //!
-//! What differs between systems, or must be found by a reader who asks "who looks at the
-//! clock?", is here. Nothing here knows what a node or a request is.
+//! Platform differences and clock access are kept here, so that they are easy to find. This module
+//! knows nothing about nodes or requests.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -14,22 +14,19 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The nice value that gives way to everybody.
+/// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
 
-/// Memory with which every thread may have a pool of its own.
+/// With less memory than this, all threads share one malloc arena.
 const MEMORY_FOR_POOLS: u64 = 2 << 30;
 
-/// Exit code of a process that found that it must not go on.
+/// Exit code after a fatal internal error.
 const DIED: i32 = 70;
 
 /// Exit code of a process whose disk failed.
 const DIED_OF_DISK: i32 = 74;
 
-/// Starts a thread under a name, which is what a debugger and `top -H` show of it.
-///
-/// # Errors
-/// The system's, when it has no more threads to give.
+/// Spawns a thread with a name, which debuggers and `top -H` show.
 pub fn spawn<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -37,10 +34,7 @@ pub fn spawn<T: Send + 'static>(
     Builder::new().name(name.to_owned()).spawn(work)
 }
 
-/// Starts a thread under a name with a stack of this many bytes, for threads that are many.
-///
-/// # Errors
-/// The system's, when it has no more threads to give.
+/// Spawns a named thread with the given stack size, for threads that exist in large numbers.
 pub fn spawn_with_stack<T: Send + 'static>(
     name: &str,
     stack_bytes: usize,
@@ -49,9 +43,8 @@ pub fn spawn_with_stack<T: Send + 'static>(
     Builder::new().name(name.to_owned()).stack_size(stack_bytes).spawn(work)
 }
 
-/// Locks, also what a thread has panicked over. Nobody panics while holding one of the locks here
-/// with its value half changed; threads that own state do not outlive a panic (see
-/// [`spawn_owner`]).
+/// Locks a mutex, ignoring poisoning. No code panics with a locked value half updated, and a panic
+/// in a thread that owns state ends the process (see [`spawn_owner`]).
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -67,7 +60,7 @@ pub fn wall_clock() -> Duration {
     now.duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The clock that never goes back.
+/// The monotonic clock.
 pub fn now() -> Instant {
     #[cfg(test)]
     if let Some(now) = simulated::get(|machine| machine.now) {
@@ -76,12 +69,12 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// How long ago that was, by the same clock.
+/// Time elapsed since `then` on the monotonic clock.
 pub fn since(then: Instant) -> Duration {
     now().saturating_duration_since(then)
 }
 
-/// How long a thread may stand still for another: in a test that has but one, not at all.
+/// How long to wait for another thread: `usual`, or zero in a single-threaded simulation.
 pub fn patience(usual: Duration) -> Duration {
     #[cfg(test)]
     if simulated::is_set() {
@@ -90,10 +83,7 @@ pub fn patience(usual: Duration) -> Duration {
     usual
 }
 
-/// Bytes a user may still write on the file system that holds `path`.
-///
-/// # Errors
-/// The system's.
+/// Bytes available to unprivileged users on the file system that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     #[cfg(test)]
     if let Some(bytes) = simulated::get(|machine| machine.free_bytes) {
@@ -103,8 +93,7 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
-/// Whether a write found no room: on the disk, in its owner's share of it (`quota`), or in the file,
-/// which may be as large as `ulimit -f` says.
+/// Whether a write failed because of a full disk, a quota or the file size limit (`ulimit -f`).
 pub fn is_no_room(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -112,16 +101,12 @@ pub fn is_no_room(error: &io::Error) -> bool {
     )
 }
 
-/// Has a file that may not grow any more be an error of its write, and not the end of the process.
-///
-/// # Errors
-/// The system's, when it has no more handlers.
+/// Catches SIGXFSZ, so that a write past the file size limit fails instead of killing the process.
 pub fn outlive_file_limits() -> io::Result<()> {
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default()).map(drop)
 }
 
-/// Bytes of memory that this process may take: the least of what the machine has, what its groups
-/// of processes may take together (cgroups(7)), and its own limit (`ulimit -v`).
+/// The process's memory limit: the least of physical memory, cgroups(7) limits and `ulimit -v`.
 pub fn memory_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
     let machine = (machine.totalram as u64).saturating_mul(u64::from(machine.mem_unit));
@@ -131,9 +116,8 @@ pub fn memory_bytes() -> u64 {
     [Some(machine), own, group].into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
-/// Has the allocator make do with one pool of memory where there is little of it. It would otherwise
-/// set 64 MiB of addresses aside for each of many threads, and each pool keeps what it was given.
-/// Called before there are threads.
+/// Limits malloc to one arena if memory is scarce. Otherwise each thread's arena reserves 64 MiB of
+/// address space and retains freed memory. Call this before spawning threads.
 pub fn share_memory_if_little() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if memory_bytes() < MEMORY_FOR_POOLS {
@@ -145,8 +129,8 @@ pub fn share_memory_if_little() {
     }
 }
 
-/// The limits of a group and of those it is in, by its line in `/proc/self/cgroup`. Those that a
-/// container does not show are not known.
+/// The memory limits of a cgroup and its ancestors, given its line in `/proc/self/cgroup`. Limits
+/// hidden by a container are missed.
 fn group_limits(line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { return Vec::new() };
@@ -157,14 +141,14 @@ fn group_limits(line: &str) -> Vec<u64> {
     };
     let limit = |group: &Path| {
         let path = Path::new(root).join(group.strip_prefix("/").ok()?).join(file);
-        // "max" is no limit.
+        // "max" means no limit, and fails to parse.
         std::fs::read_to_string(path).ok()?.trim().parse().ok()
     };
     Path::new(group).ancestors().filter_map(limit).collect()
 }
 
-/// Has the process open as many files as the system's maximum allows, which is more than most
-/// shells and service managers ask for; tells how many that is.
+/// Raises the open-file limit to the hard limit, since most shells and service managers set it
+/// lower. Returns the limit in effect.
 pub fn raise_files_max() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: maximum, maximum };
@@ -172,7 +156,7 @@ pub fn raise_files_max() -> usize {
     files_max.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX))
 }
 
-/// Bytes of all files in a folder and the folders below it; what cannot be read counts as nothing.
+/// Total size of the files in a folder, recursively. Unreadable entries count as 0.
 pub fn folder_bytes(path: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
     entries
@@ -185,11 +169,8 @@ pub fn folder_bytes(path: &Path) -> u64 {
         .sum()
 }
 
-/// Starts a thread that owns state which others rely on: a panic in it ends the process, since
-/// what it owned can no longer be trusted. Its stack has this many bytes.
-///
-/// # Errors
-/// The system's, when it has no more threads to give.
+/// Spawns a thread that owns state which other threads rely on. A panic in it ends the process,
+/// because that state can no longer be trusted.
 pub fn spawn_owner(
     name: &'static str,
     stack_bytes: usize,
@@ -202,7 +183,7 @@ pub fn spawn_owner(
     })
 }
 
-/// Says why and ends the process at once, as a crash would. The next start recovers.
+/// Logs the reason and exits immediately, like a crash. The next start recovers.
 pub fn die(why: &str) -> ! {
     log::error!("{why}");
     #[cfg(test)]
@@ -211,53 +192,51 @@ pub fn die(why: &str) -> ! {
     std::process::exit(DIED)
 }
 
-/// The same for a disk that cannot be trusted any more; says what to do about it.
+/// Like `die`, for a disk failure. Adds advice for the operator.
 pub fn die_of_disk(why: &str) -> ! {
     #[cfg(test)]
     assert!(!simulated::is_set(), "{why}");
     log::error!(
-        "{why}: stopping, for the disk can no longer be relied on (is it failing, or mounted \
-         read-only?); look at what the system's log says of it, then start this node again: it \
-         goes on from what is safely on the disk"
+        "{why}: stopping because the disk can no longer be relied on (is it failing, or mounted \
+         read-only?); check the system log, then start this node again: it \
+         resumes from the data that was synced"
     );
     #[expect(clippy::exit, reason = "as above, with a code of its own")]
     std::process::exit(DIED_OF_DISK)
 }
 
-/// Has the calling thread give way to all others, at the processor and at the disk: the system
-/// gives reads the priority that goes with the thread's (ioprio_set(2)).
+/// Gives the calling thread the lowest CPU priority. Its I/O priority follows (ioprio_set(2)).
 pub fn lower_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
-        log::warn!("a thread that should give way to others does not: {error}");
+        log::warn!("cannot lower the priority of a background thread: {error}");
     }
 }
 
-/// Has the process stop in order, as if it had been told to from outside.
+/// Starts a graceful shutdown by raising SIGTERM.
 pub fn ask_to_stop() {
     if let Err(error) = signal_hook::low_level::raise(signal_hook::consts::SIGTERM) {
         die(&format!("the process cannot signal itself: {error}"));
     }
 }
 
-/// The system's number of the thread that asks; 0 where it has none.
+/// The kernel's ID of the calling thread; 0 if unavailable.
 pub fn thread_id() -> u64 {
     let link = std::fs::read_link("/proc/thread-self").ok();
     let name = link.as_ref().and_then(|path| path.file_name()?.to_str());
     name.and_then(|name| name.parse().ok()).unwrap_or(0)
 }
 
-/// What a thread of this process was doing when it was looked at.
+/// A sample of a thread's scheduling state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Activity {
-    /// Nanoseconds for which it has run since it began.
+    /// Total CPU time in nanoseconds.
     pub ran: u64,
-    /// It waits for another thread: for a lock, a channel, or its end. One that waits for a disk
-    /// or for time to pass does not.
+    /// Whether it is blocked on a lock, channel or join. Disk I/O and sleeping do not count.
     pub waits_for_thread: bool,
 }
 
 impl Activity {
-    /// Looks at the thread of this number; `None` where the system does not tell.
+    /// Samples the thread with this ID; `None` if `/proc` does not provide the data.
     pub fn of(thread: u64) -> Option<Self> {
         let read =
             |what: &str| std::fs::read_to_string(format!("/proc/self/task/{thread}/{what}")).ok();
@@ -269,8 +248,7 @@ impl Activity {
     }
 }
 
-/// Whether this process ignores a signal: `nohup`, and a shell for what it runs in the background,
-/// have it begin so.
+/// Whether this process ignores a signal, as it may under `nohup` or as a background job.
 pub fn is_ignored(signal: i32) -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::uninit();
     #[expect(unsafe_code, reason = "the only way to ask without changing it (sigaction(2))")]
@@ -281,22 +259,22 @@ pub fn is_ignored(signal: i32) -> bool {
     }
 }
 
-/// A number that nobody can foretell.
+/// An unpredictable random number.
 pub fn random_u64() -> u64 {
     let mut bytes = [0; 8];
     fill_random(&mut bytes);
     u64::from_le_bytes(bytes)
 }
 
-/// Length of what [`random_name`] draws.
+/// Length of a [`random_name`].
 pub const RANDOM_NAME_BYTES: usize = 32;
 
-/// A name that nobody else draws: 32 hexadecimal digits.
+/// A unique random name of 32 hexadecimal digits.
 pub fn random_name() -> String {
     format!("{:016x}{:016x}", random_u64(), random_u64())
 }
 
-/// Gives memory that was freed back to the system, where the allocator keeps it otherwise.
+/// Makes the allocator return freed memory to the system.
 pub fn return_memory() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
@@ -308,7 +286,7 @@ pub fn return_memory() {
     }
 }
 
-/// Fills with bytes that nobody can foretell; 256 at most.
+/// Fills a buffer of at most 256 bytes with unpredictable random data.
 pub fn fill_random(bytes: &mut [u8]) {
     #[cfg(test)]
     if simulated::is_set() {
@@ -319,13 +297,13 @@ pub fn fill_random(bytes: &mut [u8]) {
     assert!(filled == Ok(bytes.len()), "the system gives no random bytes: {filled:?}");
 }
 
-/// A machine of a test's own, which one thread sees in place of the real one.
+/// Per-thread fake clocks, disk space and randomness for tests.
 #[cfg(test)]
 pub(crate) mod simulated {
     use std::cell::Cell;
     use std::time::{Duration, Instant};
 
-    /// What it shows.
+    /// The simulated readings.
     #[derive(Clone, Copy)]
     pub(crate) struct Machine {
         pub(crate) now: Instant,
@@ -341,12 +319,12 @@ pub(crate) mod simulated {
         static RANDOM: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// Where the machine's random numbers begin.
+    /// Seeds the simulated random numbers.
     pub(crate) fn seed(seed: u64) {
         RANDOM.set(seed);
     }
 
-    /// The next of them (splitmix64), as bytes.
+    /// Fills `bytes` from the seeded generator (splitmix64).
     pub(super) fn fill(bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let state = RANDOM.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -358,7 +336,7 @@ pub(crate) mod simulated {
         }
     }
 
-    /// Has this thread run on another machine from now on.
+    /// Sets this thread's simulated machine; `None` restores the real one.
     pub(crate) fn set(machine: Option<Machine>) {
         MACHINE.set(machine);
     }
@@ -392,7 +370,7 @@ mod tests {
             std::thread::sleep(Duration::from_millis(1));
         }
         assert_eq!(Activity::of(id), Activity::of(id), "it does not run");
-        // This one runs.
+        // The current thread is running.
         let before = Activity::of(thread_id()).unwrap();
         assert!(!before.waits_for_thread);
         while Activity::of(thread_id()).unwrap().ran == before.ran {}

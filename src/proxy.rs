@@ -1,10 +1,10 @@
-//! Which proxy leads to a server, by the usual variables of the environment.
+//! Chooses an HTTP proxy from the usual environment variables.
 //!
-//! `HTTP_PROXY` is for http, `HTTPS_PROXY` for https, each also in small letters; `NO_PROXY` lists
-//! what is reached directly. This machine itself always is.
+//! `HTTP_PROXY` applies to http and `HTTPS_PROXY` to https, each also in lower case. Hosts in
+//! `NO_PROXY` and loopback addresses are reached directly.
 //!
-//! For https a proxy is asked to CONNECT, which most let through to port 443 only. For http it is
-//! sent the request with the whole URL (RFC 9112, section 3.2.2), which ureq does not do.
+//! https uses CONNECT, which most proxies allow only to port 443. So http sends the proxy the
+//! request with an absolute URL (RFC 9112, section 3.2.2), which ureq cannot do by itself.
 
 use std::env;
 use std::fmt;
@@ -18,10 +18,7 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Agent, Error, Proxy, ProxyProtocol};
 
-/// The proxy to this URL, if there is one.
-///
-/// # Errors
-/// A sentence about the variable; what it holds is not in it, for that may be a password.
+/// The proxy for this URL, if any. Fails if the variable is invalid.
 pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
     let is_https = url.scheme_str() == Some("https");
     let name = if is_https { "HTTPS_PROXY" } else { "HTTP_PROXY" };
@@ -31,7 +28,7 @@ pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
     if is_local(&host) || is_excepted(&host, url.port_u16(), &exceptions) {
         return Ok(None);
     }
-    // The text may hold a password, so it is not repeated.
+    // The error omits the value, which may contain a password.
     let proxy = Proxy::new(&text).map_err(|_| format!("{name} holds no URL of a proxy"))?;
     match proxy.protocol() {
         ProxyProtocol::Http | ProxyProtocol::Https => Ok(Some(proxy)),
@@ -39,8 +36,7 @@ pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
     }
 }
 
-/// The part of an agent's chain that sends requests by http through a proxy. It stands before the
-/// one for CONNECT.
+/// A ureq connector that sends plain http through a proxy. It must precede the CONNECT connector.
 pub struct Forwarding;
 
 impl fmt::Debug for Forwarding {
@@ -81,12 +77,12 @@ impl<In: Transport> Connector<In> for Forwarding {
     }
 }
 
-/// What a proxy wants to read in the head of a request.
+/// The additions that a proxy needs in a request head.
 #[derive(Clone, PartialEq, Eq)]
 struct Words {
     /// `http://host:port`, before the path.
     origin: String,
-    /// The line that says who asks, or nothing.
+    /// The `Proxy-Authorization` header line, or empty.
     user: String,
 }
 
@@ -104,7 +100,7 @@ impl Words {
         Self { origin: format!("http://{authority}"), user }
     }
 
-    /// The beginning of a request as the proxy wants it.
+    /// Rewrites the start of a request for the proxy.
     fn put_into(&self, head: &[u8]) -> Vec<u8> {
         let path = head.iter().position(|&byte| byte == b' ').map_or(0, |at| at + 1);
         let line = head.windows(2).position(|pair| pair == b"\r\n").map_or(path, |at| at + 2);
@@ -114,10 +110,10 @@ impl Words {
     }
 }
 
-/// A connection to a proxy, for one request to somebody else.
+/// A connection to a proxy, used for a single request.
 pub struct Forwarded {
     inner: Box<dyn Transport>,
-    /// Until the request has begun.
+    /// Consumed by the first write.
     words: Option<Words>,
 }
 
@@ -152,7 +148,7 @@ impl Transport for Forwarded {
         self.inner.await_input(timeout)
     }
 
-    /// It is for one request: where the next one begins cannot be seen here.
+    /// Prevents reuse, because this layer cannot see where a second request would begin.
     fn is_open(&mut self) -> bool {
         false
     }

@@ -1,13 +1,10 @@
-//! Numbers of bytes as people write them: `4096`, `100M`, `2g`.
-//!
-//! Flags of the server and options of the client use this notation, so it is read in this one
-//! place.
+//! Parses byte sizes such as `4096`, `100M` or `2g`, for the server and the client.
 
 /// Units with the power of 2 that they stand for.
 const UNITS: [(u8, u32); 4] = [(b'K', 10), (b'M', 20), (b'G', 30), (b'T', 40)];
 
-/// Reads digits that may end in K, M, G or T, large or small, which are powers of 1024; `None` for
-/// all else, and for what does not fit.
+/// Parses digits with an optional suffix K, M, G or T (powers of 1024, in either case). Returns
+/// `None` for invalid input or overflow.
 pub fn parse(text: &str) -> Option<u64> {
     let last = text.as_bytes().last()?.to_ascii_uppercase();
     let (digits, shift) = match UNITS.iter().find(|(unit, _)| *unit == last) {

@@ -1,7 +1,7 @@
-//! Text as files hold it: UTF-8 or UTF-16, with or without a byte order mark.
+//! Reads text files in UTF-8 or UTF-16, with or without a byte order mark (BOM).
 //!
-//! PowerShell and Excel save UTF-16, and many editors on Windows a mark before UTF-8. Whoever reads
-//! a file that a person may have saved reads it through [`Utf8`], and sees plain UTF-8.
+//! PowerShell and Excel save UTF-16, and many Windows editors add a BOM to UTF-8. Read every file
+//! that a person may have saved through [`Utf8`], which yields plain UTF-8.
 
 use std::error::Error;
 use std::fmt;
@@ -11,30 +11,29 @@ use std::path::Path;
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 
-/// Bytes read at once where they must be decoded.
+/// Size of the decoder's input buffer.
 const INPUT_BYTES: usize = 16 << 10;
 
-/// Bytes that tell the encoding: two letters of UTF-16.
+/// Bytes needed to detect the encoding: two UTF-16 code units.
 const START_BYTES: u64 = 4;
 
-/// UTF-8 gets three bytes for what UTF-16 has in two, and no letter is cut.
+/// Minimum output buffer size. Characters may grow in UTF-8 and must not be split.
 const OUTPUT_BYTES_MIN: usize = 16;
 
-/// The marks that a file may begin with, and what follows each; UTF-8 needs no decoder.
+/// The BOMs and their encodings. UTF-8 needs no decoder.
 const MARKS: &[(&[u8], Option<&Encoding>)] =
     &[(b"\xef\xbb\xbf", None), (b"\xff\xfe", Some(UTF_16LE)), (b"\xfe\xff", Some(UTF_16BE))];
 
 /// Reads text as UTF-8, without its byte order mark.
 ///
-/// Bytes that are not UTF-16 are passed on as they are: whether they are UTF-8 is for the caller to
-/// judge.
+/// Input that needs no decoding passes through unchanged. The caller must validate it as UTF-8.
 pub struct Utf8<R> {
     source: R,
     state: State,
 }
 
 enum State {
-    /// Nothing was read yet; what the text is in where no mark says so.
+    /// Nothing was read yet. Holds the encoding to assume if none is detected.
     New(Option<&'static Encoding>),
     Plain(io::Cursor<Vec<u8>>),
     Decoded(Box<Decoding>),
@@ -45,18 +44,18 @@ struct Decoding {
     encoding: &'static Encoding,
     /// Read and not decoded yet.
     input: Vec<u8>,
-    /// Decoded and not asked for yet.
+    /// Decoded and not returned yet.
     output: io::Cursor<Vec<u8>>,
     is_over: bool,
 }
 
 impl<R: Read> Utf8<R> {
-    /// Text whose encoding shows by its first bytes.
+    /// Detects the encoding from the first bytes.
     pub fn new(source: R) -> Utf8<R> {
         Utf8 { source, state: State::New(None) }
     }
 
-    /// Text of this encoding, unless a mark says otherwise.
+    /// Assumes `encoding`, unless the first bytes indicate another.
     pub fn of(source: R, encoding: &'static Encoding) -> Utf8<R> {
         Utf8 { source, state: State::New(Some(encoding)) }
     }
@@ -126,7 +125,7 @@ impl Decoding {
     }
 }
 
-/// What [`Utf8`] says of text that is not in its own encoding, which is named here.
+/// The error of [`Utf8`] for input that is invalid in the named encoding.
 #[derive(Debug)]
 pub struct Malformed(&'static str);
 
@@ -138,13 +137,13 @@ impl fmt::Display for Malformed {
 
 impl Error for Malformed {}
 
-/// Whether text that begins like this is UTF-16, which no other text can be taken for.
+/// Whether these first bytes indicate UTF-16. No other text starts the same way.
 pub fn is_utf16(start: &[u8]) -> bool {
     matches!(encoding_of(start), Some((_, Some(_))))
 }
 
-/// How long the mark is and which encoding it stands for. Without one, a letter of ASCII shows
-/// UTF-16 by the zero beside it.
+/// Returns the BOM's length and the encoding. Without a BOM, a zero byte next to an ASCII character
+/// indicates UTF-16.
 fn encoding_of(start: &[u8]) -> Option<(usize, Option<&'static Encoding>)> {
     let marked = MARKS.iter().find(|(mark, _)| start.starts_with(mark));
     marked.map(|(mark, encoding)| (mark.len(), *encoding)).or(match start {
@@ -154,10 +153,7 @@ fn encoding_of(start: &[u8]) -> Option<(usize, Option<&'static Encoding>)> {
     })
 }
 
-/// The whole text of a file that a person may have written.
-///
-/// # Errors
-/// The system's, and that it is not the text that it seems.
+/// Reads and decodes a whole text file. Fails on I/O errors and invalid encoding.
 pub fn read(path: &Path) -> io::Result<String> {
     io::read_to_string(Utf8::new(File::open(path)?))
 }
@@ -166,7 +162,7 @@ pub fn read(path: &Path) -> io::Result<String> {
 mod tests {
     use super::*;
 
-    /// Long enough for several rounds, with letters of one to four bytes.
+    /// Text that spans several buffers, with characters of one to four bytes.
     fn sample() -> String {
         "a\u{e9}\u{20ac}\u{1f600}\r\n".repeat(9_000)
     }

@@ -1,7 +1,7 @@
-//! How automatic backups are doing: what `/status`, `/metrics` and `/readyz` show.
+//! The status of automatic backups, for `/status`, `/metrics` and `/readyz`.
 //!
-//! Written by the thread that takes them, read by anybody. Ages are counted by a clock that only
-//! goes on, from the moment at which they were learnt.
+//! The backup thread writes it, and any thread may read it. Ages of copies that this process took
+//! or confirmed use the monotonic clock. Ages read from the catalogue use the wall clock.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -12,14 +12,14 @@ use super::catalogue::{Catalogue, Entry, moment};
 use crate::duration;
 use crate::os;
 
-/// What rqlite shows as the time of an upload before the first.
+/// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// Said of a place that is not this cluster's alone.
-const OTHERS: &str = "another cluster writes to this place, or has copies there: this one never \
-    removes them; give each cluster a place of its own, and remove by hand what is not needed";
+/// The warning for a target that another cluster also uses.
+const OTHERS: &str = "another cluster writes to this place, or has copies there: this cluster never \
+    removes them; give each cluster its own location, and delete unneeded copies by hand";
 
-/// How automatic backups are doing. Cheap to clone; every clone is the same.
+/// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
 pub struct Board(Arc<Mutex<State>>);
 
@@ -28,22 +28,21 @@ struct State {
     destination: String,
     interval: String,
     newest: Option<Entry>,
-    /// How old it is.
     newest_age: Age,
     spent: Duration,
-    /// Of this process.
+    /// Counts only uploads by this process.
     last_upload_bytes: u64,
     sequence: u64,
     kept: usize,
-    /// Copies of other clusters at the same place.
+    /// Number of other clusters' copies at the same target.
     others: usize,
-    /// How old what the newest verified copy holds is.
+    /// Time since the database last matched the newest verified copy.
     verified_age: Age,
     failures: u32,
     last_error: Option<String>,
     /// Milliseconds since 1970.
     next_due: Option<i64>,
-    /// The same.
+    /// Milliseconds since 1970.
     running_since: Option<i64>,
     shrunk: Option<String>,
 }
@@ -51,12 +50,12 @@ struct State {
 /// How old a copy is.
 #[derive(Clone, Copy, Debug, Default)]
 enum Age {
-    /// There is none.
+    /// There is no copy.
     #[default]
     Unknown,
-    /// It was so old at that moment, by a clock that only goes on.
+    /// The age that the copy had at this instant of the monotonic clock.
     Since(Instant, Duration),
-    /// It was taken then, by the wall clock (milliseconds since 1970).
+    /// The wall-clock time of the copy, in milliseconds since 1970.
     At(i64),
 }
 
@@ -69,7 +68,7 @@ impl Age {
         entry.map_or(Self::Unknown, |entry| Self::At(entry.taken_at))
     }
 
-    /// `None` also for a copy from the future: one of the clocks was wrong.
+    /// The current age. `None` also for a copy dated in the future, since a clock was wrong.
     fn now(self) -> Option<Duration> {
         match self {
             Self::Unknown => None,
@@ -82,18 +81,18 @@ impl Age {
     }
 }
 
-/// Numbers for graphs.
+/// Backup gauges for `/metrics`.
 #[derive(Clone, Copy, Debug)]
 pub struct Gauges {
     /// Bytes of the last copy that this process took.
     pub last_upload_bytes: u64,
-    /// Since the newest copy; `None` when there is none, or it is not known here.
+    /// Age of the newest copy; `None` if this node knows of none.
     pub age: Option<Duration>,
-    /// Since the database was last as the newest verified copy has it.
+    /// Time since the database last matched the newest verified copy.
     pub verified_age: Option<Duration>,
-    /// Failures since the last that went well.
+    /// Failures since the last successful run.
     pub failures: u32,
-    /// Copies that are kept.
+    /// Number of stored copies.
     pub kept: usize,
 }
 
@@ -107,7 +106,7 @@ impl Board {
         look(&mut os::lock(&self.0))
     }
 
-    /// The catalogue was read.
+    /// Updates the status from a freshly read catalogue.
     pub(super) fn read(&self, catalogue: &Catalogue) {
         self.with(|state| {
             let identity = |entry: &Entry| (entry.sequence, entry.taken_at);
@@ -128,11 +127,11 @@ impl Board {
         });
     }
 
-    /// A copy was taken.
+    /// Records a new copy.
     pub(super) fn taken(&self, entry: &Entry, spent: Duration) {
         self.with(|state| {
             if entry.is_verified {
-                // It is as old as the moment it was pinned at.
+                // The age counts from the moment when the snapshot was pinned.
                 state.verified_age = Age::from_now(spent);
             }
             state.newest_age = Age::from_now(spent);
@@ -142,14 +141,13 @@ impl Board {
         });
     }
 
-    /// Nothing has changed since the newest copy: it holds everything up to now.
+    /// Records that the database has not changed since the newest copy.
     pub(super) fn confirmed(&self, catalogue: &Catalogue) {
         if catalogue.newest().is_some_and(|newest| newest.is_verified) {
             self.with(|state| state.verified_age = Age::from_now(Duration::ZERO));
         }
     }
 
-    /// A run went well.
     pub(super) fn succeeded(&self) {
         self.with(|state| {
             state.failures = 0;
@@ -168,22 +166,22 @@ impl Board {
         self.with(|state| state.shrunk = warning);
     }
 
-    /// Since when one is under way, if one is.
+    /// Sets the start time of the running backup, if any.
     pub(super) fn running(&self, since: Option<i64>) {
         self.with(|state| state.running_since = since);
     }
 
-    /// When the next is due; `None` while this node takes none.
+    /// Sets the time of the next backup; `None` while this node takes no backups.
     pub(super) fn due(&self, at: Option<i64>) {
         self.with(|state| state.next_due = at);
     }
 
-    /// How long ago the database was as the newest verified copy has it.
+    /// Time since the database last matched the newest verified copy.
     pub fn verified_age(&self) -> Option<Duration> {
         self.with(|state| state.verified_age.now())
     }
 
-    /// Numbers for graphs.
+    /// The current values for `/metrics`.
     pub fn gauges(&self) -> Gauges {
         let verified_age = self.verified_age();
         self.with(|state| Gauges {
@@ -195,7 +193,7 @@ impl Board {
         })
     }
 
-    /// What `/status` shows under `auto_backups`: rqlite's names first, then ours.
+    /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
     pub fn status(&self) -> Value {
         let verified_age = self.verified_age();
         self.with(|state| {

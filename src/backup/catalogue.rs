@@ -1,24 +1,23 @@
-//! What is kept at a target: the one record of it, in JSON.
+//! The catalogue: a JSON file that is the only record of the copies (backups) at a target.
 //!
-//! A copy is entered as begun before its first byte is sent, so that what a crash leaves is known,
-//! and as taken once it is there. Sequence numbers only grow: which copy is the newest never
-//! depends on a clock.
+//! A copy is recorded as begun before its first byte is sent, so that leftovers of a crash can be
+//! found. It is recorded as taken once it is stored. Sequence numbers only grow, so the order of
+//! copies never depends on a clock.
 //!
-//! Several clusters may keep copies at one place: a new one that was restored from the copies of
-//! another, or two by mistake. Each counts and removes only its own, and leaves the entries of the
-//! others in the catalogue as they are.
+//! Several clusters may share a target, after a restore into a new cluster or by mistake. Each
+//! counts and removes only its own copies, and preserves the entries of the others.
 //!
-//! # The life of a copy
+//! # States of a copy
 //!
-//! | from | to | when | moved by |
+//! | from | to | when | changed by |
 //! |---|---|---|---|
-//! | | begun | its name is entered, and nothing was sent yet | the leader |
-//! | begun | taken | it has its name at the target | the leader; after a crash the next one, if a file is there that no other entry knows |
-//! | begun | forgotten | its upload came to nothing | the same |
-//! | taken | replaced | another copy of its cluster has taken its name | the leader, which a majority confirms |
-//! | taken | kept aside | another cluster wants its name | that cluster's leader |
-//! | taken | removed | `keep` spares it no more | the leader of its own cluster |
-//! | taken | lost | the file is gone, or another one: a new copy is taken | whoever looks |
+//! | | begun | the name is recorded, before the upload | the leader |
+//! | begun | taken | the file has its final name | the leader; after a crash the next leader, if the file matches no other entry |
+//! | begun | forgotten | the upload failed | the leader; after a crash the next leader |
+//! | taken | replaced | a newer copy of the same cluster took the name | the leader, confirmed by a majority |
+//! | taken | set aside | another cluster needs the name | that cluster's leader |
+//! | taken | removed | `keep` no longer retains it | the leader of its own cluster |
+//! | taken | lost | the file is missing or changed, so a new copy is taken | the leader that notices |
 
 use std::collections::BTreeMap;
 
@@ -28,41 +27,40 @@ use serde_json::{Value, json};
 /// The version of the format.
 const VERSION: u64 = 1;
 
-/// Ending of the catalogue's name, behind that of the copies.
+/// Appended to the configured backup name to form the catalogue's name.
 pub(super) const CATALOGUE: &str = ".catalogue.json";
 
 /// One copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) name: String,
-    /// 1 more than the highest before it.
+    /// One more than the highest earlier sequence number.
     pub(super) sequence: u64,
-    /// Whether it is there; until then its upload has only begun.
+    /// Whether the upload has completed.
     pub(super) is_taken: bool,
-    /// Milliseconds since 1970, by the clock of that moment.
+    /// Wall-clock time in milliseconds since 1970.
     pub(super) taken_at: i64,
     pub(super) index: u64,
     pub(super) term: u64,
     /// Equal tags mean equal content.
     pub(super) tag: String,
-    /// Bytes of the database, and of the copy as it is stored; 0 where that is not known.
+    /// Size of the database; `stored_bytes` is the size of the stored file. 0 if unknown.
     pub(super) bytes: u64,
     pub(super) stored_bytes: u64,
-    /// SHA-256 of the database, and of the copy as it is stored.
+    /// SHA-256 of the database; `stored_sha256` is that of the stored file.
     pub(super) sha256: Option<String>,
     pub(super) stored_sha256: Option<String>,
-    /// Tells the stored file from any other that may take its name; `None` where the place does not say.
+    /// Identifies this version of the stored file; `None` if the target provides no such mark.
     pub(super) mark: Option<String>,
     pub(super) is_verified: bool,
-    /// Rows of each table; empty where it was not verified.
+    /// Row count of each table; empty if the copy was not verified.
     pub(super) tables: BTreeMap<String, u64>,
-    /// How it is packed.
+    /// Name of the compression format.
     pub(super) packed: String,
 }
 
 impl Entry {
-    /// The name of the cluster that it is a copy of: what the tag begins with, before the term and
-    /// the index.
+    /// The name of the copy's cluster, from the tag `CLUSTER-TERM-INDEX`.
     fn cluster(&self) -> &str {
         self.tag.rsplitn(3, '-').nth(2).unwrap_or_default()
     }
@@ -71,12 +69,12 @@ impl Entry {
 /// All copies at a target, the oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Catalogue {
-    /// The highest number there ever was.
+    /// The highest sequence number ever assigned.
     pub(super) sequence: u64,
     pub(super) entries: Vec<Entry>,
-    /// Those of other clusters, once they are told apart.
+    /// Entries of other clusters, filled by `of_cluster`.
     pub(super) others: Vec<Entry>,
-    /// Names the place, where the catalogue is kept elsewhere.
+    /// Identifies the target, if the catalogue is stored elsewhere.
     pub(super) place: Option<String>,
 }
 
@@ -85,22 +83,20 @@ pub(super) struct Catalogue {
 pub(super) struct Candidate {
     pub(super) name: String,
     pub(super) cluster: String,
-    /// As it is stored.
+    /// SHA-256 of the stored file.
     pub(super) sha256: Option<String>,
 }
 
-/// Why a catalogue is not understood.
+/// Why a catalogue cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unreadable {
     /// It was written by a newer version of this program.
     Newer,
-    /// What is wrong with it.
+    /// It is damaged, for the given reason.
     Damaged(String),
 }
 
 impl Catalogue {
-    /// # Errors
-    /// See [`Unreadable`].
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Unreadable> {
         let damaged = |why: &str| Unreadable::Damaged(why.to_owned());
         let value: Value =
@@ -117,22 +113,20 @@ impl Catalogue {
         Ok(Self { place, ..Self::of(value["sequence"].as_u64().unwrap_or(0), entries) })
     }
 
-    /// All copies, the best to restore first: the newest that was verified, then those before it, and at
-    /// last those that were not. One that was only begun counts as well: it has its name once it is
-    /// whole, and a crash may have come before that was entered.
+    /// Lists all copies in restore order: verified before unverified, each group newest first.
     ///
-    /// # Errors
-    /// A sentence: which copy is the newest is not known then.
+    /// Begun copies are included. A file gets its name only when it is complete, and a crash may
+    /// have prevented the catalogue update.
     pub(super) fn candidates(bytes: &[u8]) -> Result<Vec<Candidate>, String> {
         let catalogue = Self::parse(bytes).map_err(|why| match why {
-            Unreadable::Newer => "it is of a newer version of this program".to_owned(),
+            Unreadable::Newer => "it was written by a newer version of this program".to_owned(),
             Unreadable::Damaged(why) => why,
         })?;
         let (verified, others): (Vec<_>, Vec<_>) =
             catalogue.entries.iter().rev().partition(|entry| entry.is_verified);
         let mut candidates: Vec<Candidate> = Vec::new();
         for entry in verified.into_iter().chain(others) {
-            // A file whose replacement was begun may be either of the two.
+            // If a replacement was begun, the file may be the old copy or the new one.
             if !candidates.iter().any(|known| known.name == entry.name) {
                 let sha256 = entry.stored_sha256.clone().filter(|_| entry.is_taken);
                 let cluster = entry.cluster().to_owned();
@@ -148,7 +142,7 @@ impl Catalogue {
         Self { sequence: sequence.max(highest), entries, ..Self::default() }
     }
 
-    /// Tells the copies of this cluster from those of others.
+    /// Moves the entries of other clusters to `others`.
     pub(super) fn of_cluster(self, cluster: &str) -> Self {
         let (entries, others) =
             self.entries.into_iter().partition(|entry| entry.cluster() == cluster);
@@ -175,7 +169,7 @@ impl Catalogue {
         text.into_bytes()
     }
 
-    /// The copies that are there.
+    /// The copies whose upload has completed.
     pub(super) fn taken(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.entries.iter().filter(|entry| entry.is_taken)
     }
@@ -188,20 +182,20 @@ impl Catalogue {
         self.taken().rev().find(|entry| entry.is_verified)
     }
 
-    /// A name that no copy bears yet, if each is to have its own.
+    /// Whether a copy of any cluster has this name.
     pub(super) fn is_known(&self, name: &str) -> bool {
         self.entries.iter().chain(&self.others).any(|entry| entry.name == name)
     }
 
-    /// Enters a copy whose upload begins.
+    /// Records the start of an upload.
     pub(super) fn begin(&mut self, entry: Entry) {
         self.sequence = self.sequence.max(entry.sequence);
         self.entries.push(entry);
     }
 
-    /// The upload that began last is there; a copy of the same name that it replaced is not.
+    /// Records a completed upload and drops all other entries of the same name.
     pub(super) fn finish(&mut self, mut entry: Entry) {
-        // Another cluster may have counted on during the upload.
+        // Another cluster may have advanced the sequence during the upload.
         if self.others.iter().any(|other| other.sequence >= entry.sequence) {
             entry.sequence = self.sequence + 1;
         }
@@ -211,38 +205,38 @@ impl Catalogue {
         self.entries.push(entry);
     }
 
-    /// The newest copy holds what this tag names too.
+    /// Gives the newest copy a newer tag that stands for the same content.
     pub(super) fn confirm(&mut self, tag: &str) {
         if let Some(newest) = self.entries.iter_mut().rfind(|entry| entry.is_taken) {
             tag.clone_into(&mut newest.tag);
         }
     }
 
-    /// The newest copy was taken then, whatever the clock showed.
+    /// Corrects the time of the newest copy.
     pub(super) fn restamp(&mut self, taken_at: i64) {
         if let Some(newest) = self.entries.iter_mut().rfind(|entry| entry.is_taken) {
             newest.taken_at = taken_at;
         }
     }
 
-    /// Another cluster's copy has another name from now on.
+    /// Records the new name of another cluster's copy.
     pub(super) fn rename_other(&mut self, name: &str, kept_as: &str) {
         for other in self.others.iter_mut().filter(|other| other.name == name) {
             kept_as.clone_into(&mut other.name);
         }
     }
 
-    /// Forgets an upload that came to nothing.
+    /// Drops the entry of a failed upload.
     pub(super) fn forget_begun(&mut self, sequence: u64) {
         self.entries.retain(|entry| entry.is_taken || entry.sequence != sequence);
     }
 
-    /// Forgets all but so many of the newest.
+    /// Keeps only the newest `length` entries.
     pub(super) fn shorten(&mut self, length: usize) {
         drop(self.entries.drain(..self.entries.len().saturating_sub(length)));
     }
 
-    /// Forgets a copy that was removed.
+    /// Drops the entry of a removed copy.
     pub(super) fn forget(&mut self, name: &str) {
         self.entries.retain(|entry| entry.name != name);
     }
@@ -292,7 +286,7 @@ fn to_json(entry: &Entry) -> Value {
     })
 }
 
-/// A time as RFC 3339 writes it.
+/// Formats a time as RFC 3339.
 pub(super) fn moment(unix_milliseconds: i64) -> String {
     Timestamp::from_millisecond(unix_milliseconds).unwrap_or_default().to_string()
 }

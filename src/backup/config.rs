@@ -1,8 +1,8 @@
-//! The file of `-auto-backup`: rqlite's format, and what is added to it.
+//! Parses the `-auto-backup` file: rqlite's format with extensions.
 //!
-//! Fields of rqlite: `version`, `type`, `interval`, `no_compress`, `timestamp`, `vacuum`, `sub`.
-//! Added: `schedule`, `keep`, `verify`, `min_free`, `max_rate`, `compress`, and type `exec`. A field
-//! that nobody knows is refused: a misspelt one must not switch off a backup unseen.
+//! rqlite's fields: `version`, `type`, `interval`, `no_compress`, `timestamp`, `vacuum`, `sub`.
+//! Extensions: `schedule`, `keep`, `verify`, `min_free`, `max_rate`, `compress`, and type `exec`.
+//! Unknown fields are rejected, so that a typo cannot silently disable a backup.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use super::target::{Context, Target};
 use crate::duration;
 use crate::text;
 
-/// The newest version of the format that is understood.
+/// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
 
-/// What stays free, unless told otherwise, on the disks a backup is written to.
+/// Default number of bytes to leave free on each disk that a backup writes to.
 const MIN_FREE_DEFAULT: u64 = 64 << 20;
 
-/// How a copy is packed.
+/// The compression format of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pack {
     Gzip,
@@ -37,25 +37,25 @@ pub(super) enum Due {
     At(Schedule),
 }
 
-/// What is to be done, but for where.
+/// All backup settings except the target.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) due: Due,
     pub(super) pack: Pack,
-    /// Whether each copy has the time before its name.
+    /// Whether names of copies get a timestamp prefix.
     pub(super) timestamp: bool,
     pub(super) vacuum: bool,
     pub(super) verify: bool,
-    /// What is kept; `None`: nothing is removed.
+    /// The retention policy; `None` keeps everything.
     pub(super) keep: Option<Keep>,
-    /// Bytes that stay free.
+    /// Bytes of disk space to leave free.
     pub(super) min_free: u64,
-    /// Bytes a second that are sent at most.
+    /// Upload limit in bytes per second.
     pub(super) max_rate: Option<u64>,
 }
 
 impl Plan {
-    /// How often, as `/status` shows it.
+    /// The interval or schedule, formatted for `/status`.
     pub(super) fn rhythm(&self) -> String {
         match &self.due {
             Due::Every(interval) => duration::print(*interval),
@@ -74,10 +74,7 @@ impl Pack {
     }
 }
 
-/// Reads the file; the environment is the process's.
-///
-/// # Errors
-/// A sentence.
+/// Reads the file and expands variables from the process environment.
 pub(super) fn read(path: &Path, context: &Context) -> Result<(Plan, Box<dyn Target>), String> {
     let text = text::read(path)
         .map_err(|error| format!("failed to read auto-backup file: {}: {error}", path.display()))?;
@@ -122,7 +119,7 @@ fn due(fields: &mut Fields) -> Result<Due, String> {
         (Some(_), Some(_)) => Err("interval and schedule exclude each other".to_owned()),
         (Some(interval), None) => Ok(Due::Every(interval)),
         (None, Some(text)) => Schedule::parse(&text).map(Due::At),
-        (None, None) => Err("invalid interval: it is missing, and so is schedule".to_owned()),
+        (None, None) => Err("invalid interval: set either interval or schedule".to_owned()),
     }
 }
 
@@ -167,7 +164,7 @@ mod tests {
         }
     }
 
-    /// A file with these fields beside a good `type`, `sub` and `interval`.
+    /// Parses a file with these fields plus a valid `type`, `sub` and `interval`.
     fn with(more: &str) -> Result<(Plan, Box<dyn Target>), String> {
         let sub = r#""type": "file", "sub": {"dir": "/backups", "name": "b"}"#;
         let interval = if more.contains("interval") || more.contains("schedule") {

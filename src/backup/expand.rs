@@ -1,32 +1,28 @@
-//! Names of the environment in a configuration: `$NAME` and `${NAME}`.
+//! Expands environment variables in a configuration: `$NAME` and `${NAME}`.
 //!
-//! `${NAME}` stands for what the variable holds, for nothing when it is not set. `$NAME` does so
-//! only when it is set, so that a secret may hold a dollar sign. What a variable holds is taken as
-//! it is: quotes in it do no harm.
+//! An unset `${NAME}` expands to nothing. An unset `$NAME` stays as it is, so that a secret may
+//! contain a dollar sign. Values are inserted literally, so quotes in them are safe.
 //!
-//! Commands are different, since some names are set only when they run, such as that of the copy. A
-//! text for a shell is left to the shell, which has the same environment; in the words of an array
-//! what is not set stays as it is.
+//! Commands are special, because some variables, such as the name of the copy, are set only when
+//! they run. A command string is left to the shell, which has the same environment. In a command
+//! array, unset variables stay as they are.
 
 use serde_json::Value;
 
-/// What a variable of the environment holds.
+/// Looks up an environment variable.
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Fields that are commands, wherever they stand.
+/// Names of fields that hold commands, at any depth.
 const COMMANDS: [&str; 2] = ["command", "remove"];
 
-/// What becomes of `${NAME}` when it is not set.
+/// How to expand `${NAME}` when it is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unset {
     IsNothing,
     Stays,
 }
 
-/// Reads JSON that may name variables, in its texts, or elsewhere, as in `"timestamp": $FLAG`.
-///
-/// # Errors
-/// Why it is no JSON.
+/// Parses JSON with variables inside strings, or outside them as in `"timestamp": $FLAG`.
 pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Value, String> {
     let mut value = match serde_json::from_str(text) {
         Ok(value) => value,
@@ -37,7 +33,7 @@ pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Value, String> {
     Ok(value)
 }
 
-/// Why this is no JSON. Nothing of the text is shown: there may be a password in it.
+/// Explains a JSON syntax error without quoting the text, which may contain a password.
 fn explain(text: &str, error: &serde_json::Error) -> String {
     if text.trim().is_empty() {
         return "it is empty".to_owned();
@@ -53,7 +49,7 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
     format!("{error}{cause}")
 }
 
-/// Texts are left alone: which of them are commands is known only once all is parsed.
+/// Expands variables outside strings only. Which strings are commands is unknown before parsing.
 fn expand_between_texts(json: &str, lookup: Lookup<'_>) -> String {
     let mut expanded = String::with_capacity(json.len());
     let (mut from, mut is_text, mut is_escaped) = (0, false, false);

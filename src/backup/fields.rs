@@ -1,8 +1,7 @@
-//! The fields of one object of a configuration, taken one by one; what is left over is refused.
+//! Reads the fields of a configuration object one by one, and rejects any left over.
 //!
-//! A misspelt field must not quietly switch off what somebody relies on. What can mean one thing
-//! only is taken: a variable of the environment makes a text of a number, and some programs write
-//! `3.0` for 3.
+//! A misspelt field must not silently disable a feature. Unambiguous values of another type are
+//! accepted: environment variables turn numbers into strings, and some programs write `3.0` for 3.
 
 use std::time::Duration;
 
@@ -11,16 +10,14 @@ use serde_json::{Map, Value};
 use crate::duration::Span;
 use crate::size;
 
-/// An object whose fields are taken; names are compared as Go does, without regard to case.
+/// The unread fields of an object. Names are case-insensitive, as in Go.
 pub(super) struct Fields {
-    /// Where the object stands, as in "in sub".
+    /// The object's location for error messages, such as "in sub".
     place: &'static str,
     left: Map<String, Value>,
 }
 
 impl Fields {
-    /// # Errors
-    /// It is no object.
     pub(super) fn new(place: &'static str, value: Value) -> Result<Self, String> {
         match value {
             Value::Object(left) => Ok(Self { place, left }),
@@ -28,41 +25,31 @@ impl Fields {
         }
     }
 
-    /// The field as it is; `null` is as if it was not there.
+    /// Takes the raw value of a field. `null` counts as absent.
     pub(super) fn take(&mut self, name: &str) -> Option<Value> {
         let key = self.left.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
         self.left.remove(&key).filter(|value| !value.is_null())
     }
 
-    /// # Errors
-    /// It is no text.
     pub(super) fn text(&mut self, name: &str) -> Result<Option<String>, String> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(self.wrong(name, "a text")),
+            Some(_) => Err(self.wrong(name, "a string")),
         }
     }
 
-    /// A text that must be there and not be empty.
-    ///
-    /// # Errors
-    /// It is not.
+    /// Takes a required, non-empty string.
     pub(super) fn needed_text(&mut self, name: &str) -> Result<String, String> {
         let text = self.text(name)?.filter(|text| !text.is_empty());
         text.ok_or_else(|| format!("{name} is missing {}", self.place))
     }
 
-    /// A word that names one of a few things, in small letters; it must be there.
-    ///
-    /// # Errors
-    /// It is not.
+    /// Takes a required keyword, trimmed and in lower case.
     pub(super) fn word(&mut self, name: &str) -> Result<String, String> {
         self.needed_text(name).map(|word| word.trim().to_ascii_lowercase())
     }
 
-    /// # Errors
-    /// It is neither true nor false.
     pub(super) fn flag(&mut self, name: &str) -> Result<Option<bool>, String> {
         match self.take(name) {
             None => Ok(None),
@@ -75,8 +62,7 @@ impl Fields {
         }
     }
 
-    /// # Errors
-    /// It is no whole number from 0 on.
+    /// Takes a non-negative integer.
     pub(super) fn count(&mut self, name: &str) -> Result<Option<u64>, String> {
         match self.take(name) {
             None => Ok(None),
@@ -86,10 +72,7 @@ impl Fields {
         }
     }
 
-    /// A number of bytes, or a text such as `100M`.
-    ///
-    /// # Errors
-    /// It is neither.
+    /// Takes a size: a number of bytes, or a string such as `100M`.
     pub(super) fn bytes(&mut self, name: &str) -> Result<Option<u64>, String> {
         let bytes = match self.take(name) {
             None => return Ok(None),
@@ -99,10 +82,7 @@ impl Fields {
         bytes.map(Some).ok_or_else(|| self.wrong(name, "a number of bytes, such as \"100M\""))
     }
 
-    /// A length of time as Go writes it, or its nanoseconds.
-    ///
-    /// # Errors
-    /// It is neither.
+    /// Takes a positive duration: a string in Go's format, or a number of nanoseconds.
     pub(super) fn duration(&mut self, name: &str) -> Result<Option<Duration>, String> {
         let nanoseconds = match self.take(name) {
             None => return Ok(None),
@@ -116,17 +96,13 @@ impl Fields {
         length.map(Some).ok_or_else(|| format!("invalid {name}"))
     }
 
-    /// Another object below this one.
-    ///
-    /// # Errors
-    /// It is not there, or no object.
+    /// Takes a required nested object.
     pub(super) fn object(&mut self, name: &str, place: &'static str) -> Result<Fields, String> {
         let value = self.take(name).ok_or_else(|| format!("{name} is missing {}", self.place))?;
         Fields::new(place, value)
     }
 
-    /// # Errors
-    /// A field was not taken: nobody knows it.
+    /// Fails if an unknown field is left.
     pub(super) fn finish(self) -> Result<(), String> {
         match self.left.into_iter().find(|(_, value)| !value.is_null()) {
             None => Ok(()),
@@ -139,7 +115,7 @@ impl Fields {
     }
 }
 
-/// The whole number from 0 on that this is.
+/// Converts a number or string to a non-negative integer.
 pub(super) fn whole(value: &Value) -> Option<u64> {
     let text = match value {
         Value::Number(number) => number.to_string(),

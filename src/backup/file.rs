@@ -1,16 +1,16 @@
-//! Copies in a folder of this machine: a disk of its own, or a network's.
+//! The `file` target: stores copies in a folder on a local or network disk.
 //!
-//! A copy is written beside its place, synced, and then takes its name, so that whatever bears a
-//! copy's name is whole. While it is written it is locked: another cluster may use the same name.
+//! A copy is written to a temporary file, synced and renamed, so a file with the final name is
+//! always complete. The temporary file is locked, because another cluster may use the same name.
 //!
-//! The folder is made at the start of the node only, and not where it was on a disk of its own: that
-//! disk is not mounted then, and copies on the disk below would be none.
+//! The folder is created only at startup, and not if it used to be on a separate disk. That disk
+//! must be unmounted, and copies under the bare mount point would be no real backups.
 //!
-//! `METADATA.json` says what was stored last, as rqlite writes it. Whoever reads a copy and holds a
-//! shared lock on it (`flock`) keeps it from being removed.
+//! `METADATA.json` describes the newest copy in rqlite's format. A reader can protect a copy from
+//! removal with a shared `flock`.
 //!
-//! Others may write to the folder. What is written there is always a new file under a name that
-//! nobody can guess, so that no link is followed and nobody has it open already.
+//! Other users may write to the folder. Every write therefore creates a new file with an
+//! unguessable name, so that it follows no symlink and no other process has the file open.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read};
@@ -30,37 +30,35 @@ use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::{copies, durable};
 
-/// Beginning of the name of what is being written.
+/// Name prefix of temporary files.
 const UNFINISHED: &str = ".upload-";
 
-/// Written for a moment to see that files can be.
+/// Name of the file that tests whether the folder is writable.
 const PROBE: &str = "touch";
 
-/// What rqlite calls the file that describes the newest copy.
+/// rqlite's name for the file that describes the newest copy.
 const METADATA: &str = "METADATA.json";
 
-/// Copies are private: whoever reads one reads the database.
+/// Permissions of copies, which are as sensitive as the database.
 const MODE: u32 = 0o600;
 
-/// Permissions of the folder, if it is made here.
+/// Permissions of the folder, if the node creates it.
 const FOLDER_MODE: u32 = 0o755;
 
 /// A folder that copies are kept in.
 pub(super) struct Folder {
     folder: PathBuf,
     name: String,
-    /// The data directory, on a disk that copies had better not share.
+    /// The data directory. Copies should be on a different disk.
     data: PathBuf,
-    /// Makes names of unfinished copies this process's own.
+    /// Makes the names of temporary files unique to this process.
     token: String,
     stop: Stop,
-    /// Whether the folder was seen on another file system than that, also before this start.
+    /// Remembers across restarts which file system the folder was on.
     memory: Memory,
 }
 
 impl Folder {
-    /// # Errors
-    /// What is wrong with the configuration.
     pub(super) fn new(mut sub: Fields, context: &Context) -> Result<Self, String> {
         let folder = PathBuf::from(sub.needed_text("dir")?);
         let name = sub.needed_text("name")?;
@@ -83,7 +81,7 @@ impl Folder {
         Ok(device(&self.data).is_ok_and(|data| data != own))
     }
 
-    /// Whether the disk is missing that the folder was on: it is on the one below now, or would be.
+    /// Whether the disk that used to hold the folder is not mounted.
     fn lacks_disk(&self) -> io::Result<bool> {
         let mut there = self.folder.ancestors().filter(|folder| folder.exists());
         let mount = mount_of(there.next().unwrap_or(Path::new("/")))?;
@@ -94,8 +92,8 @@ impl Folder {
         Ok(is_below || was_apart && self.folder.exists() && !self.is_apart()?)
     }
 
-    /// What would be taken for a part of the copy of this name: another program has it open, or was killed
-    /// while it had.
+    /// Fails if the copy has a journal or WAL, which SQLite would apply to its replacement. Another
+    /// program has the copy open, or was killed while it did.
     fn check_alone(&self, name: &str) -> Result<(), String> {
         for ending in ["-journal", "-wal"] {
             let path = self.path(&format!("{name}{ending}"));
@@ -118,7 +116,7 @@ impl Folder {
         self.folder.join(format!("{UNFINISHED}{}-{name}", self.token))
     }
 
-    /// Removes what nobody writes any more of copies of any time, of the catalogue, and of the rest.
+    /// Removes all abandoned temporary files of this target.
     fn discard_all(&mut self) -> Result<(), String> {
         let catalogue = self.catalogue_name();
         let own = |name: &str| {
@@ -132,13 +130,13 @@ impl Folder {
         for path in found.map_err(|error| durable::at(&self.folder, &error).to_string())? {
             match lock(&path) {
                 Ok(_lock) => copies::remove(&path).map_err(|error| error.to_string())?,
-                Err(why) => log::debug!("another upload goes on: {why}"),
+                Err(why) => log::debug!("skipping an upload that is still running: {why}"),
             }
         }
         Ok(())
     }
 
-    /// What was written of copies of such names by anybody, and has not become one.
+    /// Lists the temporary files of all processes whose final name matches `is_it`.
     fn all_unfinished(&self, is_it: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.folder)? {
@@ -152,7 +150,7 @@ impl Folder {
         Ok(found)
     }
 
-    /// When the file of this name was written; `None` where there is none.
+    /// The file's modification time; `None` if it does not exist.
     fn state(&self, name: &str) -> Result<Option<String>, String> {
         let path = self.path(name);
         match fs::symlink_metadata(&path) {
@@ -166,7 +164,7 @@ impl Folder {
         format!("{}{CATALOGUE}", self.name)
     }
 
-    /// Replaces what has this name, as a whole or not at all, if it may when all is written.
+    /// Replaces a file atomically. Calls `may_replace` just before the rename.
     fn replace(
         &self,
         name: &str,
@@ -180,17 +178,17 @@ impl Folder {
             copies::rename(&unfinished, &self.path(name))
         });
         replaced.inspect_err(|_| {
-            // On a full disk the unfinished file would be in the way of everything else.
+            // On a full disk, the temporary file would block other writes.
             fs::remove_file(&unfinished).ok();
         })
     }
 
     fn write(&self, path: &Path, source: &mut dyn Read) -> io::Result<File> {
-        // What this process could not remove.
+        // An earlier attempt of this process may have left the file.
         fs::remove_file(path).ok();
         let made = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path);
         let mut file = made.map_err(|error| durable::at(path, &error))?;
-        // Some file systems have no locks; there the copy is as safe as its name.
+        // Some file systems have no locks. There, only its unique name protects the file.
         flock(&file, FlockOperation::NonBlockingLockExclusive).ok();
         let copied = io::copy(source, &mut file);
         stats::add(Stat::WrittenBackups, file.metadata().map_or(0, |metadata| metadata.len()));
@@ -212,11 +210,11 @@ impl Folder {
             "timestamp": copy.taken_at,
             "name": path.display().to_string(),
         });
-        // The copy is in its place: what describes it is of use to rqlite alone.
+        // Not fatal: the copy is stored, and only rqlite uses the metadata.
         if let Err(error) =
             self.replace(METADATA, &mut metadata.to_string().as_bytes(), &mut always)
         {
-            log::warn!("a backup is stored, but not described: {error}");
+            log::warn!("the backup is stored, but writing METADATA.json failed: {error}");
         }
         Ok(())
     }
@@ -254,8 +252,8 @@ impl Target for Folder {
         }
         if self.memory.get(Fact::OwnDisk).is_none() {
             log::warn!(
-                "backups in {place} are on the file system of the data directory: what destroys one \
-                 may destroy both. If a disk belongs there, it is not mounted"
+                "backups in {place} are on the file system of the data directory: one disk failure \
+                 can destroy both. If you expected a separate disk there, it is not mounted"
             );
         }
         Ok(())
@@ -363,7 +361,7 @@ impl Target for Folder {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), String> {
-        // The catalogue is a file that others may have written.
+        // The name comes from the catalogue, which other users may have written.
         if name.contains('/') {
             return Err(format!("{name} is no name of a backup in {}", self.folder.display()));
         }
@@ -377,14 +375,14 @@ fn always() -> Result<(), String> {
     Ok(())
 }
 
-/// Opens a file to read it; no link is followed, and no pipe waited for.
+/// Opens a regular file for reading, without following a symlink or blocking on a FIFO.
 fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }
 }
 
-/// Keeps others from beginning to read a copy that is about to go.
+/// Locks a file before its removal, so that no reader starts on it.
 fn lock(path: &Path) -> Result<Option<File>, String> {
     let file = match open(path) {
         Ok(file) => file,
@@ -393,7 +391,7 @@ fn lock(path: &Path) -> Result<Option<File>, String> {
     };
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => Err(format!("{} is being read", path.display())),
-        // Some file systems have no locks; nobody can hold one there.
+        // Some file systems have no locks, so no reader can hold one either.
         Ok(()) | Err(_) => Ok(Some(file)),
     }
 }

@@ -1,4 +1,4 @@
-//! Targets of the fuzzer: configurations, catalogues, and what services answer.
+//! Fuzz targets for configurations, catalogues and S3 responses.
 
 use super::catalogue::Catalogue;
 use super::config::{self, Due};

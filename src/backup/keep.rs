@@ -1,8 +1,8 @@
-//! What is kept and what may go, decided from the catalogue alone.
+//! The retention policy: decides from the catalogue alone which copies to remove.
 //!
-//! Copies are ordered by their numbers, never by a clock, which may have been wrong by years. Times
-//! only say which copies are of one day, week or month: a copy of a wrong time takes a place among
-//! these as any other does, and the newest copies are kept whatever they say.
+//! Copies are ordered by sequence number, because a clock may have been wrong by years. Times only
+//! group copies into days, weeks and months. A copy with a wrong time uses one such slot like any
+//! other, and the newest copies are kept regardless of their times.
 
 use std::collections::BTreeSet;
 
@@ -13,27 +13,24 @@ use super::catalogue::{Catalogue, Entry};
 use super::fields::{self, Fields};
 use super::schedule::civil;
 
-/// The span of time that a moment is of: its first day.
+/// Maps a time to the first day of its period.
 type Span = fn(DateTime) -> Date;
 
-/// How many copies are kept; what any of the numbers keeps is kept.
+/// How many copies to keep. A copy stays if any of the rules keeps it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Keep {
-    /// The newest ones.
+    /// Number of newest copies to keep.
     pub(super) count: u64,
-    /// The last one of so many days,
+    /// Number of days whose last copy is kept.
     pub(super) daily: u64,
-    /// of weeks, which begin on Monday,
+    /// Number of weeks whose last copy is kept. Weeks begin on Monday.
     pub(super) weekly: u64,
-    /// and of months.
+    /// Number of months whose last copy is kept.
     pub(super) monthly: u64,
 }
 
 impl Keep {
-    /// A number, or an object with some of `count`, `daily`, `weekly`, `monthly`.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Parses a number, or an object with any of `count`, `daily`, `weekly`, `monthly`.
     pub(super) fn parse(value: Value) -> Result<Self, String> {
         let keep = if let Some(count) = fields::whole(&value) {
             Self { count, ..Self::default() }
@@ -56,8 +53,7 @@ impl Keep {
         Ok(keep)
     }
 
-    /// The copies that may be removed, the oldest first; never the newest, nor the newest that was
-    /// verified.
+    /// The copies to remove, oldest first. Never includes the newest or the newest verified copy.
     pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<&'c Entry> {
         let newest_first: Vec<&Entry> = catalogue.taken().rev().collect();
         let mut kept = BTreeSet::new();
@@ -103,7 +99,7 @@ mod tests {
     const HOUR: i64 = 3_600_000;
     const DAY: i64 = 24 * HOUR;
 
-    /// Copies of these times, in this order; those of `verified` are.
+    /// Builds a catalogue of copies with these times. `verified` lists sequence numbers.
     fn catalogue(times: &[i64], verified: &[u64]) -> Catalogue {
         let mut catalogue = Catalogue::default();
         for (sequence, taken_at) in (1..).zip(times) {
@@ -152,10 +148,10 @@ mod tests {
 
     #[test]
     fn clocks_that_jumped_take_no_more_than_their_places() {
-        // A machine without a clock begins at 1970 each time: one day, of which the last is kept.
+        // A machine without a hardware clock boots in 1970, so all copies fall on one day.
         let stuck = [1, 2, 3, 1, 2, 3];
         assert_eq!(kept(json!({ "daily": 3 }), &stuck, &[]), [6]);
-        // Far ahead for one copy, and back again: the days around it are kept all the same.
+        // The clock jumps far ahead for one copy. The days around it are still kept.
         let ahead = [0, DAY, 9999 * DAY, 2 * DAY, 3 * DAY];
         assert_eq!(kept(json!({ "daily": 4 }), &ahead, &[]), [2, 3, 4, 5]);
         let back = [10 * DAY, 11 * DAY, 0, HOUR, 2 * HOUR];

@@ -1,4 +1,4 @@
-//! The catalogue at a target: read, changed, and what a crash has left unfinished in it.
+//! Reads and updates the catalogue at a target, and recovers from interrupted uploads.
 
 use super::catalogue::{CATALOGUE, Catalogue, Entry, Unreadable};
 use super::run::{Runner, check_leads, now, stamp};
@@ -6,7 +6,7 @@ use super::target::Found;
 use crate::stats::{self, Stat};
 
 impl Runner {
-    /// The catalogue as it is at the target now.
+    /// Reads the current catalogue.
     fn read(&mut self) -> Result<Catalogue, String> {
         if !self.target.is_shared()
             && let Some(known) = &self.known
@@ -20,14 +20,16 @@ impl Runner {
             Ok(catalogue) => Ok(catalogue.of_cluster(&self.origin.cluster_name())),
             Err(Unreadable::Newer) => {
                 let place = self.target.describe();
-                Err(format!("the catalogue at {place} is of a newer version of this program"))
+                Err(format!(
+                    "the catalogue at {place} was written by a newer version of this program"
+                ))
             }
             Err(Unreadable::Damaged(why)) => self.replace_damaged(&why),
         }
     }
 
-    /// Where none can be read, what this process knows stands in for it: if the place hides its own, or
-    /// the newest copy is there all the same.
+    /// Handles a missing catalogue. Uses the cached one if the target hides its catalogue or still
+    /// has the newest copy. Otherwise starts an empty one.
     fn without_catalogue(&mut self) -> Result<Catalogue, String> {
         let Some(known) = self.known.clone() else { return Ok(Catalogue::default()) };
         let is_there = match known.newest() {
@@ -38,7 +40,7 @@ impl Runner {
         Ok(if is_there { known } else { Catalogue::default() })
     }
 
-    /// What a damaged catalogue names is never overwritten, and never removed.
+    /// Sets a damaged catalogue aside. The copies that it lists are never overwritten or removed.
     fn replace_damaged(&mut self, why: &str) -> Result<Catalogue, String> {
         let place = self.target.describe();
         let name = format!("{}{CATALOGUE}", self.target.name());
@@ -57,7 +59,7 @@ impl Runner {
         Ok(Catalogue::default())
     }
 
-    /// Changes the catalogue as it is at the target by now.
+    /// Re-reads the catalogue, applies `change` and saves the result.
     pub(super) fn update(
         &mut self,
         catalogue: &mut Catalogue,
@@ -72,11 +74,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Reads the catalogue, and clears what unfinished uploads have left: those of this cluster,
-    /// since another's may go on.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Reads the catalogue and resolves this cluster's unfinished uploads. Those of other clusters
+    /// may still be running.
     pub(super) fn load(&mut self) -> Result<Catalogue, String> {
         self.term = self.origin.confirm_lead()?;
         self.target.check()?;
@@ -88,7 +87,7 @@ impl Runner {
             self.target.discard(&entry.name)?;
             if let Some(taken) = self.found_whole(&catalogue, &entry)? {
                 log::info!(
-                    "a crash came right after a backup was stored at {place}: {}",
+                    "found a complete backup from before a crash at {place}: {}",
                     entry.name
                 );
                 self.update(&mut catalogue, |now| now.finish(taken))?;
@@ -97,7 +96,7 @@ impl Runner {
             if self.plan.timestamp && !catalogue.taken().any(|other| other.name == entry.name) {
                 self.target.remove(&entry.name)?;
             }
-            log::info!("what an unfinished backup left at {place} is removed: {}", entry.name);
+            log::info!("removed the leftovers of an unfinished backup at {place}: {}", entry.name);
             self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
         }
         self.known = Some(catalogue.clone());
@@ -105,7 +104,7 @@ impl Runner {
         Ok(catalogue)
     }
 
-    /// The entry of a copy that was begun, if it has its name: whole, then, and nobody has noted it.
+    /// Completes a begun entry if a file has its name and matches no entry of a taken copy.
     fn found_whole(
         &mut self,
         catalogue: &Catalogue,
@@ -123,7 +122,7 @@ impl Runner {
         Ok(Some(Entry { is_taken: true, stored_bytes, stored_sha256, mark, ..begun.clone() }))
     }
 
-    /// Notes the right time of the newest copy, which this process took while the clock was wrong.
+    /// Corrects the time of the newest copy, which this process took while the clock was wrong.
     pub(super) fn restamp(&mut self, taken_at: i64) {
         let Some(mut catalogue) = self.known.clone() else { return };
         let noted = self.update(&mut catalogue, |now| now.restamp(taken_at));

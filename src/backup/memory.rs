@@ -1,7 +1,6 @@
-//! What a node remembers of the place for its backups, in a small file of its data directory.
+//! Remembers facts about backup targets in a small file in the data directory.
 //!
-//! A disk that is not mounted, and a list that may not be read for a moment, look like a new place.
-//! Whoever knows that there was more before does not take them for one.
+//! Without them, an unmounted disk or a briefly unreadable catalogue would look like a new target.
 
 use std::fs;
 use std::io;
@@ -15,14 +14,14 @@ use crate::storage::durable;
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "backup-places.json";
 
-/// What was seen at a place.
+/// An observation about a target.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fact {
-    /// Where the file system is mounted that it is on.
+    /// The mount point of the target's file system.
     Mount,
-    /// That is another one than the data directory's: "yes".
+    /// "yes" if the target was on a different file system than the data directory.
     OwnDisk,
-    /// The catalogue could be read: "yes".
+    /// "yes" if the catalogue has ever been readable.
     ReadableCatalogue,
 }
 
@@ -36,7 +35,7 @@ impl Fact {
     }
 }
 
-/// What is remembered of one place.
+/// The stored facts about one target.
 pub(super) struct Memory {
     file: PathBuf,
     place: String,
@@ -44,14 +43,14 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Of the place that is described so; `folder` is the data directory.
+    /// Loads the facts about the target `place` from the data directory `folder`.
     pub(super) fn new(folder: &Path, place: String) -> Self {
         let mut memory = Self { file: folder.join(FILE_NAME), place, known: Map::new() };
         memory.known = memory.read().remove(&memory.place).map(facts).unwrap_or_default();
         memory
     }
 
-    /// The file, for whoever has to say how it is made to forget.
+    /// The file's path, for messages that tell the operator to remove it.
     pub(super) fn file(&self) -> &Path {
         &self.file
     }
@@ -60,7 +59,7 @@ impl Memory {
         self.known.get(fact.name())?.as_str()
     }
 
-    /// Remembers it from now on.
+    /// Stores a fact durably. A failure is only logged.
     pub(super) fn note(&mut self, fact: Fact, value: &str) {
         if self.get(fact) == Some(value) {
             return;
@@ -70,7 +69,7 @@ impl Memory {
         all.insert(self.place.clone(), Value::Object(self.known.clone()));
         let text = format!("{:#}\n", Value::Object(all));
         if let Err(error) = durable::replace(&self.file, text.as_bytes()) {
-            log::warn!("what is known of the place for backups is not kept: {error}");
+            log::warn!("cannot save the state of the backup target: {error}");
         }
     }
 
@@ -81,7 +80,7 @@ impl Memory {
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
                     log::warn!(
-                        "{} cannot be read, and is begun anew: {error}",
+                        "{} cannot be read and will be recreated: {error}",
                         self.file.display()
                     );
                 }
@@ -91,7 +90,7 @@ impl Memory {
     }
 }
 
-/// Where the file system is mounted that holds this folder.
+/// The mount point of the file system that holds this folder.
 pub(super) fn mount_of(folder: &Path) -> io::Result<PathBuf> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
     let whole = fs::canonicalize(folder).map_err(|error| durable::at(folder, &error))?;

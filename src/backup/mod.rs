@@ -1,22 +1,22 @@
-//! Backups by themselves: taken by a timetable, kept at a target, restored at the first start.
+//! Automatic backups on a schedule, and automatic restore at the first start.
 //!
-//! One thread, `backup`, belongs to this folder; only the leader's takes any. What is due, what is
-//! kept and what may go is decided in pure code; a target does as it is told.
+//! A *copy* is one stored backup, and a *target* is where copies go. The `backup` thread takes
+//! copies only on the leader. Scheduling and retention are pure code; targets only do the I/O.
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
-//! | `expand`, `fields` | names of the environment in such a file, and its fields |
-//! | `timetable`, `schedule` | when the next one is due |
-//! | `thread`, `run`, `listing` | the thread; one backup from its beginning to its end; what it reads and notes at the target |
-//! | `stage`, `throttle` | copied, verified, packed; counted on its way out |
+//! | `expand`, `fields` | environment variables and typed fields in configuration files |
+//! | `timetable`, `schedule` | when the next backup is due |
+//! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
+//! | `stage`, `throttle` | copying, verifying and compressing; metering the upload |
 //! | `origin` | the database that is copied |
-//! | `catalogue`, `keep` | what there is at a target, the life of a copy, and what is kept |
-//! | `memory` | what this node remembers of a target |
-//! | `target`, `places` | what every place for copies can do; from a configuration to one |
-//! | `file`, `exec`, `s3` | a folder; a command; a bucket |
-//! | `restore` | the first database of a new cluster, from a copy |
-//! | `board` | how all this is doing, for whoever asks |
+//! | `catalogue`, `keep` | the list of copies and their states; retention |
+//! | `memory` | facts about a target that survive restarts |
+//! | `target`, `places` | the target interface; building a target from its configuration |
+//! | `file`, `exec`, `s3` | the targets: a folder, a command, a bucket |
+//! | `restore` | loading a copy into a new cluster |
+//! | `board` | status and metrics |
 
 mod board;
 mod catalogue;
@@ -64,7 +64,7 @@ use crate::node::Handle;
 use config::Plan;
 use run::Runner;
 
-/// Automatic backups as they are configured, before there is a node to take them of.
+/// Automatic backups that are configured but not started.
 pub struct Configured {
     plan: Plan,
     target: Box<dyn Target>,
@@ -74,9 +74,6 @@ pub struct Configured {
 
 impl Configured {
     /// Reads the configuration. `folder` is the data directory.
-    ///
-    /// # Errors
-    /// A sentence.
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
         let context = Context { folder: folder.to_owned(), stop: Stop::default() };
         let (plan, target) = config::read(path, &context)?;
@@ -84,15 +81,12 @@ impl Configured {
         Ok(Self { plan, target, context, board })
     }
 
-    /// How they are doing, once they are started.
+    /// The status that the backup thread will update.
     pub fn board(&self) -> Board {
         self.board.clone()
     }
 
-    /// Starts to take them.
-    ///
-    /// # Errors
-    /// The system's, when it has no more threads.
+    /// Probes the target and starts the backup thread. Fails only if the thread cannot be spawned.
     pub fn start(mut self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
         self.target.attach(peers);
         if let Err(why) = self.target.probe() {
@@ -115,8 +109,7 @@ impl Configured {
     }
 }
 
-/// Answers another node's question about backups: what it wants kept here, and how old the last
-/// verified one is.
+/// Handles a peer's request: exchanges catalogues and reports the last verified backup's age.
 pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
     let mut answer = keeper.answer(question);
     answer["configured"] = json!(board.is_some());

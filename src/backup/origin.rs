@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use crate::node::{Content, Handle, ReadError};
 
-/// How long the other nodes may take to say that this one leads.
+/// Timeout for a majority to confirm this node's leadership.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 
-/// What a backup needs of the node. Errors are sentences.
+/// The node operations that a backup needs. Errors are messages for the operator.
 pub(super) trait Origin: Send {
     /// Whether this node is the one to take backups now.
     fn is_due(&self) -> bool;
 
-    /// The term in which it leads, as a majority of the nodes confirms.
+    /// Confirms leadership with a majority and returns the term.
     fn confirm_lead(&self) -> Result<u64, String>;
 
     /// The name of the cluster, with which each tag begins.
@@ -21,26 +21,26 @@ pub(super) trait Origin: Send {
     /// The tag that a copy taken now would have: equal tags mean equal content.
     fn content_tag(&self) -> String;
 
-    /// Whether there is neither a table nor anything else.
+    /// Whether the database has no tables or other schema objects.
     fn is_empty(&self) -> Result<bool, String>;
 
     /// Whether the database is known to be damaged.
     fn is_damaged(&self) -> bool;
 
-    /// The database as it is now, while everything goes on.
+    /// Pins a snapshot of the database without blocking writes.
     fn pin(&self) -> Result<Content, String>;
 }
 
 impl Origin for Handle {
     fn is_due(&self) -> bool {
-        // A copy of what is there before a restore would take the place of the one it needs.
+        // A backup taken before a restore finishes could replace the copy that the restore needs.
         self.is_leader() && self.is_caught_up() && !self.is_restoring()
     }
 
     fn confirm_lead(&self) -> Result<u64, String> {
         Self::confirm_lead(self, CONFIRM_MAX).map_err(|error| match error {
             ReadError::TimedOut => {
-                "no majority of the nodes confirms that this one leads".to_owned()
+                "timed out waiting for a majority to confirm this node as leader".to_owned()
             }
             _ => "this node leads no longer".to_owned(),
         })

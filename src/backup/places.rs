@@ -1,4 +1,4 @@
-//! From a configuration to the target it names. Nothing is connected to here.
+//! Builds targets and sources from their configuration, without connecting to them.
 
 use std::time::Duration;
 
@@ -11,18 +11,15 @@ use super::restore::config;
 use super::s3;
 use super::target::{Context, Source, Target};
 
-/// Google's own interface needs a service account and a library of its own.
+/// The error for type `gcs`. Google's native API needs a service account and its own library.
 pub(super) const NO_GCS: &str = "type gcs is not there: use type s3 with the S3-compatible interface of \
      Google Cloud Storage (endpoint https://storage.googleapis.com and an HMAC key), or type exec \
      with a command that uploads its standard input";
 
-/// How long a source may be silent.
+/// Idle timeout of a source.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Builds the target of this type from its part of the configuration.
-///
-/// # Errors
-/// What is wrong with the configuration.
 pub(super) fn target(
     kind: &str,
     sub: Fields,
@@ -37,18 +34,12 @@ pub(super) fn target(
     }
 }
 
-/// The target of this type, from `sub` as a configuration has it.
-///
-/// # Errors
-/// What is wrong with it.
+/// Builds a target from the `type` and `sub` fields of a configuration.
 pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
     target(kind, Fields::new("in sub", sub)?, context)
 }
 
-/// The source of this type, from `sub` as a configuration has it.
-///
-/// # Errors
-/// What is wrong with it.
+/// Builds a restore source from the `type` and `sub` fields of a configuration.
 pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
     let sub = Fields::new("in sub", sub)?;
     config::source(kind, sub, SILENCE_MAX, &context.stop)

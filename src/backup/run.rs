@@ -1,18 +1,18 @@
-//! One backup, from the look whether anything has changed to the removal of old copies.
+//! Runs one backup, from checking for changes to removing old copies.
 //!
-//! | step                               | what a crash leaves before it                  |
-//! |------------------------------------|------------------------------------------------|
-//! | the copy is staged                 | a file that the next start or run removes      |
-//! | it is catalogued as begun          | the same                                       |
-//! | it is sent                         | a part of it, which the next leader removes    |
-//! | it is catalogued as taken          | a whole copy of a begun name, entered next time |
-//! | old copies are removed             | copies that are removed next time              |
+//! | step | a crash before it completes leaves |
+//! |---|---|
+//! | stage the copy | a local file, which the next start or run removes |
+//! | record it as begun | the same |
+//! | upload it | a partial upload, which the next leader removes |
+//! | record it as taken | a complete copy, which the next run records |
+//! | remove old copies | old copies, which the next run removes |
 //!
-//! A copy without a time in its name replaces the one before, if that is known to be of the same
-//! cluster. Any other is kept under another name first: it may be all that is left of a lost database.
+//! A copy without a timestamp replaces the previous one only if that is known to belong to this
+//! cluster. Any other file is renamed first, because it may be the last copy of a lost database.
 //!
-//! The catalogue is read again before each change. Disks are used in turn, other clusters enter their
-//! copies, and another leader may have taken one meanwhile.
+//! The catalogue is re-read before each change, because disks may be rotated, and another cluster
+//! or leader may have added a copy.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,10 +30,10 @@ use crate::node::Content;
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// Copies that the catalogue lists where nothing is removed: enough to look at.
+/// Maximum number of catalogue entries when `keep` is not set.
 const REMEMBERED_MAX: usize = 100;
 
-/// What a backup needs, and what it remembers of the target while this node leads.
+/// Takes backups, and caches the state of the target while this node leads.
 pub(super) struct Runner {
     pub(super) plan: Plan,
     pub(super) target: Box<dyn Target>,
@@ -41,33 +41,30 @@ pub(super) struct Runner {
     pub(super) folder: PathBuf,
     pub(super) stop: Stop,
     pub(super) board: Board,
-    /// The catalogue as it was last seen or saved, for places that do not show it.
+    /// The catalogue as last read or saved, for targets that cannot return it.
     pub(super) known: Option<Catalogue>,
-    /// Copies that have another mark than is noted, and are the files that were stored all the same.
+    /// New marks, by name, of copies whose mark changed but whose digest still matches.
     pub(super) proven: BTreeMap<String, String>,
-    /// The term in which this node leads, as was confirmed when its run began.
+    /// The term in which leadership was confirmed at the start of this run.
     pub(super) term: u64,
-    /// What this process has sent last.
+    /// The tag of this process's last upload.
     pub(super) sent_tag: Option<String>,
     /// A copy that could not be sent yet.
     pub(super) staged: Option<Staged>,
 }
 
-/// What came of a run.
+/// The result of a successful run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Taken,
     /// Nothing has changed since the newest copy.
     Unchanged,
-    /// The database is empty, and what it might replace cannot be known.
+    /// Skipped: the database is empty, and the target cannot show whether it holds a copy.
     Empty,
 }
 
 impl Runner {
     /// Takes a backup, unless nothing has changed.
-    ///
-    /// # Errors
-    /// A sentence.
     pub(super) fn run(&mut self) -> Result<Outcome, String> {
         let mut catalogue = self.load()?;
         let outcome = self.run_with(&mut catalogue)?;
@@ -90,7 +87,7 @@ impl Runner {
         }
         let content = self.origin.pin()?;
         let began = Instant::now();
-        // Before the room is looked at: what need not be kept any more may be what is in the way.
+        // Remove expired copies first, so that they do not make the disk space check fail.
         self.clear_old(catalogue);
         let mut staged = self.staged(content, catalogue)?;
         if self.is_known(&staged, catalogue)? {
@@ -118,7 +115,7 @@ impl Runner {
         Ok(Outcome::Taken)
     }
 
-    /// Nothing was sent, since the newest copy holds what there is.
+    /// Records that the upload was skipped because the newest copy is current.
     fn skip(&mut self, catalogue: &Catalogue, tag: &str) -> Outcome {
         let is_own = self.sent_tag.as_deref() == Some(tag);
         stats::add(if is_own { Stat::UploadsSkipped } else { Stat::UploadsSkippedId }, 1);
@@ -127,8 +124,8 @@ impl Runner {
         Outcome::Unchanged
     }
 
-    /// Whether there may be copies of another cluster where none is of this one: all that is left,
-    /// perhaps, of a database that was lost. `None` when that cannot be known.
+    /// Whether the target may hold copies of another cluster and none of this one. They could be
+    /// the last copies of a lost database. `None` if the target cannot tell.
     fn meets_others(&mut self, catalogue: &Catalogue) -> Result<Option<bool>, String> {
         if catalogue.newest().is_some() {
             return Ok(Some(false));
@@ -141,7 +138,7 @@ impl Runner {
         if self.plan.timestamp {
             return Ok(Some(false));
         }
-        // Copies of rqlite have no catalogue.
+        // Backups written by rqlite have no catalogue.
         let name = self.target.name().to_owned();
         Ok(match self.target.find(&name)? {
             Found::Bytes(_) => Some(true),
@@ -158,7 +155,7 @@ impl Runner {
         )
     }
 
-    /// Whether the newest copy holds what there is, is there, and is as good as asked for.
+    /// Whether the newest copy is current, still stored, and verified if the plan requires it.
     fn is_unchanged(&mut self, catalogue: &Catalogue, tag: &str) -> Result<bool, String> {
         match catalogue.newest().filter(|newest| newest.tag == tag) {
             Some(newest) => self.is_good(newest),
@@ -170,7 +167,7 @@ impl Runner {
         Ok((copy.is_verified || !self.plan.verify) && self.is_stored(copy)?)
     }
 
-    /// Whether a copy is at its place, and the very file that was stored.
+    /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
     pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, String> {
         let is_there = match self.target.find(&copy.name)? {
             Found::Unknown => return Ok(true),
@@ -184,7 +181,7 @@ impl Runner {
         if copy.mark.as_ref() == Some(&mark) || self.proven.get(&copy.name) == Some(&mark) {
             return Ok(true);
         }
-        // Some file systems change the time of a file by themselves, when the time zone does.
+        // Some file systems shift modification times when the time zone changes.
         let found = self.target.digest(&copy.name)?;
         let is_it = found.is_some() && found == copy.stored_sha256;
         if is_it {
@@ -193,10 +190,10 @@ impl Runner {
         Ok(is_it)
     }
 
-    /// What is to be sent: as it was staged for an attempt that failed, if nothing has changed
-    /// since. Copying a database again and again wears a disk out.
+    /// Stages the content. Reuses the file of a failed attempt if it is current, to limit disk
+    /// wear.
     fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<Staged, String> {
-        // On a disk that has become full meanwhile the node needs the room more.
+        // If the disk has filled up since, free the space for the node.
         let has_room = os::free_bytes(&self.folder).is_ok_and(|free| free >= self.plan.min_free);
         let held = self.staged.take().filter(|staged| has_room && staged.tag == content.tag);
         if let Some(staged) = held {
@@ -208,8 +205,9 @@ impl Runner {
         stage::stage(content, &self.plan, &self.folder, &self.stop)
     }
 
-    /// A write that changed nothing, such as an `UPDATE` of no row, leads to a copy that is there
-    /// already. It takes no other's place among those that are kept.
+    /// Whether the staged copy equals the newest stored one, as after an `UPDATE` of no rows. If
+    /// so, updates the stored tag, so that a duplicate does not push an older copy out of
+    /// retention.
     fn is_known(&mut self, staged: &Staged, catalogue: &mut Catalogue) -> Result<bool, String> {
         let same = catalogue.newest().filter(|newest| {
             staged.sha256.is_some()
@@ -269,7 +267,7 @@ impl Runner {
             }
         };
         let mark = self.target.mark(&begun.name).unwrap_or_else(|why| {
-            log::debug!("the copy is known by its length alone: {why}");
+            log::debug!("the copy will be identified only by its length: {why}");
             None
         });
         let stored_sha256 = Some(stored_sha256);
@@ -279,14 +277,14 @@ impl Runner {
         self.update(catalogue, |now| {
             now.finish(taken.clone());
             if !is_kept {
-                // What is never removed need not be remembered for long.
+                // Old entries are needed only for removing their copies.
                 now.shorten(REMEMBERED_MAX);
             }
         })?;
         Ok(taken)
     }
 
-    /// Keeps a copy that is not known as this cluster's under another name, before its own is taken.
+    /// Renames the file that the upload would replace, unless it is known to be this cluster's.
     fn keep_others(&mut self, catalogue: &mut Catalogue) -> Result<(), String> {
         let name = self.target.name().to_owned();
         if self.plan.timestamp || !matches!(self.target.find(&name)?, Found::Bytes(_)) {
@@ -311,17 +309,17 @@ impl Runner {
         self.update(catalogue, |now| now.rename_other(&name, &kept_as))
     }
 
-    /// Takes back what was begun, as far as the target lets it; else that is done by a later run.
+    /// Cleans up after a failed upload. If that fails too, a later run does it.
     fn give_up(&mut self, catalogue: &mut Catalogue, begun: &Entry) {
         let undone = self.target.discard(&begun.name);
         let undone =
             undone.and_then(|()| self.update(catalogue, |now| now.forget_begun(begun.sequence)));
         if let Err(why) = undone {
-            log::debug!("what a failed backup left is removed later: {why}");
+            log::debug!("the leftovers of a failed backup will be removed later: {why}");
         }
     }
 
-    /// `bytes` are those of the database.
+    /// Checks the free space at the target. `bytes` is the size of the uncompressed database.
     fn check_room(
         &self,
         catalogue: &Catalogue,
@@ -329,13 +327,13 @@ impl Runner {
         bytes: u64,
     ) -> Result<(), String> {
         let Some(free) = self.target.free_bytes() else { return Ok(()) };
-        // How well a copy packs is known from the one before it, if that was packed in the same way.
+        // Estimate the size from the previous copy, if that used the same compression.
         let alike = catalogue.newest().filter(|newest| newest.packed == self.plan.pack.name());
         let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
         let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
         if free < needed {
             return Err(format!(
-                "no room at the target: {needed} bytes must be free (min_free counted in), {free} are"
+                "no room at the target: {needed} bytes must be free (including min_free), {free} are"
             ));
         }
         Ok(())
@@ -349,7 +347,7 @@ impl Runner {
         }
     }
 
-    /// The name with this time before it. A clock that was set back leads to no name that is taken.
+    /// Returns an unused name with a timestamp prefix, even if the clock was set back.
     fn free_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, String> {
         let plain = self.target.name().to_owned();
         let time = stamp(taken_at);
@@ -362,7 +360,7 @@ impl Runner {
         Ok(name)
     }
 
-    /// Half the data is gone: perhaps somebody would like to know.
+    /// Warns if the database is less than half as large as in the previous backup.
     fn warn_if_shrunk(&self, catalogue: &Catalogue, taken: &Entry) {
         let before = catalogue.newest().filter(|before| taken.bytes < before.bytes / 2);
         let warning = before.map(|before| {
@@ -386,26 +384,26 @@ impl Runner {
         names.into_iter().filter(is_missing).collect()
     }
 
-    /// Removes what is not to be kept. What cannot be removed now is tried again next time.
+    /// Removes expired copies. Failed removals are retried next time.
     fn clear_old(&mut self, catalogue: &mut Catalogue) {
         let Some(keep) = self.plan.keep else { return };
         if keep.removable(catalogue).is_empty() {
             return;
         }
-        // What somebody has removed by hand is none of those that are kept.
+        // Copies that were removed by hand must not count as kept.
         let mut removed = self.missing(catalogue);
         removed.iter().for_each(|name| catalogue.forget(name));
         let old: Vec<Entry> = keep.removable(catalogue).into_iter().cloned().collect();
         for entry in old {
             let name = entry.name.clone();
             if !self.is_stored(&entry).unwrap_or(true) {
-                log::warn!("an old backup has been changed by somebody, and is left: {name}");
+                log::warn!("an old backup was modified, so it is not removed: {name}");
                 removed.push(name);
                 continue;
             }
             match self.target.remove(&name) {
                 Ok(()) => removed.push(name),
-                Err(why) => log::warn!("an old backup is not removed yet: {why}"),
+                Err(why) => log::warn!("cannot remove an old backup yet: {why}"),
             }
         }
         let forget = |now: &mut Catalogue| removed.iter().for_each(|name| now.forget(name));
@@ -417,13 +415,12 @@ impl Runner {
     }
 }
 
-/// Whether this node still leads, as it did when the copy was begun: else another node may have taken a
-/// newer one.
+/// Fails unless this node still leads in `term`. Another leader may have taken a newer copy.
 pub(super) fn check_leads(origin: &dyn Origin, term: u64) -> Result<(), String> {
     if origin.confirm_lead()? == term {
         Ok(())
     } else {
-        Err("this node has not led all the time: another may have taken a newer copy".to_owned())
+        Err("leadership changed meanwhile: another node may have taken a newer copy".to_owned())
     }
 }
 
@@ -431,7 +428,7 @@ pub(super) fn now() -> i64 {
     i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// A time as rqlite puts it before a name: `YYYYMMDDHHMMSS`, in UTC.
+/// Formats rqlite's timestamp prefix: `YYYYMMDDHHMMSS`, in UTC.
 pub(super) fn stamp(unix_milliseconds: i64) -> String {
     let at = civil(unix_milliseconds).unwrap_or_default();
     format!(

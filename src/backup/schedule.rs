@@ -1,4 +1,4 @@
-//! Times of the day in cron's notation: five fields, in UTC.
+//! Cron schedules: five fields, in UTC.
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// Where these fields stand, from 0.
+/// Zero-based positions of the two day fields.
 const DAY_OF_MONTH: usize = 2;
 const WEEKDAY: usize = 4;
 
-/// When something is due by the wall clock.
+/// A parsed cron expression.
 #[derive(Clone, Debug)]
 pub(super) struct Schedule {
     pattern: Box<Cron>,
@@ -18,10 +18,8 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// # Errors
-    /// A sentence.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        // As cron does it: a day must be of both fields where one begins with a star, else of either.
+        // As in cron: if a day field starts with `*`, both must match; otherwise either is enough.
         let is_open = |at| text.split_whitespace().nth(at).is_some_and(|day| day.starts_with('*'));
         let parser = CronParser::builder()
             .seconds(Seconds::Disallowed)
@@ -37,19 +35,18 @@ impl Schedule {
         }
     }
 
-    /// The text it was made from.
     pub(super) fn text(&self) -> &str {
         &self.text
     }
 
-    /// The first time after this one, both in milliseconds since 1970.
+    /// The first occurrence after `now`. Both are in milliseconds since 1970.
     pub(super) fn next(&self, now: i64) -> Option<i64> {
         let next = self.pattern.find_next_occurrence(&civil(now)?, false).ok()?;
         Some(TimeZone::UTC.to_timestamp(next).ok()?.as_millisecond())
     }
 }
 
-/// A time in UTC as a calendar and a clock show it.
+/// Converts Unix time to a date and time in UTC.
 pub(super) fn civil(unix_milliseconds: i64) -> Option<DateTime> {
     let at = Timestamp::from_millisecond(unix_milliseconds).ok()?;
     Some(TimeZone::UTC.to_datetime(at))

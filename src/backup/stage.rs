@@ -1,7 +1,7 @@
-//! From a pinned database to the stream that is sent: copied, vacuumed, verified, packed.
+//! Prepares a pinned snapshot for upload: copies, vacuums, verifies and compresses it.
 //!
-//! A copy that is to be verified or vacuumed is a file in the data directory first; its name is
-//! gone again by the time it is sent. Any other goes out as it is read.
+//! Verifying or vacuuming needs a temporary file in the data directory, which is unlinked before
+//! the upload. Otherwise the pages are streamed straight from the snapshot.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,18 +21,18 @@ use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 
-/// How hard zstd tries: its own default.
+/// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
 
-/// Read at a time for the digest.
+/// Buffer size for hashing.
 const READ_BYTES: usize = 256 << 10;
 
 /// A copy that is ready to be sent.
 pub(super) struct Staged {
     database: Database,
-    /// What it is a copy of.
+    /// The content tag of the database.
     pub(super) tag: String,
-    /// The last entry in it.
+    /// Index of the last log entry in the copy.
     pub(super) index: u64,
     pub(super) term: u64,
     /// Milliseconds since 1970.
@@ -48,9 +48,9 @@ pub(super) struct Staged {
 
 /// Where the copy comes from.
 enum Database {
-    /// A file without a name.
+    /// An unlinked temporary file.
     File(File),
-    /// The node's own; it is read once.
+    /// A snapshot of the live database, which can be read only once.
     Pinned(Option<Pages>),
 }
 
@@ -63,10 +63,7 @@ impl Staged {
         matches!(self.database, Database::File(_))
     }
 
-    /// The copy as it is sent, from its beginning.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Opens the stream to upload, from the start of the copy.
     pub(super) fn source(&mut self, packed: Pack) -> Result<Source, String> {
         match &mut self.database {
             Database::File(file) => {
@@ -81,11 +78,11 @@ impl Staged {
     }
 }
 
-/// A file that is removed when it is no longer needed, whatever happens.
+/// A temporary file that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Also takes away what a crash has left there.
+    /// Removes any file that a crash left under this name.
     fn new(folder: &Path, name: &str) -> Result<Self, String> {
         let path = folder.join(format!("{name}.{}", durable::TEMPORARY));
         match fs::remove_file(&path) {
@@ -102,15 +99,12 @@ impl Drop for Scratch {
         if let Err(error) = fs::remove_file(&self.0)
             && error.kind() != io::ErrorKind::NotFound
         {
-            log::warn!("a staged backup is left until the next: {}: {error}", self.0.display());
+            log::warn!("cannot remove a temporary backup file: {}: {error}", self.0.display());
         }
     }
 }
 
-/// Makes of a snapshot what is sent. `folder` is where there may be a file meanwhile.
-///
-/// # Errors
-/// A sentence. Nothing is left.
+/// Prepares a snapshot for upload, with temporary files in `folder`. A failure leaves none behind.
 pub(super) fn stage(
     content: Content,
     plan: &Plan,
@@ -147,11 +141,11 @@ pub(super) fn stage(
     Ok(Staged { database, tag, index, term, taken_at, bytes, sha256, is_verified, tables })
 }
 
-/// Writes the copy, vacuumed if it is to be.
+/// Writes the copy to a file, and vacuums it if the plan says so.
 fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> Result<Scratch, String> {
     let scratch = Scratch::new(folder, "auto-backup")?;
     copy::copy(&snapshot, &scratch.0, goes_on(stop)).map_err(sentence)?;
-    // From here on the WAL may start over.
+    // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
     count(&scratch.0)?;
     if !plan.vacuum {
@@ -163,10 +157,10 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> Result<S
     Ok(vacuumed)
 }
 
-/// Rows of each table of a copy that is sound.
+/// Checks the copy's integrity and returns the row count of each table.
 fn verify(path: &Path, stop: &Stop) -> Result<BTreeMap<String, u64>, String> {
     for warning in load::check(path, goes_on(stop)).map_err(|error| unsound(&error))? {
-        log::warn!("the automatic backup is sound, but: {warning}");
+        log::warn!("the automatic backup is intact, but: {warning}");
     }
     let elements = inventory::elements(path).map_err(|error| unsound(&error))?;
     Ok(elements.into_iter().filter_map(|element| Some((element.name, element.rows?))).collect())
@@ -177,7 +171,7 @@ fn goes_on(stop: &Stop) -> impl FnMut() -> bool + Send + 'static {
     move || !stop.is_set()
 }
 
-/// Counts a file among what was written for backups.
+/// Adds the file's size to the counter of bytes written for backups.
 fn count(path: &Path) -> Result<(), String> {
     let written = fs::metadata(path).map_err(|error| at_path(path, &error))?;
     stats::add(Stat::WrittenBackups, written.len());
@@ -190,14 +184,14 @@ fn check_room(snapshot: &Snapshot, plan: &Plan, folder: &Path) -> Result<(), Str
     let free = os::free_bytes(folder).map_err(|error| at_path(folder, &error))?;
     if free < needed {
         return Err(format!(
-            "no room for the copy in {}: {needed} bytes must be free (min_free counted in), {free} are",
+            "no room for the copy in {}: {needed} bytes must be free (including min_free), {free} are",
             folder.display()
         ));
     }
     Ok(())
 }
 
-/// Reads the whole file and goes back to its beginning.
+/// Computes the file's SHA-256 and rewinds it.
 pub(super) fn digest(file: &mut File, stop: &Stop) -> io::Result<String> {
     let mut digest = Sha256::new();
     let mut buffer = vec![0; READ_BYTES];

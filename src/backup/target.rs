@@ -1,9 +1,9 @@
-//! Where copies go: what every kind of target can do.
+//! The interfaces of backup targets and restore sources.
 //!
-//! A target keeps copies under names, and one catalogue beside them, which says what each copy
-//! stands for. It decides nothing: what is taken, verified, kept and removed is decided by its
-//! callers from the catalogue alone. Errors are sentences without their end, for the log and for
-//! `/status`: what failed, with what, and what the other side said. A password or key is in none.
+//! A target stores named copies and one catalogue that describes them. It has no policy: callers
+//! decide from the catalogue what to take, verify, keep and remove. Errors are messages for the log
+//! and `/status`, without a final period. They name the operation, its object and the remote error,
+//! and never contain a password or key.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -12,78 +12,74 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 
-/// A copy as a target is given it.
+/// Describes a copy to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// Its name: plain, without separators. A copy of this name that is there is replaced, and only
-    /// once the new one is whole.
+    /// A plain file name. An existing copy of this name is replaced once the new one is complete.
     pub name: String,
-    /// Its length in bytes, where it is known before the last one is read.
+    /// The stored length, if known in advance.
     pub bytes: Option<u64>,
-    /// The index of the last entry in it.
+    /// Index of the last log entry in the copy.
     pub index: u64,
     /// Equal tags mean equal content of the database.
     pub tag: String,
     /// When it was taken, milliseconds since 1970.
     pub taken_at: i64,
-    /// SHA-256 of the database in it, before it was packed, where that is known.
+    /// SHA-256 of the uncompressed database, if known.
     pub sha256: Option<String>,
 }
 
-/// What a target needs of the node.
+/// The node state that a target needs.
 #[derive(Clone, Debug)]
 pub struct Context {
     /// The data directory.
     pub folder: PathBuf,
-    /// Set when the node stops: whatever takes long is to fail soon.
+    /// Set on shutdown. Long operations must then fail promptly.
     pub stop: Stop,
 }
 
-/// What is known of a copy.
+/// The result of looking up a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The place cannot tell.
+    /// The target cannot tell.
     Unknown,
-    /// It is not there.
+    /// The copy does not exist.
     Absent,
-    /// It is there, and so many bytes long.
+    /// The copy exists and has this size.
     Bytes(u64),
 }
 
 /// The other nodes of the cluster, for targets that keep their catalogue with the nodes.
 pub trait Peers: Send + Sync {
-    /// Their addresses for nodes.
+    /// The Raft addresses of the other nodes.
     fn others(&self) -> Vec<String>;
 
-    /// Asks one of them.
-    ///
-    /// # Errors
-    /// Why there is no answer.
+    /// Sends a request to one node and returns its response.
     fn ask(&self, address: &str, question: &Value) -> Result<Value, String>;
 }
 
-/// Whether the node is stopping. Every clone is the same.
+/// A shutdown flag, shared by all clones.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// From now on it is.
+    /// Requests shutdown.
     pub fn set(&self) {
         self.0.store(true, Ordering::Release);
     }
 
-    /// Whether it is.
+    /// Whether shutdown was requested.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 }
 
-/// A place for copies.
+/// A destination for backups.
 pub trait Target: Send {
-    /// The place, as `/status` and the log name it: `dir:/x, file:y` or `s3://bucket/path`.
+    /// The target's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
     fn describe(&self) -> String;
 
-    /// The name that its copies have, without a time before it.
+    /// The name of copies, without the timestamp prefix.
     fn name(&self) -> &str;
 
     /// Whether it can remove copies.
@@ -91,75 +87,51 @@ pub trait Target: Send {
         true
     }
 
-    /// Bytes that can be stored, where that is known.
+    /// Free space at the target, if known.
     fn free_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// Told once, before all else: how other nodes are asked.
+    /// Gives the target access to the other nodes. Called once, before any I/O.
     fn attach(&mut self, _peers: Arc<dyn Peers>) {}
 
-    /// At the start of the node: makes the place where that is possible, and looks at it.
-    ///
-    /// # Errors
-    /// A sentence. It may be there later.
+    /// Creates the target if possible and checks it, at startup. A failure may be temporary.
     fn probe(&mut self) -> Result<(), String> {
         self.check()
     }
 
-    /// Before each backup: looks whether the place can be used.
-    ///
-    /// # Errors
-    /// A sentence. It may be there later.
+    /// Checks before each backup that the target is usable. A failure may be temporary.
     fn check(&mut self) -> Result<(), String> {
         Ok(())
     }
 
-    /// Whether a copy is there.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Looks up a copy by name.
     fn find(&mut self, _name: &str) -> Result<Found, String> {
         Ok(Found::Unknown)
     }
 
-    /// Removes what an upload under this name left when it was broken off; no whole copy.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Removes the leftovers of an interrupted upload of this name, but never a complete copy.
     fn discard(&mut self, _name: &str) -> Result<(), String> {
         Ok(())
     }
 
-    /// What tells a stored copy from any other that may take its name: when it was written, for one.
-    /// `None` where the place does not say.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Identifies the stored version of a copy, by modification time or ETag; `None` if
+    /// unavailable.
     fn mark(&mut self, _name: &str) -> Result<Option<String>, String> {
         Ok(None)
     }
 
-    /// The SHA-256 of a stored copy, read anew; `None` where that would cost a download.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Computes the SHA-256 of a stored copy; `None` if that would need a download.
     fn digest(&mut self, _name: &str) -> Result<Option<String>, String> {
         Ok(None)
     }
 
-    /// Gives a file another name, which nothing has.
-    ///
-    /// # Errors
-    /// A sentence. The file has its old name then.
+    /// Preserves a file under the unused name `kept_as`. On failure it keeps its old name.
     fn set_aside(&mut self, name: &str, _kept_as: &str) -> Result<(), String> {
         Err(format!("{name} cannot be renamed at {}", self.describe()))
     }
 
-    /// The catalogue that was saved last; `None` where there is none yet, or none may be read.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
     fn catalogue(&mut self) -> Result<Option<Vec<u8>>, String>;
 
     /// Whether there may be a catalogue that this node has no right to read.
@@ -172,16 +144,11 @@ pub trait Target: Send {
         true
     }
 
-    /// Replaces the catalogue, as a whole or not at all.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Replaces the catalogue atomically.
     fn save_catalogue(&mut self, catalogue: &[u8]) -> Result<(), String>;
 
-    /// The same, if `may_replace` still says so at the last moment.
-    ///
-    /// # Errors
-    /// A sentence: as for [`Self::save_catalogue`], or what `may_replace` said.
+    /// Like [`Self::save_catalogue`], but fails if `may_replace` does. Calls it as late as
+    /// possible.
     fn save_catalogue_if(
         &mut self,
         catalogue: &[u8],
@@ -191,18 +158,12 @@ pub trait Target: Send {
         self.save_catalogue(catalogue)
     }
 
-    /// Stores a copy under its name. When this returns it is there, whole and as safe as the place
-    /// makes it; when it fails nothing is there under that name that was not there before.
-    ///
-    /// # Errors
-    /// A sentence.
+    /// Stores a copy under its name. On success it is complete and as durable as the target allows.
+    /// A failure leaves no partial copy under that name.
     fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String>;
 
-    /// The same, if `may_replace` still says so when all of the copy has been read: at the last moment
-    /// before it takes the place of another.
-    ///
-    /// # Errors
-    /// A sentence: as for [`Self::put`], or what `may_replace` said.
+    /// Like [`Self::put`], but fails if `may_replace` does. Calls it after reading all of `source`,
+    /// just before the copy takes its name.
     fn put_if(
         &mut self,
         copy: &Copy,
@@ -212,14 +173,11 @@ pub trait Target: Send {
         self.put(copy, &mut Guarded { source, may_replace })
     }
 
-    /// Removes a copy; one that is not there is no error.
-    ///
-    /// # Errors
-    /// A sentence. A copy that somebody reads is left, and that is an error.
+    /// Removes a copy. Succeeds if it is missing, and fails if a reader has locked it.
     fn remove(&mut self, name: &str) -> Result<(), String>;
 }
 
-/// A stream that fails at its end when it may not replace what is there.
+/// A reader that calls `may_replace` at EOF and fails if that does.
 pub(super) struct Guarded<'a> {
     pub(super) source: &'a mut dyn Read,
     pub(super) may_replace: &'a mut dyn FnMut() -> Result<(), String>,
@@ -237,23 +195,20 @@ impl Read for Guarded<'_> {
 
 /// A place to restore from.
 pub trait Source {
-    /// The place, as the log names it.
+    /// The source's name in the log.
     fn describe(&self) -> String;
 
-    /// The one copy that was asked for, as it is stored (perhaps packed), as a stream; `None` when it
-    /// is known not to be there.
-    ///
-    /// # Errors
-    /// A sentence. The stream fails when it is cut short.
+    /// Opens the chosen copy as stored, possibly compressed; `None` if it does not exist. The
+    /// stream fails if the transfer is truncated.
     fn open(&mut self) -> Result<Option<Box<dyn Read + Send>>, String>;
 
-    /// The SHA-256 that the copy opened last must have as it is stored, where that is known.
+    /// The expected SHA-256 of the stream that was opened last, if known.
     fn sha256(&self) -> Option<String> {
         None
     }
 
-    /// The copy opened last is no good: the next [`Self::open`] is to give another. False: there is none,
-    /// or it may yet be had (`is_unreadable`: reading it has failed).
+    /// Rejects the last copy, so that the next [`Self::open`] returns another. Returns false if
+    /// there is no other, or if a read error (`is_unreadable`) may be temporary.
     fn pass_over(&mut self, _is_unreadable: bool) -> bool {
         false
     }

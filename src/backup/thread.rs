@@ -1,4 +1,4 @@
-//! The `backup` thread: looks at the clocks and at who leads, and takes a backup when one is due.
+//! The `backup` thread: watches the clocks and leadership, and takes a backup when one is due.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -14,10 +14,10 @@ use super::timetable::{Now, Timetable};
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// Milliseconds by which the wall clock may drift from the steady one between two looks: more is a jump.
+/// Maximum drift in milliseconds between the two clocks per check. More counts as a jump.
 const DRIFT_MAX: u64 = 10_000;
 
-/// Longest time between two looks at who leads, and at the wall clock, which may jump.
+/// Maximum interval between checks of leadership and the wall clock.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The running thread; dropping this ends it.
@@ -28,7 +28,7 @@ pub struct Thread {
 }
 
 impl Thread {
-    /// Has what is under way end soon, without waiting for it.
+    /// Cancels the running backup without waiting for it.
     pub fn begin_stop(&mut self) {
         self.stop.set();
         drop(self.ended.take());
@@ -46,10 +46,6 @@ impl Drop for Thread {
     }
 }
 
-/// Starts the thread.
-///
-/// # Errors
-/// The system's, when it has no more threads.
 pub(super) fn start(runner: Runner) -> io::Result<Thread> {
     let (ended, end) = bounded::<()>(0);
     let stop = runner.stop.clone();
@@ -64,9 +60,9 @@ pub(super) struct Timed {
     table: Timetable,
     began: Instant,
     is_leading: bool,
-    /// What the wall clock showed when the steady one began, as of the last look.
+    /// The wall-clock time of `began`, as computed at the last check.
     zero: i64,
-    /// When the newest copy was taken by this process, by the steady clock.
+    /// Monotonic time of the newest copy that this process took.
     taken: Option<Duration>,
 }
 
@@ -87,7 +83,7 @@ impl Timed {
         }
     }
 
-    /// Looks at who leads and at the clocks, and takes a backup if one is due; how long to wait then.
+    /// Takes a backup if this node leads and one is due. Returns the time until the next check.
     pub(super) fn look(&mut self) -> Duration {
         let is_due = self.runner.origin.is_due();
         if is_due != self.is_leading {
@@ -112,7 +108,7 @@ impl Timed {
         now(self.began)
     }
 
-    /// This node has begun to lead, or does so no longer: what it knew of the target is old.
+    /// Handles gaining or losing leadership, which makes the cached state of the target stale.
     fn turn(&mut self) {
         self.runner.known = None;
         self.runner.sent_tag = None;
@@ -126,7 +122,7 @@ impl Timed {
             Ok(catalogue) => self.resume(&catalogue),
             Err(why) => {
                 let place = self.runner.target.describe();
-                log::warn!("it is not known what backups there are at {place}: {why}");
+                log::warn!("cannot list the backups at {place}: {why}");
                 self.board.failed(&why);
                 self.table.failed(self.now());
             }
@@ -138,8 +134,8 @@ impl Timed {
         self.table.resume(newest, self.now());
     }
 
-    /// After a jump of the wall clock it is decided anew what is due. What was taken under the wrong time
-    /// is noted with the right one.
+    /// Handles a wall-clock jump: corrects the time of this process's last copy, or else
+    /// reschedules.
     fn watch_clock(&mut self) {
         let now = self.now();
         let before = std::mem::replace(&mut self.zero, zero(now));
@@ -168,7 +164,7 @@ impl Timed {
                 self.table.succeeded(self.now());
                 self.board.succeeded();
             }
-            // It is looked again soon: the first tables may come any moment.
+            // Retry soon, because the first tables may be created at any moment.
             Ok(Outcome::Empty) => self.table.failed(self.now()),
             Err(_) if self.runner.stop.is_set() => {}
             Err(why) => {
@@ -187,7 +183,7 @@ fn now(began: Instant) -> Now {
     Now { steady: os::since(began), wall }
 }
 
-/// What the wall clock showed when the steady one began.
+/// The wall-clock time at which the monotonic time was zero.
 fn zero(now: Now) -> i64 {
     now.wall.saturating_sub(i64::try_from(now.steady.as_millis()).unwrap_or(i64::MAX))
 }

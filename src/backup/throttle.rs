@@ -1,5 +1,4 @@
-//! A stream on its way to a target: counted, digested, no faster than allowed, and ended when the
-//! node stops.
+//! Counts, hashes and rate-limits an upload stream, and aborts it on shutdown.
 
 use std::fmt::Write as _;
 use std::io::{self, Read};
@@ -10,14 +9,13 @@ use sha2::{Digest as _, Sha256};
 
 use super::target::Stop;
 
-/// Longest sleep before a look at whether the node stops.
+/// Maximum interval between checks for shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
-/// A stream with a measure.
 pub(super) struct Metered<R> {
     source: R,
     stop: Stop,
-    /// Bytes a second.
+    /// Limit in bytes per second.
     rate: Option<u64>,
     began: Instant,
     bytes: u64,
@@ -31,13 +29,10 @@ impl<R: Read> Metered<R> {
         Self { source, stop, rate, began, bytes: 0, digest, is_over: false }
     }
 
-    /// How much went through, and its digest.
-    ///
-    /// # Errors
-    /// It was not read to its end.
+    /// Returns the byte count and SHA-256. Fails if the stream was not read to its end.
     pub(super) fn finish(self) -> Result<(u64, String), String> {
         if !self.is_over {
-            return Err("not all of the copy was taken".to_owned());
+            return Err("the target did not read the whole copy".to_owned());
         }
         Ok((self.bytes, hexadecimal(&self.digest.finalize())))
     }
@@ -62,7 +57,7 @@ impl<R: Read> Metered<R> {
 impl<R: Read> Read for Metered<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.keep_pace()?;
-        // A tenth of a second's worth at most, so that a slow rate is an even one.
+        // Read at most a tenth of a second's worth, to keep slow rates smooth.
         let most = self.rate.map_or(usize::MAX, |rate| usize::try_from(rate / 10).unwrap_or(0));
         let length = buffer.len().min(most.max(1));
         let count = self.source.read(&mut buffer[..length])?;

@@ -1,30 +1,30 @@
-//! When the next backup is due: pure, from two clocks that are handed in.
+//! Computes when the next backup is due. Pure: the caller passes in both clocks.
 //!
-//! An interval is counted by the clock that only goes on; a schedule goes by the wall clock, which
-//! may jump by years. After a jump ahead what was missed is taken once, after a jump back the next
-//! due time is found anew, and never is there more than one start a minute by a schedule.
+//! An interval uses the monotonic clock. A schedule uses the wall clock, which may jump by years.
+//! After a jump forward, one backup makes up for all missed ones. After a jump back, the next time
+//! is recomputed. A schedule starts at most about one backup per minute.
 
 use std::time::Duration;
 
 use super::config::Due;
 
-/// First and longest wait before what failed is tried again.
+/// Initial and maximum retry delay.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// Starts of a schedule are a minute apart; less than that is a clock's doing.
+/// Minimum gap between scheduled starts. Only a clock jump brings them closer than a minute.
 const GAP_MIN: Duration = Duration::from_secs(50);
 
-/// How long a node waits for its first backup when there is none, or none of known age, if the interval
-/// is longer: one that is started anew more often than that would never take any.
+/// Maximum wait for the first backup if no copy of known age exists. Without it, a node that
+/// restarts more often than the interval would never take one.
 const FIRST_MAX: Duration = Duration::from_secs(60);
 
-/// What the clocks show.
+/// A reading of both clocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Now {
-    /// Since some moment in the past; never goes back.
+    /// Monotonic time since an arbitrary start.
     pub(super) steady: Duration,
-    /// Milliseconds since 1970; goes where it likes.
+    /// Milliseconds since 1970; may jump in either direction.
     pub(super) wall: i64,
 }
 
@@ -32,9 +32,9 @@ pub(super) struct Now {
 #[derive(Debug)]
 pub(super) struct Timetable {
     due: Due,
-    /// By the steady clock, where there is an interval.
+    /// The next due time of an interval, on the monotonic clock.
     next_steady: Duration,
-    /// By the wall clock, where there is a schedule; `None` when there is no further time.
+    /// The next due time of a schedule, on the wall clock, if there is one.
     next_wall: Option<i64>,
     retry: Option<Duration>,
     failures: u32,
@@ -70,7 +70,7 @@ impl Timetable {
         }
     }
 
-    /// The copies of earlier leaders are known now: `newest` is when the last one was taken.
+    /// Reschedules from `newest`, the time of the last copy by any leader.
     pub(super) fn resume(&mut self, newest: Option<i64>, now: Now) {
         let is_interval = matches!(self.due, Due::Every(_));
         let Some(newest) = newest else {
@@ -84,9 +84,9 @@ impl Timetable {
                 let wait = self.interval().saturating_sub(Duration::from_millis(age));
                 self.next_steady = now.steady.saturating_add(wait);
             }
-            // What was due while nobody led is due now.
+            // A backup that was missed while there was no leader is due now.
             Ok(_) => self.next_wall = self.scheduled_after(newest),
-            // A clock was ahead then, or is behind now: nobody knows what was missed.
+            // The copy is dated in the future, so a backup may have been missed.
             Err(_) => self.begin_soon(now),
         }
     }
@@ -95,7 +95,7 @@ impl Timetable {
         self.next_steady = self.next_steady.min(now.steady.saturating_add(FIRST_MAX));
     }
 
-    /// Whether to begin one now.
+    /// Whether to start a backup now.
     pub(super) fn is_due(&mut self, now: Now) -> bool {
         let next = self.scheduled_after(now.wall);
         self.next_wall = self.next_wall.into_iter().chain(next).min();
@@ -107,34 +107,33 @@ impl Timetable {
             || !is_early && self.next_wall.is_some_and(|next| next <= now.wall)
     }
 
-    /// One begins.
+    /// Records the start of a backup.
     pub(super) fn start(&mut self, now: Now) {
         self.last_start = Some(now.steady);
         self.retry = None;
         self.advance(now);
     }
 
-    /// It went well.
     pub(super) fn succeeded(&mut self, now: Now) {
         self.failures = 0;
         self.advance(now);
     }
 
-    /// It did not.
+    /// Schedules a retry with exponential backoff.
     pub(super) fn failed(&mut self, now: Now) {
         let wait = RETRY_MIN.saturating_mul(1 << self.failures.min(16)).min(RETRY_MAX);
         self.failures = self.failures.saturating_add(1);
         self.retry = Some(now.steady.saturating_add(wait).min(self.next_steady));
     }
 
-    /// What is due by now is not due any more.
+    /// Skips all due times up to `now`.
     fn advance(&mut self, now: Now) {
         if self.next_steady <= now.steady {
             let interval = self.interval().max(Duration::from_nanos(1));
             let late = (now.steady - self.next_steady).as_nanos() / interval.as_nanos() + 1;
             let late = u32::try_from(late).unwrap_or(u32::MAX);
             let next = self.next_steady.saturating_add(interval.saturating_mul(late));
-            // An interval of nanoseconds may be missed by more than can be counted.
+            // With a tiny interval, `late` may have saturated.
             self.next_steady = next.max(now.steady);
         }
         if self.next_wall.is_none_or(|next| next <= now.wall) {
@@ -142,7 +141,7 @@ impl Timetable {
         }
     }
 
-    /// How long nothing will be due, if no clock jumps.
+    /// Time until the next backup is due, if no clock jumps.
     pub(super) fn wait(&self, now: Now) -> Duration {
         let steady = self.retry.unwrap_or(self.next_steady).saturating_sub(now.steady);
         let wall = self.next_wall.filter(|_| self.retry.is_none());
@@ -171,7 +170,7 @@ mod tests {
         Timetable::new(Due::Every(Duration::from_secs(seconds)), at(0, 0))
     }
 
-    /// Starts of `table` in so many seconds, each a success; the wall clock is `wall` there.
+    /// Counts the backups started during `seconds`, all successful. `wall` gives the wall clock.
     fn starts(
         table: &mut Timetable,
         seconds: std::ops::Range<u64>,

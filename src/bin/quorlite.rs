@@ -1,4 +1,4 @@
-//! The client. Parses, runs, and leaves the exit status; see `quorlite::client`.
+//! The client's entry point; see `quorlite::client`.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! The server: reads its arguments, then runs a node until it is told to stop.
+//! The server's entry point: parses the arguments, then runs a node or a subcommand.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         Ok(Parsed::Version) => (0, version()),
         Err(failure) => (failure.code, failure.text),
     };
-    // Nobody is left to tell when stderr is closed.
+    // An error on stderr cannot be reported anywhere.
     io::stderr().write_all(text.as_bytes()).ok();
     ExitCode::from(code)
 }

@@ -1,10 +1,9 @@
-//! Statements from JSON: the body of a request and the payload of a log entry.
+//! Parses statements from the JSON of a request body or a log entry.
 //!
-//! Every write passes through here twice, as a request and as an entry, so the statements are
-//! built while the text is read, with no tree in between. A body is never trusted: it cannot
-//! make this recurse (a value deeper than a statement's parameters is an error at once) nor
-//! allocate more than it holds. A change here changes what old log entries mean: never do it
-//! without a new version of the entry's head.
+//! Every write passes through here, so statements are built while parsing, without a JSON tree. The
+//! input is untrusted. Nesting deeper than a statement's parameters is an immediate error, and
+//! allocations depend only on the bytes received. A change here changes the meaning of old log
+//! entries, so it needs a new version in the entry header.
 //!
 //! ```json
 //! ["INSERT ...", ["INSERT ... VALUES(?, ?)", 1, "x"], ["INSERT ... VALUES(?, :a)", 1, {"a": null}]]
@@ -21,20 +20,20 @@ use serde_json::error::Category;
 use super::parameter::{OBJECT, Parameter, ParameterSeed, Refusal, refuse};
 use super::{Parameters, Statement};
 
-/// Why a body holds no statements. `Display` is the text that clients of rqlite know.
+/// Why a body was rejected. `Display` gives the texts that rqlite's clients expect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BadBody {
-    /// Not JSON, or a single value.
+    /// Not JSON, or a scalar.
     InvalidJson,
-    /// Text in another encoding; said of whole bodies only.
+    /// The body as a whole is in another encoding.
     NotUtf8,
     /// An object, or an element is neither a string nor an array that begins with a string.
     InvalidRequest,
-    /// Nothing at all, or an empty array.
+    /// An empty body or an empty array.
     NoStatements,
-    /// More than this many.
+    /// More statements than this limit.
     TooManyStatements(usize),
-    /// A parameter that SQL has no type for, and what it is.
+    /// A parameter without a SQL type. Holds its type name or value.
     UnsupportedType(String),
     /// A number that no double can hold, as it was written.
     InvalidNumber(String),
@@ -58,30 +57,21 @@ impl fmt::Display for BadBody {
 
 impl std::error::Error for BadBody {}
 
-/// The statements of a request and how many bytes of `body` the array takes; what follows it is
-/// ignored. Empty strings are left out, so that fewer statements (even none) may come back.
-///
-/// # Errors
-/// See [`BadBody`].
+/// Parses a request. Returns its statements and the array's length in bytes; trailing input is
+/// ignored. Empty statements are dropped, so the list may be empty.
 pub fn parse_statements(body: &[u8]) -> Result<(Vec<Statement>, usize), BadBody> {
     parse_statements_up_to(body, usize::MAX)
 }
 
-/// The statements in an entry of the log, as the release has read them that wrote it: what followed an
-/// object of names did not count.
-///
-/// # Errors
-/// See [`BadBody`].
+/// Parses a log entry like the release that wrote it, which ignored all parameters after an object
+/// of named ones.
 pub(super) fn parse_entry(payload: &[u8]) -> Result<Vec<Statement>, BadBody> {
     parse(payload, Reading { statements_max: usize::MAX, ends_with_names: true })
         .map(|(statements, _)| statements)
 }
 
-/// The same, refused as soon as there are more than `statements_max`: a short one takes many times
-/// its bytes.
-///
-/// # Errors
-/// See [`BadBody`].
+/// Like `parse_statements`, but fails as soon as there are more than `statements_max`. A short
+/// statement needs many times its length in memory.
 pub fn parse_statements_up_to(
     body: &[u8],
     statements_max: usize,
@@ -89,11 +79,11 @@ pub fn parse_statements_up_to(
     parse(body, Reading { statements_max, ends_with_names: false })
 }
 
-/// What is read.
+/// Parser options.
 #[derive(Clone, Copy)]
 struct Reading {
     statements_max: usize,
-    /// Whether an object of names is the last that counts of a statement.
+    /// Whether to ignore a statement's parameters after its first object.
     ends_with_names: bool,
 }
 
@@ -111,8 +101,8 @@ fn parse(body: &[u8], reading: Reading) -> Result<(Vec<Statement>, usize), BadBo
     }
 }
 
-/// What the error means. A refused value in a body that is not JSON at all counts as the latter,
-/// as in a parser that reads everything before it looks at anything.
+/// Classifies a parse error. Invalid JSON anywhere takes precedence over a rejected value, as in a
+/// parser that reads the whole body first.
 fn judge(body: &[u8], refusal: &Refusal, error: &serde_json::Error) -> BadBody {
     let number = number_at(body, error.line(), error.column());
     let verdict = match (error.classify(), refusal) {
@@ -121,7 +111,7 @@ fn judge(body: &[u8], refusal: &Refusal, error: &serde_json::Error) -> BadBody {
         (Category::Data, Refusal::Type(name)) => BadBody::UnsupportedType((*name).to_owned()),
         (Category::Data, Refusal::TooMany(max)) => BadBody::TooManyStatements(*max),
         (Category::Data, Refusal::Byte) => BadBody::UnsupportedType(number),
-        // The only complaint about a well-formed number is that it is out of range.
+        // A well-formed number causes a syntax error only if it is out of range.
         (Category::Syntax, _) if number.parse().is_ok_and(f64::is_infinite) => {
             BadBody::InvalidNumber(number)
         }
@@ -134,7 +124,7 @@ fn judge(body: &[u8], refusal: &Refusal, error: &serde_json::Error) -> BadBody {
     if is_json { verdict } else { BadBody::InvalidJson }
 }
 
-/// The number that ends at, or goes on across, this place; lines and columns count from 1.
+/// The number that ends at or spans this position. Lines and columns count from 1.
 fn number_at(body: &[u8], line: usize, column: usize) -> String {
     let is_number = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
     let mut line_starts = std::iter::once(0)
@@ -234,7 +224,7 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
                 Some(Parameter::Value(value)) => values.push(value),
                 Some(Parameter::Names(more)) => {
                     objects += 1;
-                    // Of a name that is given twice the last value counts.
+                    // If a name occurs twice, the last value wins.
                     names.extend(more);
                     if self.ends_with_names {
                         while array.next_element::<IgnoredAny>()?.is_some() {}
@@ -299,7 +289,7 @@ mod tests {
         assert_eq!(parameters("1, {}"), mixed(vec![], &[1]));
     }
 
-    /// What was written to a log is applied as it was then.
+    /// Old log entries must keep their original meaning.
     #[test]
     fn an_entry_of_the_first_releases_means_what_it_did() {
         let entry = parse_entry(br#"[["c", {"n": 1}, 9, {"m": 2}]]"#).unwrap();

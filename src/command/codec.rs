@@ -1,8 +1,7 @@
-//! A command as the bytes of a log entry, and back.
+//! Encodes commands as log entries and decodes them.
 //!
-//! The layout is in the module above. Bytes that this file wrote are read by it for as long as
-//! logs live: a new field takes a zero byte of the head or a new version. It must never fill in
-//! a stamp by itself.
+//! The parent module documents the layout. Old logs must stay readable, so a new field needs a
+//! header byte that was zero, or a new version. This code must never generate a stamp itself.
 
 use std::fmt;
 
@@ -14,14 +13,14 @@ use super::{BLOCKS_MAX, Batch, Command, Stamp, Work};
 
 /// Bytes before the payload.
 pub const HEAD_LENGTH: usize = 32;
-/// The layout in the table above. A reader refuses any other.
+/// The version of the layout. Decoding rejects any other.
 const VERSION: u8 = 1;
 /// Flags of batches, and of loads.
 const FLAG_TRANSACTION: u8 = 1;
 const FLAG_QUALIFY_COLUMNS: u8 = 2;
 const FLAG_ONLY_IF_EMPTY: u8 = 4;
 
-/// Kinds of entries: never reused for anything else, since logs live long.
+/// Entry kinds. Never reuse a number, because old logs may contain it.
 const KIND_EXECUTE: u8 = 1;
 const KIND_REQUEST: u8 = 2;
 const KIND_LOAD: u8 = 3;
@@ -31,24 +30,24 @@ pub(super) const KIND_PAGES: u8 = 6;
 pub(super) const KIND_PAGES_IN_BODY: u8 = 7;
 pub(super) const KIND_BEGIN: u8 = 8;
 
-/// What an entry's bytes say of themselves, without the cost of parsing statements.
+/// A summary of an entry, read without parsing its statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outline<'a> {
-    /// `execute`, `request`, `load`, `script` or `read`.
+    /// `execute`, `request`, `load`, `script`, `read` or `begin`.
     pub kind: &'static str,
     /// When it was proposed, and its seed.
     pub stamp: Stamp,
-    /// All of it or none.
+    /// Whether the entry has the transaction flag.
     pub transaction: bool,
-    /// The request as it came in.
+    /// The request as received.
     pub payload: &'a [u8],
 }
 
-/// Why bytes are not a command. The log's checksum was good, so another version wrote them or a
-/// disk lied: the node must not go on past them.
+/// Why an entry cannot be decoded. Its log checksum was valid, so the cause is another version or
+/// undetected corruption. The node must not skip the entry.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BadEntry {
-    /// Less than a head.
+    /// The entry is shorter than a header.
     Short(usize),
     /// A version this program does not know.
     Version(u8),
@@ -58,14 +57,14 @@ pub enum BadEntry {
     Statements(BadBody),
     /// A load that does not name its body.
     Digest,
-    /// Pages that are cut short.
+    /// The payload of a page entry is truncated.
     Pages,
 }
 
 impl fmt::Display for BadEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Short(length) => write!(f, "entry of {length} bytes has no whole head"),
+            Self::Short(length) => write!(f, "entry of {length} bytes is shorter than a header"),
             Self::Version(version) => write!(f, "entry of unknown version {version}"),
             Self::Kind(kind) => write!(f, "entry of unknown kind {kind}"),
             Self::Statements(_) => f.write_str("entry with unreadable statements"),
@@ -85,11 +84,11 @@ impl std::error::Error for BadEntry {
 }
 
 impl Command {
-    /// The bytes of an entry. `payload` is a batch's array of statements as it came in (see
-    /// [`super::parse_statements`]); a read's is for people only; the others make their own and ignore it.
+    /// Encodes the entry. For a batch, `payload` is the JSON array as received (see
+    /// [`super::parse_statements`]). For a read it is only informational. Other kinds ignore it.
     ///
     /// # Panics
-    /// For pages, which are written by [`super::PagesEntry`].
+    /// For pages, which are encoded by [`super::PagesEntry`].
     pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
         let (kind, flags, instructions_max) = match &self.work {
             Work::Batch(batch) => (
@@ -119,10 +118,7 @@ impl Command {
         bytes
     }
 
-    /// What an entry is, for people and for looking through a log.
-    ///
-    /// # Errors
-    /// See [`BadEntry`].
+    /// Summarises an entry, for display and for scanning a log.
     pub fn outline(bytes: &[u8]) -> Result<Outline<'_>, BadEntry> {
         let (head, payload) = split(bytes)?;
         let kind = match head[1] {
@@ -149,10 +145,7 @@ impl Command {
         Ok(Outline { kind, stamp: stamp(head), transaction, payload })
     }
 
-    /// The body that an entry names, if it names one.
-    ///
-    /// # Errors
-    /// See [`BadEntry`].
+    /// The SHA-256 of the file in `bodies/` that an entry refers to, if any.
     pub fn body_named_by(bytes: &[u8]) -> Result<Option<String>, BadEntry> {
         let (head, payload) = split(bytes)?;
         match head[1] {
@@ -165,10 +158,7 @@ impl Command {
         }
     }
 
-    /// The requests whose pages an entry holds; none for other entries.
-    ///
-    /// # Errors
-    /// See [`BadEntry`].
+    /// The requests recorded in a page entry; empty for other entries.
     pub fn requests(bytes: &[u8]) -> Result<Vec<Asked>, BadEntry> {
         let (head, payload) = split(bytes)?;
         if !matches!(head[1], KIND_PAGES | KIND_PAGES_IN_BODY) {
@@ -178,10 +168,7 @@ impl Command {
         pages::requests(&payload[end..])
     }
 
-    /// The command in an entry's bytes.
-    ///
-    /// # Errors
-    /// See [`BadEntry`].
+    /// Decodes an entry.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadEntry> {
         let (head, payload) = split(bytes)?;
         let batch = |returns_rows| {
@@ -214,7 +201,7 @@ impl Command {
     }
 }
 
-/// The first bytes of every entry.
+/// Encodes the header that starts every entry.
 pub(super) fn head(kind: u8, flags: u8, stamp: Stamp, instructions_max: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD_LENGTH);
     bytes.extend([VERSION, kind, flags, 0, 0, 0, 0, 0]);
@@ -234,7 +221,7 @@ fn flags(batch: &Batch) -> u8 {
     transaction | qualify_columns
 }
 
-/// The head of a version that this program knows, and the payload.
+/// Splits an entry into header and payload, and checks the version.
 fn split(bytes: &[u8]) -> Result<(&[u8; HEAD_LENGTH], &[u8]), BadEntry> {
     let Some((head, payload)) = bytes.split_first_chunk::<HEAD_LENGTH>() else {
         return Err(BadEntry::Short(bytes.len()));
@@ -250,10 +237,10 @@ fn stamp(head: &[u8; HEAD_LENGTH]) -> Stamp {
     }
 }
 
-/// Puts another stamp into an encoded command.
+/// Overwrites the stamp of an encoded command.
 ///
 /// # Panics
-/// When `bytes` is shorter than a head, and so not an encoded command, or a number too large.
+/// If `bytes` is shorter than a header, or the size limit exceeds `BLOCKS_MAX`.
 pub fn restamp(bytes: &mut [u8], stamp: Stamp) {
     assert!(bytes.len() >= HEAD_LENGTH, "only encoded commands are stamped");
     bytes[8..16].copy_from_slice(&stamp.unix_milliseconds.to_le_bytes());
@@ -266,7 +253,7 @@ fn field(head: &[u8; HEAD_LENGTH], offset: usize) -> [u8; 8] {
     head[offset..offset + 8].try_into().expect("all fields lie within the head")
 }
 
-/// A SHA-256 as it names a file in `bodies/`: 64 lower-case hex digits and nothing else.
+/// Parses the SHA-256 that names a file in `bodies/`: exactly 64 lower-case hex digits.
 fn digest(payload: &[u8]) -> Result<String, BadEntry> {
     let fields: serde_json::Value =
         serde_json::from_slice(payload).map_err(|_| BadEntry::Digest)?;

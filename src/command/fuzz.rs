@@ -1,4 +1,4 @@
-//! Target of the fuzzer: the entries of a log.
+//! Fuzz target for log entries.
 
 use super::body::parse_entry;
 use super::{Changes, Command, Pages, Work, restamp};
@@ -19,7 +19,7 @@ pub(crate) fn entry(data: &[u8]) {
     };
     assert_eq!(body, Ok(named), "the body that is named");
     if matches!(command.work, Work::Pages(_)) {
-        // They are for people: what cannot be read of them harms nobody.
+        // The recorded requests are only informational, so a decoding error is harmless.
         drop(Command::requests(data));
         return;
     }

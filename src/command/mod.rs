@@ -1,23 +1,23 @@
-//! What a log entry asks for: its parsed form and its bytes.
+//! The commands in log entries: their parsed form and their encoding.
 //!
-//! The bytes are the body of a log entry: a head of 32 bytes and the request as it came in,
-//! as JSON, so that a person can read the log. This file must never look at a clock or draw
-//! a random number: the leader fills in the stamp, everybody else only reads it.
+//! An entry is a 32-byte header and a payload. Requests are kept as JSON, so that a person can read
+//! the log. This module must never read a clock or draw a random number: the leader fills in the
+//! stamp, and other nodes only read it.
 //!
 //! | offset | size | field                                                          |
 //! |--------|------|----------------------------------------------------------------|
 //! | 0      | 1    | version, 1                                                     |
-//! | 1      | 1    | kind: 1 execute, 2 request, 3 load, 4 script, 5 read, and those |
-//! |        |      | of `pages`                                                     |
+//! | 1      | 1    | kind: 1 execute, 2 request, 3 load, 4 script, 5 read;          |
+//! |        |      | for 6 to 8 see `pages`                                         |
 //! | 2      | 1    | flags: 1 transaction, 2 qualified columns, 4 only if empty     |
-//! | 3      | 5    | how large the database may be after it, in blocks; 0: no limit |
+//! | 3      | 5    | maximum database size afterwards, in blocks; 0: no limit       |
 //! | 8      | 8    | the leader's clock, milliseconds since 1970, signed            |
 //! | 16     | 8    | seed of `random()` and `randomblob()`                          |
-//! | 24     | 8    | instructions a statement may take; 0 means the default         |
+//! | 24     | 8    | instruction limit per statement; 0 means the default           |
 //! | 32     | -    | payload, JSON (all integers above are little-endian)           |
 //!
-//! The payload of kinds 1 and 2 is the array of statements as the client sent it, of kinds 3
-//! and 4 `{"sha256":"..."}`, of kind 5 the array of the statements' texts, for people only.
+//! Kinds 1 and 2 carry the array of statements as the client sent it. Kinds 3 and 4 carry
+//! `{"sha256":"..."}`. Kind 5 carries an array of SQL texts, for information only.
 
 mod body;
 mod codec;
@@ -45,56 +45,55 @@ pub enum Value {
     Blob(Vec<u8>),
 }
 
-/// What is bound to a statement.
+/// The values to bind to a statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Parameters {
     /// The first value goes to `?1`; values left over are ignored.
     Positional(Vec<Value>),
     /// Names without their prefix: `n` goes to `:n`, `@n` and `$n`.
     Named(Vec<(String, Value)>),
-    /// Names as above; the values go to the parameters that none of them names, in their order. The
-    /// first releases cannot read it: see [`Statement::is_for_first_releases`].
+    /// Named and positional values. The positional ones fill the remaining parameters in order. The
+    /// first releases cannot parse this form: see [`Statement::is_for_first_releases`].
     Mixed {
-        /// Those of all objects.
+        /// The named values of all JSON objects.
         names: Vec<(String, Value)>,
-        /// What stands outside of them.
+        /// The positional values.
         values: Vec<Value>,
     },
 }
 
-/// One string of SQL, which may hold several statements, with what is bound to it.
+/// One string of SQL, which may hold several statements, and its parameters.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Statement {
     /// The text as the client sent it; not empty.
     pub sql: String,
-    /// Bound to the statements in the text: each takes as many positional values as it needs,
-    /// from where the one before it stopped; names are for all of them.
+    /// Each statement in `sql` consumes the next positional values. Named values apply to all.
     pub parameters: Parameters,
 }
 
 impl Statement {
-    /// One to which nothing is bound.
+    /// A statement without parameters.
     pub fn plain(sql: impl Into<String>) -> Self {
         Self { sql: sql.into(), parameters: Parameters::Positional(Vec::new()) }
     }
 
-    /// Whether the first releases read the same from its JSON. They are given SQL to apply for as long
-    /// as one of them is a member.
+    /// Whether the first releases parse its JSON the same way. While one of them is a member, the
+    /// cluster replicates SQL instead of pages.
     pub fn is_for_first_releases(&self) -> bool {
         !matches!(self.parameters, Parameters::Mixed { .. })
     }
 }
 
-/// The leader's clock and the seed of all randomness in one entry (architecture: determinism).
+/// The time, random seed and size limit that the leader fixes to make an entry deterministic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// Milliseconds since 1970; never less than in an earlier entry.
     pub unix_milliseconds: i64,
     /// Seed of `random()` and `randomblob()`.
     pub seed: u64,
-    /// How large the entry may make the database, in blocks of [`BLOCK_BYTES`]; 0 means no limit.
-    /// What it says is the leader's guess of what its disk takes, so that a statement without end
-    /// fails on all nodes alike rather than fill the disk of each, and again after each restart.
+    /// Maximum database size after the entry, in blocks of [`BLOCK_BYTES`]; 0 means no limit. The
+    /// leader estimates it from its disk space. A runaway statement then fails identically on all
+    /// nodes, instead of filling their disks again after every restart.
     pub database_blocks_max: u64,
 }
 
@@ -107,9 +106,9 @@ pub const BLOCKS_MAX: u64 = (1 << 40) - 1;
 /// A request that changes data, or that must be ordered with those that do.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
-    /// Run in order.
+    /// The statements, in execution order.
     pub statements: Vec<Statement>,
-    /// All of them or none, stopping at the first failure.
+    /// Whether to run them in one transaction, which the first failure rolls back.
     pub transaction: bool,
     /// Whether a SELECT returns its rows (`/db/request`) or nothing (`/db/execute`).
     pub returns_rows: bool,
@@ -119,7 +118,7 @@ pub struct Batch {
     pub instructions_max: u64,
 }
 
-/// What one log entry asks of the state machine.
+/// The operation that a log entry applies to the state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Work {
     /// Run statements.
@@ -128,25 +127,24 @@ pub enum Work {
     Load {
         /// The body's name in `bodies/`.
         sha256: String,
-        /// Do nothing if the database holds anything by then.
+        /// Do nothing unless the database is empty when the entry is applied.
         only_if_empty: bool,
     },
-    /// Run the SQL text in the body with this SHA-256: all of it or nothing.
+    /// Atomically run the SQL text in the body with this SHA-256.
     Script {
         /// The body's name in `bodies/`.
         sha256: String,
     },
-    /// Nothing: a strong read waits until it is applied, then reads.
+    /// A no-op. A strong read waits until it is applied, then reads.
     Read,
-    /// From here on transactions are replicated by the pages they change. All nodes must have the
-    /// same pages by then.
+    /// Switch to replicating changed pages. All nodes must have identical pages at this point.
     Begin {
-        /// Index of the last entry before it that changed data: with another, this does nothing.
+        /// Expected index of the last entry that changed data. On a mismatch, this is a no-op.
         changed: u64,
         /// Checksum of all pages.
         pages: u64,
     },
-    /// Make some pages what they are after a leader's transaction.
+    /// Write the pages that a transaction changed on the leader.
     Pages(Pages),
 }
 

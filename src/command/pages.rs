@@ -1,16 +1,16 @@
 //! Entries that hold changed pages, with the requests that changed them.
 //!
-//! The head is that of every entry; its flags say more: 8, foreign keys are enforced afterwards; 16,
-//! one of the requests returns rows; 32, a page has changed. Then come, with all integers little-endian:
+//! They use the common header with more flags: 8, foreign keys are enforced afterwards; 16, a
+//! request returns rows; 32, a page has changed. All integers in the payload are little-endian:
 //!
-//! | kind          | payload                                                                      |
-//! |---------------|------------------------------------------------------------------------------|
-//! | 6, pages      | checksum before and after (8 bytes each), length of the changes (4), changes |
+//! | kind | payload |
+//! |---|---|
+//! | 6, pages | checksum before and after (8 bytes each), length of the changes (4), changes |
 //! | 7, pages in a body | the same checksums, SHA-256 of the body that holds the changes (32 bytes) |
-//! | 8, begin      | index of the last change before it, checksum of all pages (8 bytes each)     |
+//! | 8, begin | index of the last change before it, checksum of all pages (8 bytes each) |
 //!
-//! Behind the changes stand the requests: for each, its length (4 bytes) and what came in, how many
-//! statements were run (4), and for each of these the rows it changed, or -1 if it failed (8).
+//! The requests follow the changes. Each has its length (4 bytes), its JSON, the number of
+//! statements run (4), and for each statement the rows changed, or -1 if it failed (8).
 
 use super::codec::{BadEntry, HEAD_LENGTH, KIND_BEGIN, KIND_PAGES, KIND_PAGES_IN_BODY, head};
 use super::{Stamp, Work};
@@ -22,22 +22,22 @@ pub(super) const FLAG_RETURNS_ROWS: u8 = 16;
 /// A page has changed.
 const FLAG_CHANGES: u8 = 32;
 
-/// Bytes of one request that the log keeps: it is there for people, and its rows are in the pages.
+/// Requests are truncated to this length. They are only informational; the pages hold the data.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Where the changes of an entry are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changes {
-    /// In the entry, from this byte to that.
+    /// In this byte range of the entry.
     Here(std::ops::Range<usize>),
     /// In the body with this SHA-256.
     InBody(String),
 }
 
-/// A leader's transaction, as every node repeats it.
+/// The page changes of a transaction on the leader, which every node applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pages {
-    /// The checksum that the database must have had.
+    /// The checksum that the database must have beforehand.
     pub from: u64,
     /// The checksum that it has afterwards.
     pub to: u64,
@@ -45,20 +45,20 @@ pub struct Pages {
     pub foreign_keys: bool,
     /// Whether a page has changed.
     pub has_changes: bool,
-    /// What has changed.
+    /// The location of the changed pages.
     pub changes: Changes,
 }
 
-/// A request and what came of it.
+/// A request and its results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
-    /// What came in, as JSON; cut where it is long.
+    /// The request's JSON, possibly truncated.
     pub payload: Vec<u8>,
     /// Rows that each statement changed; `None` for one that failed.
     pub outcomes: Vec<Option<u64>>,
 }
 
-/// What a leader's transaction is written as.
+/// The input for encoding a page entry.
 pub struct PagesEntry<'a> {
     /// When it was run.
     pub stamp: Stamp,
@@ -70,17 +70,17 @@ pub struct PagesEntry<'a> {
     pub returns_rows: bool,
     /// Whether a page has changed.
     pub has_changes: bool,
-    /// What has changed, unless a body holds it.
+    /// `Ok` with the changes, or `Err` with the SHA-256 of the body that holds them.
     pub changes: Result<&'a [u8], &'a str>,
     /// The requests.
     pub requests: &'a [Asked],
 }
 
 impl PagesEntry<'_> {
-    /// The entry's bytes.
+    /// Encodes the entry.
     ///
     /// # Panics
-    /// When the changes have 4 GiB or more, or the body has no SHA-256.
+    /// If the changes have 4 GiB or more, or the body's name is not a SHA-256.
     pub fn encode(&self) -> Vec<u8> {
         let kind = if self.changes.is_ok() { KIND_PAGES } else { KIND_PAGES_IN_BODY };
         let foreign_keys = if self.foreign_keys { FLAG_FOREIGN_KEYS } else { 0 };
@@ -120,7 +120,7 @@ fn put_bytes(bytes: &mut Vec<u8>, part: &[u8]) {
     bytes.extend_from_slice(part);
 }
 
-/// The entry with which pages begin to be what is replicated.
+/// Encodes the entry that switches to page replication.
 pub(super) fn encode_begin(stamp: Stamp, changed: u64, pages: u64) -> Vec<u8> {
     let mut bytes = head(KIND_BEGIN, 0, stamp, 0);
     bytes.extend(changed.to_le_bytes());
@@ -128,7 +128,7 @@ pub(super) fn encode_begin(stamp: Stamp, changed: u64, pages: u64) -> Vec<u8> {
     bytes
 }
 
-/// Reads the payload of one of the three kinds, and where the requests begin.
+/// Decodes a payload of kind 6, 7 or 8. Also returns the offset of its requests.
 pub(super) fn decode(kind: u8, flags: u8, payload: &[u8]) -> Result<(Work, usize), BadEntry> {
     let mut rest = payload;
     let (first, second) = (take_u64(&mut rest)?, take_u64(&mut rest)?);
@@ -151,7 +151,7 @@ pub(super) fn decode(kind: u8, flags: u8, payload: &[u8]) -> Result<(Work, usize
     Ok((Work::Pages(pages), payload.len() - rest.len()))
 }
 
-/// The requests that stand behind the changes.
+/// Decodes the requests that follow the changes.
 pub(super) fn requests(mut rest: &[u8]) -> Result<Vec<Asked>, BadEntry> {
     let mut requests = Vec::new();
     while !rest.is_empty() {

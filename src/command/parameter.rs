@@ -1,14 +1,14 @@
-//! What is bound to a statement, from JSON.
+//! Parses a statement's parameters from JSON.
 //!
-//! One element of a statement's array, read straight into a value: nothing here may call itself,
-//! so that no nesting can exhaust the stack.
+//! Each element is parsed straight into a value. Recursion must stay bounded, so that deep nesting
+//! cannot exhaust the stack.
 //!
 //! | JSON                                    | SQL                                         |
 //! |-----------------------------------------|---------------------------------------------|
 //! | null, true, false                       | NULL, 1, 0                                  |
 //! | number that is a 64-bit integer         | that integer (`-0` is a double)             |
 //! | other number                            | the nearest double                          |
-//! | string like `x'C0FFEE'`, blanks around  | blob                                        |
+//! | string like `x'C0FFEE'` after trimming  | blob                                        |
 //! | other string                            | text                                        |
 //! | array of integers 0 to 255              | blob                                        |
 //! | object, as an element of a statement    | named values                                |
@@ -20,26 +20,26 @@ use serde_core::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess,
 
 use super::Value;
 
-/// What Go calls a JSON object; clients know the texts that name it.
+/// Go's type name for a JSON object, which clients expect in error texts.
 pub(super) const OBJECT: &str = "map[string]interface {}";
-/// What Go calls a JSON array.
+/// Go's type name for a JSON array.
 const ARRAY: &str = "[]interface {}";
 
-/// What a type that does not fit means at the place that is being read.
+/// The error to report if the value at the current position is rejected.
 pub(super) enum Refusal {
-    /// The body is no array.
+    /// The body is not an array.
     Body,
-    /// An element is no statement.
+    /// An element is not a statement.
     Request,
     /// There are more statements than this.
     TooMany(usize),
     /// A parameter of a type that is not supported.
     Type(&'static str),
-    /// A number where a byte is wanted, to be named by its own digits.
+    /// A number in a blob array is not a byte. The error quotes it as written.
     Byte,
 }
 
-/// Ends the reading with this meaning.
+/// Aborts parsing and records the reason.
 pub(super) fn refuse<T, E: Error>(slot: &mut Refusal, refusal: Refusal) -> Result<T, E> {
     *slot = refusal;
     Err(E::custom("refused"))
@@ -113,7 +113,7 @@ impl<'de> Visitor<'de> for ParameterSeed<'_> {
         while let Some(name) = object.next_key::<String>()? {
             let seed = ParameterSeed { refusal: &mut *self.refusal, allows_names: false };
             match object.next_value_seed(seed)? {
-                // A name given twice has its last value.
+                // If a name occurs twice, the last value wins.
                 Parameter::Value(value) => drop(names.insert(name, value)),
                 Parameter::Names(_) => unreachable!("only the outermost object holds names"),
             }

@@ -1,18 +1,18 @@
-//! The manual: pages of text that both programs carry and print.
+//! The manual, which is compiled into both programs.
 //!
-//! A page is one topic, in Markdown that is read as it is. Its name is that of its file, and the
-//! topic that `quorlite help TOPIC` and `quorlited help TOPIC` take. No page has the name of a
-//! command of `quorlite`, whose `help` explains commands as well.
+//! Each page is a Markdown file, printed unrendered. Its file name is the topic for `quorlite help
+//! TOPIC` and `quorlited help TOPIC`. No page may be named like a `quorlite` command, because
+//! `help` also explains commands.
 
 use std::fmt::Write as _;
 
 /// One topic.
 pub struct Page {
-    /// What `help` is asked for.
+    /// The argument to `help`.
     pub name: &'static str,
-    /// Its subject, for lists.
+    /// A one-line summary for the list of topics.
     pub about: &'static str,
-    /// All of it, in Markdown.
+    /// The page's Markdown text.
     pub text: &'static str,
 }
 
@@ -28,7 +28,7 @@ pub static PAGES: [Page; 10] = [
     page!("start", "Getting started: install, run, first statements"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
-    page!("backups", "Backup and restore, by hand and by a timetable"),
+    page!("backups", "Backup and restore, manual and scheduled"),
     page!("users", "Users, permissions, TLS and the cluster's secret"),
     page!("operations", "Service, disks, limits, monitoring, upgrades"),
     page!("api", "The HTTP API: all endpoints and parameters"),

@@ -1,4 +1,4 @@
-//! TLS of the two listeners, from the configuration.
+//! Builds the TLS setup of both listeners and of outgoing connections.
 
 use std::sync::Arc;
 
@@ -6,19 +6,17 @@ use super::{ServerError, sentence};
 use crate::config::{Config, Tls};
 use crate::tls::{Caller, Demands, Doorkeeper, Trust};
 
-/// What shakes hands for this node.
+/// This node's TLS acceptors and connector.
 pub(super) struct Encryption {
-    /// Before the API.
+    /// Accepts connections on the HTTP address.
     pub(super) api: Option<Arc<Doorkeeper>>,
-    /// Before what nodes ask each other.
+    /// Accepts connections on the Raft address.
     pub(super) nodes: Option<Arc<Doorkeeper>>,
-    /// Calls other nodes.
+    /// Connects to other nodes.
     pub(super) caller: Option<Arc<Caller>>,
 }
 
 impl Encryption {
-    /// # Errors
-    /// A sentence: which file is of no use, and why.
     pub(super) fn new(config: &Config) -> Result<Self, ServerError> {
         Ok(Self {
             api: doorkeeper(&config.http_tls, false)?,
@@ -38,7 +36,7 @@ impl Encryption {
     }
 }
 
-/// A node whose own listener is encrypted calls the others so.
+/// Builds the connector. A node uses TLS to call others if its own Raft listener does.
 fn caller(tls: &Tls) -> Result<Option<Arc<Caller>>, ServerError> {
     let Some(identity) = tls.identity.clone() else { return Ok(None) };
     let trust = Trust {

@@ -1,7 +1,7 @@
-//! Files that are read again while the server runs: when they change, and on SIGHUP.
+//! Reloads files while the server runs: when they change, and on SIGHUP.
 //!
-//! One thread looks at them, by `stat` alone; an idle server writes nothing by that. What to do
-//! about a file that is wrong by now is up to whoever reads it: here nothing fails.
+//! One thread polls them with `stat` only, so an idle server writes nothing. The callbacks handle
+//! invalid files themselves.
 
 use std::io;
 use std::sync::Arc;
@@ -12,38 +12,34 @@ use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 
 use crate::os;
 
-/// Time between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 type Act = Box<dyn Fn() + Send + Sync>;
 
-/// Something that is read from a file.
+/// The reload callbacks of one file.
 pub(super) struct Watched {
-    /// Reads it again if the file has changed.
+    /// Reloads the file if it has changed.
     pub(super) look: Act,
-    /// Reads it again whether it has or not.
+    /// Reloads the file unconditionally.
     pub(super) read_again: Act,
 }
 
-/// All of it, and the thread that looks.
+/// The watched files and the polling thread.
 pub(super) struct Files {
     all: Arc<Vec<Watched>>,
-    /// Dropped, it ends the thread.
+    /// Dropping the sender ends the thread.
     running: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
 impl Files {
-    /// Begins to look, where there is something to look at.
-    ///
-    /// # Errors
-    /// The system's: there is no room for a thread.
+    /// Starts the polling thread, unless `all` is empty.
     pub(super) fn watch(all: Vec<Watched>) -> io::Result<Self> {
         let all = Arc::new(all);
         let running = if all.is_empty() { None } else { Some(start(Arc::clone(&all))?) };
         Ok(Self { all, running })
     }
 
-    /// Reads everything again.
     pub(super) fn read_again(&self) {
         for one in self.all.iter() {
             (one.read_again)();
@@ -55,7 +51,7 @@ impl Files {
         let Some((running, thread)) = self.running else { return };
         drop(running);
         if thread.join().is_err() {
-            log::error!("the thread that looks at files has panicked");
+            log::error!("the file watcher thread has panicked");
         }
     }
 }

@@ -1,7 +1,6 @@
-//! The whole server: builds everything, waits for a signal, and stops it in order.
+//! Runs the server: starts all components, waits for a signal, and stops them in order.
 //!
-//! Nothing is decided here; this file is the list of what there is, in the order in which it
-//! starts, and in which it ends.
+//! This file holds no policy, only the order of startup and shutdown.
 
 mod encryption;
 mod files;
@@ -37,10 +36,10 @@ use nodes::{Backups, Marked, Nodes, Others};
 use parts::Parts;
 use supervisor::Supervisor;
 
-/// How long requests in flight may take to be answered once the server is told to stop.
+/// How long requests in flight may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Why the server did not start, or not end well: a sentence.
+/// A message that explains why the server failed.
 #[derive(Debug)]
 pub struct ServerError(String);
 
@@ -52,12 +51,9 @@ impl Display for ServerError {
 
 impl std::error::Error for ServerError {}
 
-/// Runs a node until SIGTERM or SIGINT.
-///
-/// # Errors
-/// What kept it from starting.
+/// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    // What has us ignore the end of a terminal (nohup) goes on to do so.
+    // If SIGHUP is already ignored, as under nohup, keep ignoring it.
     let hangup = Some(SIGHUP).filter(|&signal| !os::is_ignored(signal));
     let mut signals =
         Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(sentence)?;
@@ -103,7 +99,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// Returns on a signal to stop; on SIGHUP files are read again.
+/// Blocks until SIGINT or SIGTERM, and reloads files on SIGHUP.
 fn wait_for_end(signals: &mut Signals, files: &Files) {
     for signal in signals {
         if signal == SIGHUP {
@@ -117,7 +113,7 @@ fn wait_for_end(signals: &mut Signals, files: &Files) {
     }
 }
 
-/// The addresses for clients and for nodes.
+/// Binds the listeners for clients and for nodes.
 fn bind_both(
     config: &Config,
     parts: &Parts,
@@ -147,7 +143,7 @@ fn bind(
     })
 }
 
-/// Answers other nodes: what they forward, and what they ask for themselves.
+/// Starts serving other nodes: their own requests and those they forward for clients.
 fn serve_nodes(
     listener: http::Listener,
     config: &Config,
@@ -172,7 +168,7 @@ fn serve_nodes(
     listener.start("node", Arc::new(marked)).map_err(sentence)
 }
 
-/// What is made from here on is the user's alone, and a data directory that is not is told of.
+/// Makes new files private to this user, and warns if others can access the data directory.
 fn keep_private(folder: &Path) {
     umask(Mode::RWXG | Mode::RWXO);
     let mode = fs::metadata(folder).map_or(0, |found| found.permissions().mode());
@@ -184,8 +180,7 @@ fn keep_private(folder: &Path) {
     }
 }
 
-/// What is not as it should be, and no reason not to start. A binary that was built without our
-/// compile options works, but not as documented.
+/// Logs non-fatal problems. A binary without our compile options works, but not as documented.
 fn warn(config: &Config) {
     for notice in &config.notices {
         log::warn!("{notice}");
@@ -199,7 +194,7 @@ fn warn(config: &Config) {
     }
 }
 
-/// The lines that scripts wait for.
+/// Logs the lines that scripts wait for.
 fn announce(config: &Config) {
     let address = &config.http_advertised;
     let scheme = config.http_tls.scheme();

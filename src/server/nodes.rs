@@ -1,10 +1,9 @@
-//! What other nodes are answered at the address for them.
+//! Handles requests on the Raft address.
 //!
-//! Messages of the protocol go to the transport, small questions to the node; what they forward
-//! for clients never comes here. Messages and questions that change nothing take the cluster's
-//! secret, if there is one. What changes the members takes a user's permission besides, where this
-//! node has users: to make a voter that of joining, to make a replica that of joining as one, and
-//! to have either go, that or the permission to remove.
+//! Raft messages go to the transport, and small JSON requests ("questions") go to the node.
+//! Forwarded client requests never get here. Every request needs the cluster's secret, if one is
+//! set. If this node has users, a membership change also needs a permission. Adding a voter or
+//! replica needs the matching join permission. Removing one needs that permission or `remove`.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use crate::http;
 use crate::node::{self, Reach};
 use crate::transport::{self, Inbound};
 
-/// Longest question of another node: a membership of a thousand nodes is a tenth of it.
+/// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
 
 const VOTERS: &[Permission] = &[Permission::Join];
@@ -28,7 +27,7 @@ const LEAVING_VOTER: &[Permission] = &[Permission::Join, Permission::Remove];
 const LEAVING_REPLICA: &[Permission] =
     &[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica, Permission::Remove];
 
-/// What answers at the address for other nodes, but for what they forward.
+/// The handler for all requests on the Raft address except forwarded ones.
 pub(super) struct Nodes {
     pub(super) inbound: Arc<Inbound>,
     pub(super) neighbours: Arc<node::Neighbours>,
@@ -37,13 +36,13 @@ pub(super) struct Nodes {
     pub(super) backups: Backups,
 }
 
-/// What is known of backups here.
+/// This node's backup status and catalogue.
 pub(super) struct Backups {
     pub(super) board: Option<backup::Board>,
     pub(super) keeper: backup::Keeper,
 }
 
-/// The way to the other nodes, for what takes backups.
+/// Lets the backup thread reach the other nodes.
 pub(super) struct Others {
     pub(super) node: node::Handle,
     pub(super) api: Arc<api::Api>,
@@ -61,15 +60,16 @@ impl backup::Peers for Others {
     }
 }
 
-/// What browsers send, and nodes do not.
+/// Headers that browsers send and nodes do not.
 const OF_BROWSERS: [&str; 2] = ["Origin", "Sec-Fetch-Site"];
 
-/// Has each reply say that it comes from there. A web site could have a browser on this machine pass
-/// for a node: browsers are refused.
+/// Marks each response as coming from the Raft address. Also rejects browsers, because a web site
+/// could make a local browser pose as a node.
 pub(super) struct Marked<H> {
     pub(super) inner: H,
-    /// Asked only where browsers do not say what they are: when they fetch. Nodes send a first message to
-    /// whatever name they were told to join.
+    /// Allowed host names. Checked only for GET and HEAD, where browsers may not identify
+    /// themselves. Other methods are exempt, because a node may be configured to join under any
+    /// name.
     pub(super) hosts: api::Hosts,
 }
 
@@ -100,7 +100,7 @@ impl http::Handler for Nodes {
 impl Nodes {
     fn answer_question(&self, name: &str, request: &mut http::Request<'_>) -> http::Reply {
         if !self.neighbours.admits(request.header(transport::SECRET_HEADER)) {
-            return text(403, "the secret of this cluster (-cluster-secret) is another");
+            return text(403, "the secret of this cluster (-cluster-secret) does not match");
         }
         let mut body = Vec::new();
         let read = request.body.by_ref().take(QUESTION_BYTES_MAX + 1).read_to_end(&mut body);
@@ -131,13 +131,13 @@ impl Nodes {
                     Err(why) => text(409, &why),
                 }
             }
-            _ => text(400, "the question is not JSON"),
+            _ => text(400, "the request body is too large or not JSON"),
         }
     }
 }
 
 impl Nodes {
-    /// The answer to who may not ask this.
+    /// Returns an error response unless the caller is authorised for this request.
     fn refusal(
         &self,
         name: &str,

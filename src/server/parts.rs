@@ -1,4 +1,4 @@
-//! What the configuration names by files: certificates, users, backups. Read before anything starts.
+//! Loads the files that the configuration names before startup: certificates, users, backups.
 
 use std::sync::Arc;
 
@@ -10,21 +10,18 @@ use crate::backup;
 use crate::config::Config;
 use crate::node::JoinAs;
 
-/// What was read.
+/// The loaded files.
 pub(super) struct Parts {
-    /// What shakes hands.
     pub(super) encryption: Arc<Encryption>,
-    /// Who may ask; `None`: everybody may do everything.
+    /// `None` disables authentication.
     pub(super) users: Option<Arc<Users>>,
-    /// As whom this node joins others.
+    /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
     /// Automatic backups, until they are started.
     pub(super) backups: Option<backup::Configured>,
 }
 
 impl Parts {
-    /// # Errors
-    /// A sentence: which file is of no use, and why.
     pub(super) fn read(config: &Config) -> Result<Self, ServerError> {
         let backups = backups(config)?;
         let encryption = Arc::new(Encryption::new(config)?);
@@ -33,15 +30,15 @@ impl Parts {
         Ok(Self { encryption, users, join_as, backups })
     }
 
-    /// Where automatic backups show how they are doing, before they are started.
+    /// The backup status. Available only until `backups` is taken to start them.
     pub(super) fn backup_board(&self) -> Option<backup::Board> {
         self.backups.as_ref().map(backup::Configured::board)
     }
 
-    /// What is to be read again when it changes.
+    /// The files to reload while the server runs.
     pub(super) fn watched(&self) -> Vec<Watched> {
         let encryption = Arc::clone(&self.encryption);
-        // Whoever shakes hands looks by itself.
+        // No polling is needed: TLS handshakes check for changed files.
         let certificates = Watched {
             look: Box::new(|| {}),
             read_again: Box::new(move || encryption.look_again()),
@@ -64,7 +61,7 @@ fn users(config: &Config) -> Result<Option<Arc<Users>>, ServerError> {
     Ok(Some(Arc::new(users)))
 }
 
-/// That it can join is known from the start.
+/// Builds the `-join-as` credentials, and tries them once so that a mistake fails at startup.
 fn join_as(config: &Config, users: Option<&Arc<Users>>) -> Result<Option<JoinAs>, ServerError> {
     let (Some(name), Some(users)) = (config.users.join_as.clone(), users) else { return Ok(None) };
     let users = Arc::clone(users);

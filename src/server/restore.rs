@@ -1,4 +1,4 @@
-//! The copy that a new node begins with, fetched before anything else is there.
+//! Fetches the `-auto-restore` copy before the node starts.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::backup::{Restore, Stop};
 use crate::config::Config;
 use crate::os;
 
-/// Time between two looks at whether the server is to stop.
+/// Interval between checks for signals.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Fetches the copy if `-auto-restore` asks for one. A signal ends that.
+/// Fetches the copy if `-auto-restore` asks for one. SIGINT or SIGTERM cancels the fetch.
 pub(super) fn begin(
     config: &Config,
     signals: &mut Signals,

@@ -1,4 +1,4 @@
-//! From the configuration to what each part is told.
+//! Derives each component's settings from the configuration.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Sett
         checkpoint_entries: config.checkpoint.entries_max,
         checkpoint_wal_bytes: config.checkpoint.wal_bytes_max.unwrap_or(0),
         checkpoint_interval: config.checkpoint.interval,
-        // The protocol has one time for both: silence, and an election without a winner.
+        // Raft here uses one timeout both for a silent leader and for a failed election.
         election_timeout: config.raft.election.max(config.raft.heartbeat),
         vacuum_interval: config.auto_vacuum_interval.unwrap_or_default(),
         optimize_interval: config.auto_optimize_interval.unwrap_or_default(),
@@ -47,18 +47,18 @@ pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Sett
     }
 }
 
-/// Connections of other nodes. They are few and known, and may share an address; what they forward
-/// for clients is limited by itself.
+/// Connection limit of the Raft listener. Nodes are few and known, and may share an address.
+/// Forwarded client requests have their own limit.
 const NODE_CONNECTIONS_MAX: usize = 1024;
 
-/// Files a connection to the database has open.
+/// File descriptors per database connection.
 const FILES_PER_READER: usize = 3;
 
-/// Files for everything else: log, database, backups, connections to other nodes.
+/// File descriptors reserved for the log, database, backups and connections to other nodes.
 const FILES_OF_OUR_OWN: usize = 256;
 
-/// Limits of the listener for clients, where the process may have `files_max` files open. The second
-/// value says what was asked for, when that is too much: without a file left, no write goes on.
+/// Limits of the client listener, given the open-file limit. Writes fail without free descriptors,
+/// so this lowers the connection limit if needed and then also returns a warning.
 pub(super) fn clients(config: &Config, files_max: usize) -> (http::Limits, Option<String>) {
     let readers = config.readers_max.unwrap_or(0) * FILES_PER_READER;
     let others = FILES_OF_OUR_OWN + readers + NODE_CONNECTIONS_MAX;
@@ -78,11 +78,11 @@ pub(super) fn clients(config: &Config, files_max: usize) -> (http::Limits, Optio
     (limits, notice)
 }
 
-/// Bytes of this process's memory for each byte of statements that is worked on: it is there up to
-/// six times over, and other things need memory too.
+/// Bytes of memory budgeted per byte of statements in progress. A statement is held up to six
+/// times, and other work needs memory too.
 const MEMORY_PER_BYTE: u64 = 10;
 
-/// Bytes of statements that are worked on however little memory there is.
+/// Lower bound of the default budget for statements in progress.
 const HELD_BYTES_MIN: u64 = 1 << 20;
 
 /// Limits of the listener for other nodes.
@@ -95,7 +95,7 @@ pub(super) fn nodes() -> http::Limits {
 }
 
 fn cluster(config: &Config, parts: &Parts) -> node::ClusterSettings {
-    // The node knows its own address in the list as others call it.
+    // The node recognises itself in the join list by its advertised address.
     let called = |address| {
         if address == &config.raft_address { &config.raft_advertised } else { address }
     };
@@ -171,7 +171,7 @@ pub(super) fn api(config: &Config, parts: &Parts) -> api::Settings {
     }
 }
 
-/// The names that clients may call this node by.
+/// The host names accepted on the HTTP address.
 pub(super) fn hosts(config: &Config) -> api::Hosts {
     if config.users.file.is_some() || config.http_tls.identity.is_some() {
         return api::Hosts::all();
@@ -179,7 +179,7 @@ pub(super) fn hosts(config: &Config) -> api::Hosts {
     names(config)
 }
 
-/// The same for other nodes, and for what they forward.
+/// The host names accepted on the Raft address.
 pub(super) fn hosts_of_nodes(config: &Config) -> api::Hosts {
     if config.node_tls.identity.is_some() { api::Hosts::all() } else { names(config) }
 }
@@ -205,7 +205,7 @@ fn shown(path: Option<&Path>) -> String {
     path.map(|path| path.display().to_string()).unwrap_or_default()
 }
 
-/// What `/status` shows of the command line, by rqlite's names.
+/// The settings that `/status` shows, under rqlite's keys.
 fn store(config: &Config) -> BTreeMap<&'static str, Value> {
     let span = |span: Duration| json!(duration::print(span));
     [

@@ -1,7 +1,6 @@
-//! What whoever supervises the process is told, by systemd's protocol: that it is ready, that it
-//! lives, that it stops.
+//! Sends systemd notifications: ready, watchdog and stopping.
 //!
-//! Everything here does nothing where the environment names no socket for it.
+//! Does nothing unless the environment names a notification socket.
 
 use std::io;
 
@@ -12,23 +11,19 @@ use crate::config::Config;
 use crate::node::{Dead, Handle, Pulse};
 use crate::os;
 
-/// Looks in the time after which a supervisor that has heard nothing ends the process: three may
-/// be late on a machine that has no time for it.
+/// Health checks per watchdog timeout, so that three may be late on a busy machine.
 const LOOKS_PER_DEADLINE: u32 = 4;
 
-/// Parts of the time between two looks that each thread has for an answer.
+/// The check interval divided by this is the time that each thread has to respond.
 const WAITS_PER_LOOK: u32 = 3;
 
-/// The thread that says again and again that the node lives; it ends when this is dropped.
+/// Owns the watchdog thread, which ends when this is dropped.
 pub(super) struct Supervisor {
     _watchdog: Option<Sender<()>>,
 }
 
 impl Supervisor {
-    /// Says that the node serves, and begins to say that it lives if that is wanted.
-    ///
-    /// # Errors
-    /// The system's, when it has no more threads.
+    /// Reports readiness, and starts the watchdog thread if the supervisor asks for it.
     pub(super) fn report(node: &Handle, config: &Config) -> io::Result<Self> {
         let address = &config.http_advertised;
         let status = format!("serving at {}://{address}", config.http_tls.scheme());
@@ -54,13 +49,13 @@ impl Supervisor {
         Ok(Self { _watchdog: Some(stop) })
     }
 
-    /// Says that the node stops: from now on the supervisor minds only how long that takes.
+    /// Reports shutdown. From then on only the supervisor's stop timeout applies.
     pub(super) fn stopping(self) {
         tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     }
 }
 
-/// Once for each time that it begins: the log of a node that is being ended must say why.
+/// Reports a stall, once per episode, so that the log explains the restart that may follow.
 fn complain(dead: Dead, status: &str) {
     let why = match dead {
         Dead::Consensus => "the consensus thread does not answer",

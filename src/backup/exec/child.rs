@@ -1,9 +1,9 @@
-//! A command that is fed, watched, and ended with all that it started.
+//! Runs a backup command: feeds its stdin, watches for stalls, and kills its process group.
 //!
-//! A command takes the end of its input for the end of the copy. So its input ends only when all was
-//! sent, or when the command is dead. That must hold even if the node is killed, so another process
-//! holds the input open too, the guard: a shell of two lines that is the first of the command's
-//! process group, and ends that group as soon as it is left alone.
+//! A command treats EOF as the end of the copy. Its input must therefore stay open until everything
+//! is sent or the command is dead, even if the node is killed. So a second process, the guard, also
+//! holds the pipe open. The guard is a small shell script that leads the command's process group
+//! and kills the group when the node disappears.
 
 use std::io::{self, ErrorKind, PipeWriter, Read, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -20,15 +20,15 @@ use super::words::Words;
 use crate::backup::target::Stop;
 use crate::os;
 
-/// Time between two looks at how the command is doing.
+/// Interval between checks of the command's progress.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Sent at a time.
+/// Bytes written at a time.
 const FEED_BYTES: usize = 64 << 10;
 
-/// The guard reads a line when all was sent, which has it let go of the command's input, and one
-/// when the command has ended. Without them it kills the whole group, itself among them: nobody in
-/// it runs any more when the input is closed.
+/// The guard's script. It reads one line when everything is sent, and then closes the command's
+/// input. It reads a second line when the command has exited. On early EOF it kills the whole
+/// group, itself included, so that no process lives to see the input close.
 const GUARD: &str = "{ read -r sent && exec >&- && read -r ended; } || kill -KILL 0";
 
 /// A running command, in a process group of its own.
@@ -40,26 +40,24 @@ pub(super) struct Child {
     watch: Watch,
 }
 
-/// What ends the command when it must: dropping it ends the watch.
+/// A watchdog that kills the command on timeout or shutdown. Dropping it stops the watchdog.
 struct Watch {
     _running: Sender<()>,
     ended_for: Arc<Mutex<Option<String>>>,
     waits_since: Since,
 }
 
-/// Since when the command has neither read anything nor ended; `None` while it has nothing to read.
+/// When the command last made progress; `None` while it has nothing to read.
 type Since = Arc<Mutex<Option<Instant>>>;
 
 impl Child {
-    /// Starts it. It is ended when it stands still for longer than `timeout`.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Starts the command. It is killed if it stalls for longer than `timeout`.
     pub(super) fn start(mut command: Command, timeout: Duration, stop: Stop) -> io::Result<Self> {
         let (output, input) = io::pipe()?;
         let (words, stderr) = Words::listen()?;
-        let mut guard = guard(&input)
-            .map_err(|error| io::Error::new(error.kind(), format!("sh, its guard: {error}")))?;
+        let mut guard = guard(&input).map_err(|error| {
+            io::Error::new(error.kind(), format!("sh (needed to supervise it): {error}"))
+        })?;
         let group = Pid::from_child(&guard);
         command.stdin(output).stdout(Stdio::null()).stderr(stderr);
         let started = command.process_group(group.as_raw_nonzero().get()).spawn();
@@ -75,16 +73,15 @@ impl Child {
         }
     }
 
-    /// Sends it everything, and waits until it has read that and ended well.
+    /// Sends all of `source`, and waits until the command has read it and exited successfully.
     ///
-    /// # Errors
-    /// The end of a sentence: how it failed, and its last words. It is gone then, with all that it
-    /// started.
+    /// On failure the process group is killed. The error is worded to follow the program's name and
+    /// includes the tail of its stderr.
     pub(super) fn feed(mut self, source: &mut dyn Read) -> Result<(), String> {
         let fed = self.send(source).and_then(|()| self.await_reading());
         match &fed {
             Ok(()) => self.tell_guard(),
-            // It has ended by itself, or does so soon.
+            // The command has exited, or is about to.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
             Err(_) => kill(self.group()),
         }
@@ -104,7 +101,7 @@ impl Child {
             (None, Err(error)) => format!("was ended: {error}"),
         };
         kill(self.group());
-        // Only now: until it is waited for, no other process group can have its number.
+        // Reap the guard only after the kill: until then its process group ID cannot be reused.
         self.guard.wait().map_err(|error| error.to_string())?;
         Err(format!("{why}{}", self.words.last()))
     }
@@ -123,7 +120,7 @@ impl Child {
         }
     }
 
-    /// One of the two lines that it waits for. If it is gone, so is the command.
+    /// Sends the guard one of its two lines. If the guard is gone, so is the command.
     fn tell_guard(&mut self) {
         if let Some(Err(error)) = self.guard.stdin.as_mut().map(|input| input.write_all(b"\n")) {
             log::debug!("the command's guard is gone: {error}");
@@ -134,7 +131,7 @@ impl Child {
         Pid::from_child(&self.guard)
     }
 
-    /// Waits until the pipe is empty: what was sent last may yet lie in it when the command ends.
+    /// Waits until the pipe is empty, because the command could exit with bytes unread.
     fn await_reading(&mut self) -> io::Result<()> {
         let Some(input) = &self.input else { return Ok(()) };
         let mut left = u64::MAX;
@@ -169,7 +166,7 @@ impl Watch {
                 let late = os::lock(&since).is_some_and(|since| since.elapsed() > timeout);
                 let why = match (stop.is_set(), late) {
                     (true, _) => "was ended: the node is stopping",
-                    (false, true) => "was ended: it stood still for longer than its timeout",
+                    (false, true) => "was killed: it stalled for longer than its timeout",
                     (false, false) => continue,
                 };
                 *os::lock(&verdict) = Some(why.to_owned());
@@ -180,7 +177,7 @@ impl Watch {
         Ok(Self { _running: running, ended_for, waits_since })
     }
 
-    /// From now on it is the command that is waited for, or the copy.
+    /// Restarts the timeout when waiting for the command; suspends it when waiting for the source.
     fn waits(&self, for_command: bool) {
         *os::lock(&self.waits_since) = for_command.then(Instant::now);
     }
@@ -193,7 +190,7 @@ fn guard(input: &PipeWriter) -> io::Result<std::process::Child> {
     command.stderr(Stdio::null()).process_group(0).spawn()
 }
 
-/// Ends the command and all that it started, if there is anything left of it.
+/// Kills any remaining processes of the group.
 fn kill(group: Pid) {
     if let Err(error) = kill_process_group(group, Signal::KILL) {
         log::debug!("the command had ended already: {error}");

@@ -1,9 +1,8 @@
-//! Copies handed to a command of the operator's: `age`, `rclone`, `ssh`, whatever there is.
+//! The `exec` target: pipes each copy to an operator's command, such as `age`, `rclone` or `ssh`.
 //!
-//! The copy is the command's standard input. It has gone well when all of it was read and the
-//! command ended with status 0. Where it went is nobody's business here, so the catalogue is kept
-//! with the nodes: in the data directory of the one that leads, and sent to all others. Another
-//! command is taken for another place, and begins another catalogue.
+//! A backup succeeds if the command reads all of its stdin and exits with status 0. The real
+//! destination is unknown, so the leader keeps the catalogue in its data directory and sends it to
+//! the other nodes. A changed command counts as a new target and starts a new catalogue.
 
 mod child;
 mod shared;
@@ -27,14 +26,13 @@ use shared::Shared;
 pub use shared::Keeper;
 pub(super) use words::Words;
 
-/// The name of copies, unless told otherwise.
+/// The default name of copies.
 const NAME_DEFAULT: &str = "quorlite.sqlite";
 
-/// How long a command may neither read nor end, unless told otherwise: none that hangs may keep all
-/// later backups from being taken.
+/// Default time that a command may stall. A hung command must not block all later backups.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
 
-/// Commands that copies are handed to.
+/// A target that stores and removes copies by running commands.
 pub(super) struct Exec {
     name: String,
     store: Vec<String>,
@@ -45,8 +43,6 @@ pub(super) struct Exec {
 }
 
 impl Exec {
-    /// # Errors
-    /// What is wrong with the configuration.
     pub(super) fn new(mut sub: Fields, context: &Context) -> Result<Self, String> {
         let given = sub.take("command");
         let place = given.as_ref().map(Value::to_string).unwrap_or_default();
@@ -80,9 +76,9 @@ impl Exec {
     }
 }
 
-/// The words of a command: an array, or one text for a shell.
+/// Parses a command into its argv. The value is an array, or a string for the shell.
 pub(super) fn command(name: &str, value: Option<Value>) -> Result<Option<Vec<String>>, String> {
-    let wrong = || format!("{name} in sub must be a text or an array of texts, and not be empty");
+    let wrong = || format!("{name} in sub must be a non-empty string or array of strings");
     let words: Vec<String> = match value {
         None => return Ok(None),
         Some(Value::String(text)) if !text.trim().is_empty() => shell::words(&text),
@@ -99,7 +95,7 @@ pub(super) fn command(name: &str, value: Option<Value>) -> Result<Option<Vec<Str
 }
 
 impl Target for Exec {
-    /// Only the program: its arguments may hold secrets.
+    /// Omits the arguments, which may contain secrets.
     fn describe(&self) -> String {
         format!("exec:{}, name:{}", self.store[0], self.name)
     }
@@ -116,7 +112,7 @@ impl Target for Exec {
         self.catalogue.attach(peers);
     }
 
-    /// Nodes tell only those of their own cluster.
+    /// Only nodes of this cluster exchange the catalogue.
     fn is_shared(&self) -> bool {
         false
     }

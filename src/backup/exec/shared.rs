@@ -1,5 +1,4 @@
-//! A catalogue that every node keeps: each in its data directory, the newest being the one with the
-//! highest sequence number.
+//! A catalogue stored in every node's data directory. The highest sequence number wins.
 
 use std::fs;
 use std::io;
@@ -20,7 +19,7 @@ const FILE_NAME: &str = "auto-backups.json";
 pub struct Keeper(PathBuf);
 
 impl Keeper {
-    /// Of the node with this data directory.
+    /// Creates the keeper for this data directory.
     pub fn new(folder: &Path) -> Self {
         Self(folder.join(FILE_NAME))
     }
@@ -33,8 +32,8 @@ impl Keeper {
         }
     }
 
-    /// Answers another node: takes the catalogue that it sends, unless a newer one is here, and
-    /// says what is here.
+    /// Handles another node's request. Stores the catalogue in it unless the local one is newer,
+    /// and returns the local one.
     pub fn answer(&self, question: &Value) -> Value {
         let mut known = parsed(self.read().ok().flatten().as_deref());
         let sent = question.get("catalogue").map(|value| value.to_string().into_bytes());
@@ -44,7 +43,7 @@ impl Keeper {
         {
             match durable::replace(&self.0, &sent.to_bytes()) {
                 Ok(()) => known = Some(sent),
-                Err(error) => log::warn!("the list of backups is not kept here: {error}"),
+                Err(error) => log::warn!("cannot save the backup catalogue on this node: {error}"),
             }
         }
         json!({ "catalogue": known.map(|known| known.to_json()) })
@@ -55,10 +54,10 @@ fn parsed(bytes: Option<&[u8]>) -> Option<Catalogue> {
     Catalogue::parse(bytes?).ok()
 }
 
-/// This node's copy, and a way to those of the others.
+/// Access to the catalogue on this node and on its peers.
 pub(super) struct Shared {
     own: Keeper,
-    /// Names what stores the copies.
+    /// Identifies the command that stores the copies.
     place: String,
     peers: Option<Arc<dyn Peers>>,
 }
@@ -72,14 +71,14 @@ impl Shared {
         self.peers = Some(peers);
     }
 
-    /// The newest that any node has which answers. That of another place is of no use but for its
-    /// number: where copies go now there is none yet.
+    /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
+    /// its sequence number is kept, because the current target has no copies yet.
     pub(super) fn newest(&self) -> Result<Option<Vec<u8>>, String> {
         let own = self.own.read()?;
         let answers = self.ask_all(&json!({}));
         let others = answers.iter().map(|answer| answer["catalogue"].to_string().into_bytes());
         let sequence = |bytes: &Vec<u8>| parsed(Some(bytes)).map(|known| known.sequence);
-        // Of equal ones the last is taken, so this node's own stands there.
+        // `max_by_key` picks the last of equal items, so the local catalogue wins ties.
         let newest = others.chain(own).max_by_key(sequence);
         let newest = newest.filter(|bytes| bytes != b"null");
         let Some(known) = parsed(newest.as_deref()) else { return Ok(newest) };
@@ -87,14 +86,13 @@ impl Shared {
             return Ok(newest);
         }
         log::warn!(
-            "the command for backups is another one: a new list of copies is begun, and those that \
-             the old command has stored are never removed"
+            "the backup command has changed: starting a new catalogue; copies stored by the old \
+             command will never be removed"
         );
         Ok(Some(Catalogue { sequence: known.sequence, ..Catalogue::default() }.to_bytes()))
     }
 
-    /// Keeps it here, and with the others as far as they can be reached: one that was not has the
-    /// next.
+    /// Saves the catalogue here and on all reachable peers. The rest catch up on the next save.
     pub(super) fn save(&self, catalogue: &[u8]) -> Result<(), String> {
         let catalogue = Catalogue::parse(catalogue).map_err(|error| format!("{error:?}"))?;
         let catalogue = Catalogue { place: Some(self.place.clone()), ..catalogue };

@@ -1,24 +1,23 @@
-//! The shell for commands that are given as one text.
+//! Chooses the shell for commands that are given as a single string.
 //!
-//! Of a pipeline a plain shell tells only how its last command has ended, so a copy that was cut
-//! short in its middle would count as a good one. Shells with the option `pipefail` tell of all.
+//! Without `pipefail`, a shell reports only the status of a pipeline's last command, so a copy
+//! truncated earlier in the pipeline would count as good.
 
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// Shells that can, the one that every system has first.
+/// Shells that may support `pipefail`, the most portable first.
 const SHELLS: [&str; 2] = ["sh", "bash"];
 
-/// What has a shell do so.
 const OPTIONS: [&str; 3] = ["-o", "pipefail", "-c"];
 
-/// The words that run a text.
+/// Returns the argv that runs `text` in a shell.
 pub(super) fn words(text: &str) -> Vec<String> {
     let shell = strict();
     if shell.is_none() && text.replace("||", "").contains('|') {
         log::warn!(
             "no shell here has \"pipefail\": when a command in the middle of a pipeline fails, a \
-             backup counts as a good one all the same; install bash"
+             backup still counts as successful; install bash"
         );
     }
     let words = match shell {
@@ -28,7 +27,7 @@ pub(super) fn words(text: &str) -> Vec<String> {
     words.into_iter().map(str::to_owned).collect()
 }
 
-/// The first shell that knows the option; looked for once.
+/// The first shell that supports `pipefail`. The result is cached.
 fn strict() -> Option<&'static str> {
     static FOUND: OnceLock<Option<&str>> = OnceLock::new();
     *FOUND.get_or_init(|| {

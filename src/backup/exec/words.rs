@@ -1,4 +1,4 @@
-//! The last words of a command: the end of what it writes to its standard error.
+//! Captures the tail of a command's stderr for error messages.
 
 use std::io::{self, PipeWriter, Read as _};
 use std::sync::{Arc, Mutex};
@@ -8,24 +8,20 @@ use crossbeam_channel::{Receiver, bounded};
 
 use crate::os;
 
-/// How much of them is kept.
+/// Length of the tail.
 const BYTES_MAX: usize = 500;
 
-/// How long those of a command that has ended are waited for: something that it started may go on
-/// speaking.
+/// How long to wait for EOF after the command exits. Its children may keep stderr open.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// They are heard while the command runs.
+/// The tail of a command's stderr, collected by a background thread.
 pub(in crate::backup) struct Words {
     tail: Arc<Mutex<Vec<u8>>>,
     ended: Receiver<()>,
 }
 
 impl Words {
-    /// Those of a command that is given this as its standard error.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Starts collecting. Pass the returned pipe to the command as its stderr.
     pub(in crate::backup) fn listen() -> io::Result<(Self, PipeWriter)> {
         let (mut spoken, stderr) = io::pipe()?;
         let tail = Arc::new(Mutex::new(Vec::new()));
@@ -44,11 +40,12 @@ impl Words {
         Ok((Self { tail, ended }, stderr))
     }
 
-    /// The end of a sentence about a command that has ended: what it said, as one line, or nothing.
+    /// Returns the tail as a one-line suffix for an error message, or "". Call it after the exit.
     pub(in crate::backup) fn last(&self) -> String {
         self.ended.recv_timeout(WAIT_MAX).ok();
         let text = String::from_utf8_lossy(&os::lock(&self.tail)).into_owned();
-        // Whoever reads the log in a terminal is not to have it obey a command.
+        // Strip control characters, so that the command cannot inject terminal escapes into the
+        // log.
         let words = text.split(|letter: char| letter.is_whitespace() || letter.is_control());
         match words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ") {
             words if words.is_empty() => words,

@@ -1,4 +1,4 @@
-//! Which of the copies at a place is restored: the newest good one that the catalogue names.
+//! Chooses the copy to restore: the newest good one in the catalogue.
 
 use std::collections::VecDeque;
 
@@ -6,16 +6,13 @@ use crate::backup::catalogue::{Candidate, Catalogue};
 
 /// The copies that are left to try, the best first.
 pub(in crate::backup) struct Choice {
-    /// What the configuration names.
+    /// The configured name, without a timestamp.
     plain: String,
     left: VecDeque<Candidate>,
 }
 
 impl Choice {
-    /// Without a catalogue there is only the copy that the configuration names.
-    ///
-    /// # Errors
-    /// A sentence: the catalogue is not understood.
+    /// Lists the catalogue's copies, then the configured name. Fails if the catalogue is invalid.
     pub(in crate::backup) fn new(plain: &str, catalogue: Option<&[u8]>) -> Result<Self, String> {
         let candidates = catalogue.map(Catalogue::candidates).transpose().map_err(|why| {
             format!(
@@ -27,35 +24,35 @@ impl Choice {
         warn_of_others(&candidates);
         let mut left = VecDeque::from(candidates);
         if !left.iter().any(|candidate| candidate.name == plain) {
-            // It may be older than those with a time in their names.
+            // Try it last, because it may be older than the timestamped copies.
             let (name, cluster) = (plain.to_owned(), String::new());
             left.push_back(Candidate { name, cluster, sha256: None });
         }
         Ok(Self { plain: plain.to_owned(), left })
     }
 
-    /// The one to try now.
+    /// The copy to try now.
     pub(in crate::backup) fn first(&self) -> Option<&Candidate> {
         self.left.front()
     }
 
-    /// It is no good; false: there is no other.
+    /// Skips the current copy as unusable. Returns whether another is left.
     pub(in crate::backup) fn pass_over(&mut self) -> bool {
         drop(self.left.pop_front());
         !self.left.is_empty()
     }
 
-    /// It is not there.
+    /// Skips the current copy as missing.
     pub(in crate::backup) fn pass_missing(&mut self) {
         if let Some(missing) = self.left.pop_front()
             && missing.name != self.plain
         {
-            log::warn!("{} is in the catalogue, and missing", missing.name);
+            log::warn!("{} is listed in the catalogue but missing", missing.name);
         }
     }
 }
 
-/// The newest copy may be of a cluster that only began when the one that is wanted was lost.
+/// Warns about copies of several clusters. The newest may come from a lost cluster's successor.
 fn warn_of_others(candidates: &[Candidate]) {
     let mut newest: Vec<&Candidate> = Vec::new();
     for candidate in candidates {

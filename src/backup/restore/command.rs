@@ -1,7 +1,6 @@
-//! A copy from the standard output of a command of the operator's: what `age`, `gpg`, `rclone` or
-//! `ssh` took away, they bring back.
+//! Restores from the stdout of an operator's command, such as `age`, `gpg`, `rclone` or `ssh`.
 //!
-//! It is whole when the command has ended with status 0; whatever came before that is nothing.
+//! The output counts as complete only if the command exits with status 0.
 
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::process::CommandExt as _;
@@ -22,7 +21,7 @@ const PIECE_BYTES: usize = 128 << 10;
 /// Pieces read ahead.
 const PIECES_MAX: usize = 4;
 
-/// Time between two looks at whether the node stops.
+/// Interval between checks for shutdown.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A command that writes the copy.
@@ -32,7 +31,7 @@ pub(super) struct Output {
     stop: Stop,
 }
 
-/// What it writes, as it comes.
+/// A reader of the running command's stdout.
 struct Stream {
     name: String,
     child: Child,
@@ -45,8 +44,6 @@ struct Stream {
 }
 
 impl Output {
-    /// # Errors
-    /// What is wrong with the configuration.
     pub(super) fn new(mut sub: Fields, timeout: Duration, stop: Stop) -> Result<Self, String> {
         let words = exec::command("command", sub.take("command"))?;
         sub.finish()?;
@@ -109,7 +106,7 @@ fn carry(mut stdout: ChildStdout, pieces: &crossbeam_channel::Sender<io::Result<
 }
 
 impl Stream {
-    /// The next piece; `None` at the end of a command that has ended well.
+    /// The next piece of output; `None` after the command has exited successfully.
     fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let began = Instant::now();
         loop {
@@ -133,7 +130,7 @@ impl Stream {
         Err(io::Error::new(ErrorKind::TimedOut, format!("{} {why}", self.name)))
     }
 
-    /// Nothing more is written; only the status says whether that was all.
+    /// Waits for the exit after EOF. Only the status shows whether the output was complete.
     fn end(&mut self) -> io::Result<()> {
         let began = Instant::now();
         let status = loop {
@@ -170,7 +167,7 @@ impl Drop for Stream {
     fn drop(&mut self) {
         let group = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         if let Some(group) = group.filter(|_| !self.has_ended) {
-            // What has ended by itself needs no ending.
+            // The command may have exited already.
             kill_process_group(group, Signal::KILL).ok();
             self.child.wait().ok();
         }

@@ -1,4 +1,4 @@
-//! The file of `-auto-restore`: rqlite's format, and the types `file` and `exec` besides.
+//! Parses the `-auto-restore` file: rqlite's format, plus the types `file` and `exec`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,23 +12,20 @@ use crate::backup::s3;
 use crate::backup::target::{Source, Stop};
 use crate::text;
 
-/// The newest version of the format that is understood.
+/// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
 
-/// Silence of a source, unless told otherwise, after which it is given up.
+/// Default idle timeout of a source.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is to be restored.
+/// The restore settings.
 pub(in crate::backup) struct Plan {
     pub(super) source: Box<dyn Source>,
-    /// Whether the node starts empty when there is no copy to be had.
+    /// Whether the node starts empty if no copy can be fetched.
     pub(super) continues_on_failure: bool,
 }
 
-/// Reads the file; the environment is the process's.
-///
-/// # Errors
-/// A sentence.
+/// Reads the file and expands variables from the process environment.
 pub(super) fn read(path: &Path, stop: &Stop) -> Result<Plan, String> {
     let text = text::read(path).map_err(|error| {
         format!("failed to read auto-restore file: {}: {error}", path.display())
@@ -48,7 +45,7 @@ pub(in crate::backup) fn parse(
         return Err("invalid version".to_owned());
     }
     let kind = fields.word("type")?;
-    // In rqlite the time for all of it, which no large database keeps; here that without progress.
+    // An idle timeout. In rqlite it limits the total time, which large databases exceed.
     let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
     let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
     let sub = fields.object("sub", "in sub")?;
@@ -57,10 +54,7 @@ pub(in crate::backup) fn parse(
     Ok(Plan { source, continues_on_failure })
 }
 
-/// The source of this type.
-///
-/// # Errors
-/// What is wrong with its part of the configuration.
+/// Builds the source of this type from its part of the configuration.
 pub(in crate::backup) fn source(
     kind: &str,
     sub: Fields,

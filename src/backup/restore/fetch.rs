@@ -1,5 +1,4 @@
-//! A copy on its way to a file of this node: unpacked, checked, and there under its name only as a
-//! whole.
+//! Downloads, decompresses and checks a copy. The file gets its final name only when complete.
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};
@@ -25,7 +24,7 @@ const COPY_BYTES: usize = 256 << 10;
 /// Why a copy is not restored.
 struct Unfit {
     why: String,
-    /// Whose fault it is: reading it has failed, its content is bad, or this node has no use for it now.
+    /// Whether the cause is a read error, bad content or a local problem.
     fault: Fault,
 }
 
@@ -36,10 +35,7 @@ enum Fault {
     Node,
 }
 
-/// Fetches the newest good copy into `path`, in bounded memory.
-///
-/// # Errors
-/// A sentence. Nothing is at `path` then.
+/// Fetches the newest good copy into `path`, in bounded memory. On failure `path` is not created.
 pub(in crate::backup) fn fetch(
     source: &mut dyn Source,
     path: &Path,
@@ -51,7 +47,7 @@ pub(in crate::backup) fn fetch(
         let place = source.describe();
         let Unfit { why, fault } = match stage(stream, &staged, source.sha256(), stop) {
             Ok(bytes) => {
-                log::info!("the copy at {place} is whole");
+                log::info!("the copy at {place} passed its checks");
                 durable::rename(&staged, path).map_err(|error| error.to_string())?;
                 return Ok(bytes);
             }
@@ -108,7 +104,7 @@ fn stage(
     durable::sync_open(&file, path).map_err(|error| own(error.to_string()))?;
     let stop = stop.clone();
     for warning in load::check_stranger(path, move || !stop.is_set())? {
-        log::warn!("the database that is restored is sound, but: {warning}");
+        log::warn!("the database to restore is intact, but: {warning}");
     }
     Ok(bytes)
 }
@@ -124,7 +120,7 @@ impl From<LoadError> for Unfit {
     }
 }
 
-/// Counts what comes, and ends it when the node stops.
+/// A reader that counts and hashes the download, and fails on shutdown.
 struct Counted {
     stream: Box<dyn Read + Send>,
     stop: Stop,

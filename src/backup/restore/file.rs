@@ -1,4 +1,4 @@
-//! A copy in a file of this machine, or of one that is mounted.
+//! Restores from a file on a local or mounted disk.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -11,16 +11,14 @@ use crate::backup::catalogue::CATALOGUE;
 use crate::backup::fields::Fields;
 use crate::backup::target::Source;
 
-/// The file.
+/// A source that reads the configured file, or a copy from the catalogue next to it.
 pub(super) struct File {
     path: PathBuf,
-    /// The copies beside it, once the catalogue was read.
+    /// The remaining candidates, once the catalogue has been read.
     choice: Option<Choice>,
 }
 
 impl File {
-    /// # Errors
-    /// What is wrong with the configuration.
     pub(super) fn new(mut sub: Fields) -> Result<Self, String> {
         let path = match (sub.text("dir")?, sub.text("name")?) {
             (Some(folder), Some(name)) => Path::new(&folder).join(name),
@@ -64,7 +62,7 @@ impl Source for File {
             let failed = |error| format!("cannot read {}: {error}", path.display());
             match fs::File::open(&path) {
                 Ok(file) => {
-                    // Whoever removes old copies leaves one that is read.
+                    // The shared lock keeps retention from removing the copy.
                     flock(&file, FlockOperation::LockShared)
                         .map_err(|error| failed(error.into()))?;
                     opened = Some(Box::new(file) as Box<dyn Read + Send>);

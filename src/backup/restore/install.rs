@@ -11,19 +11,18 @@ use crate::node::{Handle, LoadError, ProposeError, Restored};
 use crate::os;
 use crate::stats::{self, Stat};
 
-/// Time between two looks at who leads.
+/// Interval between leadership checks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Time until what failed is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How long an entry that loads the copy is waited for, and those before it.
+/// Timeout for applying the log entry that loads the copy, and for the entries before it.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How long the thread is silent about waiting for another node.
+/// How long to wait for another node's restore before logging a warning.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A restore under way. Dropping it waits until its thread has ended.
+/// A restore in progress. Dropping it stops and joins its thread.
 pub struct Installing {
     stop: Stop,
     thread: Option<JoinHandle<()>>,
@@ -38,13 +37,13 @@ impl Drop for Installing {
     }
 }
 
-/// What a look has shown.
+/// The result of one attempt.
 enum Look {
-    /// Neither leader nor data yet.
+    /// The database is still empty, and this node cannot load the copy yet.
     Waits,
     /// The restore is over.
     Done(Restored),
-    /// It did not work this time.
+    /// The attempt failed and will be retried.
     Failed(String),
 }
 
@@ -74,8 +73,8 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop) {
                 {
                     began = None;
                     log::warn!(
-                        "auto-restore waits for the node that leads to restore its copy; if that \
-                         one has none, start this node without -auto-restore"
+                        "auto-restore waits for the leader to restore its copy; if the \
+                         leader has none, start this node without -auto-restore"
                     );
                 }
                 pause(LOOK_EVERY, stop);
@@ -102,7 +101,7 @@ fn look(restore: &Restore, node: &Handle) -> Look {
     };
     match node.restore(&mut copy, WAIT_MAX) {
         Ok(outcome) => Look::Done(outcome),
-        // Whoever leads now goes on, and an entry that is yet to be applied shows by its data.
+        // The current leader takes over. If our entry is applied after all, the data shows it.
         Err(LoadError::Propose(
             ProposeError::NotLeader | ProposeError::OutcomeUnknown(_) | ProposeError::Stopped,
         )) => Look::Waits,
@@ -121,14 +120,14 @@ fn look(restore: &Restore, node: &Handle) -> Look {
 }
 
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
-    // A copy that cannot be removed is found not to be needed at the next start.
+    // Not fatal: the next start finds that the copy is not needed.
     if let Err(error) = remove(&restore.folder) {
-        log::warn!("auto-restore: the copy is left: {error}");
+        log::warn!("auto-restore: cannot remove the fetched copy: {error}");
     }
     match outcome {
         Restored::Loaded => {
             stats::add(Stat::AutoRestores, 1);
-            log::info!("auto-restore: the copy is the database");
+            log::info!("auto-restore: the database was restored from the copy");
         }
         Restored::NotEmpty => {
             stats::add(Stat::AutoRestoresSkipped, 1);

@@ -1,19 +1,18 @@
-//! The first database of a new cluster, from a copy (`-auto-restore`).
+//! Loads a backup as the first database of a new cluster (`-auto-restore`).
 //!
-//! Only a node with an empty data directory begins a restore: it fetches the copy before anything
-//! else is there, into the folder `restore` of the data directory. As long as that folder exists
-//! the restore is not done: a start after a crash goes on with the copy if it is whole, and fetches
-//! it again if not. Until it is done the node writes nothing and is not ready.
+//! Only a node with an empty data directory begins a restore. It first fetches the copy into the
+//! subfolder `restore`, which exists until the restore is done. After a crash, the node reuses a
+//! complete copy or fetches it again. Meanwhile the node accepts no writes and is not ready.
 //!
-//! Whichever of the nodes leads first loads its copy, as an entry of the log that replaces nothing
-//! but an empty database. The others see that there is data, and throw their copies away.
+//! The first leader loads its copy through a log entry that can replace only an empty database. The
+//! other nodes then see data and discard their copies.
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file |
-//! | `fetch` | a copy on its way here |
-//! | `choice` | which of several copies it is |
-//! | `file`, `command` | where copies are, besides a bucket |
+//! | `fetch` | downloading and checking a copy |
+//! | `choice` | choosing among several copies |
+//! | `file`, `command` | the sources other than S3 |
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
 
 pub(super) mod choice;
@@ -35,29 +34,27 @@ use crate::storage::lock::DirectoryLock;
 
 pub use install::Installing;
 
-/// The folder whose existence says that a restore has begun and is not done.
+/// The folder that exists while a restore is in progress.
 const FOLDER: &str = "restore";
 
-/// Its name while it is removed.
+/// The name of that folder during its removal.
 const DONE: &str = "restore.done";
 
-/// The copy in it, once it is whole.
+/// File name of the completely fetched copy.
 const COPY: &str = "copy";
 
-/// What every data directory has that was ever used.
+/// Entries that show that a data directory has been used.
 const USED: [&str; 3] = ["identity", "raft", "db"];
 
-/// A restore that has begun: the copy is here.
+/// A restore whose copy is fetched but not yet loaded.
 #[derive(Debug)]
 pub struct Restore {
     folder: PathBuf,
 }
 
 impl Restore {
-    /// Fetches the copy, if this data directory is to have one; `file` is the configuration.
-    ///
-    /// # Errors
-    /// A sentence. The data directory is as empty as before then.
+    /// Fetches the copy if this data directory needs one. `file` is the configuration. A failure
+    /// leaves no data in the directory.
     pub fn begin(
         file: Option<&Path>,
         directory: &Path,
@@ -76,7 +73,7 @@ impl Restore {
             return Ok(None);
         };
         if restore.copy().exists() {
-            log::info!("auto-restore goes on with the copy that was fetched before");
+            log::info!("auto-restore resumes with the copy that was fetched before");
             return Ok(Some(restore));
         }
         if USED.iter().any(|name| directory.join(name).exists()) {
@@ -111,10 +108,8 @@ impl Restore {
         }
     }
 
-    /// Loads the copy as soon as this node leads, unless another has done so.
-    ///
-    /// # Errors
-    /// The system's, when it has no more threads.
+    /// Starts a thread that loads the copy once this node leads, unless the cluster has data by
+    /// then.
     pub fn install(self, node: Handle, stop: Stop) -> io::Result<Installing> {
         install::start(self, node, stop)
     }
@@ -124,8 +119,7 @@ impl Restore {
     }
 }
 
-/// Removes the folder; from then on there is no restore. The name goes first, at once: what is
-/// removed file by file may be cut short.
+/// Ends the restore by removing its folder. Renames it first, since the removal is not atomic.
 fn remove(folder: &Path) -> io::Result<()> {
     let done = folder.with_file_name(DONE);
     sweep(&done)?;

@@ -1,9 +1,9 @@
-//! One request to the service: signed, sent, answered, and tried again where that may help.
+//! Signs, sends and retries S3 requests.
 //!
-//! Requests are signed in their query (AWS signature version 4, "presigned"), which every
-//! compatible service takes. Bodies are bytes in memory with their MD5 in a signed header, so that
-//! a service stores what was meant or says so. Redirects are never followed: keys are for one
-//! host. Nothing waits for ever: each phase has its time, and a stopping node ends all of them.
+//! Requests are signed in the query string (AWS signature version 4, "presigned"), which every
+//! compatible service accepts. Bodies are held in memory and have their MD5 in a signed header, so
+//! that the service detects corruption. Redirects are never followed, because credentials are for
+//! one host. Every phase has a timeout, and shutdown cancels the request.
 
 use std::io::{self, Read};
 use std::sync::Mutex;
@@ -24,69 +24,69 @@ use super::settings::Settings;
 use crate::backup::target::Stop;
 use crate::{os, proxy, tls};
 
-/// Time to find and reach a host.
+/// Timeout for resolving a host, and for connecting to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// A service that moves no byte for so long is given up.
+/// Idle timeout of a connection.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// What a service may need to put the parts of a large object together.
+/// Timeout for the service to assemble the parts of a large object.
 pub(super) const JOIN_MAX: Duration = Duration::from_secs(600);
 
-/// A body that is sent at less than this many bytes a second is given up: a drip is no transfer.
+/// Minimum upload rate in bytes per second. Slower requests time out.
 const RATE_MIN: u64 = 16 << 10;
 
-/// How long a signature holds; a request is sent as soon as it is signed.
+/// How long a signature is valid. A request is sent as soon as it is signed.
 const SIGNATURE_SECONDS: u64 = 900;
 
-/// Requests that are sent for one that was asked for.
+/// Maximum attempts per request.
 pub(super) const ATTEMPTS_MAX: u32 = 5;
 
-/// Before the second attempt; doubled before each further one.
+/// Delay before the first retry. It doubles for each further retry.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
 
-/// How soon a pause ends when the node stops.
+/// Interval between checks for shutdown.
 const STOP_LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Bytes of an answer that is read whole; a list of a thousand uploads has half of it.
+/// Size limit of a buffered response. A list of 1,000 uploads needs half of it.
 pub(super) const ANSWER_BYTES_MAX: u64 = 2 << 20;
 
 /// A request.
 #[derive(Clone)]
 pub(super) struct Call<'a> {
-    /// As in "cannot store s3://bucket/key".
+    /// Prefix of error messages, such as "cannot store s3://bucket/key".
     pub(super) asked: &'a str,
     pub(super) method: Method,
     /// `None`: the bucket itself.
     pub(super) key: Option<&'a str>,
     /// Sorted by name.
     pub(super) query: &'a [(&'a str, &'a str)],
-    /// In small letters, sorted by name. All are signed.
+    /// Lower case and sorted by name. All are signed.
     pub(super) headers: &'a [(&'a str, &'a str)],
     pub(super) body: &'a [u8],
-    /// How long the service may be silent, if that is more than for others.
+    /// Idle timeout of this request, if longer than the client's.
     pub(super) patience: Duration,
 }
 
-/// An answer of success, its body still to be read.
+/// A successful response whose body is still unread.
 pub(super) struct Answer {
     pub(super) status: u16,
     headers: http::HeaderMap,
     body: ureq::Body,
 }
 
-/// The way to a service.
+/// An HTTP client for one bucket.
 pub(super) struct Client {
     agent: Agent,
     settings: Settings,
     silence_max: Duration,
     stop: Stop,
-    /// Uploads whose parts the service may still be joining, and since when nobody asks any more.
+    /// IDs of uploads that the service may still be assembling, and when we stopped waiting.
     joining: Mutex<Vec<(String, Instant)>>,
 }
 
 impl<'a> Call<'a> {
-    /// One with neither query, headers nor body.
+    /// A request without query, headers or body.
     pub(super) fn new(asked: &'a str, method: Method, key: Option<&'a str>) -> Self {
         let patience = Duration::ZERO;
         Self { asked, method, key, query: &[], headers: &[], body: &[], patience }
@@ -98,32 +98,29 @@ impl Answer {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Length of the body in bytes, where it was announced.
     pub(super) fn length(&self) -> Option<u64> {
         self.header("content-length")?.parse().ok()
     }
 
-    /// The body as it comes.
     pub(super) fn into_reader(self) -> impl Read + Send + 'static {
         self.body.into_reader()
     }
 
-    /// The whole body, at most `bytes_max` of it.
+    /// Reads the body, truncated to `bytes_max`.
     pub(super) fn bytes(self, bytes_max: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.body.into_reader().take(bytes_max).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// The same as text.
+    /// Reads the body as text, truncated to `ANSWER_BYTES_MAX`.
     pub(super) fn text(self) -> io::Result<String> {
         Ok(String::from_utf8_lossy(&self.bytes(ANSWER_BYTES_MAX)?).into_owned())
     }
 }
 
 impl Client {
-    /// # Errors
-    /// A sentence about the certificate.
+    /// Fails if the CA certificates are unusable.
     pub(super) fn new(
         settings: Settings,
         silence_max: Duration,
@@ -161,30 +158,24 @@ impl Client {
         &self.settings
     }
 
-    /// Notes that the service may go on joining the parts of this upload.
+    /// Records that the service may still be assembling this upload.
     pub(super) fn leave_joining(&self, id: &str) {
         os::lock(&self.joining).push((id.to_owned(), Instant::now()));
     }
 
-    /// Whether it may still do so.
+    /// Whether the service may still be assembling this upload.
     pub(super) fn may_be_joining(&self, id: &str) -> bool {
         let mut joining = os::lock(&self.joining);
         joining.retain(|(_, since)| since.elapsed() < JOIN_MAX);
         joining.iter().any(|(other, _)| other == id)
     }
 
-    /// Sends a request until it is answered, or more attempts make no sense.
-    ///
-    /// # Errors
-    /// The last attempt's.
+    /// Sends a request, retrying transient failures.
     pub(super) fn send(&self, call: &Call<'_>) -> Result<Answer, Failure> {
         self.retry(|| self.send_once(call))
     }
 
-    /// Does something until it succeeds, or more attempts make no sense.
-    ///
-    /// # Errors
-    /// The last attempt's.
+    /// Runs `attempt`, retrying transient failures with backoff. Returns the last result.
     pub(super) fn retry<T>(
         &self,
         mut attempt: impl FnMut() -> Result<T, Failure>,
@@ -204,8 +195,7 @@ impl Client {
         unreachable!("the last attempt returns")
     }
 
-    /// # Errors
-    /// The node stops.
+    /// Sleeps, or fails early on shutdown.
     pub(super) fn pause(&self, time: Duration) -> Result<(), Failure> {
         let until = Instant::now() + time;
         while Instant::now() < until {
@@ -217,10 +207,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a request once.
-    ///
-    /// # Errors
-    /// The connection's, or any answer but one of success.
+    /// Sends a request once. An unsuccessful status is an error.
     pub(super) fn send_once(&self, call: &Call<'_>) -> Result<Answer, Failure> {
         let credentials = self.settings.credentials().map_err(Failure::of_ours)?;
         let digest = STANDARD.encode(Md5::digest(call.body));
@@ -231,7 +218,7 @@ impl Client {
         }
         let url = self.signed(call, &headers, &credentials)?;
         let url: http::Uri = url.parse().map_err(|_| {
-            Failure::of_ours(format!("{}: the endpoint and the key make no URL", call.asked))
+            Failure::of_ours(format!("{}: endpoint and key do not form a valid URL", call.asked))
         })?;
         let request = http::Request::builder().method(call.method.to_str()).uri(&url);
         let mut request =
@@ -262,10 +249,10 @@ impl Client {
             .configure_request(request)
             .proxy(proxy::find(url).map_err(Failure::of_ours)?)
             .timeout_send_body(Some(self.silence_max + Duration::from_secs(bytes / RATE_MIN)))
-            // Reading the head of the answer is a read, too.
+            // This timeout also applies while waiting for the response headers.
             .timeout_per_read(Some(silence_max))
             .timeout_recv_response(Some(silence_max))
-            // Only what is asked for may be long.
+            // Only a download may take unlimited time.
             .timeout_recv_body((call.method != Method::Get).then_some(JOIN_MAX))
             .build();
         let watch = (!call.patience.is_zero()).then(|| self.end_with_node());
@@ -278,7 +265,7 @@ impl Client {
         judge(call, answer.map_err(|error| Failure::of_connection(call.asked, &host, &error))?)
     }
 
-    /// Until the sender is dropped, a stop of the node ends what this client waits for.
+    /// Makes a shutdown abort this client's requests, until the returned sender is dropped.
     fn end_with_node(&self) -> Sender<()> {
         let (sender, ended) = bounded(0);
         let (agent, stop) = (self.agent.clone(), self.stop.clone());
@@ -290,7 +277,7 @@ impl Client {
             }
         };
         if let Err(error) = os::spawn("backup end", watch) {
-            log::debug!("a stop of the node has to wait for an answer: {error}");
+            log::debug!("shutdown will have to wait for the S3 response: {error}");
         }
         sender
     }
@@ -325,7 +312,7 @@ impl Client {
     }
 }
 
-/// Tells success from everything else.
+/// Turns an unsuccessful response into a `Failure`.
 fn judge(call: &Call<'_>, answer: http::Response<ureq::Body>) -> Result<Answer, Failure> {
     let (head, body) = answer.into_parts();
     let answer = Answer { status: head.status.as_u16(), headers: head.headers, body };
@@ -333,12 +320,12 @@ fn judge(call: &Call<'_>, answer: http::Response<ureq::Body>) -> Result<Answer, 
         return Ok(answer);
     }
     let (status, headers) = (answer.status, answer.headers.clone());
-    // What cannot be read of it is not worth another error.
+    // If the body is unreadable, the status is enough.
     let text = answer.text().unwrap_or_default();
     Err(Failure::of_answer(call.asked, status, &headers, &text))
 }
 
-/// Bytes to send, as long as the node does not stop.
+/// A request body that fails on shutdown.
 struct Stoppable<'a> {
     left: &'a [u8],
     stop: &'a Stop,

@@ -1,39 +1,36 @@
-//! Whose requests they are: keys from the configuration, the environment or a file, in this order.
+//! Finds S3 credentials in the configuration, the environment or a file, in this order.
 //!
-//! Read anew for each copy, so that keys which are exchanged while the node runs are taken up.
+//! They are re-read for each request, so keys can be rotated while the node runs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::text;
 
-/// Keys to a service.
+/// S3 access keys.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Credentials {
-    /// Names the keys.
+    /// The access key ID.
     pub(super) id: String,
     pub(super) secret: String,
-    /// Comes with keys that end by themselves.
+    /// The session token of temporary credentials.
     pub(super) token: Option<String>,
 }
 
-/// Nothing of it may reach a log.
+/// Hides all fields to keep them out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Credentials")
     }
 }
 
-/// Where keys are looked for that the configuration does not give.
+/// The environment to search when the configuration has no keys.
 pub(super) struct Surroundings<'a> {
     pub(super) variable: &'a dyn Fn(&str) -> Option<String>,
 }
 
 impl Surroundings<'_> {
-    /// The keys that others who use such services find here too.
-    ///
-    /// # Errors
-    /// What was looked at, and not found.
+    /// Reads the standard AWS variables, then the credentials file. The error lists both.
     pub(super) fn credentials(&self) -> Result<Credentials, String> {
         let set = |name: &str| (self.variable)(name).filter(|text| !text.is_empty());
         if let (Some(id), Some(secret)) = (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
@@ -44,9 +41,11 @@ impl Surroundings<'_> {
         let file = file.or_else(|| Some(Path::new(&set("HOME")?).join(".aws/credentials")));
         let looked = "there are no keys: access_key_id and secret_access_key are empty in the \
                       configuration, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
-        let asked = "roles of a machine or a container are not asked for";
+        let asked = "instance and container roles are not supported";
         let Some(file) = file else {
-            return Err(format!("{looked}, and no HOME says where a credentials file is; {asked}"));
+            return Err(format!(
+                "{looked}, and HOME is not set to locate a credentials file; {asked}"
+            ));
         };
         let shown = file.display();
         let text = text::read(&file)
@@ -56,7 +55,7 @@ impl Surroundings<'_> {
     }
 }
 
-/// The keys below `[profile]`.
+/// Parses the keys in the section `[profile]`.
 fn of_profile(text: &str, profile: &str) -> Option<Credentials> {
     let (mut is_inside, mut id, mut secret, mut token) = (false, None, None, None);
     for line in text.split(['\n', '\r']).map(str::trim) {

@@ -1,7 +1,7 @@
-//! What a service did not do: in one sentence, and what may be done about it.
+//! Classifies failed S3 requests and builds their error messages.
 //!
-//! The sentence names what was asked of which bucket and key, and what the service says. A signed
-//! URL holds the name of the key pair and a signature, so no URL is ever shown.
+//! A message names the operation, bucket and key, and quotes the service. It never shows the URL,
+//! which contains the access key ID and a signature.
 
 use std::time::Duration;
 
@@ -13,30 +13,30 @@ use crate::duration;
 /// Characters of a service's message that are shown.
 const MESSAGE_MAX: usize = 300;
 
-/// What may be done next.
+/// The class of a failure, which decides what the caller does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The same again, after a while.
+    /// A later retry may succeed.
     Transient,
     /// There is no such object, upload or bucket.
     Missing,
-    /// These keys may not do that.
+    /// The credentials lack permission.
     Denied,
-    /// The object is another by now.
+    /// A precondition failed: the object has changed.
     Changed,
-    /// Nothing without a change of the configuration.
+    /// Any other failure. It is not retried.
     Final,
-    /// Nothing that takes back what was sent: the service may still be at it.
+    /// The service may still be working on the request, so the upload must not be aborted.
     Unknown,
 }
 
-/// Why a request came to nothing.
+/// A failed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) kind: Kind,
-    /// The service's word for it, empty where it has none.
+    /// The S3 error code; empty if there is none.
     pub(super) code: String,
-    /// A sentence without its end.
+    /// The message, without a final period.
     pub(super) text: String,
 }
 
@@ -45,13 +45,13 @@ impl Failure {
         Self { kind: Kind::Final, code: String::new(), text: text.into() }
     }
 
-    /// The connection failed, or the service did not go on.
+    /// A connection error or timeout.
     pub(super) fn of_connection(asked: &str, host: &str, error: &ureq::Error) -> Self {
         let why = match error {
             ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
-                format!("{host} cannot be reached within the time for that")
+                format!("{host} cannot be reached: the connection timed out")
             }
-            ureq::Error::Timeout(_) => format!("{host} does not go on"),
+            ureq::Error::Timeout(_) => format!("{host} stopped responding"),
             ureq::Error::HostNotFound => format!("there is no host {host}"),
             ureq::Error::ConnectProxyFailed(why) => format!("the proxy does not connect: {why}"),
             error => format!("{host}: {error}"),
@@ -59,13 +59,13 @@ impl Failure {
         Self { kind: Kind::Transient, code: String::new(), text: format!("{asked}: {why}") }
     }
 
-    /// The service answered with an error: by its status, its headers and the XML in its body.
+    /// An error response, read from its status, headers and XML body.
     pub(super) fn of_answer(asked: &str, status: u16, headers: &HeaderMap, body: &str) -> Self {
         let error = Element::parse(body).filter(|root| root.name() == "Error");
         let value = |name: &str| error.as_ref().and_then(|error| error.value(name));
         let code = value("Code").unwrap_or_default().to_owned();
         let message = value("Message").unwrap_or_default().chars().take(MESSAGE_MAX);
-        // It is read in a terminal, which obeys some of them.
+        // Control characters could inject terminal escapes into the log.
         let message: String = message.map(|c| if c.is_control() { ' ' } else { c }).collect();
         let header = |name: &str| headers.get(name)?.to_str().ok();
         let region = value("Region").or_else(|| header("x-amz-bucket-region"));
@@ -86,12 +86,12 @@ impl Failure {
         self.kind == Kind::Transient
     }
 
-    /// Whether the service has said so itself. Its proxies know nothing of what it still does.
+    /// Whether the service itself sent the error. After a proxy's error it may still be working.
     pub(super) fn is_of_service(&self) -> bool {
         !self.code.is_empty()
     }
 
-    /// The sentence once no more is tried.
+    /// Adds the number of attempts and their total time to the message.
     pub(super) fn after(mut self, attempts: u32, time: Duration) -> Self {
         if attempts > 1 {
             let time = duration::print(Duration::from_secs(time.as_secs()));
@@ -106,7 +106,7 @@ fn kind(status: u16, code: &str) -> Kind {
         (_, "RequestTimeout" | "SlowDown" | "InternalError" | "ServiceUnavailable") => {
             Kind::Transient
         }
-        // A repeated attempt cannot be helped by these, whatever their status.
+        // Retrying cannot help, even though the status is 5xx.
         (_, "NotImplemented") => Kind::Final,
         (408 | 429 | 500..=599, _) => Kind::Transient,
         (403, "" | "AccessDenied") => Kind::Denied,
@@ -116,22 +116,22 @@ fn kind(status: u16, code: &str) -> Kind {
     }
 }
 
-/// What helps.
+/// Advice for the operator about a known error.
 fn hint(status: u16, code: &str, region: Option<&str>, endpoint: Option<&str>) -> Option<String> {
     let text = match code {
         "RequestTimeTooSkewed" | "RequestExpired" => {
             "the clock of this machine is wrong: set it (with NTP, for example)"
         }
         "SignatureDoesNotMatch" => {
-            "secret_access_key does not belong to access_key_id, or was changed on its way here \
-             ($NAME in the file stands for a variable of the environment)"
+            "secret_access_key does not belong to access_key_id, or was altered by expansion \
+             ($NAME in the file stands for an environment variable)"
         }
-        "InvalidAccessKeyId" => "nobody has this access_key_id at this endpoint",
+        "InvalidAccessKeyId" => "access_key_id is unknown at this endpoint",
         "NoSuchBucket" => "make the bucket first, or correct its name or the region",
         "AccessDenied" => "the keys have no right to this",
-        "ExpiredToken" | "InvalidToken" => "the session token has ended: get new keys",
-        "BadDigest" => "the bytes were changed on their way",
-        "EntityTooLarge" => "the service takes no object as large as this",
+        "ExpiredToken" | "InvalidToken" => "the session token is expired or invalid: get new keys",
+        "BadDigest" => "the data was corrupted in transit",
+        "EntityTooLarge" => "the object is too large for this service",
         "PermanentRedirect"
         | "TemporaryRedirect"
         | "AuthorizationHeaderMalformed"
@@ -140,13 +140,13 @@ fn hint(status: u16, code: &str, region: Option<&str>, endpoint: Option<&str>) -
             return match (region, endpoint) {
                 (Some(region), _) => Some(format!("set region to {region}")),
                 (None, Some(endpoint)) => Some(format!("the bucket is at {endpoint}")),
-                (None, None) => Some("the region is not the bucket's".to_owned()),
+                (None, None) => Some("the bucket is in another region".to_owned()),
             };
         }
         _ => match (status, region) {
             (300..=399, Some(region)) => return Some(format!("set region to {region}")),
             (300..=399, None) => {
-                "it sends requests elsewhere, which is not followed: correct \
+                "the service sent a redirect, which is not followed: correct \
                                   the endpoint or the region"
             }
             (403, _) => "the keys are wrong, or have no right to this",

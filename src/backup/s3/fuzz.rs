@@ -1,4 +1,4 @@
-//! Target of the fuzzer: what a service answers.
+//! Fuzz target for S3 responses.
 
 use ureq::http::HeaderMap;
 

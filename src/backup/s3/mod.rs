@@ -1,17 +1,16 @@
-//! Copies in a bucket of any service that speaks the S3 protocol.
+//! The `s3` target and source: a bucket of any S3-compatible service.
 //!
-//! Keys that may only create objects are enough for backups: what needs more (looking at what was
-//! stored, the catalogue of older copies, removal, leftovers of uploads) is done where it is
-//! allowed.
+//! Permission to create objects is enough for backups. Checking uploads, reading the catalogue,
+//! removing copies and aborting stale uploads happen only where the credentials allow it.
 //!
-//! | file | is for |
+//! | file | purpose |
 //! |---|---|
-//! | `settings`, `credentials` | what the configuration says; keys that it does not give |
+//! | `settings`, `credentials` | the configuration; finding keys outside it |
 //! | `object` | copies and their catalogue as objects |
-//! | `upload`, `parts` | one copy on its way there; how large its parts are |
-//! | `source` | an object on its way back |
-//! | `client` | one request: signed, sent, tried again |
-//! | `failure`, `xml` | what a service says when it does not |
+//! | `upload`, `parts` | uploading one copy; part sizes |
+//! | `source` | downloading an object |
+//! | `client` | signing, sending and retrying a request |
+//! | `failure`, `xml` | error responses; XML parsing |
 
 mod client;
 mod credentials;
@@ -32,18 +31,12 @@ use std::time::Duration;
 use super::fields::Fields;
 use super::target::{Context, Source, Stop, Target};
 
-/// A bucket to keep copies in.
-///
-/// # Errors
-/// What is wrong with the configuration.
+/// Builds an S3 backup target.
 pub(super) fn target(sub: Fields, context: &Context) -> Result<Box<dyn Target>, String> {
     Ok(Box::new(object::Bucket::new(settings::Settings::new(sub)?, context)?))
 }
 
-/// An object to restore from.
-///
-/// # Errors
-/// What is wrong with the configuration.
+/// Builds an S3 restore source.
 pub(super) fn source(
     sub: Fields,
     silence_max: Duration,

@@ -1,4 +1,4 @@
-//! Copies as objects of a bucket, and the catalogue as a small one beside them.
+//! Stores copies as objects in a bucket, with the catalogue next to them.
 
 use std::io::Read;
 
@@ -12,24 +12,23 @@ use crate::backup::catalogue::CATALOGUE;
 use crate::backup::memory::{Fact, Memory};
 use crate::backup::target::{Context, Copy, Found, Guarded, Target};
 
-/// Bytes of a catalogue that is read: a hundred thousand copies have less.
+/// Size limit for reading a catalogue, enough for 100,000 copies.
 pub(super) const CATALOGUE_BYTES_MAX: u64 = 64 << 20;
 
-/// The index of a copy, by rqlite's name.
+/// rqlite's metadata header for the Raft index of a copy.
 const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
 
-/// Objects below one path.
+/// The target for one path in a bucket.
 pub(in crate::backup) struct Bucket {
     client: Client,
     path: String,
     memory: Memory,
-    /// The catalogue may not be read with this key.
+    /// Whether the service denied reading the catalogue.
     hides_catalogue: bool,
 }
 
 impl Bucket {
-    /// # Errors
-    /// A sentence about a certificate that cannot be used.
+    /// Fails if the CA certificates are unusable.
     pub(super) fn new(settings: Settings, context: &Context) -> Result<Self, String> {
         let path = settings.path.clone();
         let memory = Memory::new(&context.folder, settings.place(&path));
@@ -65,16 +64,16 @@ impl Bucket {
         let object = Object { key: &key, headers: &headers, condition, bytes: copy.bytes };
         let upload = Upload { client: &self.client, object, asked: &asked };
         let bytes = upload.run(source).map_err(|failure| failure.text)?;
-        // What cannot be looked at counts as the service said of it: it has checked its bytes. That
-        // is so for keys which may only create.
+        // If the object cannot be inspected, as with create-only keys, trust the successful upload.
+        // The service has verified its checksums.
         match upload.is_there(bytes) {
             Ok(true) => Ok(()),
             Ok(false) => Err(format!(
-                "{} is another copy than the one that was stored just now",
+                "{} does not match the copy that was just uploaded",
                 self.client.settings().place(&key)
             )),
             Err(failure) if failure.kind == Kind::Denied || failure.is_transient() => {
-                log::debug!("the copy is stored and was not looked at: {}", failure.text);
+                log::debug!("the copy is stored but could not be checked: {}", failure.text);
                 Ok(())
             }
             Err(failure) => Err(failure.text),
@@ -119,8 +118,7 @@ impl Target for Bucket {
         }
     }
 
-    /// Copies it within the service: objects have no other way to a new name. What has the old name is
-    /// replaced next.
+    /// Uses a server-side copy, since S3 cannot rename. The caller then overwrites the original.
     fn set_aside(&mut self, name: &str, kept_as: &str) -> Result<(), String> {
         let (from, to) = (self.key(name), self.key(kept_as));
         let asked = self.asked("keep a copy of", &from);
@@ -129,7 +127,7 @@ impl Target for Bucket {
         let call = Call::new(&asked, Method::Put, Some(&to));
         let answer = self.client.send(&Call { headers: &headers, ..call });
         let answer = answer.map_err(|failure| failure.text)?;
-        // The status comes before the copy is made, and the answer may yet be an error.
+        // The status is sent before the copy is made, so the body may still hold an error.
         let text = answer.text().map_err(|error| format!("{asked}: {error}"))?;
         if text.contains("<Error>") { Err(format!("{asked}: {text}")) } else { Ok(()) }
     }
@@ -161,9 +159,9 @@ impl Target for Bucket {
             Err(failure) if failure.kind == Kind::Missing && failure.code != "NoSuchBucket" => {
                 Ok(None)
             }
-            // It could be read before: to begin a new one now would lose the list of all copies.
+            // It was readable before. Starting a new one would lose the list of copies.
             Err(failure) if self.memory.get(Fact::ReadableCatalogue).is_some() => Err(failure.text),
-            // Services say so of what is not there to keys that may not list.
+            // Without list permission, a missing object is also reported as denied.
             Err(failure) if failure.kind == Kind::Denied => {
                 if !std::mem::replace(&mut self.hides_catalogue, true) {
                     log::warn!("{}: older copies are not known, and none is removed", failure.text);
@@ -191,8 +189,7 @@ impl Target for Bucket {
         self.store(copy, source, None)
     }
 
-    /// The last bytes are on their way for a while after the source has ended. So the service is told what
-    /// it may replace.
+    /// Uses a conditional write, because the upload completes some time after `may_replace` runs.
     fn put_if(
         &mut self,
         copy: &Copy,

@@ -1,32 +1,29 @@
-//! How large the parts of an upload are.
+//! Chooses the part sizes of a multipart upload.
 //!
-//! One part is held in memory at a time, so that it can be sent again. Services take 10,000 parts
-//! of 5 MiB to 5 GiB each, and some (Cloudflare R2) want all but the last to be equal. So the parts
-//! of a copy of known length are equal and as small as that allows; those of an unknown one, which
-//! a packed copy is, are equal for the first 39 GiB and then grow.
+//! One part at a time is buffered for retries. Services accept 10,000 parts of 5 MiB to 5 GiB, and
+//! some (Cloudflare R2) require all but the last to be equal. If the length is known, parts are
+//! equal and as small as possible. Otherwise, as with compression, they grow after the first 39
+//! GiB.
 
-/// The smallest part: of a smaller copy there is one, and no multipart upload.
+/// The smallest part size. A smaller copy is sent in a single PUT.
 pub(super) const PART_BYTES_MIN: u64 = 8 << 20;
 
-/// The largest part that services take.
+/// The largest part that services accept.
 const PART_BYTES_MAX: u64 = 5 << 30;
 
-/// Parts of one upload.
+/// Maximum number of parts in an upload.
 pub(super) const PARTS_MAX: u64 = 10_000;
 
 /// The largest object of most services.
 const OBJECT_BYTES_MAX: u64 = 5 << 40;
 
-/// Parts of a copy of unknown length that are equal; then
+/// Number of equal parts at the start of an upload of unknown length.
 const EQUAL_PARTS: u64 = 5_000;
 
-/// after each so many the size is doubled, up to the largest: 6 TiB before there are too many.
+/// Number of later parts between doublings of the size. This fits 6 TiB into `PARTS_MAX` parts.
 const PARTS_A_SIZE: u64 = 500;
 
-/// Bytes of the part of this number, from 1, of a copy of this length.
-///
-/// # Errors
-/// The copy is too large for one object.
+/// The size of part `number`, counted from 1. Fails if the copy is too large for one object.
 pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, String> {
     let too_large = "a copy of more than 5 TiB cannot be one object";
     match total {

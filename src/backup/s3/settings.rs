@@ -1,4 +1,4 @@
-//! What a configuration says of a bucket: rqlite's fields, and `ca_cert` for a service of one's own.
+//! Parses the S3 configuration: rqlite's fields, plus `ca_cert` for self-hosted services.
 
 use std::path::PathBuf;
 
@@ -8,30 +8,26 @@ use rusty_s3::{Bucket, UrlStyle};
 use super::credentials::{Credentials, Surroundings};
 use crate::backup::fields::Fields;
 
-/// What need not be encoded in a key: as in the path of a URL.
+/// The percent-encoding of a key, as in a URL path.
 const PLAIN: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// The region of those who name none.
+/// The default region.
 const REGION: &str = "us-east-1";
 
-/// A bucket and how to get at it.
+/// The location and credentials of a bucket.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     pub(super) bucket: Bucket,
-    /// The whole key of the copy, without a slash in front.
+    /// The full object key of the copy, without a leading slash.
     pub(super) path: String,
-    /// `None`: the environment's.
+    /// `None` uses the environment or the credentials file.
     credentials: Option<Credentials>,
-    /// Certificates that the service is checked by; `None`: the system's.
+    /// CA certificates to verify the service with; `None` uses the system's.
     pub(super) authorities: Option<PathBuf>,
 }
 
 impl Settings {
-    /// Takes the fields of `sub`.
-    ///
-    /// # Errors
-    /// What is wrong with them, as a sentence.
     pub(super) fn new(mut sub: Fields) -> Result<Self, String> {
         let id = sub.text("access_key_id")?.unwrap_or_default();
         let secret = sub.text("secret_access_key")?.unwrap_or_default();
@@ -63,8 +59,7 @@ impl Settings {
         Ok(Self { bucket, path, credentials, authorities })
     }
 
-    /// # Errors
-    /// There are none: what was looked at.
+    /// The configured credentials, or else the current ones from the environment.
     pub(super) fn credentials(&self) -> Result<Credentials, String> {
         match &self.credentials {
             Some(credentials) => Ok(credentials.clone()),
@@ -72,7 +67,7 @@ impl Settings {
         }
     }
 
-    /// An object as the header `x-amz-copy-source` names it.
+    /// The value of the `x-amz-copy-source` header for this key.
     pub(super) fn copy_source(&self, key: &str) -> String {
         format!("{}/{}", self.bucket.name(), utf8_percent_encode(key, PLAIN))
     }
@@ -95,19 +90,18 @@ fn bucket(
         text if text.contains("://") => text.to_owned(),
         text => format!("https://{text}"),
     };
-    let uri: ureq::http::Uri =
-        url.parse().map_err(|_| "endpoint is no URL of a service".to_owned())?;
+    let uri: ureq::http::Uri = url.parse().map_err(|_| "endpoint is not a valid URL".to_owned())?;
     let host = uri.host().unwrap_or_default();
     let is_address = host.starts_with('[') || host.parse::<std::net::IpAddr>().is_ok();
     let is_local = host == "localhost";
-    // A name that cannot stand in front of the host's: it is no label, or no certificate fits it.
+    // Virtual-host style needs a single DNS label; otherwise no certificate would match.
     let is_label = name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
     let style = if wants_path_style || is_address || is_local || !is_label {
         UrlStyle::Path
     } else {
         UrlStyle::VirtualHost
     };
-    let parsed = url.parse().map_err(|error| format!("endpoint is no URL: {error}"))?;
+    let parsed = url.parse().map_err(|error| format!("endpoint is not a valid URL: {error}"))?;
     Bucket::new(parsed, style, name, region).map_err(|error| {
         format!("endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]: {error}")
     })

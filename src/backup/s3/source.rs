@@ -1,4 +1,4 @@
-//! An object as a stream that goes on where a broken connection has left it.
+//! Downloads an object as a stream that resumes after a broken connection.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -14,34 +14,33 @@ use crate::backup::catalogue::CATALOGUE;
 use crate::backup::restore::choice::Choice;
 use crate::backup::target::{Source, Stop};
 
-/// Times that a transfer is continued without a byte of progress in between.
+/// Maximum number of consecutive resumes without progress.
 const CONTINUED_MAX: u32 = 5;
 
 /// One object to restore from.
 pub(in crate::backup) struct Download {
     client: Arc<Client>,
     key: String,
-    /// The copies beside it, once the catalogue was read.
+    /// The remaining candidates, once the catalogue has been read.
     choice: Option<Choice>,
 }
 
-/// Its bytes.
+/// A resumable reader of an object.
 struct Stream {
     client: Arc<Client>,
     key: String,
     asked: String,
-    /// Says which state of the object is read.
+    /// The ETag of the version being read.
     tag: Option<String>,
     length: Option<u64>,
     read: u64,
     body: Box<dyn Read + Send>,
-    /// Since the last progress.
+    /// Number of resumes since the last progress.
     continued: u32,
 }
 
 impl Download {
-    /// # Errors
-    /// A sentence about a certificate that cannot be used.
+    /// Fails if the CA certificates are unusable.
     pub(super) fn new(
         settings: Settings,
         silence_max: Duration,
@@ -93,14 +92,14 @@ impl Source for Download {
         self.choice.as_ref()?.first()?.sha256.clone()
     }
 
-    /// A service that does not answer now has the newest copy all the same.
+    /// Does not fall back after a read error, because the newest copy may well be intact.
     fn pass_over(&mut self, is_unreadable: bool) -> bool {
         !is_unreadable && self.choice.as_mut().is_some_and(Choice::pass_over)
     }
 }
 
 impl Download {
-    /// An object as it begins; `None` when it is not there.
+    /// Starts a download; `None` if the object does not exist.
     fn get(&self, key: &str) -> Result<Option<Answer>, String> {
         let asked = format!("cannot read {}", self.client.settings().place(key));
         match self.client.send(&Call::new(&asked, Method::Get, Some(key))) {
@@ -119,8 +118,8 @@ impl Download {
         }
     }
 
-    /// Reads the catalogue. Keys that may read only the copy are told that they may not, or that there is
-    /// none.
+    /// Reads the catalogue. Tolerates 403 and 404, because the keys may allow reading only the
+    /// copy.
     fn choose(&self) -> Result<Choice, String> {
         let name = self.key.rsplit_once('/').map_or(self.key.as_str(), |(_, name)| name);
         let key = format!("{}{CATALOGUE}", self.key);
@@ -144,7 +143,7 @@ impl Download {
 }
 
 impl Stream {
-    /// Asks for what is still missing of the very same state of the object.
+    /// Requests the remaining bytes of the same version of the object.
     fn go_on(&mut self) -> Result<(), Failure> {
         let range = format!("bytes={}-", self.read);
         let headers = match &self.tag {
@@ -154,21 +153,21 @@ impl Stream {
         let call = Call::new(&self.asked, Method::Get, Some(&self.key));
         let answer = self.client.send(&Call { headers: &headers, ..call })?;
         if begins_at(&answer) != Some(self.read) {
-            let text = format!("{}: the service cannot go on in the middle of it", self.asked);
+            let text = format!("{}: the service cannot resume the download", self.asked);
             return Err(Failure::of_ours(text));
         }
         self.body = Box::new(answer.into_reader());
         Ok(())
     }
 
-    /// Goes on after an error, if there is a way.
+    /// Resumes after an error, if possible.
     fn recover(&mut self, error: &io::Error) -> io::Result<()> {
         if self.length.is_none() || self.tag.is_none() || self.continued >= CONTINUED_MAX {
             let text = format!("{}: it broke off after {} bytes: {error}", self.asked, self.read);
             return Err(io::Error::new(error.kind(), text));
         }
         self.continued += 1;
-        log::info!("{}: going on at byte {} after: {error}", self.asked, self.read);
+        log::info!("{}: resuming at byte {} after: {error}", self.asked, self.read);
         self.go_on().map_err(|failure| match failure.kind {
             Kind::Changed => io::Error::other(format!(
                 "{}: it was replaced while it was read; try again",
@@ -202,7 +201,7 @@ impl Read for Stream {
     }
 }
 
-/// The first byte in a part of an object.
+/// The start offset of a partial response.
 fn begins_at(answer: &Answer) -> Option<u64> {
     let range = answer.header("content-range").filter(|_| answer.status == 206)?;
     range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok()

@@ -1,7 +1,7 @@
-//! A copy on its way to the service: in one piece, or in parts that are joined at the end.
+//! Uploads a copy with a single PUT or as a multipart upload.
 //!
-//! Until the last request has succeeded nothing is there under the key. What an upload that was
-//! cut short has left behind is removed before the next one begins, where the keys allow it.
+//! The object appears only when the last request succeeds. Parts of interrupted uploads are removed
+//! before the next multipart upload, if the credentials allow it.
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -14,36 +14,32 @@ use super::failure::{Failure, Kind};
 use super::parts::{PART_BYTES_MIN, part_bytes};
 use super::xml::Element;
 
-/// Bytes by which a buffer grows: memory is used for what is there, not for what may come.
+/// The part buffer grows in steps of this size, so that small copies use little memory.
 const READ_BYTES: u64 = 1 << 20;
 
-/// Longest pause between two looks whether the parts are joined.
+/// Maximum delay between attempts to complete a multipart upload.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// What an object is to be.
+/// Describes the object to create.
 pub(super) struct Object<'a> {
     pub(super) key: &'a str,
-    /// In small letters, sorted by name.
+    /// Lower case and sorted by name.
     pub(super) headers: &'a [(&'a str, &'a str)],
-    /// A header that has the service refuse it when another object has taken its place meanwhile.
+    /// A precondition header that makes the upload fail if the object has changed meanwhile.
     pub(super) condition: Option<(&'a str, &'a str)>,
-    /// Its length, where that is known ahead.
+    /// The length, if known in advance.
     pub(super) bytes: Option<u64>,
 }
 
-/// One upload.
 pub(super) struct Upload<'a> {
     pub(super) client: &'a Client,
     pub(super) object: Object<'a>,
-    /// As in "cannot store s3://bucket/key".
+    /// Prefix of error messages, such as "cannot store s3://bucket/key".
     pub(super) asked: &'a str,
 }
 
 impl Upload<'_> {
-    /// Sends all that `source` gives; says how many bytes that were.
-    ///
-    /// # Errors
-    /// The service's, or the source's own.
+    /// Uploads all of `source` and returns the number of bytes.
     pub(super) fn run(&self, source: &mut dyn Read) -> Result<u64, Failure> {
         let mut part = Vec::new();
         let is_last = self.fill(&mut part, source, 1)?;
@@ -75,12 +71,12 @@ impl Upload<'_> {
         let call = Call::new(self.asked, Method::Put, Some(self.object.key));
         let call = Call { headers: self.object.headers, body, ..call };
         match self.client.send(&Call { headers: &headers, ..call.clone() }) {
-            // Services that know no conditions.
+            // The service may not support conditional writes.
             Err(failure) if failure.kind == Kind::Final && self.object.condition.is_some() => {
                 log::debug!("{}; trying without a condition", failure.text);
                 self.client.send(&call).map(drop)
             }
-            // The answer to an attempt before may have been lost.
+            // An earlier attempt may have succeeded although its response was lost.
             Err(failure) if failure.kind == Kind::Changed => {
                 let is_there = self.is_there(body.len() as u64).unwrap_or(false);
                 if is_there { Ok(()) } else { Err(failure) }
@@ -97,10 +93,10 @@ impl Upload<'_> {
         let id = Element::parse(&id);
         let id = id.as_ref().and_then(|root| root.value("UploadId"));
         id.map(str::to_owned)
-            .ok_or_else(|| Failure::of_ours(format!("{}: its answer names no upload", self.asked)))
+            .ok_or_else(|| Failure::of_ours(format!("{}: no UploadId in the response", self.asked)))
     }
 
-    /// Sends the first part, which is there, and all others; their tags.
+    /// Sends the buffered first part and all others. Returns the total bytes and the ETags.
     fn send_parts(
         &self,
         id: &str,
@@ -127,17 +123,14 @@ impl Upload<'_> {
         let call = Call::new(self.asked, Method::Put, Some(self.object.key));
         let answer = self.client.send(&Call { query: &query, body, ..call })?;
         let tag = answer.header("etag").map(str::to_owned);
-        tag.ok_or_else(|| Failure::of_ours(format!("{}: it gave part {number} no tag", self.asked)))
+        tag.ok_or_else(|| Failure::of_ours(format!("{}: no ETag for part {number}", self.asked)))
     }
 
-    /// Makes one object of the parts.
+    /// Completes the multipart upload.
     ///
-    /// A service may need minutes for it. Where the answer is lost meanwhile, or a proxy no longer
-    /// waits for it, it goes on all the same: then the object is looked for and the request is
-    /// repeated, which does no harm, until [`JOIN_MAX`] is over.
-    ///
-    /// # Errors
-    /// [`Kind::Unknown`] when the service may still be at it.
+    /// This can take minutes, and the service continues even if the response is lost or a proxy
+    /// times out. In that case, checks for the object and repeats the idempotent request for up to
+    /// [`JOIN_MAX`]. Fails with [`Kind::Unknown`] if the service may still be working.
     pub(super) fn join(&self, id: &str, tags: &[String], bytes: u64) -> Result<(), Failure> {
         let parts = tags.iter().enumerate().map(|(at, tag)| {
             let number = at + 1;
@@ -158,12 +151,12 @@ impl Upload<'_> {
                 return Err(Failure { kind: Kind::Unknown, ..failure });
             }
             may_go_on |= failure.is_transient() && !failure.is_of_service();
-            // The answer to an attempt before may be lost, and the upload be done since.
+            // An earlier attempt may have succeeded although its response was lost.
             if (may_go_on || count > 1) && self.is_there(bytes).unwrap_or(false) {
                 return Ok(());
             }
             if failure.kind == Kind::Final && !call.headers.is_empty() {
-                // Services that know no conditions.
+                // The service may not support conditional writes.
                 call.headers = &[];
                 continue;
             }
@@ -183,8 +176,7 @@ impl Upload<'_> {
         unreachable!("attempts end with their time")
     }
 
-    /// An answer of success may hold an error all the same, which comes when the service has joined
-    /// the parts for a while.
+    /// Sends the completion request once. A late error can arrive in the body of a 200 response.
     fn join_once(&self, call: &Call<'_>) -> Result<(), Failure> {
         let answer = self.client.send_once(call)?;
         let status = answer.status;
@@ -203,10 +195,7 @@ impl Upload<'_> {
         }
     }
 
-    /// Whether the object is what was sent: by its length, and by what was noted with it.
-    ///
-    /// # Errors
-    /// It is not there, or cannot be looked at.
+    /// Whether the object's length and metadata match this upload. Fails if the HEAD request does.
     pub(super) fn is_there(&self, bytes: u64) -> Result<bool, Failure> {
         let asked = format!("cannot look at {}", self.client.settings().place(self.object.key));
         let answer = self.client.send(&Call::new(&asked, Method::Head, Some(self.object.key)))?;
@@ -216,7 +205,7 @@ impl Upload<'_> {
         Ok(is_this && answer.length().is_none_or(|length| length == bytes))
     }
 
-    /// Lets go of parts that were sent. If that fails too, the next upload tries it again.
+    /// Aborts a multipart upload. If that fails, the next upload tries again.
     fn abort(&self, key: &str, id: &str) {
         let query = [("uploadId", id)];
         let call = Call::new("cannot end an upload", Method::Delete, Some(key));
@@ -225,9 +214,9 @@ impl Upload<'_> {
         }
     }
 
-    /// Ends uploads of this very object that a crash has cut short: their parts cost money and are
-    /// seen in no list of objects. Keys without that right leave them to the bucket's own rules.
-    /// Uploads of other objects may be another cluster's, and go on.
+    /// Aborts unfinished uploads of this key, whose parts cost money and appear in no object
+    /// listing. Without permission, leaves them to the bucket's lifecycle rules. Uploads of other
+    /// keys may belong to another cluster and are left alone.
     pub(super) fn remove_leftovers(&self) {
         let query = [("prefix", self.object.key), ("uploads", "")];
         let call = Call::new("cannot list uploads", Method::Get, None);
@@ -242,13 +231,13 @@ impl Upload<'_> {
                 continue;
             };
             if key == self.object.key && !self.client.may_be_joining(id) {
-                log::info!("an upload of {key} that was cut short is removed");
+                log::info!("aborting an unfinished upload of {key}");
                 self.abort(key, id);
             }
         }
     }
 
-    /// Fills the buffer for the part of this number; whether it is the last.
+    /// Reads part `number` into the buffer. Returns whether the source has ended.
     fn fill(
         &self,
         part: &mut Vec<u8>,
@@ -274,13 +263,13 @@ impl Upload<'_> {
 fn check_total(asked: &str, expected: Option<u64>, bytes: u64) -> Result<(), Failure> {
     match expected {
         Some(expected) if expected != bytes => Err(Failure::of_ours(format!(
-            "{asked}: the copy was to have {expected} bytes and has {bytes}"
+            "{asked}: the copy should have {expected} bytes but has {bytes}"
         ))),
         Some(_) | None => Ok(()),
     }
 }
 
-/// The body of an answer; one that does not come is worth another attempt.
+/// Reads a response body. A read error counts as transient.
 fn text(asked: &str, answer: Answer) -> Result<String, Failure> {
     let cut = |error: io::Error| Failure {
         kind: Kind::Transient,

@@ -1,4 +1,4 @@
-//! Joining the parts of an upload, by a service that takes its time and a gateway that does not.
+//! Tests completing a multipart upload with a slow service and a gateway that times out.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -15,15 +15,15 @@ use crate::backup::fields::Fields;
 use crate::backup::target::Stop;
 use crate::os;
 
-/// What every other request is given up after.
+/// Idle timeout of all other requests.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 const DONE: &str = "<CompleteMultipartUploadResult/>";
 
-/// What is answered, and after which silence.
+/// A scripted response: delay, status and body.
 type Answer = (Duration, &'static str, &'static str);
 
-/// Gives these answers, each on a connection of its own; the first lines of what was asked.
+/// Serves these responses, one per connection, and records the request methods.
 fn serve(answers: Vec<Answer>) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -48,7 +48,7 @@ fn serve(answers: Vec<Answer>) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
             let head = format!(
                 "HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n"
             );
-            // Whoever asked may have gone.
+            // The client may have disconnected.
             reader.get_mut().write_all((head + body).as_bytes()).ok();
         }
     };

@@ -1,13 +1,13 @@
-//! The XML that such services answer with, as far as it is needed: elements, and the text in them.
+//! A minimal XML tree for S3 responses: elements and their text.
 
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
 
-/// Elements within elements beyond this are nothing that such a service says.
+/// Maximum nesting depth. No real response is deeper.
 const DEPTH_MAX: usize = 16;
 
-/// An element; attributes and prefixes of names do not count.
+/// An element, without attributes or namespace prefix.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Element {
     name: String,
@@ -16,7 +16,7 @@ pub(super) struct Element {
 }
 
 impl Element {
-    /// The root of a document; `None` when it is none.
+    /// Returns the root element, or `None` for invalid XML.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut reader = Reader::from_str(text);
         let mut open = vec![Self::default()];
