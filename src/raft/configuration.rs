@@ -1,4 +1,4 @@
-//! Who counts: configurations, their majorities, and which one is in force.
+//! Cluster configurations, their majorities, and which configuration is in force.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Voters count; learners are sent the log and count for nothing (thesis, 4.2.1).
+    /// Creates a configuration. Learners receive the log but do not vote (thesis, 4.2.1).
     pub fn new(
         voters: impl IntoIterator<Item = NodeId>,
         learners: impl IntoIterator<Item = NodeId>,
@@ -21,22 +21,22 @@ impl Configuration {
         Self { voters: voters.into_iter().collect(), learners: learners.into_iter().collect() }
     }
 
-    /// Those who count.
+    /// The members that count towards a majority.
     pub fn voters(&self) -> &BTreeSet<NodeId> {
         &self.voters
     }
 
-    /// Those who do not.
+    /// The non-voting members.
     pub fn learners(&self) -> &BTreeSet<NodeId> {
         &self.learners
     }
 
-    /// Everybody.
+    /// All voters and learners.
     pub fn members(&self) -> impl Iterator<Item = &NodeId> {
         self.voters.iter().chain(&self.learners)
     }
 
-    /// Whether `id` counts.
+    /// Whether `id` is a voter.
     pub fn is_voter(&self, id: &str) -> bool {
         self.voters.contains(id)
     }
@@ -46,20 +46,20 @@ impl Configuration {
         self.is_voter(id) || self.learners.contains(id)
     }
 
-    /// Whether `id` counts, and nobody else does.
+    /// Whether `id` is the only voter.
     pub fn is_only_voter(&self, id: &str) -> bool {
         self.voters.len() == 1 && self.is_voter(id)
     }
 
-    /// Whether those of whom `is_one` holds are more than half. Never without voters.
+    /// Whether `is_one` holds for more than half of the voters. False without voters.
     pub fn is_majority(&self, is_one: impl Fn(&NodeId) -> bool) -> bool {
         self.counted().filter(|id| is_one(id)).count() * 2 > self.counted().count()
     }
 
-    /// The highest number that more than half have reached, given what each has; 0 without voters.
+    /// The highest number that a majority of the voters has reached; 0 without voters.
     pub fn reached_by_majority(&self, reached: impl Fn(&NodeId) -> Index) -> Index {
         let mut numbers: Vec<Index> = self.counted().map(reached).collect();
-        // In ascending order, all from the middle of the lower half on are reached by a majority.
+        // A majority has reached the lower median.
         numbers.sort_unstable();
         match numbers.len() {
             0 => 0,
@@ -72,17 +72,15 @@ impl Configuration {
         self.voters.iter().chain(learners.into_iter().flatten())
     }
 
-    /// Voters that only one of the two has. With one at the most, any majority of the one shares a
-    /// member with any majority of the other (thesis, 4.1).
+    /// Counts the voters that are in only one of the two configurations. If there is at most one,
+    /// their majorities always overlap (thesis, 4.1).
     pub fn voters_changed(&self, other: &Self) -> usize {
         self.voters.symmetric_difference(&other.voters).count()
     }
 }
 
-/// The configurations that the log holds, and the one before them.
-///
-/// * the first is in force at the log's start, or nothing was known then
-/// * indexes rise
+/// The configurations in the log, by ascending index. The first is the one in force at the log's
+/// start; it is empty if none was known then.
 #[derive(Clone, Debug)]
 pub(super) struct Configurations(Vec<(Index, Configuration)>);
 
@@ -91,18 +89,18 @@ impl Configurations {
         Self(vec![(index, configuration)])
     }
 
-    /// A node uses the latest in its log, committed or not (thesis, 4.1).
+    /// The configuration in force: the latest in the log, committed or not (thesis, 4.1).
     pub(super) fn latest(&self) -> &Configuration {
         &self.0.last().expect("there is always one").1
     }
 
-    /// Where the latest stands.
+    /// The log index of the latest configuration.
     pub(super) fn index(&self) -> Index {
         self.0.last().expect("there is always one").0
     }
 
-    /// Whether `id` counts, or counts until those beyond `commit` are committed: it may be the only
-    /// one that can be elected to commit its own removal (thesis, 4.2.2).
+    /// Whether `id` is a voter in the last committed configuration or a later one. A node being
+    /// removed may be the only one that can be elected to commit its removal (thesis, 4.2.2).
     pub(super) fn may_lead(&self, id: &str, commit: Index) -> bool {
         let superseded = self.0.iter().rposition(|(index, _)| *index <= commit).unwrap_or(0);
         self.0[superseded..].iter().any(|(_, configuration)| configuration.is_voter(id))
@@ -113,7 +111,7 @@ impl Configurations {
         self.0.push((index, configuration));
     }
 
-    /// Falls back to the one before those that leave the log; true: another is in force.
+    /// Drops the configurations after `index`. Returns whether there were any.
     pub(super) fn truncate_after(&mut self, index: Index) -> bool {
         let before = self.0.len();
         while self.0.len() > 1 && self.index() > index && !planted(Flaw::ConfigurationNotRolledBack)
@@ -123,7 +121,7 @@ impl Configurations {
         self.0.len() < before
     }
 
-    /// Forgets those that were superseded at `start` or before.
+    /// Drops the configurations that were superseded at or before `start`.
     pub(super) fn compact_to(&mut self, start: Index) {
         let superseded = self.0.iter().skip(1).take_while(|(index, _)| *index <= start).count();
         self.0.drain(..superseded);
@@ -151,7 +149,7 @@ mod tests {
 
     #[test]
     fn what_a_majority_has_reached_is_what_counting_says() {
-        // Every way in which up to five voters can hold up to four entries, against counting.
+        // Compares with brute force for up to five voters that hold up to four entries each.
         for count in 1..=5_usize {
             let ids: Vec<String> = (0..count).map(|n| n.to_string()).collect();
             let voters = Configuration::new(ids.iter().cloned(), []);

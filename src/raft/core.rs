@@ -1,8 +1,7 @@
-//! The state machine: what a node is, and what it may be told.
+//! The state of a Raft node and its main entry points.
 //!
-//! The decisions are in the files beside this one, a chapter of the thesis each: `election`,
-//! `replication`, `reads`, `membership`. They share this one state, since roles, terms and the log
-//! change together; none of them does what it decides.
+//! `election`, `replication`, `reads` and `membership` hold the protocol logic. They share this one
+//! state because role, term and log change together. None of them performs I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,49 +16,48 @@ use super::ready::Ready;
 use super::shape::Shape;
 use super::types::{EntryId, HardState, Index, NodeId, Term};
 
-/// What a node finds on its disk when it starts.
+/// The stored state and the settings that a node starts with.
 #[derive(Clone, Debug)]
 pub struct Start {
     /// This node's name.
     pub id: NodeId,
     /// The last term and vote that were synced.
     pub hard_state: HardState,
-    /// The last entry that is no longer in the log.
+    /// The last compacted entry.
     pub log_start: EntryId,
     /// The term of each entry in the log, first to last.
     pub terms: Vec<Term>,
-    /// Last entry known to be committed: what the database file stands for.
+    /// The last entry known to be committed. The database file reflects the log up to here.
     pub commit: Index,
-    /// Where each configuration in the log stands, the one in force at its start before them (at
-    /// the start's index or before); never empty.
+    /// The configuration in force at the log's start (with that index or a lower one), then each
+    /// configuration in the log with its index. Never empty.
     pub configurations: Vec<(Index, Configuration)>,
-    /// Ticks without a leader after which to campaign, at least; twice as many at the most. A
-    /// sole voter does not wait.
+    /// The election timeout, randomized up to twice this value. A sole voter does not wait.
     pub election_ticks: u32,
     /// Ticks between two heartbeats.
     pub heartbeat_ticks: u32,
-    /// Where its random numbers begin; to differ from node to node and start to start.
+    /// The random seed. It must differ between nodes and between starts.
     pub seed: u64,
 }
 
-/// What this node is doing in the current term (Raft paper, figure 4).
+/// This node's role in the current term (Raft paper, figure 4).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader, if one is known.
     Follower {
-        /// Who leads this term.
+        /// The leader of this term.
         leader: Option<NodeId>,
     },
     /// Asks whether it would be elected (thesis, 9.6).
     PreCandidate {
-        /// Who would vote for it.
+        /// The nodes that have granted a pre-vote.
         granted: BTreeSet<NodeId>,
     },
     /// Asks for votes.
     Candidate {
-        /// Who has granted one, durably.
+        /// The nodes that have durably granted their vote.
         granted: BTreeSet<NodeId>,
-        /// The leader itself asked it to.
+        /// Whether a leadership transfer started this election.
         is_transfer: bool,
     },
     /// Leads the current term.
@@ -69,22 +67,22 @@ pub enum Role {
     },
 }
 
-/// Why nothing was proposed.
+/// Why a proposal was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// Another node leads, or none does.
     NotLeader,
-    /// Leadership is being handed over: the next leader will take it.
+    /// A leadership transfer is in progress. Retry on the next leader.
     Transferring,
-    /// Another change of members is not committed yet, or nothing of this term is.
+    /// Another membership change is uncommitted, or no entry of this term is committed yet.
     Pending,
     /// More than one voter would change at once, or none would be left.
     Unsafe,
-    /// That member is not there, does not count, or is this node.
+    /// The transfer target is unknown, a learner, or this node.
     NoSuchVoter,
 }
 
-/// Leadership on its way to another.
+/// A leadership transfer in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     pub(super) to: NodeId,
@@ -92,11 +90,11 @@ pub(super) struct Transfer {
     pub(super) is_asked: bool,
 }
 
-/// One node's part in the protocol.
+/// The Raft state machine of one node. Invariants:
 ///
-/// * `commit <= saved <= last`: nothing is applied that the own log could lose
-/// * a leader's term is the hard state's, and has been saved
-/// * `peers` is filled on a leader only, with everybody else in the latest configuration
+/// * `commit <= saved <= last`, so no entry is applied that the local log could lose.
+/// * A leader's term equals the hard state's term and is durable.
+/// * Only a leader has `peers`: all other members of the latest configuration.
 #[derive(Clone, Debug)]
 pub struct Core {
     pub(super) id: NodeId,
@@ -107,16 +105,16 @@ pub struct Core {
     /// Last index on this node's disk.
     pub(super) saved: Index,
     pub(super) commit: Index,
-    /// What a leader has said to be committed.
+    /// The highest commit index learned from a leader.
     pub(super) leader_commit: Index,
-    /// Equal to the log of this term's leader up to here; 0 when nothing is known.
+    /// The log matches the current leader's log up to this index; 0 if unknown.
     pub(super) agreed: Index,
     pub(super) election_ticks: u32,
     pub(super) heartbeat_ticks: u32,
     pub(super) random: Random,
     /// Ticks since a leader was heard, or since the campaign began.
     pub(super) elapsed_ticks: u32,
-    /// At which of them to campaign.
+    /// The node campaigns when `elapsed_ticks` reaches this value.
     pub(super) patience_ticks: u32,
     /// Ticks since the last heartbeat was sent.
     pub(super) heartbeat_elapsed: u32,
@@ -125,31 +123,31 @@ pub struct Core {
     pub(super) reads: Reads,
     pub(super) held: VecDeque<Held>,
     pub(super) saving: VecDeque<Saving>,
-    /// How far the log was cut since the last ready that appends; `Index::MAX` when it was not.
+    /// The lowest truncation point since the last `Ready` with entries; `Index::MAX` if none.
     pub(super) cut: Index,
-    /// What each install that is not saved yet would replace.
+    /// The state before each snapshot install that is not saved yet.
     pub(super) before: VecDeque<Before>,
-    /// The number of the next ready that has to be saved.
+    /// The number of the next `Ready` that has to be saved.
     pub(super) number: u64,
-    /// The ready that the latest hard state is in, or `UNWRITTEN`.
+    /// The number of the `Ready` that holds the latest hard state, or `UNWRITTEN`.
     pub(super) hard_state_number: u64,
-    /// The last ready that has been saved.
+    /// The number of the last saved `Ready`.
     pub(super) saved_number: u64,
     pub(super) failures: u64,
-    /// Could not write if it led.
+    /// Whether this node would be unable to write as leader.
     pub(super) is_unfit: bool,
     /// Ticks that a sync takes on this node's disk.
     pub(super) disk_ticks: u32,
-    /// Elections of its own since a leader was heard.
+    /// The elections that this node has started since it last heard from a leader.
     pub(super) vain_campaigns: u32,
     pub(super) is_removed: bool,
-    /// What the driver may apply by the readies it has, once it is durable.
+    /// The highest `commit_once_durable` handed to the driver.
     pub(super) released: Index,
     pub(super) ready: Ready,
 }
 
 impl Core {
-    /// A node as it starts: a follower that knows no leader (Raft paper, section 5.2).
+    /// Creates a follower that knows no leader (Raft paper, section 5.2).
     pub fn new(start: Start) -> Self {
         let log = Shape::new(start.log_start, start.terms);
         let saved = log.last().index;
@@ -206,7 +204,7 @@ impl Core {
         if self.is_leader() { self.tick_leader() } else { self.tick_waiting() }
     }
 
-    /// Takes in a message from another node.
+    /// Handles a message from another node.
     pub fn step(&mut self, from: &NodeId, message: Message) {
         debug_assert!(*from != self.id, "nobody writes to itself");
         if !self.accepts(from, &message) {
@@ -235,16 +233,16 @@ impl Core {
         }
     }
 
-    /// Compares terms, as every message begins (Raft paper, figure 2, rules for all servers);
-    /// false: the message has been dealt with.
+    /// Applies the term rules for all servers (Raft paper, figure 2). Returns false if the message
+    /// needs no further handling.
     fn accepts(&mut self, from: &NodeId, message: &Message) -> bool {
         let own = self.hard_state.term;
         match &message.payload {
-            // A pre-vote's term is one that nobody is in, and says nothing about the sender.
+            // A pre-vote carries a proposed term, not the sender's current term.
             Payload::PreVote { .. } | Payload::PreVoteReply { granted: true } => return true,
             Payload::Vote { is_transfer, .. }
                 if message.term > own
-                // Whoever hears its leader well does not let others disturb it (thesis, 4.2.3).
+                // A node that hears from its leader ignores vote requests (thesis, 4.2.3).
                 && !is_transfer && self.hears_leader() =>
             {
                 return false;
@@ -260,7 +258,7 @@ impl Core {
             return !message.payload.is_from_leader();
         }
         if message.term < own {
-            // Not silence: a leader or candidate of an older term must learn that it is one.
+            // Reply, so that a stale leader or candidate learns the current term.
             self.answer_older(from, &message.payload);
             return false;
         }
@@ -271,8 +269,8 @@ impl Core {
         true
     }
 
-    /// Tells the term, and nothing else that counts: whoever asked may lead again by now, and have
-    /// begun its rounds anew.
+    /// Replies to a stale message with the current term and otherwise empty values. The sender may
+    /// be leader again by now, with restarted round numbers.
     fn answer_older(&mut self, from: &NodeId, payload: &Payload) {
         let round = 0;
         let answer = match payload {
@@ -306,15 +304,15 @@ impl Core {
             self.log.last(),
             self.commit
         );
-        // It was released to be applied once durable, and whoever leads now has not said yet that it
-        // is committed.
+        // The entry may have been applied under `commit_once_durable` before the current leader
+        // reported it as committed.
         self.commit = self.commit.max(start.index);
         self.saved = self.saved.max(start.index);
         self.log.compact_to(start);
         self.configurations.compact_to(start.index);
     }
 
-    /// What is to be done since this was last asked; `None` when nothing is.
+    /// Takes the driver's work that has accumulated since the last call, if there is any.
     pub fn take_ready(&mut self) -> Option<Ready> {
         self.start_round_if_due();
         self.replicate();
@@ -335,7 +333,7 @@ impl Core {
         let mut ready = std::mem::take(&mut self.ready);
         if ready.has_to_be_saved() {
             ready.number = self.number;
-            // The disk follows when there is something to append.
+            // The log on disk is truncated only when there are entries to append.
             let cut = match ready.entries.is_empty() {
                 true => Index::MAX,
                 false => std::mem::replace(&mut self.cut, Index::MAX),
@@ -347,12 +345,12 @@ impl Core {
         Some(ready)
     }
 
-    /// What this node is doing.
+    /// This node's role.
     pub fn role(&self) -> &Role {
         &self.role
     }
 
-    /// Who leads the current term, if known.
+    /// The leader of the current term, if known.
     pub fn leader(&self) -> Option<&NodeId> {
         match &self.role {
             Role::Follower { leader } => leader.as_ref(),
@@ -371,7 +369,7 @@ impl Core {
         self.log.last()
     }
 
-    /// The last entry that is no longer in the log.
+    /// The last compacted entry.
     pub fn log_start(&self) -> EntryId {
         self.log.start()
     }
@@ -391,12 +389,12 @@ impl Core {
         self.saved
     }
 
-    /// Who belongs to the cluster, by the latest entry that says so.
+    /// The latest configuration, committed or not.
     pub fn configuration(&self) -> &Configuration {
         self.configurations.latest()
     }
 
-    /// Where that entry stands.
+    /// The log index of the latest configuration.
     pub fn configuration_index(&self) -> Index {
         self.configurations.index()
     }
@@ -411,7 +409,7 @@ impl Core {
         self.peers.get(peer).map(|progress| progress.silent_ticks)
     }
 
-    /// On a leader: whether `peer` has refused what it had confirmed, within an election timeout.
+    /// On a leader: whether `peer` denied holding acknowledged entries within an election timeout.
     pub fn is_forgetful(&self, peer: &str) -> bool {
         self.peers.get(peer).is_some_and(|progress| progress.forgetful_ticks > 0)
     }
@@ -426,13 +424,13 @@ impl Core {
         matches!(self.role, Role::Leader { .. })
     }
 
-    /// Whether an entry of this node's own leadership is committed: it knows what the others
-    /// before it have committed, and may serve reads.
+    /// Whether this node leads and has committed an entry of its own term. Only then does it know
+    /// the commit index and may serve reads.
     pub fn is_established(&self) -> bool {
         matches!(&self.role, Role::Leader { first, .. } if self.commit >= *first)
     }
 
-    /// Puts an entry at the log's end.
+    /// Appends an entry to the log.
     pub(super) fn push(&mut self, term: Term, content: Content) -> EntryId {
         let id = self.log.push(term);
         self.ready.entries.push((id, content.kind()));

@@ -1,8 +1,8 @@
-//! What is on this node's disk, and what waits for it: a promise leaves only once it is durable
-//! (Raft paper, figure 2; thesis, 3.8 and 10.2.1).
+//! Tracks which state is durable, and holds each message back until the state that it promises is
+//! on disk (Raft paper, figure 2; thesis, 3.8 and 10.2.1).
 //!
-//! Whatever a message promises is numbered by the ready that asks for it to be saved. What leaves
-//! the log before it is saved takes its promises with it: something else may stand there by then.
+//! Truncation discards the held messages about the dropped entries, because other entries may take
+//! their indexes.
 
 use super::configuration::Configurations;
 use super::core::{Core, Role};
@@ -11,46 +11,44 @@ use super::message::{Message, Payload};
 use super::shape::Shape;
 use super::types::{EntryId, Index, NodeId};
 
-/// In place of the number of a ready: the hard state could not be written, and waits for a tick.
+/// Replaces a `Ready` number when writing the hard state failed. The next tick retries.
 pub(super) const UNWRITTEN: u64 = u64::MAX;
 
-/// A message that promises what is not yet on the disk.
+/// A message that waits until the state that it promises is durable.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
     pub(super) to: NodeId,
     pub(super) message: Message,
-    /// To be saved first: this ready's hard state,
+    /// The number of the `Ready` whose hard state must be saved first.
     pub(super) hard_state: u64,
-    /// and the log up to here.
+    /// The log must be saved up to this index first.
     pub(super) index: Index,
 }
 
-/// A ready whose contents are on their way to the disk.
+/// A `Ready` that the driver is saving.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Saving {
     pub(super) number: u64,
-    /// The log's end as of this ready, or what is left of it by now.
+    /// The last log index as of this `Ready`, lowered by later truncations.
     pub(super) last: Index,
-    /// Where it cuts the log before it appends; `Index::MAX` when it does not.
+    /// The index after which it truncates before appending; `Index::MAX` if it does not.
     pub(super) cut: Index,
 }
 
-/// What an install takes the place of, until the disk holds it.
+/// The state that a snapshot replaces. It is kept until the snapshot is durable.
 #[derive(Clone, Debug)]
 pub(super) struct Before {
     pub(super) log: Shape,
     pub(super) configurations: Configurations,
-    /// The ready that the install is in.
+    /// The number of the `Ready` that installs the snapshot.
     pub(super) number: u64,
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub(super) last: Index,
 }
 
 impl Core {
-    /// Says that the disk holds what every ready up to `number` asked to be saved.
-    ///
-    /// What of it has been dropped from the log since is not counted: something else may stand
-    /// there now.
+    /// Reports that every `Ready` up to `number` is durable. Entries truncated since then do not
+    /// count, because other entries may have taken their indexes.
     pub fn saved(&mut self, number: u64) {
         if number <= self.saved_number {
             return;
@@ -60,7 +58,7 @@ impl Core {
             self.saved = self.saved.max(saving.last);
         }
         while let Some(before) = self.before.pop_front_if(|before| before.number <= number) {
-            // What a state covers is committed, whatever is known of the rest of the log.
+            // A snapshot covers only committed entries.
             self.saved = self.saved.max(before.last);
             self.commit = self.commit.max(before.last);
         }
@@ -70,18 +68,18 @@ impl Core {
         self.release_held();
     }
 
-    /// Says that a ready could not be written (the disk is full): what it asked to be put behind
-    /// `last` is not in the log.
+    /// Reports that a `Ready` did not fit on the disk. Its entries after `last` are lost.
     ///
-    /// None of the readies taken before this call will be saved from here on, but for those already
-    /// reported; each later one says in its `failures` that it knows. The entries are gone, and
-    /// nobody was told that they are durable. A node that is all by itself leads on, for nobody
-    /// could do better; among others, one who can write should lead. A sole voter with learners
-    /// begins another term too: they may hold what is gone, and its place is given again.
+    /// The driver must discard every unsaved `Ready` taken before this call. Later ones have a
+    /// higher `failures`. The lost entries were never reported as durable.
+    ///
+    /// A leader steps down, so that a node that can write takes over, unless it is the only member.
+    /// Even a sole voter with learners starts a new term: the learners may hold the lost entries,
+    /// whose indexes will be reused.
     pub fn append_failed(&mut self, last: EntryId) {
         assert!(last.index >= self.commit, "what is committed has been written");
         self.failures += 1;
-        // Where a ready has replaced what the disk still holds, the two logs part earlier.
+        // After an unsaved truncation, the logs in memory and on disk diverge earlier.
         let cuts = self.saving.drain(..).map(|saving| saving.cut);
         let end = cuts.fold(last.index.min(self.cut), Index::min);
         let was_alone = self.is_all_by_itself();
@@ -112,8 +110,8 @@ impl Core {
         planted(Flaw::PlaceGivenAgain) && self.configuration().is_only_voter(&self.id)
     }
 
-    /// Takes up the log again that the first install was to replace which is not saved. How much of
-    /// it is the leader's is not known, but for what is committed.
+    /// Restores the log from before the first unsaved snapshot. Only its committed part is known to
+    /// match the leader's log.
     fn undo_install(&mut self) {
         if let Some(before) = self.before.pop_front() {
             self.before.clear();
@@ -131,12 +129,12 @@ impl Core {
         }
     }
 
-    /// Sends what the current term, once it is durable, is all it promises.
+    /// Sends a message once the current hard state is durable.
     pub(super) fn send(&mut self, to: &NodeId, payload: Payload) {
         self.send_once_saved(to, payload, 0);
     }
 
-    /// Sends what promises that the log up to `index` is durable, once it is.
+    /// Sends a message once the hard state and the log up to `index` are durable.
     pub(super) fn send_once_saved(&mut self, to: &NodeId, payload: Payload, index: Index) {
         let message = Message { term: self.hard_state.term, payload };
         self.send_message(to, message, index);
@@ -154,7 +152,7 @@ impl Core {
         }
     }
 
-    /// Lets go of the messages that the disk has caught up with.
+    /// Sends the held messages whose state is now durable.
     pub(super) fn release_held(&mut self) {
         for held in std::mem::take(&mut self.held) {
             if held.hard_state <= self.saved_number && held.index <= self.saved {
@@ -165,7 +163,7 @@ impl Core {
         }
     }
 
-    /// Drops entries from the log's end, and all that was built on them.
+    /// Drops the entries after `index` and all state that depends on them.
     pub(super) fn drop_after(&mut self, index: Index) {
         assert!(index >= self.commit, "what is committed stays");
         self.cut = self.cut.min(index);

@@ -1,9 +1,9 @@
-//! Elections: pre-votes, votes, and what a leader needs to stay one (Raft paper, section 5.2;
-//! thesis, 3.10, 4.2.3, 6.4.1 and 9.6).
+//! Elections: pre-votes, votes and the leader's quorum check (Raft paper, section 5.2; thesis,
+//! 3.10, 4.2.3, 6.4.1 and 9.6).
 //!
-//! A node asks first whether it would win, and nobody's term or vote changes for the asking. A
-//! leader that hears no majority for an election timeout steps down, and whoever hears a leader
-//! does not vote for another. So one node that cannot hear, or a removed one, disturbs nobody.
+//! A pre-vote changes no node's term or vote. A leader steps down if it hears from no majority for
+//! an election timeout. A node that hears from a leader does not vote for another node. So a
+//! partitioned or removed node cannot disrupt the cluster.
 
 use std::collections::BTreeSet;
 
@@ -13,25 +13,23 @@ use super::message::{Content, Message, Payload};
 use super::progress::Progress;
 use super::types::{EntryId, HardState, NodeId, Term};
 
-/// How many times longer than a heartbeat's interval the next in line waits for the first, once
-/// the leader's process is known to be gone: an election needs two round trips and a sync.
+/// Heartbeat intervals between the campaigns of successive voters when the leader's process is
+/// known to be dead. An election needs two round trips and a sync.
 const HEARTBEATS_PER_RANK: u32 = 2;
 
-/// After elections in vain a node waits twice as long, and twice as long again, up to so many times:
-/// the disks that votes wait for may be slower than its own.
+/// How often failed elections double the timeout. Other voters may have slower disks.
 const DOUBLINGS_MAX: u32 = 3;
 
-/// Syncs that an election takes on slow disks: a vote may have to wait for the one under way.
+/// The syncs to allow for a vote, which may have to wait for a sync in progress.
 const SYNCS_PER_VOTE: u32 = 2;
 
-/// How many times longer a node waits that could not write: the others have had two elections by
-/// then, and if none of them leads, none could do better.
+/// Multiplies the election timeout of a node that cannot write. This gives the other nodes time for
+/// two elections. If none has won by then, none is a better choice.
 const UNFIT_PATIENCE: u32 = 4;
 
 impl Core {
-    /// Says that the leader's process has died: there is no use in waiting for it.
-    ///
-    /// The voters campaign one after the other, by name, so that they do not split the vote.
+    /// Reports that the leader's process has died, which cuts the election timeout short. The
+    /// voters campaign in order of name to avoid a split vote.
     pub fn leader_is_gone(&mut self, leader: &NodeId) {
         if self.leader() != Some(leader) || self.is_leader() {
             return;
@@ -41,25 +39,24 @@ impl Core {
         let rank = others.take_while(|id| **id != self.id).count();
         let rank = u32::try_from(rank).unwrap_or(u32::MAX);
         let wait = rank.saturating_mul(HEARTBEATS_PER_RANK * self.heartbeat_ticks);
-        // Past the time in which it would not vote for others.
+        // Skip the period in which this node refuses votes.
         self.elapsed_ticks = self.election_ticks;
         self.patience_ticks = self.election_ticks.saturating_add(wait);
     }
 
-    /// Says whether this node could not write if it led: then it campaigns only after everybody
-    /// else has had the time to, and does not take over when it is asked to.
+    /// Sets whether this node would be unable to write as leader. An unfit node campaigns later
+    /// than all others and ignores leadership transfers.
     pub fn set_unfit(&mut self, is_unfit: bool) {
         self.is_unfit = is_unfit;
     }
 
-    /// Says how long a sync takes on this node's disk: an election waits for votes to be saved.
+    /// Sets how long a sync takes on this node's disk. Elections allow time for saving votes.
     pub fn set_disk_ticks(&mut self, ticks: u32) {
         self.disk_ticks = ticks;
     }
 
-    /// Says whether the others have members without this node, by an entry that it does not hold. It
-    /// counts for nothing then: neither its vote nor what it leads may make a majority of old members
-    /// beside the one of the new.
+    /// Sets whether this node was removed by an entry that it does not hold. A removed node neither
+    /// votes nor leads, so that old members cannot form a second majority.
     pub fn set_removed(&mut self, is_removed: bool) {
         self.is_removed = is_removed;
         if is_removed && !matches!(self.role, Role::Follower { .. }) {
@@ -67,7 +64,7 @@ impl Core {
         }
     }
 
-    /// Stops leading, for a reason of this node's own, and asks the best of the others to lead.
+    /// Gives up leadership and asks the most up-to-date voter to take over.
     pub fn step_down(&mut self) {
         if !self.is_leader() {
             return;
@@ -80,7 +77,7 @@ impl Core {
         self.become_follower(self.hard_state.term, None);
     }
 
-    /// Whether votes for others are refused, since there is a leader already.
+    /// Whether this node refuses votes because it knows a live leader.
     pub(super) fn hears_leader(&self) -> bool {
         if planted(Flaw::NoStickiness) {
             return false;
@@ -106,7 +103,7 @@ impl Core {
         self.patience_ticks = ticks.saturating_mul(1 << doublings);
     }
 
-    /// Whether this node has voted, for itself or another, and nobody leads yet.
+    /// Whether this node has voted in an election that has no known winner yet.
     fn is_electing(&self) -> bool {
         match &self.role {
             Role::Candidate { .. } => true,
@@ -119,7 +116,7 @@ impl Core {
 
     pub(super) fn tick_waiting(&mut self) {
         let is_electing = self.is_electing();
-        // A vote counts from when it is on the disk, and so does the time that is left for it.
+        // A vote counts only once it is durable, so the timeout starts then.
         if is_electing && self.hard_state_number > self.saved_number {
             return;
         }
@@ -147,7 +144,7 @@ impl Core {
         let term = self.hard_state.term + 1;
         let last = self.log.last();
         for to in self.other_voters() {
-            // It promises nothing, so it need not wait for the disk.
+            // A pre-vote promises nothing, so it need not wait for the disk.
             self.ready.messages.push((to, Message { term, payload: Payload::PreVote { last } }));
         }
         self.count_pre_votes();
@@ -161,7 +158,7 @@ impl Core {
         let is_free = !self.is_removed && !self.hears_leader();
         let granted = term > own && is_free && self.is_up_to_date(last);
         let payload = Payload::PreVoteReply { granted };
-        // A refusal tells the own term: the other may be behind, and could not win by asking on.
+        // A refusal carries this node's term. A sender with an older term needs it to ever win.
         let message = Message { term: if granted { term } else { own }, payload };
         self.send_message(from, message, 0);
     }
@@ -185,7 +182,7 @@ impl Core {
         }
     }
 
-    /// The leader hands over: nobody is asked first.
+    /// Handles `TimeoutNow` by starting an election without a pre-vote.
     pub(super) fn campaign_now(&mut self) {
         let may_lead = self.configurations.may_lead(&self.id, self.commit);
         if matches!(self.role, Role::Follower { .. })
@@ -197,7 +194,7 @@ impl Core {
         }
     }
 
-    /// Begins an election. Its own vote counts once it is saved, and only then is anybody asked.
+    /// Starts an election. Vote requests go out only after this node's own vote is saved.
     fn campaign(&mut self, is_transfer: bool) {
         let term = self.hard_state.term + 1;
         self.enter_term(HardState { term, vote: Some(self.id.clone()) });
@@ -246,9 +243,9 @@ impl Core {
         }
     }
 
-    /// Whether a log that ends at `last` has all that is committed (Raft paper, section 5.4.1).
+    /// Whether a log ending at `last` is at least as up to date as ours (Raft paper, 5.4.1).
     fn is_up_to_date(&self, last: EntryId) -> bool {
-        // Term first, then index: that is how entries compare.
+        // `EntryId` compares by term first, then by index.
         last >= self.log.last() || planted(Flaw::VotesForOlderLogs)
     }
 
@@ -285,7 +282,7 @@ impl Core {
         if let Role::Leader { first } = self.role
             && self.log.last().index < first
         {
-            // A sole voter whose disk was full.
+            // A sole voter lost its no-op because the disk was full.
             self.push(self.hard_state.term, Content::Noop);
         }
         self.tick_transfer();
@@ -305,7 +302,7 @@ impl Core {
         self.configuration().is_majority(is_heard)
     }
 
-    /// Follows whoever leads `term`, which is not older than the own one.
+    /// Becomes a follower in `term`, which must not be older than the current term.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if term > self.hard_state.term {
             self.enter_term(HardState { term, vote: None });
@@ -326,7 +323,7 @@ impl Core {
     pub(super) fn enter_term(&mut self, hard_state: HardState) {
         self.leave_leadership();
         self.hard_state = hard_state;
-        // What was to be said in an older term says nothing in this one.
+        // Held messages of an older term are obsolete.
         self.held.clear();
         self.agreed = 0;
         self.save_hard_state();

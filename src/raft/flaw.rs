@@ -1,7 +1,7 @@
-//! Mistakes that tests plant into the protocol, to see that they are found. Outside of unit tests
-//! there are none: the question is answered with no by the compiler.
+//! Bugs that tests inject into the protocol to check that the simulation finds them. They are
+//! compiled out except in unit tests.
 
-/// One known mistake.
+/// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(test), expect(dead_code, reason = "nobody plants them"))]
 pub(super) enum Flaw {
@@ -11,45 +11,45 @@ pub(super) enum Flaw {
     AcknowledgesBeforeSync,
     /// Votes go to logs that lack entries.
     VotesForOlderLogs,
-    /// Whoever asks gets a vote.
+    /// A node votes for several candidates in one term.
     TwoVotesATerm,
     /// A pre-vote begins the term that it asks about.
     PreVoteBumpsTerm,
-    /// A leader without a majority goes on.
+    /// A leader without a majority keeps leading.
     NoCheckQuorum,
-    /// Whoever hears a leader votes for another.
+    /// A node that hears from a leader votes for another node.
     NoStickiness,
     /// Entries of earlier terms are committed by counting.
     CommitsOldTerms,
-    /// A leader begins without an entry of its own.
+    /// A leader starts its term without a no-op.
     NoNoop,
     /// A leader counts itself before its own sync.
     CountsItselfUnsynced,
-    /// A follower commits what its disk lacks.
+    /// A follower commits entries that are not on its disk.
     CommitsUnsynced,
-    /// An append drops everything behind it.
+    /// An append truncates the log even without a conflict.
     TruncatesAlways,
-    /// The disk's report about what was replaced counts for what stands there now.
+    /// The sync of a truncated entry counts for the entry that replaced it.
     StaleCallback,
-    /// A heartbeat commits what the follower may not share.
+    /// A heartbeat commits entries that may differ on the follower.
     HeartbeatBeyondMatched,
-    /// Messages of an older term are taken in.
+    /// Messages of an older term are accepted.
     OlderTermsCount,
-    /// What was sent counts as held, whatever the answer says.
+    /// All sent entries count as matched, regardless of the reply.
     SentIsMatched,
-    /// What is known of another goes back with a late answer.
+    /// A late reply lowers a peer's match index.
     MatchedGoesBack,
-    /// What was known of the others in an earlier leadership counts in this one.
+    /// A leader keeps its peers' progress from an earlier term.
     OldProgressCounts,
-    /// A read index is given out without asking anybody.
+    /// A read index is returned without a heartbeat round.
     ReadWithoutRound,
     /// A read is confirmed by a round that began before it.
     ReadWithOldRound,
-    /// A read index is given out before an entry of the own term is committed.
+    /// A read index is returned before an entry of the leader's term is committed.
     ReadBeforeNoop,
-    /// Learners count.
+    /// Learners count towards a majority.
     LearnerCounts,
-    /// Members are changed before an entry of the own term is committed.
+    /// Membership changes before an entry of the leader's term is committed.
     ConfigurationTooEarly,
     /// Members are changed before the last change is committed.
     TwoConfigurations,
@@ -57,13 +57,13 @@ pub(super) enum Flaw {
     TwoVotersAtOnce,
     /// A configuration stays in force when its entry leaves the log.
     ConfigurationNotRolledBack,
-    /// A state brings no configuration.
+    /// A snapshot is installed without its configuration.
     StateWithoutConfiguration,
-    /// Commands are taken while leadership is handed over.
+    /// Commands are accepted during a leadership transfer.
     TransferKeepsProposing,
-    /// A sole voter with a full disk gives a place again that a learner may have filled.
+    /// A sole voter with a full disk reuses an entry ID that a learner may already hold.
     PlaceGivenAgain,
-    /// A follower that has started anew is not told what it shares.
+    /// A restarted follower is not probed, so it does not learn how far its log matches.
     RestartNotProbed,
     /// The driver: an entry is applied twice after a restart.
     AppliesTwice,
@@ -81,7 +81,7 @@ pub(super) enum Flaw {
     AcknowledgesProposed,
 }
 
-/// Whether this mistake is planted in this thread.
+/// Always false outside of unit tests.
 #[cfg(not(test))]
 pub(super) const fn planted(_: Flaw) -> bool {
     false
@@ -100,12 +100,12 @@ mod planting {
         static PLANTED: Cell<Option<Flaw>> = const { Cell::new(None) };
     }
 
-    /// Whether this mistake is planted in this thread.
+    /// Whether `flaw` is injected in this thread.
     pub(in crate::raft) fn planted(flaw: Flaw) -> bool {
         PLANTED.get() == Some(flaw)
     }
 
-    /// Plants one mistake into what this thread does, or none.
+    /// Sets or clears the injected bug for this thread.
     pub(in crate::raft) fn plant(flaw: Option<Flaw>) {
         PLANTED.set(flaw);
     }

@@ -1,20 +1,20 @@
-//! Target of the fuzzer: what others may say to a node, in any order, whoever they are.
+//! Fuzz target: arbitrary messages from arbitrary senders, in any order.
 //!
-//! The bytes are a story: at each step a member or a stranger says something, or time goes by, or
-//! the node does what its driver would have it do. What [`Core::is_impossible`] refuses is dropped,
-//! as the driver does it. After that nothing may end the process, and what is committed stays.
+//! Each step of the input is a message, a tick or a driver call. Like the driver, the target drops
+//! messages that [`Core::is_impossible`] rejects. The core must never panic or lose a committed
+//! entry.
 
 use super::{
     Configuration, Content, Core, EntryId, HardState, Head, Message, NodeId, Payload, Start,
 };
 
-/// The node itself, two more voters, a learner, and somebody it does not know.
+/// The node itself, two more voters, a learner, and an unknown node.
 const NAMES: [&str; 5] = ["a", "b", "c", "l", "x"];
 
-/// Numbers above this stand for the highest there are: where arithmetic ends.
+/// Bytes above this map to numbers near `u64::MAX`, to provoke overflows.
 const SMALL_MAX: u8 = 247;
 
-/// The rest of the story. What is missing is zeros.
+/// The remaining input. Reading past its end yields zeros.
 struct Story<'a>(&'a [u8]);
 
 impl Story<'_> {
@@ -37,12 +37,12 @@ impl Story<'_> {
         EntryId { term: self.number(), index: self.number() }
     }
 
-    /// Anybody but the node itself.
+    /// Any name except the node's own.
     fn other(&mut self) -> NodeId {
         NAMES[1 + usize::from(self.byte()) % (NAMES.len() - 1)].to_owned()
     }
 
-    /// A bit for each name makes it a voter, another one a learner.
+    /// Reads one bit mask of voters and one of learners.
     fn configuration(&mut self) -> Configuration {
         let (voters, learners) = (self.byte(), self.byte() & !self.0.first().unwrap_or(&0));
         let named = |bits: u8| {
@@ -91,7 +91,7 @@ impl Story<'_> {
     }
 }
 
-/// A member of three voters and a learner that has held a log for a while.
+/// A voter with a partly compacted log, in a cluster of three voters and a learner.
 fn member() -> Core {
     let names = |range: std::ops::Range<usize>| NAMES[range].iter().map(|name| (*name).to_owned());
     Core::new(Start {

@@ -1,29 +1,28 @@
-//! What no member can say while the protocol holds.
+//! Detects messages that no correct member can send.
 //!
-//! The core trusts the others: it ends the process where one contradicts what is committed or who
-//! leads, as that would be a flaw of the protocol's. But a stranger may pass for a member, and an
-//! old data directory may have been put back by hand. So the driver asks here first.
+//! The core trusts its peers. It treats a message that contradicts a committed entry or the known
+//! leader as a protocol bug, and panics. An impostor or a manually restored data directory can also
+//! cause such a message, so the driver checks here first.
 
 use super::core::Core;
 use super::message::{Head, Message, Payload};
 use super::types::{EntryId, Index, NodeId, Term};
 
-/// Terms by which another may be ahead: at an election a second, some 136 years. One message could
-/// use up all terms otherwise, and there would be no further election.
+/// How many terms a peer may be ahead: about 136 years at one election a second. Without a limit,
+/// one message could use up all terms and prevent further elections.
 const TERMS_AHEAD_MAX: Term = 1 << 32;
 
-/// Where terms end for a node that has been in none, and may join a cluster of any age.
+/// The highest term that a new node accepts. It may join a cluster of any age.
 const TERM_MAX: Term = 1 << 62;
 
-/// Where logs end: with a million entries a second, in 146,000 years.
+/// The highest index accepted: 146,000 years at a million entries a second.
 const INDEX_MAX: Index = 1 << 62;
 
 impl Core {
-    /// Whether no member can say this: that something else is committed, that another leads in a
-    /// term than who does, that more is held or was asked than there is.
+    /// Whether no correct member can have sent `message`. For example, it contradicts a committed
+    /// entry, comes from a second leader of a term, or acknowledges an unsent entry or round.
     ///
-    /// [`Core::step`] takes it for a flaw of the protocol's, and may end the process. Where a
-    /// stranger may have said it, it is to be dropped before.
+    /// Drop such a message, because [`Core::step`] may panic on it.
     pub fn is_impossible(&self, from: &NodeId, message: &Message) -> bool {
         let own = self.hard_state.term;
         if message.term < own {
@@ -52,7 +51,7 @@ impl Core {
         is_usurped || says_too_much
     }
 
-    /// Whether something else is committed where one of these stands.
+    /// Whether `prev` or one of `entries` conflicts with a committed entry.
     fn contradicts(&self, prev: EntryId, entries: &[Head]) -> bool {
         let committed = self.commit.max(self.log.start().index);
         let terms = std::iter::once(prev.term).chain(entries.iter().map(|head| head.term));
@@ -73,7 +72,7 @@ mod tests {
     use super::super::{Configuration, Content, HardState, Start};
     use super::*;
 
-    /// One of three in term 3, which holds the entries from 3 on; those up to 3 are committed.
+    /// One of three voters in term 3. Its log starts with entry 3, which is committed.
     fn member() -> Start {
         Start {
             id: "a".to_owned(),
@@ -101,7 +100,7 @@ mod tests {
         Payload::Snapshot { last, configuration: Configuration::default() }
     }
 
-    /// Asks about each, and has the core take those that are possible.
+    /// Checks the verdict on each message and passes the possible ones to the core.
     fn check(core: &mut Core, said: Vec<(&str, Term, Payload, bool)>) {
         for (from, term, payload, is_impossible) in said {
             let message = Message { term, payload };

@@ -1,5 +1,5 @@
-//! Changes of members, one at a time, and leadership handed over (thesis, 3.10 and chapter 4, with
-//! the correction of 2015: a leader changes nothing before an entry of its own term is committed).
+//! Single-server membership changes and leadership transfer (thesis, 3.10 and chapter 4). Includes
+//! the correction of 2015: a leader commits an entry of its own term before any change.
 
 use super::configuration::Configuration;
 use super::core::{Core, Refusal, Transfer};
@@ -7,14 +7,11 @@ use super::flaw::{Flaw, planted};
 use super::message::{Content, Payload};
 use super::types::{EntryId, HardState, NodeId, Term};
 
-/// The term of a cluster's first entry. Nobody leads it.
+/// The term of a cluster's first entry. This term has no leader.
 const FIRST_TERM: Term = 1;
 
 impl Core {
-    /// Proposes other members. They are in force as soon as the entry is in the log (thesis, 4.1).
-    ///
-    /// # Errors
-    /// See [`Refusal`]: nothing was proposed.
+    /// Proposes a configuration. It is in force as soon as it is in the log (thesis, 4.1).
     pub fn reconfigure(&mut self, to: Configuration) -> Result<EntryId, Refusal> {
         self.check_leads()?;
         let is_too_early = !self.is_established() && !planted(Flaw::ConfigurationTooEarly);
@@ -29,12 +26,11 @@ impl Core {
         Ok(self.push(self.hard_state.term, Content::Configuration(to)))
     }
 
-    /// Makes the first entry of a log that is still empty: the members of a new cluster, of which
-    /// nobody else may begin another. It is in force here at once, and lives once a majority of
-    /// them has elected a leader that holds it.
+    /// Bootstraps a cluster by writing `members` as the first entry. Only one member may do this.
+    /// The cluster becomes available once a majority elects a leader that holds the entry.
     ///
     /// # Errors
-    /// [`Refusal::Unsafe`]: this node has a log, has members, or has promised something.
+    /// [`Refusal::Unsafe`] if this node is not new, or is not a voter in `members`.
     pub fn found(&mut self, members: Configuration) -> Result<EntryId, Refusal> {
         let is_new = self.log.last() == EntryId::default()
             && self.hard_state.term <= FIRST_TERM
@@ -49,11 +45,8 @@ impl Core {
         Ok(self.push(FIRST_TERM, Content::Configuration(members)))
     }
 
-    /// Hands leadership to `to`, once its log is complete. Until then, or until an election timeout
-    /// has passed, nothing is proposed.
-    ///
-    /// # Errors
-    /// [`Refusal::NoSuchVoter`], or as for a proposal.
+    /// Transfers leadership to `to` once its log has caught up. Proposals are refused until the
+    /// transfer ends or an election timeout passes.
     pub fn transfer(&mut self, to: &NodeId) -> Result<(), Refusal> {
         self.check_leads()?;
         if *to == self.id || !self.configuration().is_voter(to) {
@@ -64,7 +57,7 @@ impl Core {
         Ok(())
     }
 
-    /// Whether leadership is being handed over.
+    /// Whether a leadership transfer is in progress.
     pub fn is_transferring(&self) -> bool {
         self.transfer.is_some()
     }
@@ -89,7 +82,7 @@ impl Core {
         }
     }
 
-    /// A leader that is no voter any more leads until that is committed (thesis, 4.2.2).
+    /// Steps down once this leader's removal or demotion is committed (thesis, 4.2.2).
     pub(super) fn leave_if_removed(&mut self) {
         let is_committed = self.configuration_index() <= self.commit;
         if is_committed && !self.configuration().is_voter(&self.id) {

@@ -1,97 +1,97 @@
-//! What nodes say to each other (Raft paper, figure 2, and what the thesis adds).
+//! The messages between nodes (Raft paper, figure 2, plus the additions of the thesis).
 //!
-//! A message carries no bodies: whoever sends an [`Payload::Append`] puts those of its entries
-//! beside it, and whoever takes it in keeps them until the core has said what becomes of them.
-//! Messages may be lost, doubled, delayed and reordered; an answer is never needed for safety.
+//! Messages carry no entry bodies. The sending driver attaches them to a [`Payload::Append`], and
+//! the receiving driver keeps them until the core accepts or rejects the entries. Messages may be
+//! lost, duplicated, delayed and reordered. Safety never depends on a reply.
 
 use super::configuration::Configuration;
 use super::types::{EntryId, EntryKind, Index, Term};
 
-/// One message; who sends it to whom is written on the envelope.
+/// A Raft message. Sender and receiver are passed separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The sender's term; in a pre-vote and its grant, the term that would be campaigned in.
+    /// The sender's term. A pre-vote and its grant carry the proposed term instead.
     pub term: Term,
-    /// What is said.
+    /// The request or reply.
     pub payload: Payload,
 }
 
-/// What is said.
+/// The type and contents of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// Would you vote for me (thesis, 9.6)? Changes nothing on either side.
+    /// Asks whether the receiver would grant a vote (thesis, 9.6). Changes no state.
     PreVote {
         /// The end of the sender's log.
         last: EntryId,
     },
     /// The answer to a pre-vote.
     PreVoteReply {
-        /// Yes.
+        /// Whether the sender would grant its vote.
         granted: bool,
     },
-    /// Vote for me (Raft paper, section 5.2).
+    /// Requests a vote (Raft paper, section 5.2).
     Vote {
         /// The end of the sender's log.
         last: EntryId,
-        /// The leader itself asked for it: whoever hears it well votes nevertheless.
+        /// Set for a leadership transfer. The receiver then votes even if it has a live leader.
         is_transfer: bool,
     },
     /// The answer to a vote request.
     VoteReply {
-        /// Yes, durably.
+        /// Whether the vote is granted. A granted vote is durable.
         granted: bool,
     },
-    /// I lead.
+    /// Asserts the sender's leadership.
     Heartbeat {
-        /// What is committed, as far as the receiver is known to hold it.
+        /// The commit index, capped at the receiver's match index.
         commit: Index,
-        /// Names this round; never used twice in a term.
+        /// The number of this heartbeat round, unique within a term.
         round: u64,
     },
-    /// You lead.
+    /// Acknowledges a heartbeat.
     HeartbeatReply {
         /// The round that is answered.
         round: u64,
-        /// Durable up to here, and known to be what the leader has. 0 when nothing is known.
+        /// The last durable entry known to match the leader's log; 0 if unknown.
         matched: Index,
         /// The end of the sender's log, durable or not.
         last: Index,
     },
-    /// Put these behind `prev` (Raft paper, section 5.3).
+    /// Asks the receiver to append `entries` after `prev` (Raft paper, section 5.3).
     Append {
         /// The entry before the first of `entries`.
         prev: EntryId,
-        /// In order, without gaps.
+        /// The entries, in order and without gaps.
         entries: Vec<Head>,
-        /// What the sender knows to be committed.
+        /// The leader's commit index.
         commit: Index,
-        /// As in a heartbeat.
+        /// The current heartbeat round.
         round: u64,
     },
-    /// They are there, and durable.
+    /// Acknowledges that an append or a snapshot is durable.
     Appended {
-        /// Durable up to here, and what the leader has.
+        /// The log is durable and matches the leader's log up to this index.
         matched: Index,
         /// The round of the append.
         round: u64,
     },
-    /// `prev` is not what stands there.
+    /// Rejects an append because the log does not hold its `prev`.
     Refused {
-        /// The index of that `prev`.
+        /// The index of the rejected append's `prev`.
         prev: Index,
         /// The last entry that may be common to both logs.
         hint: EntryId,
         /// The round of the append.
         round: u64,
     },
-    /// The log begins behind what you need: take the state as of `last` instead.
+    /// Offers a snapshot, because the entries that the receiver needs are compacted.
     Snapshot {
         /// The last entry it covers.
         last: EntryId,
-        /// Who belonged to the cluster then.
+        /// The configuration as of `last`.
         configuration: Configuration,
     },
-    /// Campaign now: leadership is handed to you (thesis, 3.10).
+    /// Transfers leadership by asking the receiver to campaign at once (thesis, 3.10).
     TimeoutNow,
 }
 
@@ -100,11 +100,11 @@ pub enum Payload {
 pub struct Head {
     /// The term of the leader that proposed it.
     pub term: Term,
-    /// What is in it.
+    /// The entry's kind, with the configuration if it has one.
     pub content: Content,
 }
 
-/// What is in an entry, as far as the protocol cares.
+/// The part of an entry's content that the protocol needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
     /// See [`EntryKind::Noop`].
@@ -116,7 +116,7 @@ pub enum Content {
 }
 
 impl Content {
-    /// What the log calls it.
+    /// The kind under which the log stores the entry.
     pub fn kind(&self) -> EntryKind {
         match self {
             Self::Noop => EntryKind::Noop,
@@ -127,7 +127,7 @@ impl Content {
 }
 
 impl Payload {
-    /// Whether a leader sends it.
+    /// Whether this message identifies its sender as the current leader.
     pub(super) fn is_from_leader(&self) -> bool {
         matches!(self, Self::Heartbeat { .. } | Self::Append { .. } | Self::Snapshot { .. })
     }

@@ -1,39 +1,36 @@
-//! What a leader knows of one other member, and what is on its way there.
+//! The leader's replication state for each peer.
 //!
-//! One append at a time is on its way to a member: while it is, what is proposed gathers, and the
-//! next append takes all of it. So a slow member or a slow link makes larger appends, never a queue.
+//! At most one append is in flight to a peer. The next append takes the entries proposed in the
+//! meantime. So a slow peer or link causes larger appends, never a queue.
 
 use super::flaw::{Flaw, planted};
 use super::types::Index;
 
-/// What a leader knows of one other member.
-///
-/// * `matched < next`
+/// The replication state of one peer. Invariant: `matched < next`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// Durable there, and equal to this log up to here.
+    /// The peer's log is durable and matches this log up to this index.
     pub(super) matched: Index,
     /// The first entry to send next.
     pub(super) next: Index,
     pub(super) mode: Mode,
-    /// The append that is on its way.
+    /// The append in flight.
     pub(super) on_its_way: Option<OnItsWay>,
-    /// Ticks since it was heard.
+    /// Ticks since the peer's last reply.
     pub(super) silent_ticks: u32,
-    /// The latest round it has answered.
+    /// The latest round that the peer has answered.
     pub(super) round: u64,
-    /// Ticks until it is sent something again, since it has refused what it had confirmed: its disk
-    /// is not what it was.
+    /// Ticks until appends resume to a peer that has lost acknowledged entries.
     pub(super) forgetful_ticks: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Where the logs part is not known: appends of one entry find out.
+    /// Single-entry appends search for the point where the logs diverge.
     Probe,
-    /// They agree: appends take whatever there is.
+    /// The logs match, so appends carry all available entries.
     Replicate,
-    /// It is sent the state, since this log begins behind what it needs.
+    /// The peer is receiving a snapshot, because the entries that it needs are compacted.
     Snapshot,
 }
 
@@ -45,15 +42,15 @@ pub(super) struct OnItsWay {
 }
 
 impl OnItsWay {
-    /// What only says that `prev` is held there may be the answer to the append before this one.
-    /// Taken for this one's, it would be sent again, and answered twice, for ever.
+    /// Whether a reply belongs to this append. A reply that only confirms `prev` may belong to the
+    /// previous one. Accepting it would cause an endless chain of duplicate appends and replies.
     fn is_answered_by(&self, matched: Index) -> bool {
         matched > self.prev || (matched == self.prev && self.last == self.prev)
     }
 }
 
 impl Progress {
-    /// A member of which nothing is known, when this log ends at `last`.
+    /// The initial state of a peer when the leader's log ends at `last`.
     pub(super) fn new(last: Index) -> Self {
         Self {
             matched: 0,
@@ -71,8 +68,7 @@ impl Progress {
         self.round = self.round.max(round);
     }
 
-    /// An append was answered: durable there up to `matched`. What is known never goes back, as a
-    /// delayed answer says less.
+    /// Handles a successful append reply. A delayed reply never lowers `matched`.
     pub(super) fn appended(&mut self, mut matched: Index) {
         self.forgetful_ticks = 0;
         if let Some(sent) = self.on_its_way
@@ -87,15 +83,15 @@ impl Progress {
             if self.on_its_way.is_some_and(|sent| sent.is_answered_by(matched)) {
                 self.mode = Mode::Replicate;
                 self.on_its_way = None;
-                // Fewer may have been sent, or saved, than were allowed.
+                // The driver may have sent, or the peer saved, fewer entries than allowed.
                 self.next = self.matched + 1;
             }
         }
     }
 
-    /// A heartbeat was answered: as above, and the log ends at `last` there. An append of which
-    /// nothing has arrived after `patience` ticks is lost. One that says less than is known has
-    /// started anew since, and does not know what it holds: the next append tells it.
+    /// Handles a heartbeat reply from a peer whose log ends at `last`. An append counts as lost if
+    /// none of it has arrived after `patience` ticks. A peer that reports a lower `matched` than
+    /// before has restarted, and needs a probe to learn how far its log matches.
     pub(super) fn reported(&mut self, matched: Index, last: Index, patience: u32) {
         let knows_less = matched < self.matched;
         self.matched = self.matched.max(matched);
@@ -113,14 +109,14 @@ impl Progress {
         }
     }
 
-    /// The entry at `prev` is not the same there; `common` is the last that may be. A member that has
-    /// forgotten what it had confirmed is left alone for `pause` ticks.
+    /// Handles an append rejected at `prev`; `common` is the last index that may match. A peer that
+    /// has lost acknowledged entries gets no appends for `pause` ticks.
     pub(super) fn refused(&mut self, prev: Index, common: Index, pause: u32) {
         let is_about_this = self.on_its_way.is_some_and(|sent| sent.prev == prev);
         if is_about_this && prev > 0 && prev <= self.matched {
             self.forgetful_ticks = pause;
         }
-        // An answer to an older append says nothing new.
+        // Ignore replies to older appends.
         if is_about_this && prev > self.matched && self.mode != Mode::Snapshot {
             self.mode = Mode::Probe;
             self.on_its_way = None;

@@ -1,4 +1,4 @@
-//! Random numbers from a seed: the core draws none of its own.
+//! Seeded random numbers, which keep the core deterministic.
 
 /// A splitmix64 generator (Steele, Lea and Flood, 2014).
 #[derive(Clone, Debug)]
@@ -9,7 +9,7 @@ impl Random {
         Self(seed)
     }
 
-    /// A number below `limit`, which is not 0.
+    /// Returns a number below `limit`. `limit` must not be 0.
     pub(super) fn below(&mut self, limit: u32) -> u32 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

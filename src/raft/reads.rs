@@ -1,9 +1,8 @@
-//! Reads that see every write acknowledged before they began, without the log (thesis, 6.4).
+//! Linearizable reads without a log entry (thesis, 6.4).
 //!
-//! A read notes what is committed, and may be served at that index once a majority has answered a
-//! round of heartbeats that was sent after the note. All reads that come while a round is under
-//! way share the next one. Rounds are numbered and no number is used twice, so an answer that
-//! comes late confirms nothing it should not.
+//! A read records the commit index. It may be served at that index once a majority has answered a
+//! later heartbeat round. All reads that arrive during a round share the next one. Round numbers
+//! are never reused, so a late reply cannot confirm a newer read.
 
 use std::collections::VecDeque;
 
@@ -12,16 +11,16 @@ use super::flaw::{Flaw, planted};
 use super::message::Payload;
 use super::types::{Index, NodeId};
 
-/// The reads of one leadership, and the rounds of one life.
+/// The leader's pending reads. The round numbers continue across terms until a restart.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
     /// The last round that was sent.
     round: u64,
     /// The last round that a majority has answered.
     confirmed: u64,
-    /// Wait for an entry of this term to be committed.
+    /// Reads that wait for an entry of this term to be committed.
     early: Vec<u64>,
-    /// Name, index noted, and the round that must be confirmed; the rounds rise.
+    /// Each read's name, read index and required round, by ascending round.
     noted: VecDeque<(u64, Index, u64)>,
 }
 
@@ -30,7 +29,7 @@ impl Reads {
         self.round
     }
 
-    /// Nothing can be confirmed any more: who leads must be asked.
+    /// Removes and returns all pending reads, which must be retried on the new leader.
     pub(super) fn refuse_all(&mut self) -> Vec<u64> {
         let noted = self.noted.drain(..).map(|(name, ..)| name);
         self.early.drain(..).chain(noted).collect()
@@ -38,9 +37,7 @@ impl Reads {
 }
 
 impl Core {
-    /// Asks for a read index under a name that is never used twice.
-    ///
-    /// The answer comes in a [`super::Ready`].
+    /// Requests a read index under a unique `name`. The result arrives in a [`super::Ready`].
     pub fn read(&mut self, name: u64) {
         if !self.is_leader() {
             self.ready.reads_refused.push(name);
@@ -59,7 +56,7 @@ impl Core {
         self.reads.noted.push_back((name, self.commit, self.reads.round + later));
     }
 
-    /// What is committed is known from now on (thesis, 6.4, step 1).
+    /// Gives the early reads their index once the commit index is known (thesis, 6.4, step 1).
     pub(super) fn register_early_reads(&mut self) {
         if self.is_established() {
             for name in std::mem::take(&mut self.reads.early) {
@@ -68,8 +65,8 @@ impl Core {
         }
     }
 
-    /// Begins a round if reads wait and none is under way. It asks just enough voters, those heard
-    /// last: rounds come by the thousand, and the rest of the answers would be of no use.
+    /// Starts a round if reads are waiting and none is in progress. Rounds are very frequent, so it
+    /// asks only enough voters for a majority, preferring those that replied most recently.
     pub(super) fn start_round_if_due(&mut self) {
         if self.reads.noted.is_empty() || self.reads.confirmed < self.reads.round {
             return;
@@ -84,14 +81,14 @@ impl Core {
         self.ask(chosen);
     }
 
-    /// Asks everybody if the round that reads wait for was not answered within a tick.
+    /// Asks all peers if reads are still waiting for a round at the next tick.
     pub(super) fn widen_round(&mut self) {
         if !self.reads.noted.is_empty() && self.reads.confirmed < self.reads.round {
             self.start_round();
         }
     }
 
-    /// Sends a heartbeat to everybody.
+    /// Sends a heartbeat to all peers.
     pub(super) fn start_round(&mut self) {
         self.heartbeat_elapsed = 0;
         self.ask(self.peers.keys().cloned().collect());
@@ -101,7 +98,7 @@ impl Core {
         self.reads.round += 1;
         let round = self.reads.round;
         for to in whom {
-            // Never more than it is known to hold: the rest may conflict.
+            // Cap the commit index at `matched`, because the peer's later entries may conflict.
             let matched = self.peers.get(&to).map_or(0, |peer| peer.matched);
             let known = if planted(Flaw::HeartbeatBeyondMatched) { Index::MAX } else { matched };
             let commit = self.commit.min(known);
@@ -110,7 +107,7 @@ impl Core {
         self.confirm_reads();
     }
 
-    /// Lets reads go whose round a majority has answered.
+    /// Releases the reads whose round a majority has answered.
     pub(super) fn confirm_reads(&mut self) {
         if !matches!(self.role, Role::Leader { .. }) {
             return;

@@ -1,35 +1,34 @@
-//! What the core wants done: plain data, for whoever drives it.
+//! The work that the core hands to its driver, as plain data.
 
 use super::configuration::Configuration;
 use super::message::Message;
 use super::types::{EntryId, EntryKind, HardState, Index, NodeId};
 
-/// What the core wants saved, sent, applied and answered.
+/// A batch of work for the driver: state to save, messages to send and entries to apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ready {
-    /// Names what is to be saved, in rising order; 0 when nothing is.
+    /// The ascending number to pass to `Core::saved`; 0 if there is nothing to save.
     pub number: u64,
-    /// Failed writes that the core knew of; see [`super::Core::append_failed`].
+    /// The number of failed writes reported so far; see [`super::Core::append_failed`].
     pub failures: u64,
-    /// To be synced, with the rest of this ready.
+    /// The term and vote to sync with the rest of this batch.
     pub hard_state: Option<HardState>,
-    /// The state that takes the place of everything, before `entries` are appended.
+    /// A snapshot to install before `entries` are appended.
     pub install: Option<Install>,
-    /// To be appended and synced. One whose index is taken replaces what stands there and
-    /// everything behind it.
+    /// Entries to append and sync. If an index already exists, truncate the log from there first.
     pub entries: Vec<(EntryId, EntryKind)>,
-    /// Held by a quorum: may be applied. Never goes back.
+    /// The commit index. Entries up to here may be applied. It never decreases.
     pub commit: Index,
-    /// Held by a quorum as soon as this node's own disk holds all that this ready and those before
-    /// it ask for: not earlier, even where the disk holds more than this index already.
+    /// The commit index once this `Ready` and all earlier ones are fully saved. It is not valid
+    /// earlier, even if the disk already holds this index.
     pub commit_once_durable: Index,
-    /// To be sent now: what they promise is durable.
+    /// Messages to send now. The state that they promise is durable.
     pub messages: Vec<(NodeId, Message)>,
-    /// To be sent now, each with the bodies of as many of the entries as fit into one message.
+    /// Appends to send now, each with as many entries as fit into one message.
     pub appends: Vec<Append>,
-    /// Members whose log ends before this node's begins: send them the state.
+    /// Members that need a snapshot because the entries that they lack are compacted.
     pub snapshots: Vec<NodeId>,
-    /// Reads that may be served once the index beside them is applied.
+    /// Confirmed reads as name and read index. Serve each once its index is applied.
     pub reads: Vec<(u64, Index)>,
     /// Reads that must be sent to another leader.
     pub reads_refused: Vec<u64>,
@@ -38,26 +37,26 @@ pub struct Ready {
 /// Entries to be read from the log and sent as one [`super::Payload::Append`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Append {
-    /// To whom.
+    /// The receiver.
     pub to: NodeId,
     /// The leader's term.
     pub term: u64,
     /// The entry before the first.
     pub prev: EntryId,
-    /// The last that may be sent; `prev.index` when there is only something to ask.
+    /// The last entry that may be sent; `prev.index` for a probe without entries.
     pub last: Index,
-    /// What is committed.
+    /// The leader's commit index.
     pub commit: Index,
     /// The round that the answer confirms.
     pub round: u64,
 }
 
-/// A state received from a leader that takes the place of database and log.
+/// A snapshot from the leader that replaces the database and the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Install {
-    /// What it covers.
+    /// The last entry that the snapshot covers.
     pub last: EntryId,
-    /// Who belongs to the cluster.
+    /// The configuration as of `last`.
     pub configuration: Configuration,
 }
 

@@ -1,5 +1,4 @@
-//! The log on its way to the others, and what is committed by it (Raft paper, sections 5.3 and
-//! 5.4; thesis, chapter 5 for the state that replaces a log).
+//! Log replication, commitment (Raft paper, sections 5.3 and 5.4) and snapshots (thesis, 5).
 
 use super::configuration::{Configuration, Configurations};
 use super::core::{Core, Refusal, Role};
@@ -12,19 +11,16 @@ use super::shape::Shape;
 use super::types::{EntryId, Index, NodeId};
 
 impl Core {
-    /// Puts a command at the log's end, to be saved and replicated.
+    /// Appends a command to the log, to be saved and replicated.
     ///
     /// # Errors
-    /// [`Refusal::NotLeader`] and [`Refusal::Transferring`]: nothing was proposed.
+    /// [`Refusal::NotLeader`] or [`Refusal::Transferring`]. The log is then unchanged.
     pub fn propose(&mut self) -> Result<EntryId, Refusal> {
         self.check_leads()?;
         Ok(self.push(self.hard_state.term, Content::Command))
     }
 
-    /// Whether a command could be proposed now.
-    ///
-    /// # Errors
-    /// As for [`Self::propose`].
+    /// Checks that [`Self::propose`] would succeed now.
     pub fn check_leads(&self) -> Result<(), Refusal> {
         match &self.role {
             Role::Leader { .. } if planted(Flaw::TransferKeepsProposing) => Ok(()),
@@ -34,27 +30,27 @@ impl Core {
         }
     }
 
-    /// Says that the append to `to` did not get there, or that nobody knows.
+    /// Reports that the append to `to` failed or that its outcome is unknown.
     pub fn not_delivered(&mut self, to: &NodeId) {
         if let Some(progress) = self.peers.get_mut(to) {
             progress.on_its_way = None;
         }
     }
 
-    /// Says how sending the state to `to` has ended: what was sent, or that it was not.
+    /// Reports the end of a snapshot transfer. `sent` is its last entry, or `None` on failure.
     pub fn snapshot_ended(&mut self, to: &NodeId, sent: Option<EntryId>) {
         if let Some(progress) = self.peers.get_mut(to)
             && progress.mode == Mode::Snapshot
         {
             progress.mode = Mode::Probe;
             progress.on_its_way = None;
-            // If it was not sent, or is too old by now, the log still begins behind it.
+            // If the transfer failed or is already outdated, `replicate` requests another one.
             let next = sent.map_or(progress.next, |last| last.index + 1);
             progress.next = next.max(progress.matched + 1);
         }
     }
 
-    /// Gives every member that has nothing on its way the next append it is due.
+    /// Schedules the next append or snapshot for each peer that has none in flight.
     pub(super) fn replicate(&mut self) {
         if !self.is_leader() {
             return;
@@ -122,7 +118,7 @@ impl Core {
             self.drop_after(prev.index.max(start).min(self.log.last().index));
         }
         for (index, head) in (prev.index + 1..).zip(entries) {
-            // What a checkpoint covers was committed, and is the same everywhere.
+            // Compacted entries were committed, so they are the same on every node.
             if index > start {
                 self.take_in(EntryId { term: head.term, index }, head.content);
             }
@@ -134,8 +130,8 @@ impl Core {
         self.send_once_saved(from, Payload::Appended { matched, round }, matched);
     }
 
-    /// Puts an entry of the leader's where it belongs. Only one that conflicts cuts the log: an
-    /// append that comes late may end before what has been acknowledged since.
+    /// Adds an entry from the leader. Only a conflict truncates the log, because a delayed append
+    /// may end before entries that have been acknowledged since.
     fn take_in(&mut self, id: EntryId, content: Content) {
         if self.log.holds(id) {
             return;
@@ -146,8 +142,7 @@ impl Core {
         self.push(id.term, content);
     }
 
-    /// What is committed on a follower: what the leader has said, as far as the own log is known
-    /// to be the leader's and is durable.
+    /// Advances to the leader's commit index, as far as the local log matches and is durable.
     pub(super) fn follow_commit(&mut self) {
         let durable = if planted(Flaw::CommitsUnsynced) { Index::MAX } else { self.saved };
         self.commit = self.commit.max(self.followed().min(durable));
@@ -199,7 +194,7 @@ impl Core {
         let Some(progress) = self.peers.get_mut(from) else { return };
         progress.heard(round);
         let common = self.log.last_common(hint.index, hint.term).index;
-        // What lies before the own start is not known here: only the state can help then.
+        // A hint before the log's start must be kept, so that the peer gets a snapshot.
         let common = if hint.index < self.log.start().index { hint.index } else { common };
         progress.refused(prev, common, self.election_ticks);
         self.confirm_reads();
@@ -214,8 +209,8 @@ impl Core {
         let round = 0;
         let known = self.commit.max(self.log.start().index);
         if self.log.holds(last) || last.index <= known {
-            // Nothing is missing: the log goes on from there, or is past it (thesis, 5.1); or a
-            // later state is on its way to the disk.
+            // The snapshot is not needed. The log already reaches it (thesis, 5.1), or a later
+            // snapshot is being saved.
             self.agreed = self.agreed.max(last.index);
             self.leader_commit = self.leader_commit.max(last.index);
             self.follow_commit();
@@ -225,7 +220,7 @@ impl Core {
         self.send_once_saved(from, Payload::Appended { matched: last.index, round }, last.index);
     }
 
-    /// Begins anew with the leader's state. A log that conflicts with it goes as a whole.
+    /// Replaces the whole log and the configuration with the leader's snapshot.
     fn install(&mut self, last: EntryId, configuration: Configuration) {
         let configurations = Configurations::new(last.index, configuration.clone());
         let log = std::mem::replace(&mut self.log, Shape::new(last, []));
@@ -234,7 +229,7 @@ impl Core {
             self.configurations = configurations.clone();
         }
         match self.before.back_mut() {
-            // No ready has named that install yet: this one takes its place.
+            // The driver has not taken the previous snapshot yet, so this one replaces it.
             Some(before) if before.number == self.number => before.last = last.index,
             _ => {
                 let (number, last) = (self.number, last.index);
@@ -252,15 +247,15 @@ impl Core {
         self.ready.install = Some(Install { last, configuration });
     }
 
-    /// Commits what a majority holds, if it is of this term (Raft paper, section 5.4.2), and if
-    /// this node holds it too: it could not apply it otherwise.
+    /// Commits the last entry that a majority holds, if it is of this term (Raft paper, section
+    /// 5.4.2). This node must hold the entry too, or it could not apply it.
     pub(super) fn advance_commit(&mut self) {
         let is_hasty = planted(Flaw::CountsItselfUnsynced);
         let own = if is_hasty { self.log.last().index } else { self.saved };
         let held = self.held_by_majority(own).min(own);
         let is_own = self.log.term_at(held) == Some(self.hard_state.term);
         let counted = if is_own || planted(Flaw::CommitsOldTerms) { held } else { 0 };
-        // What was said to be committed once durable is, though the members may be others by now.
+        // An earlier `commit_once_durable` stays valid even if the membership has changed.
         let promised = if self.saved >= self.released { self.released } else { 0 };
         let commit = counted.max(promised);
         if commit <= self.commit {
@@ -272,7 +267,7 @@ impl Core {
         self.leave_if_removed();
     }
 
-    /// What will be committed by the time this node's disk holds its whole log.
+    /// The commit index once this node's whole log is durable.
     pub(super) fn commit_once_durable(&self) -> Index {
         let held = if self.is_leader() {
             let held = self.held_by_majority(self.log.last().index).min(self.log.last().index);

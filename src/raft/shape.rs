@@ -1,17 +1,16 @@
-//! The log's shape: which term stands at which index, without bodies.
+//! The term at each log index, without the entry bodies.
 //!
-//! Terms never go down along the log, so it is kept as runs: a log of millions of entries written
-//! in three terms takes three pairs of numbers.
+//! Terms never decrease along the log, so they are stored as runs: one pair of numbers per term.
 
 use super::types::{EntryId, Index, Term};
 
-/// Where the log begins, where it ends, and the term of everything between.
+/// The log's bounds and the term of each entry. Invariants:
 ///
-/// * `start.index <= last index`
-/// * runs have rising first indexes, the first of them `start.index + 1`, and rising terms
+/// * `start.index <= last`
+/// * The runs ascend in index and term. The first begins at `start.index + 1`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
-    /// The last entry that is no longer in the log; index 0 when nothing was dropped.
+    /// The last compacted entry; index 0 if there is none.
     start: EntryId,
     /// First index of each run, and the run's term.
     runs: Vec<(Index, Term)>,
@@ -28,7 +27,7 @@ impl Shape {
         shape
     }
 
-    /// Adds an entry to the end, giving its place.
+    /// Appends an entry and returns its ID.
     pub(super) fn push(&mut self, term: Term) -> EntryId {
         debug_assert!(term >= self.last().term, "terms never go down along the log");
         self.last += 1;
@@ -38,7 +37,7 @@ impl Shape {
         EntryId { term, index: self.last }
     }
 
-    /// Drops everything behind `index`, which is not before the start.
+    /// Drops the entries after `index`, which must not be before the start.
     pub(super) fn truncate_after(&mut self, index: Index) {
         assert!(index >= self.start.index, "what was compacted cannot be truncated");
         self.runs.retain(|(first, _)| *first <= index);
@@ -78,13 +77,13 @@ impl Shape {
         self.runs.iter().rev().find(|(first, _)| *first <= index).map(|(_, term)| *term)
     }
 
-    /// The last entry that is no longer in the log.
+    /// The last compacted entry.
     pub(super) fn start(&self) -> EntryId {
         self.start
     }
 
-    /// The last entry at or before `index` whose term is at most `term`, or the start: where two
-    /// logs may last have been equal, seen from the one that ends its terms there.
+    /// The last entry at or before `index` whose term is at most `term`, or else the start. No
+    /// later entry can match a log that ends at that index and term.
     pub(super) fn last_common(&self, index: Index, term: Term) -> EntryId {
         let index = index.min(self.last);
         let run = self
@@ -98,7 +97,7 @@ impl Shape {
         EntryId { term: *term, index: end.min(index) }
     }
 
-    /// Whether this very entry is in the log (or is its start).
+    /// Whether the log has an entry with this index and term, or starts at it.
     pub(super) fn holds(&self, id: EntryId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }

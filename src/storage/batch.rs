@@ -1,8 +1,7 @@
 //! Records waiting for the next sync.
 //!
-//! Small bodies are copied behind their headers into one buffer, which is kept and leaves in one
-//! write. Long ones are only referred to, and written from where they are. Knows no file's
-//! state: where a batch goes is said when it is written.
+//! Headers and small bodies are copied into one reused buffer and written together. Large bodies
+//! are shared and written without a copy. The caller supplies the file and the offset.
 
 use std::fs::File;
 use std::io;
@@ -12,26 +11,26 @@ use std::sync::Arc;
 use super::record::{self, Header, Kind, Place};
 use crate::raft::EntryId;
 
-/// From this length on a body is not copied. A copy of less is cheaper than a write of its own.
+/// Bodies of at least this size are not copied. Below it, a copy is cheaper than an extra write.
 const SHARED_BYTES_MIN: usize = 256 << 10;
 
-/// Bytes written between two syncs of one long batch: a second or so of the slowest disks, so that
-/// whoever waits can tell a slow one from one that stands still.
+/// Bytes written between two syncs of a large batch. The slowest disks take about a second for
+/// this, so the caller can distinguish a slow disk from a stalled one.
 const STEP_BYTES: usize = 16 << 20;
 
-/// The buffer that is kept between batches; a busy node's batch fits.
+/// The buffer capacity kept between batches. It fits a busy node's batch.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
 /// Why a batch was not written.
 #[derive(Debug)]
 pub(super) enum Failed {
-    /// The system has not taken it.
+    /// A write failed.
     Write(io::Error),
-    /// It has, and could not bring it to the disk.
+    /// An intermediate sync failed.
     Sync(io::Error),
 }
 
-/// A file on its way through a long batch.
+/// Writes to a file and syncs after every `STEP_BYTES`.
 struct Steps<'a> {
     file: &'a File,
     at: u64,
@@ -61,9 +60,9 @@ impl Steps<'_> {
 
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    /// All but the shared bodies.
+    /// The records, without the shared bodies.
     buffer: Vec<u8>,
-    /// Long bodies, and at which place of the buffer each belongs.
+    /// The large bodies, each with its position in `buffer`.
     shared: Vec<(usize, Arc<[u8]>)>,
     shared_bytes: u64,
     /// Checksum of the last record.
@@ -92,8 +91,8 @@ impl Batch {
         self.chain = header.checksum;
     }
 
-    /// Writes everything from `offset` on; in one write when no body is shared. Of a long batch all
-    /// but the end is synced too, step by step; `on_step` hears of each.
+    /// Writes the batch at `offset`, in one write if it is small and shares no body. A large batch
+    /// is synced in steps, each followed by a call to `on_step`. The caller does the final sync.
     pub(super) fn write(
         &self,
         file: &File,
@@ -110,7 +109,7 @@ impl Batch {
         steps.write(&self.buffer[from..])
     }
 
-    /// Forgets the records, and memory that only an unusual batch needs.
+    /// Drops the records and frees excess buffer capacity.
     pub(super) fn clear(&mut self) {
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);

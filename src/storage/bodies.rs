@@ -1,8 +1,7 @@
-//! Detached bodies: files too large for the log, named by the SHA-256 of what is in them.
+//! Detached bodies: files too large for the log, named by the SHA-256 of their contents.
 //!
-//! An entry that names one may be appended only by a node that holds it, so a body gets its name
-//! only when it is whole and synced, and a file that bears a name can be believed. Who wants
-//! which body is not known here.
+//! A node may append an entry only if it holds the body that the entry refers to. So a body gets
+//! its name only when it is complete and synced. The caller tracks which bodies are needed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write};
@@ -20,10 +19,10 @@ use crate::stats::{self, Stat};
 /// Length of a SHA-256 in hexadecimal.
 const NAME_BYTES: usize = 64;
 
-/// Read at a time when a body is looked at again.
+/// The buffer size for verifying a body.
 const READ_BYTES: usize = 256 << 10;
 
-/// The folder of detached bodies. Clones are the same folder.
+/// A handle to the directory of detached bodies.
 #[derive(Clone, Debug)]
 pub struct Bodies {
     folder: PathBuf,
@@ -31,36 +30,30 @@ pub struct Bodies {
     next: Arc<AtomicU64>,
 }
 
-/// A body that is whole, synced and named.
+/// A complete and synced body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Body {
     /// Its name: 64 lower-case hexadecimal digits.
     pub sha256: String,
     /// Its length.
     pub bytes: u64,
-    /// Where it is.
+    /// The path of its file.
     pub path: PathBuf,
 }
 
 impl Bodies {
-    /// Opens the folder, making it if it is not there.
-    ///
-    /// # Errors
-    /// The system's, with the folder in it.
+    /// Opens the directory, creating it if needed.
     pub fn open(folder: &Path) -> io::Result<Self> {
         durable::create_folder(folder)?;
         Ok(Self { folder: folder.to_owned(), next: Arc::default() })
     }
 
-    /// Where they are.
+    /// The path of the directory.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Begins a body, whose bytes are then written to what is returned.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Starts a new body and returns its writer.
     pub fn stage(&self) -> io::Result<Staging> {
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -84,16 +77,13 @@ impl Bodies {
         }
     }
 
-    /// Where a body is; `None` when it is not held, or the name is none.
+    /// The path of a body; `None` if it does not exist or the name is invalid.
     pub fn path_of(&self, sha256: &str) -> Option<PathBuf> {
         let path = self.place_of(sha256)?;
         path.is_file().then_some(path)
     }
 
-    /// Whether what is in a body still gives its name. Reads all of it.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Reads a whole body and returns whether its hash still matches its name.
     pub fn is_whole(&self, sha256: &str) -> io::Result<bool> {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
         let hash = || -> io::Result<String> {
@@ -111,32 +101,24 @@ impl Bodies {
         hash().map(|found| found == sha256).map_err(|error| durable::at(&path, &error))
     }
 
-    /// Moves a body out of the folder to `to`, on the same file system.
+    /// Moves a body to `to`, which must be on the same file system.
     ///
     /// # Errors
-    /// `NotFound` when it is not held, else the system's; the body is then still where it was,
-    /// unless it was a folder's sync that failed.
+    /// `NotFound` if the body does not exist. It stays in place unless a directory sync failed.
     pub fn take(&self, sha256: &str, to: &Path) -> io::Result<()> {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
         durable::rename(&path, to)?;
         durable::sync_folder(&self.folder)
     }
 
-    /// Removes a body, if it is held.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Removes a body if it exists.
     pub fn remove(&self, sha256: &str) -> io::Result<()> {
         let path = self.place_of(sha256).ok_or_else(|| not_held(sha256))?;
         durable::remove(&path)
     }
 
-    /// Removes at start what a crash left: unfinished files, and bodies that nobody waits for.
-    ///
-    /// Returns the bytes that were freed. Must not run while a body is staged.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Removes unfinished files and unwanted bodies at startup, and returns the bytes freed. Must
+    /// not run while a body is being staged.
     pub fn sweep(&self, is_wanted: impl Fn(&str) -> bool) -> io::Result<u64> {
         let mut freed = 0;
         let at = |error: io::Error| durable::at(&self.folder, &error);
@@ -162,7 +144,7 @@ impl Bodies {
     }
 }
 
-/// Names come from clients and peers: one that is not a hash must never become a path.
+/// Whether `name` is a hash. Names come from clients and peers, so no other may become a path.
 fn is_name(name: &str) -> bool {
     name.len() == NAME_BYTES && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -175,7 +157,7 @@ fn not_held(sha256: &str) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("body {sha256:?} is not held"))
 }
 
-/// A body that is being written. Dropped before it is finished, its file is removed.
+/// A body that is being written. Dropping it unfinished removes its file.
 #[derive(Debug)]
 pub struct Staging {
     file: File,
@@ -183,30 +165,23 @@ pub struct Staging {
     hash: Sha256,
     bytes: u64,
     is_named: bool,
-    /// A sync that runs while more is written.
+    /// The background sync in progress.
     syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl Staging {
-    /// Bytes written so far, from where a sender that was cut off goes on.
+    /// Bytes written so far. An interrupted sender resumes from this offset.
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Syncs what was written so far, so that finishing takes no time.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Syncs the bytes written so far, so that finishing is fast.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_all().map_err(|error| durable::at(&self.path, &error))
     }
 
-    /// Begins to sync what was written so far, while more is written. Waits for the last such sync,
-    /// so that no more is left unsynced than is written between three calls. What fails here
-    /// fails [`Staging::finish`] too, if it is not told before.
-    ///
-    /// # Errors
-    /// The system's, with the path in it, also of the sync before.
+    /// Starts a background sync. It first waits for the previous one, so at most two intervals
+    /// between calls are unsynced. The next call or [`Staging::finish`] returns a sync's error.
     pub fn sync_behind(&mut self) -> io::Result<()> {
         self.await_sync()?;
         let file = self.file.try_clone().map_err(|error| durable::at(&self.path, &error))?;
@@ -225,10 +200,8 @@ impl Staging {
         hex(self.hash.clone())
     }
 
-    /// Syncs the body and gives it its name.
-    ///
-    /// # Errors
-    /// Any step's; there is then no such body, unless it was the folder's sync that failed.
+    /// Syncs the body and renames it to its hash. After an error the body does not exist, unless
+    /// only the directory sync failed.
     pub fn finish(mut self) -> io::Result<Body> {
         self.await_sync()?;
         self.sync()?;
@@ -241,11 +214,8 @@ impl Staging {
 }
 
 impl Staging {
-    /// Syncs the body and leaves it where it is: a file of the caller's own, whatever else has the
-    /// same content. What a crash leaves of it goes at the next start.
-    ///
-    /// # Errors
-    /// Any step's; there is then no such file.
+    /// Syncs the body under its temporary name, so the caller owns the file even if another body
+    /// has the same contents. An error removes the file. After a crash, the next start does.
     pub fn finish_apart(mut self) -> io::Result<Body> {
         self.await_sync()?;
         self.sync()?;

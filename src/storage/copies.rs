@@ -1,8 +1,8 @@
-//! Names of copies, in folders of any file system.
+//! Renames and removes backup files on any file system.
 //!
-//! Some cannot sync a folder: shared folders of VirtualBox answer `EINVAL`, and so do some
-//! networks'. A copy there is better than none, so that is no failure here, as it is in
-//! [`super::durable`] for what a node relies on. Whoever keeps copies says what it costs.
+//! VirtualBox shared folders and some network file systems fail a directory sync with `EINVAL`. A
+//! backup there is better than none, so this module ignores that error, unlike [`super::durable`].
+//! The caller warns the user.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,27 +13,21 @@ use rustix::io::Errno;
 
 use super::durable::{self, at};
 
-/// What whoever keeps copies in such a folder has to know.
+/// The warning for a backup directory that cannot be synced.
 pub const NOT_SYNCED: &str = "its file system cannot sync folders: after a power cut the newest \
-     copy may be missing there, and an older one be back";
+     copy may be missing there, and a deleted one may reappear";
 
-/// As [`durable::rename`].
-///
-/// # Errors
-/// Any step's error, with `to` in it.
+/// Like [`durable::rename`], but tolerates a directory that cannot be synced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to).map_err(|error| at(to, &error))?;
     sync_folder_of(to)
 }
 
-/// As [`rename`], but never in the place of another file.
-///
-/// # Errors
-/// `AlreadyExists` where there is one, else any step's error, with `to` in it.
+/// Like [`rename`], but fails with `AlreadyExists` if `to` exists.
 pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     let renamed = renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
     let renamed = match renamed {
-        // Some file systems know no such renaming, and then they have links.
+        // Fall back to a hard link on file systems without `RENAME_NOREPLACE`.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
             fs::hard_link(from, to).and_then(|()| fs::remove_file(from))
         }
@@ -43,10 +37,7 @@ pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     sync_folder_of(to)
 }
 
-/// As [`durable::remove`].
-///
-/// # Errors
-/// Any step's error, with `path` in it.
+/// Like [`durable::remove`], but tolerates a directory that cannot be synced.
 pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Ok(()) => sync_folder_of(path),
@@ -55,10 +46,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// As [`durable::sync_folder_of`].
-///
-/// # Errors
-/// The system's, with the folder in it.
+/// Like [`durable::sync_folder_of`], but tolerates a directory that cannot be synced.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     match durable::sync_folder_of(path) {
         Err(error) if is_unable(&error) => Ok(()),
@@ -66,7 +54,7 @@ pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether a folder can be synced, as far as that can be told.
+/// Whether the file system supports syncing this directory. True if that is unknown.
 pub fn can_sync(folder: &Path) -> bool {
     let synced = File::open(folder).and_then(|file| file.sync_all());
     !synced.is_err_and(|error| is_unable(&error))

@@ -1,7 +1,7 @@
-//! Files that are whole or absent: the only way, outside the log, in which a file is published.
+//! Atomic, durable file operations. All files outside the log are published through them.
 //!
-//! Every function here ends with what it did on the disk, the folder's entry included, so that a
-//! caller need not know which of its steps a power cut may undo.
+//! Each function syncs its change, including the directory entry, before it returns. Errors include
+//! the path.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -9,17 +9,15 @@ use std::path::{Path, PathBuf};
 
 use crate::stats::{self, Stat};
 
-/// Ending of a file that is being written; what bears it at start is the rest of a crash.
+/// The extension of a file being written. At startup, such a file is left over from a crash.
 pub const TEMPORARY: &str = "tmp";
 
-/// Replaces `path` by `bytes`: after a crash it holds either the old or the new bytes.
-///
-/// # Errors
-/// Any step's error, with `path` in it; the old file is then still in place.
+/// Replaces the contents of `path`. After a crash it holds either the old or the new bytes. An
+/// error leaves the old file in place, unless only the directory sync failed.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary_path(path);
     if let Err(error) = write_synced(&temporary, bytes) {
-        // On a full disk the unfinished file would be in the way of everything else.
+        // Free the space of the partial file, because the disk may be full.
         fs::remove_file(&temporary).ok();
         return Err(at(&temporary, &error));
     }
@@ -33,19 +31,13 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Renames within one folder, replacing what is there, and syncs the folder.
-///
-/// # Errors
-/// Any step's error, with `to` in it.
+/// Renames a file, replacing `to`, and syncs the directory of `to` only.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to).map_err(|error| at(to, &error))?;
     sync_folder_of(to)
 }
 
-/// Removes a file if it is there, and syncs the folder if it was.
-///
-/// # Errors
-/// Any step's error, with `path` in it.
+/// Removes a file and syncs its directory. Does nothing if the file does not exist.
 pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Ok(()) => sync_folder_of(path),
@@ -54,10 +46,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes a folder, with its parents, and syncs each that a new one is in.
-///
-/// # Errors
-/// Any step's error, with `path` in it.
+/// Creates a directory with its parents, and syncs the parent of each new directory.
 pub fn create_folder(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -71,26 +60,17 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Syncs a file's bytes and length.
-///
-/// # Errors
-/// The system's, with `path` in it. It is final: the kernel may have dropped the pages.
+/// Syncs a file's data and length. Do not retry on error: the kernel may have dropped the pages.
 pub fn sync_file(path: &Path) -> io::Result<()> {
     File::open(path).and_then(|file| file.sync_all()).map_err(|error| at(path, &error))
 }
 
-/// Syncs the bytes and the length of a file that is open, and known as `path`.
-///
-/// # Errors
-/// As [`sync_file`].
+/// Like [`sync_file`], for an open file. `path` is only for the error message.
 pub fn sync_open(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all().map_err(|error| at(path, &error))
 }
 
-/// Syncs the folder that holds `path`.
-///
-/// # Errors
-/// The system's, with the folder in it.
+/// Syncs the directory that contains `path`.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     let folder = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -99,18 +79,12 @@ pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     sync_folder(folder)
 }
 
-/// Syncs a folder: the names in it, not the files they stand for.
-///
-/// # Errors
-/// The system's, with the folder in it.
+/// Syncs a directory's entries, but not the contents of its files.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder).and_then(|file| file.sync_all()).map_err(|error| at(folder, &error))
 }
 
-/// Removes what a crash left in a folder of files that were being written.
-///
-/// # Errors
-/// The system's, with the path in it.
+/// Removes the temporary files that a crash left in a directory.
 pub fn sweep(folder: &Path) -> io::Result<()> {
     for found in fs::read_dir(folder).map_err(|error| at(folder, &error))? {
         let path = found.map_err(|error| at(folder, &error))?.path();
@@ -121,7 +95,7 @@ pub fn sweep(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Where `path` is written before it takes its name.
+/// The temporary name under which `path` is written.
 pub fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".");

@@ -1,8 +1,8 @@
-//! Target of the fuzzer: a log's files, with checksums that are right wherever that is wanted.
+//! Fuzz target: log files with valid checksums, except where the input asks for bad ones.
 //!
-//! A log is made record by record from what the fuzzer says: each whole, but perhaps out of order,
-//! of another chain or with a wrong body. The file may be cut, and have anything behind its end.
-//! Whatever opens must open again as the same log, also after more was written to it.
+//! The input describes each record. A record may be out of order, break the chain or have a corrupt
+//! body. The last file may be truncated and have trailing garbage. A log that opens must reopen
+//! with the same contents, also after further appends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use super::{Entry, Log, OpenError, Options, inspect};
 use crate::os;
 use crate::raft::{EntryId, EntryKind, HardState};
 
-/// Salt of the headers; what a node draws makes no difference.
+/// The header salt. Its value does not matter.
 const SALT: u32 = 7;
 
-/// What may stand behind a segment's head, by the lower bits of a record's first byte.
+/// The record kinds, selected by the low bits of a record's first input byte.
 const KINDS: [Kind; 8] = [
     Kind::Entry(EntryKind::Command),
     Kind::Entry(EntryKind::Membership),
@@ -28,18 +28,18 @@ const KINDS: [Kind; 8] = [
     Kind::Head,
 ];
 
-/// Its upper bits: a segment begins before it; its chain, its body's checksum or what it says to
-/// be synced is wrong.
+/// Flags in the high bits of a record's first input byte: start a new segment, break the chain,
+/// corrupt the body, or claim that all earlier records were synced.
 const NEW_SEGMENT: u8 = 0x80;
 const BAD_CHAIN: u8 = 0x40;
 const BAD_BODY: u8 = 0x20;
 const SYNCED: u8 = 0x10;
 
-/// Bytes of a file before it is another's turn, so that small logs have several.
+/// Small limits, so that even small logs have several segments.
 const OPTIONS: Options =
     Options { segment_bytes: 1 << 10, ahead_bytes: 256, recent_bytes_max: 1 << 10 };
 
-/// A folder of a target's own, gone when it is dropped.
+/// A temporary directory that is removed on drop.
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
@@ -87,7 +87,7 @@ struct Held {
     memberships: Vec<Entry>,
 }
 
-/// What a folder holds, each entry read; `None` when it is refused, and then nothing has changed.
+/// Reads the whole log. If it does not open, checks that no file changed and returns `None`.
 fn read(folder: &Path) -> Option<Held> {
     let before = contents(folder);
     let (log, recovered) = match Log::open(folder, OPTIONS) {
@@ -121,7 +121,7 @@ fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// Appends some entries behind `last`, synced.
+/// Appends and syncs some entries after `last`.
 fn grow(folder: &Path, last: EntryId) -> Vec<Entry> {
     let (mut log, _) = Log::open(folder, OPTIONS).expect("it has opened before");
     let entries = (1..=3).map(|more| Entry {
@@ -141,7 +141,7 @@ fn grow(folder: &Path, last: EntryId) -> Vec<Entry> {
 fn segments(data: &[u8]) -> Vec<Vec<u8>> {
     let mut rest = data;
     let mut next = || rest.split_off_first().copied();
-    // The last file is cut by so many bytes, then comes what is left over.
+    // The last file loses this many bytes, and then the unused input is appended to it.
     let cut = usize::from(next().unwrap_or(0));
     let mut files = Vec::new();
     let mut file = Vec::new();
@@ -154,7 +154,7 @@ fn segments(data: &[u8]) -> Vec<Vec<u8>> {
             begin(&mut file, &mut chain, last);
         }
         let kind = KINDS[usize::from(first & 7)];
-        // Mostly the next one, or a few back.
+        // Usually the next index, or a slightly lower one.
         let index = last.index.saturating_add_signed(i64::from(step.cast_signed()) + 1);
         let id = EntryId { term: u64::from(term), index };
         let mut body: Vec<u8> = (0..length).map_while(|_| next()).collect();
@@ -179,7 +179,7 @@ fn segments(data: &[u8]) -> Vec<Vec<u8>> {
     files
 }
 
-/// Begins a segment: its head, and the hard state that stands behind each.
+/// Starts a segment with its head and hard state records.
 fn begin(file: &mut Vec<u8>, chain: &mut u32, previous: EntryId) {
     let mut body = b"quorlog\n".to_vec();
     body.extend([1_u32, SALT].iter().flat_map(|number| number.to_le_bytes()));

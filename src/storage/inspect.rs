@@ -1,8 +1,7 @@
-//! Looking at a log without opening it: every record there is, good or not, for a person to read.
+//! Lists all records of a log, valid or not, for diagnosis.
 //!
-//! Changes nothing, and works beside a node that is running: what that one is just writing may
-//! show as torn, and segments may go while they are looked at. It judges a bad record as a
-//! start would, but goes on behind it.
+//! Inspection is read-only and works while the node runs. A write in progress may appear torn, and
+//! segments may disappear. It classifies a bad record as startup does, but continues past it.
 
 use std::fs::File;
 use std::io;
@@ -18,48 +17,48 @@ use crate::raft::EntryId;
 /// Bytes of a segment read at a time.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// What is to be thought of a piece of a segment.
+/// The integrity of a piece of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// As it was written.
+    /// Intact.
     Good,
-    /// Of a write that never ended, or behind such a piece: a start cuts it off.
+    /// Part of an incomplete write, or located after one. Startup truncates it.
     Torn(Flaw),
-    /// It was synced and is not there any more: a start is refused.
+    /// Corrupted after it was synced. The node refuses to start.
     Damaged(Flaw),
 }
 
-/// A record, or a piece of a segment that is none.
+/// A record, or a range of a segment that does not parse as one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// The segment.
     pub path: PathBuf,
-    /// Where in it the piece begins.
+    /// The offset in the segment.
     pub offset: u64,
-    /// Its length there, to the next piece.
+    /// The length, up to the next piece.
     pub bytes: u64,
-    /// What it is worth.
+    /// Whether the piece is intact.
     pub condition: Condition,
-    /// What it says, if so much could be read.
+    /// The record, if its header is valid.
     pub record: Option<Record>,
 }
 
-/// What a record says.
+/// The contents of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// What kind of thing.
+    /// The record's type.
     pub kind: Kind,
     /// The term and index in its header.
     pub id: EntryId,
-    /// All of this segment before this offset was synced when it was written.
+    /// The segment was synced up to this offset when the record was written.
     pub synced: u64,
     /// Length of the body.
     pub body_bytes: usize,
-    /// The body; `None` if it is not whole.
+    /// The body; `None` if it is incomplete or corrupt.
     pub body: Option<Arc<[u8]>>,
 }
 
-/// All pieces of all segments, in order. An error ends the segment it is about.
+/// Iterates over the pieces of all segments. After an error it skips to the next segment.
 pub struct Pieces {
     segments: IntoIter<(u64, PathBuf)>,
     open: Option<Open>,
@@ -67,16 +66,13 @@ pub struct Pieces {
     chain: Option<u32>,
 }
 
-/// Begins to look at the log in `folder`.
-///
-/// # Errors
-/// The system's, with the path in it.
+/// Returns an iterator over the log in `folder`.
 pub fn inspect(folder: &Path) -> io::Result<Pieces> {
     let segments = segment::list(folder)?.into_iter();
     Ok(Pieces { segments, open: None, chain: None })
 }
 
-/// The segment that is being looked at.
+/// The segment being inspected.
 struct Open {
     path: PathBuf,
     window: Window<File>,
@@ -84,7 +80,7 @@ struct Open {
     salt: u32,
     offset: u64,
     is_last: bool,
-    /// Set behind a torn piece.
+    /// Set once a torn piece has been found.
     torn: Option<Flaw>,
 }
 
@@ -121,7 +117,7 @@ impl Open {
         let file = File::open(&path)?;
         let length = file.metadata()?.len();
         let mut window = Window::new(file, length, WINDOW_BYTES);
-        // A head that is damaged shows as the first piece; no salt fits what follows then.
+        // A damaged head becomes the first piece. Without its salt, no later header is valid.
         let salt = window.head()?.map_or(0, |head| head.salt);
         Ok(Self { path, window, length, salt, offset: 0, is_last, torn: None })
     }
@@ -148,14 +144,14 @@ impl Open {
         Ok(Some(self.piece(offset, condition, record)))
     }
 
-    /// Where the piece at `offset` ends: without a header, at the next one that is sound.
+    /// The end of the current piece. A piece without a header ends at the next valid header.
     fn end_of(&mut self, header: Option<&Header>) -> io::Result<u64> {
         if let Some(header) = header {
             return Ok(self.offset + header.record_bytes());
         }
         let from = self.offset + record::ALIGNMENT as u64;
         let found = self.window.find_header(from, self.salt)?;
-        // An empty file is a piece too, once.
+        // An empty file yields exactly one piece.
         Ok(found.map_or(self.length.max(1), |(at, _)| at))
     }
 
@@ -164,7 +160,7 @@ impl Open {
         Piece { path: self.path.clone(), offset, bytes, condition, record }
     }
 
-    /// What is wrong with the record at `offset`, whose header is sound.
+    /// Checks the chain and the body of the current record, whose header is valid.
     fn flaw_of(&mut self, header: &Header, chain: Option<u32>) -> io::Result<Option<Flaw>> {
         if chain.is_some_and(|chain| chain != header.chain) {
             return Ok(Some(Flaw::Chain));

@@ -1,8 +1,7 @@
-//! One process for each data directory.
+//! Locks a data directory, because two processes appending to one log would corrupt it.
 //!
-//! Two processes that append to one log would each be right about a file of their own. The lock
-//! is the kernel's and ends with the process, however it ends; the file stays, and says who held
-//! it last. It does not guard against another machine on a network file system.
+//! The kernel releases the lock when the process ends. The file remains and holds the last owner's
+//! process ID. The lock does not guard against another machine on a network file system.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -17,23 +16,23 @@ use super::durable;
 /// Name of the file that is locked.
 const FILE_NAME: &str = "lock";
 
-/// The right to use a data directory, until dropped.
+/// A lock on a data directory, released on drop.
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
 }
 
-/// Why the directory may not be used.
+/// Why the directory could not be locked.
 #[derive(Debug)]
 pub enum LockError {
-    /// Another process uses it: stop that one, or take another directory.
+    /// Another process holds the lock.
     Held {
         /// The directory.
         folder: PathBuf,
-        /// That process, if it had already said its id.
+        /// The holder's process ID, if it has been written yet.
         process: Option<u32>,
     },
-    /// The lock's file could not be made or locked; the error names it.
+    /// The lock file could not be created or locked. The error includes its path.
     Io(io::Error),
 }
 
@@ -54,10 +53,8 @@ impl fmt::Display for LockError {
 impl std::error::Error for LockError {}
 
 impl DirectoryLock {
-    /// Locks `folder`, making it if it is not there, and writes this process's id into the lock.
-    ///
-    /// # Errors
-    /// `Held` at once when another process has it: there is no waiting.
+    /// Locks `folder` exclusively, creating it if needed, and records this process's ID. Fails at
+    /// once with `Held` if another process has the lock.
     pub fn take(folder: &Path) -> Result<Self, LockError> {
         durable::create_folder(folder).map_err(LockError::Io)?;
         let path = folder.join(FILE_NAME);
@@ -81,16 +78,13 @@ impl DirectoryLock {
         Ok(Self { _file: file })
     }
 
-    /// Keeps `folder` from being used, and changes nothing in it. Others may read it too.
-    ///
-    /// # Errors
-    /// `Held` at once when another process uses it.
+    /// Takes a shared lock and changes no file. Fails at once with `Held` if a writer has the lock.
     pub fn take_to_read(folder: &Path) -> Result<Self, LockError> {
         let path = folder.join(FILE_NAME);
         let at = |error: io::Error| LockError::Io(durable::at(&path, &error));
         let mut file = match File::open(&path) {
             Ok(file) => file,
-            // No process has ever used it, or it is a copy: its own lock will do.
+            // An unused or copied directory may have no lock file. Lock the directory itself.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 File::open(folder).map_err(at)?
             }

@@ -1,11 +1,10 @@
-//! The log's one owner: buffers records, writes and syncs them in one go, drops what is not needed.
+//! The log's writer: buffers records, syncs them in batches and removes obsolete segments.
 //!
-//! Everything between two calls of `sync` is one batch: one write, one sync, and on a power cut
-//! as a whole or in part gone, since none of it was promised. Nothing here waits for anything
-//! but the disk, and nothing here decides what an entry means.
+//! The records between two calls of `sync` form a batch, with one write and one sync. A power cut
+//! may lose any part of an unsynced batch, which is safe because none of it was acknowledged.
 //!
-//! Invariants: `end` is synced, and is where the next batch goes; bytes from there to
-//! `blank_end`, the file's length, are zeros but while a batch is being written.
+//! Invariants: the file is synced up to `end`, where the next batch goes. From there to
+//! `blank_end`, the file's length, it holds zeros except while a batch is being written.
 
 use std::fmt;
 use std::io;
@@ -24,23 +23,23 @@ use crate::os;
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
 
-/// Zeros pay only if this many batches fit into them: every byte is written twice for it.
+/// Zero-filling writes every byte twice, so it pays off only if this many batches fit.
 const SMALL_BATCHES: u64 = 8;
 
-/// A segment shorter than this is not worth another one.
+/// `give_back` does not replace a segment smaller than this.
 const WORTH_BYTES: u64 = 1 << 20;
 
 /// How the log uses disk and memory. The default is right for all but tests.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// A segment that has reached this length is followed by a new one. The log shrinks by
-    /// whole segments, so twice this is what a log takes that is cut often.
+    /// A new segment starts when the current one reaches this size. The log shrinks by whole
+    /// segments, so a frequently compacted log takes twice this space.
     pub segment_bytes: u64,
-    /// Zeros are written this far ahead of the records, so that a sync need not record a new
-    /// file length: small batches then take two thirds of the time. With four times this the
-    /// unlucky batch waits twice as long and nothing is gained. 0 means none.
+    /// How far to zero-fill ahead of the records; 0 disables it. A sync then need not update the
+    /// file length, which cuts the time of small batches by a third. Four times the default gains
+    /// nothing and doubles the latency of the batch that writes the zeros.
     pub ahead_bytes: u64,
-    /// Newest entries kept in memory for those who send them on.
+    /// The size of the cache of recent entries, which replication reads from.
     pub recent_bytes_max: usize,
 }
 
@@ -50,23 +49,23 @@ impl Default for Options {
     }
 }
 
-/// Why a batch is not on disk.
+/// Why a batch could not be saved.
 #[derive(Debug)]
 pub enum LogError {
-    /// There is no room. The batch is dropped, as if it had never been appended; the log is as
-    /// it was after the last sync. May be tried again when there is room.
+    /// The disk is full. The batch is dropped, and the log is as it was after the last sync. The
+    /// caller may retry when there is space.
     Full {
         /// The segment.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// What is on disk is not known any more. The process must end; only a new start, which
-    /// reads everything again, can tell. Every later call fails alike.
+    /// The state on disk is unknown, and every later write fails too. The process must exit, so
+    /// that a restart rereads the log.
     SyncFailed {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -98,25 +97,22 @@ pub struct Log {
     /// Checksum of the last record that is synced.
     chain: u32,
     batch: Batch,
-    /// The last one buffered.
+    /// The latest hard state, buffered or synced.
     hard_state: HardState,
     /// Set by the first failure that leaves the disk's contents unknown.
     has_failed: bool,
 }
 
 impl Log {
-    /// Whether there is a log in `folder`, of whatever kind.
-    ///
-    /// # Errors
-    /// The system's, with the folder in it.
+    /// Whether `folder` contains any segment, valid or not.
     pub fn is_in(folder: &Path) -> io::Result<bool> {
         Ok(folder.is_dir() && !segment::list(folder)?.is_empty())
     }
 
-    /// Opens the log in `folder`, making it if it is not there, and reads all of it.
+    /// Opens and reads the whole log in `folder`, creating it if needed.
     ///
     /// # Errors
-    /// `Damaged` and `Version` need a person; `Io` may pass.
+    /// `Damaged` and `Version` need an operator. `Io` may be temporary.
     pub fn open(folder: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
         let restored = recovery::restore(folder)?;
         let recovered = Recovered {
@@ -162,10 +158,10 @@ impl Log {
         self.hard_state.clone_from(hard_state);
     }
 
-    /// Buffers that the entries from `from` on are dropped, since they conflict with a leader's.
+    /// Buffers a truncation that drops entry `from` and all later ones.
     ///
     /// # Panics
-    /// When it reaches back behind the start: what is compacted was committed.
+    /// If `from` is already compacted. Compacted entries are committed.
     pub fn truncate_from(&mut self, from: Index) {
         if from > self.last().index {
             return;
@@ -177,18 +173,12 @@ impl Log {
         self.reader.lock().truncate(last);
     }
 
-    /// Writes and syncs all that was buffered: one write, one sync.
-    ///
-    /// # Errors
-    /// `Full` drops the batch and the log is usable; `SyncFailed` is final.
+    /// Writes and syncs the batch. The log stays usable after `Full`; `SyncFailed` is fatal.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.sync_by_steps(&mut || ())
     }
 
-    /// The same; `on_step` hears of each part of a long batch that has come to the disk.
-    ///
-    /// # Errors
-    /// As for [`Self::sync`].
+    /// Like [`Self::sync`], but calls `on_step` after each synced part of a large batch.
     pub fn sync_by_steps(&mut self, on_step: &mut dyn FnMut()) -> Result<(), LogError> {
         self.check()?;
         if self.batch.is_empty() {
@@ -216,16 +206,13 @@ impl Log {
         Ok(())
     }
 
-    /// Drops the entries up to `start`, and the segments that are not needed any more.
+    /// Drops the entries up to `start` and removes obsolete segments. Any error is fatal.
     ///
-    /// What they did must be durable elsewhere. The new start is remembered from the next sync
-    /// on; a crash before it brings some of the entries back, which harms nobody.
-    ///
-    /// # Errors
-    /// `SyncFailed`, and it is final.
+    /// The entries' effects must be durable elsewhere. The next sync saves the new start. A crash
+    /// before then brings some entries back, which is harmless.
     ///
     /// # Panics
-    /// When the log does not hold that very entry.
+    /// If the log does not hold `start`.
     pub fn compact(&mut self, start: EntryId) -> Result<(), LogError> {
         if start.index <= self.start().index {
             return Ok(());
@@ -237,10 +224,10 @@ impl Log {
         self.remove_dead_segments()
     }
 
-    /// Drops everything and goes on after `start`, which stands for a snapshot; synced at once.
+    /// Drops all entries, continues after the snapshot that ends at `start`, and syncs.
     ///
     /// # Errors
-    /// `Full` leaves the log as it was after the last sync; `SyncFailed` is final.
+    /// `Full` leaves the log as it was after the last sync. `SyncFailed` is fatal.
     pub fn reset(&mut self, start: EntryId) -> Result<(), LogError> {
         self.buffer(Kind::Reset, start, &[]);
         self.reader.lock().reset(start);
@@ -249,11 +236,8 @@ impl Log {
         self.remove_dead_segments()
     }
 
-    /// Gives back the room of entries that were dropped from the beginning, though new ones go
-    /// behind them: with a segment of its own for what comes next.
-    ///
-    /// # Errors
-    /// As for [`Self::sync`].
+    /// Syncs and frees the disk space of compacted entries. If all entries are compacted, it starts
+    /// a new segment so that the current one can be removed too.
     pub fn give_back(&mut self) -> Result<(), LogError> {
         self.sync()?;
         if self.start() == self.last() && self.end >= WORTH_BYTES {
@@ -268,22 +252,16 @@ impl Log {
     }
 
     /// The entry at `index`; see [`Reader::read`].
-    ///
-    /// # Errors
-    /// As there.
     pub fn read(&self, index: Index) -> Result<Entry, ReadError> {
         self.reader.read(index)
     }
 
-    /// The entries from `from` on; see [`Reader::entries`].
-    ///
-    /// # Errors
-    /// As there.
+    /// The entries starting at `from`; see [`Reader::entries`].
     pub fn entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, ReadError> {
         self.reader.entries(from, bytes_max)
     }
 
-    /// The last entry that was dropped from the beginning.
+    /// The last compacted entry.
     pub fn start(&self) -> EntryId {
         self.reader.start()
     }
@@ -293,7 +271,7 @@ impl Log {
         self.reader.last()
     }
 
-    /// The term of an entry that is held, or of the last one dropped from the beginning.
+    /// The term of an entry in the log, or of the last compacted entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.reader.term_at(index)
     }
@@ -332,9 +310,8 @@ impl Log {
         Place { salt: self.segment.salt, synced: self.end, chain: self.batch.chain(self.chain) }
     }
 
-    /// Writes zeros behind the records, unless batches are so large that it would not pay.
-    ///
-    /// There being no room for them is no failure: the records have theirs.
+    /// Zero-fills after the records, unless the batch is too large for that to pay off. Errors are
+    /// ignored because the records are already written.
     fn write_ahead(&mut self) {
         if self.batch.bytes() > self.options.ahead_bytes / SMALL_BATCHES {
             return;
@@ -353,10 +330,10 @@ impl Log {
         }
     }
 
-    /// Takes a batch back that could not be written.
+    /// Rolls back a batch that did not fit on the disk. Any other error is fatal.
     ///
-    /// The file is cut to what was synced, and that is synced too, so that the batch cannot
-    /// come back later. Then the shape is read anew, as at start: rare enough to be slow.
+    /// It truncates and syncs the file, so that the batch cannot reappear. It then rereads the log
+    /// as at startup, which is slow but rare.
     fn abandon(&mut self, error: io::Error) -> LogError {
         if !os::is_no_room(&error) {
             return self.failure(error);
@@ -383,7 +360,7 @@ impl Log {
         *self.reader.lock() = restored.view;
     }
 
-    /// Begins a new segment; when there is no room for one, the old one is long enough.
+    /// Starts a new segment. Keeps using the current one if the disk is full.
     fn roll(&mut self) -> Result<(), LogError> {
         let opening = Opening {
             sequence: self.segment.sequence + 1,
@@ -396,7 +373,7 @@ impl Log {
             Err(error) if os::is_no_room(&error) => return Ok(()),
             Err(error) => return Err(self.failure(error)),
         };
-        // Gives the zeros back. If a crash undoes it, they are only zeros.
+        // Free the zero-filled tail. It is harmless if a crash undoes this.
         self.segment.file.set_len(self.end).ok();
         self.segment = Arc::new(segment);
         self.end = length;
@@ -441,7 +418,7 @@ mod tests {
 
     #[test]
     fn a_failed_sync_is_final() {
-        // A device that takes every write and cannot be synced.
+        // `/dev/null` accepts every write and cannot be synced.
         let (folder, mut log) = log_on("/dev/null");
         assert!(matches!(log.sync(), Err(LogError::SyncFailed { .. })));
         log.segment = {

@@ -1,99 +1,91 @@
-//! The hand-written Raft log and the other files that must survive a crash.
+//! The Raft log and the other files that must survive a crash.
 //!
-//! This folder is the only place that syncs. Everything a node promises rests on what is
-//! written here having reached the disk before the promise left the node, and on being able to
-//! tell afterwards whether it is still there.
+//! Only this module syncs. It makes data durable before the node acknowledges it, and detects later
+//! loss or corruption.
 //!
 //! ```text
-//! data directory
+//! data directory                                                          module
 //!   lock                     one process at a time                        lock
 //!   raft/                    the log                                      log
 //!     0000000007-00000000000000031250.log    sealed: full, synced, read only
-//!     0000000008-00000000000000062500.log    the one that is written to
+//!     0000000008-00000000000000062500.log    the active segment
 //!   bodies/                  detached bodies, named by their SHA-256      bodies
-//!   reserve                  room for when there is none                  reserve
+//!   reserve                  space to free when the disk is full          reserve
 //! ```
 //!
-//! # The format
+//! # Format
 //!
-//! The log is one stream of records, cut into segments. `record` has the table of a record,
-//! `segment` that of a segment's head. What the records say, in order, is the log:
+//! The log is one stream of records, split into segments. `record` documents the layout of a
+//! record, and `segment` that of a segment's head. Replaying the records in order rebuilds the log:
 //!
-//! | record | says |
-//! |--------|------|
-//! | head | a segment begins, after the entry of this id; version and salt |
-//! | hard state | term and vote from here on; repeated behind each head |
-//! | entry | the next entry |
-//! | truncate | the end is dropped: the entry of this id is the last one |
-//! | compact | the beginning is dropped, up to the entry of this id |
-//! | reset | everything is dropped, and the log goes on after this id |
+//! | record | meaning |
+//! |--------|---------|
+//! | head | starts a segment after the entry with this ID; holds version and salt |
+//! | hard state | sets term and vote; repeated after each head |
+//! | entry | appends the next entry |
+//! | truncate | drops the entries after this ID |
+//! | compact | drops the entries up to this ID |
+//! | reset | drops all entries; the log continues after this ID |
 //!
-//! Nothing in a segment is ever changed, not even to drop an end that conflicts: cutting the
-//! file could lose a vote that was written behind it. So there is one order of events, and a
-//! batch of any mixture takes effect as one.
+//! Segments are append-only. Truncating the file to drop conflicting entries could lose a vote
+//! written after them. So all changes have one order, and a batch can mix any kinds of record.
 //!
-//! Every record repeats the checksum of the one before it, also across segments. That finds
-//! what a checksum alone does not: a record that was lost, doubled, or written elsewhere.
+//! Every record repeats the previous record's checksum, also across segments. This chain detects
+//! lost, duplicated and misplaced records.
 //!
-//! # A batch
+//! # Batches
 //!
 //! ```text
-//! append, set_hard_state, truncate_from, compact      buffered; readers see it at once
-//! sync                                                one write, one fdatasync
-//!                                                     and now it may be promised
+//! append, set_hard_state, truncate_from, compact    buffered; visible to readers at once
+//! sync                                              one write, one fdatasync; now durable
 //! ```
 //!
-//! A batch goes where the last one ended, which is behind everything that is synced. Ahead of it
-//! the file holds zeros, so that most syncs change no file length. A segment that has grown past
-//! its limit is sealed after a batch, never within one.
+//! A batch starts where the synced data ends. The file is zero-filled ahead, so most syncs do not
+//! change its length. A segment over its size limit is sealed after a batch, never within one.
 //!
 //! # Torn or damaged
 //!
-//! A disk that loses power in a sync has written any of the batch's sectors, in any order. So
-//! in the last batch a bad record may stand before good ones, and that is no damage: nothing in
-//! it was promised. A bad record before it is damage: it was synced, and perhaps promised.
+//! A power cut during a sync may leave any subset of the batch's sectors written. A bad record in
+//! the last batch is therefore only *torn*, even if good ones follow: the batch was never
+//! acknowledged. An earlier bad record is *damaged*: it was synced and may have been acknowledged.
 //!
-//! To tell them apart, each record says up to which offset its segment was synced when it was
-//! written. A record at `X` does not check out:
+//! Each record stores how far its segment was synced when it was written. Recovery classifies a bad
+//! record at offset `X` like this:
 //!
-//! | found | then |
-//! |-------|------|
-//! | a later segment | damaged: a segment is sealed synced |
-//! | behind `X` a sound header with `synced > X` | damaged |
-//! | it is the head or the hard state behind it | damaged: a segment is named synced |
-//! | it checks out, but says what cannot be | damaged |
-//! | none of these | torn: the segment is cut at `X` |
+//! | condition | result |
+//! |-----------|--------|
+//! | a later segment exists | damaged: a segment is synced before it is sealed |
+//! | a valid header after `X` has `synced > X` | damaged |
+//! | it is the head or the first hard state | damaged: both are synced before the file is named |
+//! | its checksums are valid but its contents are impossible | damaged |
+//! | otherwise | torn: the segment is truncated at `X` |
 //!
-//! A damaged log is refused, with the file, the offset and the ways to go on; nothing is changed.
-//! A torn one is cut and synced before anything is written behind the cut, so that no old byte
-//! can come back behind new ones. What was read is synced too: a killed process may have left
-//! it in the page cache only.
+//! A damaged log is left unchanged, and the error gives the file, the offset and the ways to
+//! recover. A torn log is truncated and synced before any new write, so that old bytes cannot
+//! reappear. An intact log is synced too: a killed process may have left it only in the page cache.
 //!
-//! Headers are checked with a salt that only this node knows, so bytes sent by a client can
-//! never pass for a record in this search.
+//! Header checksums use a salt that only this node knows, so client data cannot pass for a record.
 //!
-//! What it cannot see: damage to the very last batch, with nothing behind it, looks torn. The
-//! one who opens the log must compare its end with what else is known to have been synced.
+//! Damage to the very last batch looks like a torn write. The caller must compare the log's end
+//! with other state that is known to be synced.
 //!
 //! # Failures
 //!
-//! * No room: the batch is dropped as if it had never been buffered, the file is cut back and
-//!   synced, and the log can be used on. The zeros ahead are a small reserve.
-//! * A sync that fails, or any other failed write, is final: the kernel may have dropped the
-//!   pages and call the next sync a success. Every call fails from then on; the process ends.
-//! * A crash while a segment is made leaves a file under a temporary name, which is removed. A
-//!   crash while segments are dropped leaves some of the oldest: they go one by one, each synced.
+//! * Disk full: the batch is dropped, the file is truncated and synced, and the log stays usable.
+//!   The zero-filled space is a small reserve.
+//! * A failed sync or any other failed write is fatal, because the kernel may drop the pages and
+//!   report success for the next sync. All later writes fail, and the process exits.
+//! * A crash while creating a segment leaves a temporary file, which startup removes. A crash while
+//!   removing segments leaves no gap, because they are removed oldest first with a sync each.
 //!
-//! # What is promised
+//! # Invariants
 //!
-//! * **Invariant:** what `sync` returned `Ok` for is there after any crash, unchanged, or the
-//!   log does not open.
-//! * **Invariant:** an entry that is read is the entry that was appended, byte for byte. One
-//!   that cannot be read is an error, never "no such entry".
-//! * **Invariant:** the hard state is in every segment, so that compaction cannot lose it.
-//! * **Invariant:** no number in a file sizes memory before its checksum has been checked.
-//! * **Invariant:** a file under its own name (segment, body, whatever `durable` replaced) is
-//!   whole.
+//! * After `sync` returns `Ok`, the data survives any crash unchanged, or the log does not open.
+//! * A read returns exactly the bytes that were appended. An unreadable entry is an error, never
+//!   "no such entry".
+//! * Every segment holds the hard state, so compaction cannot lose it.
+//! * No length from a file sizes an allocation before its checksum is verified.
+//! * A file under its final name (a segment, a body, or a file from `durable`) is complete.
 
 pub mod bodies;
 pub mod copies;

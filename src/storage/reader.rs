@@ -1,11 +1,10 @@
-//! Reading entries back, from any thread, while the log's owner goes on writing.
+//! Reads entries from any thread while the log is being written.
 //!
-//! Recent entries come out of memory, older ones out of their segment's file. The lock is held
-//! to look up where something is, never while a file is read. A reader may see an entry that
-//! is not synced yet (that is how a leader sends while it syncs) and, on a node that follows,
-//! one that is replaced a moment later: who sends must check the term.
+//! Recent entries come from a cache, older ones from their segment. The lock is never held during
+//! file I/O. A reader may see an unsynced entry, which lets a leader send while it syncs. On a
+//! follower the entry may be replaced a moment later, so a sender must check its term.
 //!
-//! An entry that cannot be read is an error and never "no such entry".
+//! An unreadable entry is an error, never "no such entry".
 
 use std::io;
 use std::path::PathBuf;
@@ -17,7 +16,7 @@ use super::view::{Entry, Span, View, bytes_in_memory};
 use crate::os;
 use crate::raft::{EntryId, Index, Term};
 
-/// Bytes read from a file at a time: as much as lies between two anchors.
+/// The read buffer size, equal to the distance between two anchors.
 const WINDOW_BYTES: usize = 64 << 10;
 
 /// A cloneable view of the log for the threads that do not own it.
@@ -29,30 +28,30 @@ pub struct Reader {
 /// Why an entry could not be read.
 #[derive(Debug)]
 pub enum ReadError {
-    /// It was dropped from the beginning: the one who needs it needs a snapshot.
+    /// The entry is compacted. A peer that needs it must get a snapshot.
     Compacted {
-        /// The last entry that was dropped.
+        /// The last compacted entry.
         start: EntryId,
     },
-    /// It is behind the log's end: it was dropped there, or asked for too early.
+    /// The entry is past the log's end: it was truncated or is not appended yet.
     Absent {
-        /// The last entry there is.
+        /// The log's last entry.
         last: EntryId,
     },
-    /// The file no longer holds what was written to it: this node must stop.
+    /// The segment is corrupt. The node must stop.
     Damaged {
         /// The segment.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset of the damage.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         flaw: Flaw,
     },
     /// The file could not be read: this node must stop.
     Io {
         /// The segment.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -81,29 +80,23 @@ impl Reader {
         Self { view: Arc::new(Mutex::new(view)) }
     }
 
-    /// The entry at `index`.
-    ///
-    /// # Errors
-    /// `Compacted` and `Absent` are answers; the others end the process.
+    /// The entry at `index`. The caller must treat `Damaged` and `Io` as fatal.
     pub fn read(&self, index: Index) -> Result<Entry, ReadError> {
         let mut entries = self.entries(index, 0)?;
         entries.pop().ok_or_else(|| ReadError::Absent { last: self.last() })
     }
 
-    /// The entries from `from` on that take `bytes_max` of memory at most.
+    /// The entries starting at `from` that fit into `bytes_max` of memory.
     ///
-    /// There is at least one, however long, unless `from` is behind the log's end: then there
-    /// is none.
-    ///
-    /// # Errors
-    /// `Compacted` is an answer; `Damaged` and `Io` end the process.
+    /// Returns at least one entry, however large, unless `from` is past the log's end. The caller
+    /// must treat `Damaged` and `Io` as fatal.
     pub fn entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, ReadError> {
         let mut batch = Batch { entries: Vec::new(), next: from, bytes_left: bytes_max };
         while !batch.is_full() {
             let span = {
                 let view = self.lock();
                 if batch.next <= view.start().index {
-                    // The beginning may be dropped between two spans; what is read stays read.
+                    // The log may be compacted between two spans. Keep the entries read so far.
                     if batch.entries.is_empty() {
                         return Err(ReadError::Compacted { start: view.start() });
                     }
@@ -123,7 +116,7 @@ impl Reader {
         Ok(batch.entries)
     }
 
-    /// The last entry that was dropped from the beginning.
+    /// The last compacted entry.
     pub fn start(&self) -> EntryId {
         self.lock().start()
     }
@@ -133,7 +126,7 @@ impl Reader {
         self.lock().last()
     }
 
-    /// The term of an entry that is held, or of the last one dropped from the beginning.
+    /// The term of an entry in the log, or of the last compacted entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.lock().term_at(index)
     }
@@ -160,7 +153,7 @@ impl Batch {
         !self.entries.is_empty() && self.bytes_left == 0
     }
 
-    /// Adds an entry, unless it is too long for what is left and there is one already.
+    /// Adds an entry if it fits or is the first. Otherwise marks the batch as full.
     fn add(&mut self, entry: Entry) {
         let bytes = bytes_in_memory(entry.body.len());
         if bytes > self.bytes_left && !self.entries.is_empty() {
@@ -181,7 +174,7 @@ impl Batch {
         }
     }
 
-    /// Reads on in one segment, from an anchor at or before `next`.
+    /// Reads entries from one segment, scanning from an anchor at or before `next`.
     fn take_span(&mut self, span: &Span) -> Result<(), ReadError> {
         let segment = &span.anchor.segment;
         let io = |source| ReadError::Io { path: segment.path.clone(), source };

@@ -1,8 +1,6 @@
-//! The frame around everything in the log: how one record lies in a segment.
+//! Encodes and decodes log records.
 //!
-//! Bytes to header and back, and nothing else: no file is opened here, and nothing is decided
-//! about what a bad record means. All numbers are little-endian; a record starts at a multiple
-//! of 8 and is filled up with zeros to the next one.
+//! All numbers are little-endian. A record starts at a multiple of 8 and is padded with zeros.
 //!
 //! | offset | size | field |
 //! |-------:|-----:|-------|
@@ -11,15 +9,15 @@
 //! |  4 | 4 | body length, without the padding |
 //! |  8 | 8 | term |
 //! | 16 | 8 | index |
-//! | 24 | 8 | synced: all of this segment before this offset was synced before this record was written |
-//! | 32 | 4 | chain: the header checksum of the record before this one, across segments |
+//! | 24 | 8 | synced: the segment was synced up to this offset when the record was written |
+//! | 32 | 4 | chain: the header checksum of the previous record, across segments |
 //! | 36 | 4 | CRC32C of the body and its padding |
-//! | 40 | 4 | header checksum: CRC32C of bytes 0 to 40, started from the segment's salt |
+//! | 40 | 4 | header checksum: CRC32C of the first 40 bytes, seeded with the segment's salt |
 //! | 44 |   | body, padding |
 //!
-//! The header has a checksum of its own so that its length can be believed before the body is
-//! read. The salt is a random number that never leaves the node: without it a client could send
-//! a body that holds a record, which a search for records behind a torn one would believe.
+//! The header has its own checksum, so the length can be trusted before the body is read. The salt
+//! is random and never leaves the node. Without it, a client could embed a fake record in a body,
+//! and recovery would accept it when scanning past a torn record.
 
 use std::fmt;
 
@@ -28,28 +26,28 @@ use crate::raft::{EntryId, EntryKind};
 /// Bytes of a record before its body.
 pub(super) const HEADER_BYTES: usize = 44;
 
-/// The longest body: SQLite's own limit of a value or a statement fits, and an entry this long
-/// already takes seconds to write. A header that claims more is not believed.
+/// The maximum body size. It fits SQLite's largest value or statement, and such an entry already
+/// takes seconds to write. A header with a larger length is invalid.
 pub const BODY_BYTES_MAX: usize = 1 << 30;
 
 /// Records start at multiples of this, so that a search need not try every byte.
 pub(super) const ALIGNMENT: usize = 8;
 
-/// What every record begins with.
+/// The first bytes of every record.
 pub(super) const MAGIC: [u8; 3] = *b"QLR";
 
-/// What a record says; the term and index in its header belong to it.
+/// The type of a record. It determines the meaning of the ID (term and index) in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A segment begins. The id is that of the entry before its first one.
+    /// Starts a segment. The ID is that of the entry before the segment's first.
     Head,
-    /// The hard state from here on; the term is its term, the body names the vote, if any.
+    /// Sets the hard state. The header holds the term, and the body holds the vote, if any.
     HardState,
-    /// The log's end is dropped: the entry of this id is the last one.
+    /// Drops the entries after this ID.
     Truncate,
-    /// The log's beginning is dropped: it starts after the entry of this id.
+    /// Drops the entries up to and including this ID.
     Compact,
-    /// Everything is dropped: the log goes on after the entry of this id, which it does not hold.
+    /// Drops all entries. The log continues after this ID.
     Reset,
     /// An entry.
     Entry(EntryKind),
@@ -67,7 +65,7 @@ impl Kind {
         Self::Entry(EntryKind::Membership),
     ];
 
-    /// The byte that stands for it on disk.
+    /// The kind's byte on disk.
     pub const fn code(self) -> u8 {
         match self {
             Self::Head => 1,
@@ -86,10 +84,10 @@ impl Kind {
     }
 }
 
-/// Why the bytes at some place are not a record that belongs there.
+/// Why the bytes at an offset are not a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// Nothing was ever written here: zeros, or the end of the file.
+    /// There are only zeros, or the file ends here.
     Blank,
     /// The file ends inside the record.
     Short,
@@ -97,9 +95,9 @@ pub enum Flaw {
     Header,
     /// The body's checksum is wrong.
     Body,
-    /// It does not follow the record before it.
+    /// The record does not chain to the previous one.
     Chain,
-    /// It is whole, but says what cannot be said there.
+    /// The checksums are valid, but the contents are impossible at this position.
     Order,
     /// The segment before this one is missing.
     Gap,
@@ -113,7 +111,7 @@ impl fmt::Display for Flaw {
             Self::Header => "a record's header is broken",
             Self::Body => "a record's body is broken",
             Self::Chain => "a record does not follow the one before it",
-            Self::Order => "a record stands where it cannot",
+            Self::Order => "a record is out of order or invalid",
             Self::Gap => "the file before it is missing",
         })
     }
@@ -134,10 +132,10 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Makes the header of a record whose body is `body`.
+    /// Builds the header for `body`.
     ///
     /// # Panics
-    /// When the body is longer than `BODY_BYTES_MAX`, which callers refuse long before.
+    /// If the body exceeds `BODY_BYTES_MAX`. Callers reject such bodies much earlier.
     pub(super) fn new(kind: Kind, id: EntryId, body: &[u8], place: Place) -> Self {
         assert!(body.len() <= BODY_BYTES_MAX, "a body of {} bytes is too long", body.len());
         let body_checksum = body_checksum(body);
@@ -170,7 +168,7 @@ impl Header {
         bytes
     }
 
-    /// Reads a header whose checksum agrees; `None` for anything else.
+    /// Parses a header. Returns `None` if its checksum or a field is invalid.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES], salt: u32) -> Option<Self> {
         let checksum = u32_at(bytes, 40);
         if bytes[..3] != MAGIC
@@ -199,7 +197,7 @@ impl Header {
     }
 }
 
-/// Where a record is written, as far as its header must know.
+/// The header inputs that depend on the record's position in the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) salt: u32,
@@ -207,12 +205,12 @@ pub(super) struct Place {
     pub(super) chain: u32,
 }
 
-/// Zero bytes behind a body of this length.
+/// The number of padding bytes after a body of this length.
 pub(super) const fn padding(body_bytes: usize) -> usize {
     (ALIGNMENT - (HEADER_BYTES + body_bytes) % ALIGNMENT) % ALIGNMENT
 }
 
-/// The checksum of a body and of the zeros behind it.
+/// The checksum of a body and its padding.
 pub(super) fn body_checksum(body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(body), &[0; ALIGNMENT][..padding(body.len())])
 }

@@ -1,9 +1,8 @@
-//! From the files to the log's shape, at start: what counts, what is cut off, what is refused.
+//! Rebuilds the log's in-memory state from its files at startup.
 //!
-//! All segments are read once, front to back, every checksum and every link of the chain. This
-//! is the one place that decides between a torn tail, which a power cut explains, and damage,
-//! which it does not; it never decides by guessing. It changes nothing but the end of the last
-//! segment, and files under a temporary name.
+//! Recovery reads all segments in order and verifies every checksum and the chain. It truncates a
+//! torn tail, which a power cut explains, and refuses any other damage. It changes only the end of
+//! the last segment and removes temporary files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -19,12 +18,12 @@ use crate::raft::{EntryId, EntryKind, HardState, Index};
 /// Bytes of a segment read at a time.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// What was found at start.
+/// The state recovered at startup.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The last one that was synced.
+    /// The last synced hard state.
     pub hard_state: HardState,
-    /// The last entry that was dropped from the beginning.
+    /// The last compacted entry.
     pub start: EntryId,
     /// The last entry; `start` when there is none.
     pub last: EntryId,
@@ -32,8 +31,7 @@ pub struct Recovered {
     pub terms: Vec<EntryId>,
     /// The entries of kind `Membership`, in order.
     pub memberships: Vec<Entry>,
-    /// The rest of a write that was under way when the power went, if there was one. Nothing
-    /// in it was ever promised; it is gone.
+    /// The torn write that was truncated, if any. It had never been acknowledged.
     pub cut: Option<Cut>,
 }
 
@@ -42,31 +40,31 @@ pub struct Recovered {
 pub struct Cut {
     /// The segment.
     pub path: PathBuf,
-    /// Where it ends now.
+    /// The segment's new length.
     pub offset: u64,
 }
 
 /// Why the log cannot be opened.
 #[derive(Debug)]
 pub enum OpenError {
-    /// What was synced is not there any more. The node may have promised what it no longer
-    /// knows, so it must not start from this log: it joins again empty, or is restored.
+    /// Synced data is lost or corrupt. The node may have acknowledged it, so it must not start from
+    /// this log. It must rejoin empty or be restored from a backup.
     Damaged {
         /// The segment.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset of the damage.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         flaw: Flaw,
     },
-    /// A newer program wrote it: that one must be used.
+    /// A newer release wrote the log and is needed to read it.
     Version {
         /// The segment.
         path: PathBuf,
-        /// Its format.
+        /// The format version found.
         version: u32,
     },
-    /// A file could not be read, made or synced; the error names it. May be tried again.
+    /// A file could not be read, created or synced. The error names it. A retry may succeed.
     Io(io::Error),
 }
 
@@ -75,15 +73,15 @@ impl std::fmt::Display for OpenError {
         match self {
             Self::Damaged { path, offset, flaw } => write!(
                 f,
-                "{} is damaged at byte {offset}: {flaw}, though it was whole and synced once; \
-                 the node cannot start, since it may have promised what it no longer knows: \
-                 set its data aside by quorlited forget and the data directory, then join the \
-                 cluster again by -join, or, if it was alone, restore a backup",
+                "{} is damaged at byte {offset}: {flaw}, in data that had been synced; \
+                 the node cannot start, because it may have lost acknowledged writes or votes: \
+                 run quorlited forget on the data directory to set its data aside, then join the \
+                 cluster again with -join or, if it was the only node, restore a backup",
                 path.display()
             ),
             Self::Version { path, version } => write!(
                 f,
-                "{} has format {version}, and this program knows up to {VERSION}: \
+                "{} has format {version}, but this program supports formats up to {VERSION}: \
                  start the newer program that wrote it",
                 path.display()
             ),
@@ -100,26 +98,26 @@ impl From<io::Error> for OpenError {
     }
 }
 
-/// The log as the files have it, and where its next record goes.
+/// The recovered log and its write position.
 #[derive(Debug, Default)]
 pub(super) struct Restored {
     pub(super) view: View,
     pub(super) hard_state: HardState,
     pub(super) memberships: Vec<Entry>,
     pub(super) cut: Option<Cut>,
-    /// Where the last segment's records end; all before is synced.
+    /// The end of the last segment's records, all of which are synced.
     pub(super) end: u64,
-    /// Where its file ends; zeros up to there.
+    /// The last segment's file length. It holds zeros from `end` to here.
     pub(super) blank_end: u64,
     /// Checksum of the last record.
     pub(super) chain: u32,
 }
 
-/// Reads the folder, making the first segment if there is none.
+/// Reads all segments, or creates the first one if there is none.
 pub(super) fn restore(folder: &Path) -> Result<Restored, OpenError> {
     durable::create_folder(folder)?;
     remove_temporaries(folder)?;
-    // A crash may have come between a renaming and the sync that makes it last.
+    // A crash may have happened between a rename and its directory sync.
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
     let mut restored = Restored::default();
@@ -151,7 +149,7 @@ fn remove_temporaries(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Where a segment stands: only the last one can have a torn tail.
+/// A segment's position in the log. Only the last one can have a torn tail.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     Sealed,
@@ -203,7 +201,7 @@ impl Restored {
         let mut window = Window::new(&segment.file, length, WINDOW_BYTES);
         let flaw = self.walk(&mut window, head.salt).map_err(at)?;
         let is_blank = flaw == Flaw::Blank && window.is_blank(self.end).map_err(at)?;
-        // The hard state behind the head was synced before the file got its name.
+        // The first hard state cannot be torn: it was synced before the file got its name.
         let is_damaged = match position {
             _ if self.end == head.header.record_bytes() => true,
             Position::Sealed => !is_blank,
@@ -221,10 +219,10 @@ impl Restored {
         Ok(())
     }
 
-    /// Makes the last segment's end certain: what is kept is on disk, what is cut off is not.
+    /// Truncates a torn tail and syncs the last segment.
     ///
-    /// What a killed process wrote may be in the page cache only; the next record will say that
-    /// all before it is synced. Cut bytes must not be found again behind new ones.
+    /// A killed process may have left data only in the page cache, and the next record will claim
+    /// that it is synced. The sync also keeps truncated bytes from reappearing after new ones.
     fn settle(&mut self, segment: &Segment, length: u64, is_blank: bool) -> io::Result<()> {
         self.blank_end = length;
         if !is_blank {
@@ -235,7 +233,7 @@ impl Restored {
         segment.file.sync_all()
     }
 
-    /// Takes in records until there is a flaw, which is at `self.end` then.
+    /// Replays records up to the first flaw, and leaves `self.end` at its offset.
     fn walk(&mut self, window: &mut Window<&File>, salt: u32) -> io::Result<Flaw> {
         loop {
             let header = match window.header(self.end, salt)? {
@@ -251,7 +249,7 @@ impl Restored {
         }
     }
 
-    /// Takes in the record at `self.end`, if its body is whole and it makes sense here.
+    /// Replays the record at `self.end` if it is intact and valid at this position.
     fn take(
         &mut self,
         window: &mut Window<&File>,

@@ -1,9 +1,8 @@
-//! The reserve: a file that only takes up room, to be given up when the disk is full.
+//! The reserve: a file that occupies disk space and is deleted when the disk is full.
 //!
-//! A checkpoint makes room by writing first: pages into the main file, a mark, a new segment of
-//! the log. On a disk without a free byte none of that works, so some of it is kept back from the
-//! beginning. Its content means nothing, and a crash may leave it in any state; when there is room
-//! is for the node to know.
+//! A checkpoint must write before it can free space: database pages, a checkpoint mark and a new
+//! log segment. The reserve provides that space. Its contents do not matter, and a crash may leave
+//! it in any state. The node decides when to create and release it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -19,10 +18,10 @@ use crate::stats::{self, Stat};
 /// The file's name in the data directory.
 const NAME: &str = "reserve";
 
-/// Bytes written at a time where room cannot be had without writing.
+/// The write size on file systems without `fallocate`.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What a block in `stat` stands for (stat(2)).
+/// The unit of `st_blocks` (stat(2)).
 const BLOCK_BYTES: u64 = 512;
 
 /// The reserve of one data directory.
@@ -34,11 +33,8 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    /// Looks what there is of a reserve of this many bytes; 0 means none. One of another size, or
-    /// one that a crash has left without its room, is removed.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Opens a reserve of this size; 0 disables it. Removes an existing file that has another size
+    /// or that a crash left partly allocated.
     pub fn open(folder: &Path, bytes: u64) -> io::Result<Self> {
         let path = folder.join(NAME);
         let is_held = match fs::metadata(&path) {
@@ -56,20 +52,17 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// Its size when it is held; 0 means that there is to be none.
+    /// The configured size; 0 if the reserve is disabled.
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether it takes up its room now.
+    /// Whether the space is currently allocated.
     pub const fn is_held(&self) -> bool {
         self.is_held
     }
 
-    /// Takes up the room, if it does not yet.
-    ///
-    /// # Errors
-    /// `StorageFull` when there is too little; nothing is then taken up.
+    /// Allocates the space if needed. On an error such as `StorageFull`, none stays allocated.
     pub fn make(&mut self) -> io::Result<()> {
         if self.is_held || self.bytes == 0 {
             return Ok(());
@@ -86,10 +79,7 @@ impl Reserve {
         }
     }
 
-    /// Gives the room back. Nothing is synced: what a crash brings back is looked at.
-    ///
-    /// # Errors
-    /// The system's, with the path in it.
+    /// Frees the space. It needs no sync, because `open` checks a file that a crash brings back.
     pub fn give_up(&mut self) -> io::Result<()> {
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -103,18 +93,18 @@ impl Reserve {
     }
 }
 
-/// Makes a file whose every byte has its place on the disk.
+/// Creates a fully allocated file.
 fn take_up(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
         Ok(()) => Ok(()),
-        // Not every file system can; some say so in odd ways.
+        // File systems without `fallocate` return various errors.
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => fill(&mut file, bytes),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Writes bytes that no file system finds a shorter form for.
+/// Writes incompressible bytes.
 fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
     let mut piece = [0; PIECE_BYTES];
     let mut state: u64 = 1;
@@ -131,7 +121,7 @@ fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
         left -= length as u64;
         stats::add(Stat::WrittenOther, length as u64);
     }
-    // Some take up room only when they have to.
+    // Some file systems delay allocation until a sync.
     file.sync_all()
 }
 

@@ -1,12 +1,11 @@
-//! One file of the log: its name, its first two records, and reading it through a window.
+//! Names, creates and reads the log's segment files.
 //!
-//! A segment is made under a temporary name with its head and the hard state in it, synced, and
-//! only then named. So a file that bears a segment's name always has both; one that has not is
-//! damaged, whatever its length. Nothing here decides which records count: see `recovery`.
+//! A segment is written under a temporary name with its head and hard state, synced, and then
+//! renamed. So a segment that lacks either record is damaged, whatever its length.
 //!
-//! The name is `<sequence>-<index>.log`, both zero-padded: segments follow each other by
-//! sequence; the index, for people, is that of the first entry when the segment was made. (An
-//! index alone would not do: it goes back when the log's end is dropped.)
+//! The name is `<sequence>-<index>.log`, both zero-padded. Segments are ordered by sequence,
+//! because truncation can make indexes go back. The index is only informational: it was the next
+//! entry's index when the segment was created.
 //!
 //! The head's body:
 //!
@@ -14,7 +13,7 @@
 //! |-------:|-----:|-------|
 //! |  0 | 8 | `quorlog` and a line feed |
 //! |  8 | 4 | format version: 1 |
-//! | 12 | 4 | salt of this segment's header checksums (the head's own is made with 0) |
+//! | 12 | 4 | salt of this segment's header checksums (the head itself uses salt 0) |
 
 use std::borrow::Borrow;
 use std::fs::{self, File, OpenOptions};
@@ -28,22 +27,22 @@ use super::record::{self, Flaw, HEADER_BYTES, Header, Kind, Place};
 use crate::raft::{EntryId, HardState};
 use crate::stats::{self, Stat};
 
-/// The format that is written. A reader refuses what is newer.
+/// The current format version. Newer versions are refused.
 pub(super) const VERSION: u32 = 1;
 
-/// How a segment's head says what the file is.
+/// The magic bytes in a segment's head.
 const HEAD_TEXT: [u8; 8] = *b"quorlog\n";
 
 /// Bytes of a head's body; see the table.
 const HEAD_BODY_BYTES: usize = 16;
 
-/// What a file holds behind its records.
+/// Zeros for filling and checking the space after the records.
 pub(super) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// Ending of a segment's name.
+/// The file name suffix of a segment.
 const ENDING: &str = ".log";
 
-/// An open segment. Reading it needs no lock: what is in it never changes, it only grows.
+/// An open segment. It is append-only, so reading needs no lock.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) sequence: u64,
@@ -52,7 +51,7 @@ pub(super) struct Segment {
     pub(super) salt: u32,
 }
 
-/// What a new segment begins with.
+/// The parameters of a new segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Opening<'a> {
     pub(super) sequence: u64,
@@ -63,7 +62,7 @@ pub(super) struct Opening<'a> {
     pub(super) hard_state: &'a HardState,
 }
 
-/// A segment's head, once read.
+/// A parsed segment head.
 pub(super) struct Head {
     pub(super) header: Header,
     pub(super) version: u32,
@@ -71,11 +70,10 @@ pub(super) struct Head {
 }
 
 impl Segment {
-    /// Makes a segment; also returns its length and its last record's checksum.
+    /// Creates a segment. Also returns its length and its last record's checksum.
     ///
     /// # Errors
-    /// Any step's. There is then no such segment, unless it was the folder's sync that failed,
-    /// which is of kind `Other`.
+    /// An error leaves no segment behind, except a failed directory sync (kind `Other`).
     pub(super) fn create(folder: &Path, opening: Opening<'_>) -> io::Result<(Self, u64, u32)> {
         let path = folder.join(file_name(opening.sequence, opening.previous.index + 1));
         let temporary = durable::temporary_path(&path);
@@ -86,12 +84,11 @@ impl Segment {
         let file = match named {
             Ok(file) => file,
             Err(error) => {
-                // Whatever hindered it, the file under its temporary name means nothing.
                 fs::remove_file(&temporary).ok();
                 return Err(durable::at(&temporary, &error));
             }
         };
-        // Full or not: it has its name, and nothing may go on as if it had not.
+        // Use kind `Other` even for a full disk: the segment exists, so the caller must not go on.
         durable::sync_folder(folder).map_err(io::Error::other)?;
         let segment = Self { sequence: opening.sequence, path, file, salt };
         Ok((segment, bytes.len() as u64, chain))
@@ -129,29 +126,25 @@ fn opening_bytes(opening: Opening<'_>, salt: u32) -> (Vec<u8>, u32) {
     (bytes, second.checksum)
 }
 
-/// A hard state as id and body of its record: an empty body says that no vote was given.
+/// Encodes a hard state as a record's ID and body. An empty body means no vote.
 pub(super) fn hard_state_parts(hard_state: &HardState) -> (EntryId, &[u8]) {
     let vote = hard_state.vote.as_deref().unwrap_or_default();
     assert!(hard_state.vote.is_none() || !vote.is_empty(), "a node's name is never empty");
     (EntryId { term: hard_state.term, index: 0 }, vote.as_bytes())
 }
 
-/// The reverse of `hard_state_parts`; `None` for a name that is not text.
+/// The inverse of `hard_state_parts`; `None` if the vote is not UTF-8.
 pub(super) fn hard_state_from(id: EntryId, body: &[u8]) -> Option<HardState> {
     let vote = std::str::from_utf8(body).ok()?;
     let vote = (!vote.is_empty()).then(|| vote.to_owned());
     Some(HardState { term: id.term, vote })
 }
 
-/// The name of a segment's file.
 fn file_name(sequence: u64, first: u64) -> String {
     format!("{sequence:010}-{first:020}{ENDING}")
 }
 
-/// The segments of a folder with their sequence numbers, in order.
-///
-/// # Errors
-/// The system's, when the folder cannot be read.
+/// The segments in a directory with their sequence numbers, in order.
 pub(super) fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut segments = Vec::new();
     for found in fs::read_dir(folder).map_err(|error| durable::at(folder, &error))? {
@@ -171,13 +164,11 @@ fn sequence_of(path: &Path) -> Option<u64> {
     (is_number(sequence) && is_number(first)).then(|| sequence.parse().ok())?
 }
 
-/// A part of a file in memory, moved along as it is read.
-///
-/// A length in the file never sizes more than the window, but for a body that is asked for
-/// and whose header, with the length in it, has proved right.
+/// A sliding read buffer over a file. Only `body` allocates more than `capacity`, and it takes the
+/// length from a verified header.
 pub(super) struct Window<F> {
     file: F,
-    /// Where the file ends, as far as this reader is concerned.
+    /// The offset that this reader treats as the end of the file.
     end: u64,
     bytes: Vec<u8>,
     at: u64,
@@ -189,7 +180,7 @@ impl<F: Borrow<File>> Window<F> {
         Self { file, end, bytes: Vec::new(), at: 0, capacity }
     }
 
-    /// Bytes from `offset` on: as many as wanted, or as the file or the window has.
+    /// Up to `wanted` bytes at `offset`, limited by the file's end and the capacity.
     pub(super) fn slice(&mut self, offset: u64, wanted: usize) -> io::Result<&[u8]> {
         let rest = usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = wanted.min(rest).min(self.capacity);
@@ -220,7 +211,7 @@ impl<F: Borrow<File>> Window<F> {
         Ok(())
     }
 
-    /// The header at `offset`, if it is whole and its body lies inside the file.
+    /// The header at `offset`, if it is valid and its body lies inside the file.
     pub(super) fn header(&mut self, offset: u64, salt: u32) -> io::Result<Result<Header, Flaw>> {
         let rest = self.end.saturating_sub(offset);
         let header = self.bare_header(offset, salt)?;
@@ -229,7 +220,7 @@ impl<F: Borrow<File>> Window<F> {
         }))
     }
 
-    /// The header at `offset`, wherever its body would end.
+    /// The header at `offset`, even if its body extends past the end of the file.
     fn bare_header(&mut self, offset: u64, salt: u32) -> io::Result<Result<Header, Flaw>> {
         let bytes = self.slice(offset, HEADER_BYTES)?;
         if bytes.iter().all(|&byte| byte == 0) {
@@ -241,7 +232,7 @@ impl<F: Borrow<File>> Window<F> {
         Ok(Header::decode(bytes, salt).ok_or(Flaw::Header))
     }
 
-    /// Checks a body, padding included, without holding more of it than the window.
+    /// Verifies a body and its padding, one window at a time.
     pub(super) fn check_body(
         &mut self,
         offset: u64,
@@ -263,7 +254,7 @@ impl<F: Borrow<File>> Window<F> {
         Ok(if is_whole { Ok(()) } else { Err(Flaw::Body) })
     }
 
-    /// Reads a body into memory of its own, copying it from the window if it is there.
+    /// Reads a body into a new allocation and verifies it.
     pub(super) fn body(
         &mut self,
         offset: u64,
@@ -288,7 +279,7 @@ impl<F: Borrow<File>> Window<F> {
         Ok(if is_whole { Ok(body) } else { Err(Flaw::Body) })
     }
 
-    /// Reads the head, which is what gives the salt for everything after it.
+    /// Reads the head, which holds the salt for all later records.
     pub(super) fn head(&mut self) -> io::Result<Result<Head, Flaw>> {
         let header = match self.header(0, 0)? {
             Ok(header) => header,
@@ -308,7 +299,7 @@ impl<F: Borrow<File>> Window<F> {
         Ok(Ok(Head { header, version, salt }))
     }
 
-    /// Finds the next sound header at or after `from`; its body is not looked at.
+    /// Finds the next valid header at or after `from`, without checking its body.
     pub(super) fn find_header(
         &mut self,
         from: u64,
@@ -335,10 +326,8 @@ impl<F: Borrow<File>> Window<F> {
         Ok(None)
     }
 
-    /// Whether some record behind `offset` was written when `offset` had already been synced.
-    ///
-    /// Then what stands at `offset` was whole once, and a bad record there is damage. Otherwise
-    /// it belongs to the last batch, of which a power cut leaves what it likes.
+    /// Whether a later record proves that `offset` had been synced. If so, a bad record at `offset`
+    /// is damage. Otherwise it belongs to the last batch, which a power cut may have torn.
     pub(super) fn was_synced(&mut self, offset: u64, salt: u32) -> io::Result<bool> {
         let mut from = offset + record::ALIGNMENT as u64;
         while let Some((at, header)) = self.find_header(from, salt)? {

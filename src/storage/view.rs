@@ -1,12 +1,11 @@
-//! Where every live entry lies: the log's shape in memory.
+//! The in-memory index of the log.
 //!
-//! One value, changed by the log's owner and looked at by its readers, behind a lock that is
-//! never held while a file is touched. What it knows of a gigabyte of log is some kilobytes:
-//! where terms begin, and an anchor every `ANCHOR_BYTES`, from which a reader walks on.
+//! The writer and the readers share it behind a lock. It is sparse: it stores where each term
+//! begins, and an anchor (file position) every `ANCHOR_BYTES` from which readers scan forward.
 //!
-//! Invariants: `start.index <= last.index`; anchors and terms are in order of index and all lie
-//! in `start.index < index <= last.index`, but that the first of each may lie before it; from an
-//! anchor to the next one the entries lie in one segment, in order, none dropped between them.
+//! Invariants: `start.index <= last.index`. Anchors and terms are sorted by index and satisfy
+//! `start.index < index <= last.index`, except that the first of each may be older. The entries
+//! between two anchors lie in one segment, in order, with no truncated entries among them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,21 +13,21 @@ use std::sync::Arc;
 use super::segment::Segment;
 use crate::raft::{EntryId, EntryKind, Index, Term};
 
-/// Bytes of a segment between two anchors. To find an entry, half of this is read in vain; with
-/// a tenth of it the anchors of a large log would take megabytes.
+/// The distance between two anchors. A lookup scans half of it on average. At a tenth of this
+/// distance, the anchors of a large log would take megabytes.
 const ANCHOR_BYTES: u64 = 64 << 10;
 
-/// What an entry in memory takes beside its body, roughly.
+/// The approximate memory use of an entry, excluding its body.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// One numbered element of the log, with its bytes.
+/// A log entry with its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place and term.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// What it is for.
+    /// The entry's type.
     pub kind: EntryKind,
-    /// What it asks for. Shared, so that sending, keeping and writing it copies nothing.
+    /// The payload. It is shared, so that clones of the entry do not copy it.
     pub body: Arc<[u8]>,
 }
 
@@ -38,12 +37,12 @@ impl Entry {
     }
 }
 
-/// What an entry with a body of this length takes in memory.
+/// The memory use of an entry with a body of this length.
 pub(super) const fn bytes_in_memory(body_bytes: usize) -> usize {
     body_bytes + ENTRY_OVERHEAD_BYTES
 }
 
-/// The place of an entry in a file.
+/// The file position of an entry.
 #[derive(Clone, Debug)]
 pub(super) struct Anchor {
     pub(super) index: Index,
@@ -51,7 +50,7 @@ pub(super) struct Anchor {
     pub(super) offset: u64,
 }
 
-/// Entries of one segment that can be read in one go: from the anchor's up to `last`.
+/// Consecutive entries in one segment, from the anchor's entry up to `last`.
 #[derive(Debug)]
 pub(super) struct Span {
     pub(super) anchor: Anchor,
@@ -60,9 +59,9 @@ pub(super) struct Span {
 
 #[derive(Debug, Default)]
 pub(super) struct View {
-    /// The last entry that was dropped from the beginning.
+    /// The last compacted entry.
     start: EntryId,
-    /// The last entry there is; `start` when there is none.
+    /// The last entry; `start` if the log is empty.
     last: EntryId,
     /// The first entry of each term.
     terms: VecDeque<EntryId>,
@@ -71,13 +70,13 @@ pub(super) struct View {
     is_anchor_due: bool,
     /// In order of sequence; the last one is written to.
     segments: VecDeque<Arc<Segment>>,
-    /// The newest entries, the last of which is `last`.
+    /// A cache of the newest entries, ending at `last`.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
 }
 
 impl View {
-    /// Starts over after `id`: no entry is held.
+    /// Drops all entries and continues after `id`.
     pub(super) fn reset(&mut self, id: EntryId) {
         self.start = id;
         self.last = id;
@@ -93,10 +92,10 @@ impl View {
         self.is_anchor_due = true;
     }
 
-    /// Adds the next entry, which lies in the last segment.
+    /// Adds the next entry, which is at `offset` in the last segment.
     ///
     /// # Panics
-    /// When it is not the next one: then the core and the log disagree about the log's end.
+    /// If its index is not the next one, which means that the core and the log disagree.
     pub(super) fn push(&mut self, id: EntryId, offset: u64) {
         assert_eq!(id.index, self.last.index + 1, "entries are appended in order");
         if self.terms.back().is_none_or(|run| run.term != id.term) {
@@ -112,13 +111,13 @@ impl View {
         self.last = id;
     }
 
-    /// Keeps an entry in memory that was pushed just now.
+    /// Caches the entry that was just pushed.
     pub(super) fn keep_recent(&mut self, entry: Entry) {
         self.recent_bytes += entry.bytes();
         self.recent.push_back(entry);
     }
 
-    /// Drops the oldest entries from memory until the rest fits. They must be in the file.
+    /// Evicts the oldest cached entries down to `bytes_max`. They must already be in the file.
     pub(super) fn shrink_recent(&mut self, bytes_max: usize) {
         while self.recent_bytes > bytes_max {
             let Some(entry) = self.recent.pop_front() else { break };
@@ -126,7 +125,7 @@ impl View {
         }
     }
 
-    /// Drops what is behind `last`, which becomes the last entry.
+    /// Drops the entries after `last`.
     pub(super) fn truncate(&mut self, last: EntryId) {
         while self.terms.pop_back_if(|run| run.index > last.index).is_some() {}
         while self.anchors.pop_back_if(|anchor| anchor.index > last.index).is_some() {}
@@ -135,7 +134,7 @@ impl View {
         }
         self.is_anchor_due = true;
         self.last = last;
-        // Only at start: what was cut off reached back into segments that are gone by now.
+        // During recovery, a truncation may reach into segments that have since been removed.
         if last.index < self.start.index {
             self.start = last;
         }
@@ -194,7 +193,7 @@ impl View {
         self.recent_bytes
     }
 
-    /// The term of an entry that is held, or of the last one dropped.
+    /// The term of an entry in the log, or of the last compacted entry.
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.start.index {
             return Some(self.start.term);
@@ -206,16 +205,15 @@ impl View {
         Some(self.terms[runs - 1].term)
     }
 
-    /// Entries in memory from `from` on, and whether `from` itself is one of them.
+    /// The cached entries starting at `from`; `None` if `from` is not cached.
     pub(super) fn recent_from(&self, from: Index) -> Option<impl Iterator<Item = &Entry>> {
         let first = self.recent.front()?.id.index;
         let skipped = usize::try_from(from.checked_sub(first)?).ok()?;
         (skipped < self.recent.len()).then(|| self.recent.range(skipped..))
     }
 
-    /// The entries around `index` that can be read in one go; `index` is not a recent one.
-    ///
-    /// It ends before the recent ones, since the last of those may not be in the file yet.
+    /// The span that contains the uncached entry `index`. It ends before the cached entries,
+    /// because some of those may not be in the file yet.
     pub(super) fn span(&self, index: Index) -> Option<Span> {
         let anchors = self.anchors.partition_point(|anchor| anchor.index <= index);
         let anchor = self.anchors.get(anchors.checked_sub(1)?)?.clone();

@@ -1,11 +1,10 @@
-//! The thread of a peer's bulk connection: appends, and between them, a piece at a time, bodies
-//! and snapshots.
+//! The thread of a peer's bulk connection. It sends appends, detached bodies and snapshots.
 //!
-//! A transfer never holds up an append for longer than one piece takes. An append that names a
-//! body which the peer lacks waits for that body; the peer says so itself, by refusing it.
+//! Transfers go in pieces, so they delay an append by at most one piece. If an append refers to a
+//! body that the peer lacks, the peer asks for it and the append waits.
 //!
-//! A large entry that was lost on its way as a whole is handed over like a body, in pieces that stay
-//! when a connection breaks. A peer of an older release refuses that, and is sent it as a whole.
+//! A large entry that was lost in transit is resent like a body, in resumable pieces. A peer of an
+//! older release refuses that and gets the entry in one request.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,10 +27,10 @@ use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};
 use crate::storage::{Entry, ReadError, Reader};
 
-/// What an entry takes in an append beside its body, roughly; as the log's readers count.
+/// The approximate size of an entry without its body. The log's reader uses the same value.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// Sends until the peer is given up.
+/// Runs the send loop until the peer is removed or the transport stops.
 pub(super) fn run(connection: Connection) {
     let pace = Pace::new(APPEND_BYTES_MAX, APPEND_BYTES_MAX);
     let (handing, sending, lost, lent) = (None, None, None, None);
@@ -42,16 +41,16 @@ struct Sender {
     connection: Connection,
     /// The next pause after a failure.
     pause: Duration,
-    /// The body that is being handed over.
+    /// The body transfer in progress.
     handing: Option<Handing>,
-    /// The state that is being sent. It goes on when it is ordered anew, as by a leader of a new term:
-    /// what was committed then still is.
+    /// The snapshot transfer in progress. A new order resumes it, even in a later term, because a
+    /// snapshot holds only committed entries.
     sending: Option<Sending>,
-    /// How many bytes of entries go at a time.
+    /// The size limit for the next append.
     pace: Pace,
-    /// A large entry that was lost on its way.
+    /// A large entry whose last append was lost.
     lost: Option<EntryId>,
-    /// The body of an entry that goes in pieces, and its name.
+    /// The hash and body of the entry that is being sent in pieces.
     lent: Option<(Digest, Arc<[u8]>)>,
 }
 
@@ -92,19 +91,19 @@ impl Sender {
         shared.events.append_ended(&peer.id);
     }
 
-    /// The entries of an append; `None` when it is to be given up.
+    /// Builds an append's contents; `None` if its entries are unavailable or it was withdrawn.
     fn gather(&self, order: AppendOrder) -> Option<(AppendOrder, Contents<'static>)> {
         let shared = &self.connection.shared;
         let (mut order, recent) = (order, Vec::new());
         let recent = std::mem::replace(&mut order.recent, recent);
         let Append { prev, commit, round, .. } = order.append;
         let entries = gather(&shared.log, &order.append, recent, self.pace.bytes())?;
-        // Read, and then compared: what was read before the log is cut is what this leader had.
+        // Check the epoch after reading. If it is unchanged, no truncation affected the read.
         let is_current = order.epoch == shared.epoch();
         is_current.then_some((order, Contents::Append { prev, commit, round, entries }))
     }
 
-    /// Delivers an append as a whole, or in pieces if it was lost before.
+    /// Sends an append in one request, or in pieces if its large entry was lost before.
     fn deliver_somehow(
         &mut self,
         order: &AppendOrder,
@@ -128,7 +127,7 @@ impl Sender {
         reply
     }
 
-    /// The append that names its only entry's body instead of holding it, if that was lost before.
+    /// Builds a `LargeAppend` if the append's only entry was lost before.
     fn lend(&mut self, contents: &Contents<'_>) -> Option<Contents<'static>> {
         let Contents::Append { prev, commit, round, entries } = contents else { return None };
         let [entry] = &entries[..] else { return None };
@@ -166,7 +165,7 @@ impl Sender {
         }
     }
 
-    /// Hands over a body that an append cannot do without.
+    /// Transfers the whole body that an append needs.
     fn hand_over(&mut self, sha256: &str, epoch: u64) -> Result<(), Trouble> {
         loop {
             let is_over =
@@ -180,7 +179,7 @@ impl Sender {
         }
     }
 
-    /// Hands on one piece of a body that somebody waits for.
+    /// Sends one piece of a queued body.
     fn hand_on(&mut self, sha256: &str) {
         match self.step(sha256) {
             Step::Onwards => self.pause = BULK_PAUSE,
@@ -219,7 +218,7 @@ impl Sender {
         }
         let opened = Handing::open(&*self.connection.shared.bodies, sha256);
         opened.map_err(|error| {
-            log::warn!("cannot hand body {sha256} to {}: {error}", self.connection.peer.id);
+            log::warn!("cannot send body {sha256} to {}: {error}", self.connection.peer.id);
             if error.kind() == std::io::ErrorKind::NotFound {
                 Step::Impossible
             } else {
@@ -228,7 +227,7 @@ impl Sender {
         })
     }
 
-    /// Sends a piece of the state.
+    /// Performs one step of the snapshot transfer.
     fn send_state(&mut self, order: SnapshotOrder) {
         let mut sending = match self.sending.take() {
             Some(sending) => sending,
@@ -236,7 +235,10 @@ impl Sender {
                 match Sending::open(&*self.connection.shared.source, &self.connection.peer.id) {
                     Ok(sending) => sending,
                     Err(error) => {
-                        log::warn!("no snapshot for {}: {error}", self.connection.peer.id);
+                        log::warn!(
+                            "cannot open a snapshot for {}: {error}",
+                            self.connection.peer.id
+                        );
                         self.rest();
                         return self.state_ended(order, Err(()));
                     }
@@ -283,8 +285,8 @@ impl Sender {
     }
 }
 
-/// The entries behind `append.prev`, in so many bytes unless a single one is longer; `None` when they
-/// are not to be had.
+/// Collects the entries after `append.prev`, up to `bytes_max` unless the first one is larger.
+/// Returns `None` if they are unavailable.
 pub(crate) fn gather(
     log: &Reader,
     append: &Append,
@@ -311,7 +313,7 @@ pub(crate) fn gather(
     (!is_empty).then_some(chain.entries)
 }
 
-/// Entries that follow each other as those of one leader do.
+/// Collects entries and checks that they can be consecutive in the log of the leader of `term`.
 struct Chain {
     last: EntryId,
     term: u64,
@@ -321,7 +323,7 @@ struct Chain {
 }
 
 impl Chain {
-    /// False: it is full. `None`: this is not what the leader of that term had there.
+    /// Adds an entry. Returns `Some(false)` if it does not fit, and `None` if it fails the check.
     fn add(&mut self, entry: Entry) -> Option<bool> {
         let id = entry.id;
         if id.index != self.last.index + 1 || id.term < self.last.term || id.term > self.term {
@@ -338,7 +340,7 @@ impl Chain {
     }
 }
 
-/// Reads entries, waiting a little for those that the writer has not taken yet.
+/// Reads entries, waiting briefly if the log writer has not appended them yet.
 fn read(log: &Reader, from: Index, bytes_max: usize) -> Option<Vec<Entry>> {
     let until = Instant::now() + LOG_WAIT_MAX;
     loop {

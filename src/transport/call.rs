@@ -1,7 +1,6 @@
-//! Small questions from node to node, as JSON: joining, notifying, asking who somebody is.
+//! Small JSON calls between nodes, such as join, notify and identity queries.
 //!
-//! Each goes over a connection of its own and is asked once. What is asked, and whether an answer
-//! leads elsewhere, is the caller's business.
+//! Each call uses its own connection. The caller handles retries and redirection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use super::own::Secret;
 use crate::http::{Header, Reply};
 use crate::tls::Caller;
 
-/// The header by which an answer is known to come from the node-to-node side of a node.
+/// The header that identifies a response from a node's Raft listener.
 pub const MARK: &str = "x-quorlite-raft";
 
 /// Puts [`MARK`] on a reply. Every reply of the node-to-node listener needs it.
@@ -25,43 +24,43 @@ pub fn marked(mut reply: Reply) -> Reply {
     reply
 }
 
-/// Why a question has no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError {
-    /// Nobody listens there: nothing was asked.
+    /// The connection was refused. The request was not sent.
     ConnectionRefused {
-        /// Where.
+        /// The remote address.
         address: String,
     },
-    /// It could not be reached, and nothing was asked.
+    /// The connection failed. The request was not sent.
     Unreachable {
-        /// Where.
+        /// The remote address.
         address: String,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// It was asked, perhaps, and there was no whole answer: what came of it is not known.
+    /// No complete response arrived. The request may or may not have been processed.
     NoAnswer {
-        /// Where.
+        /// The remote address.
         address: String,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// A web server answers there, and no node.
+    /// The address belongs to an HTTP server that is not a Raft listener.
     ServesHttp {
-        /// Where.
+        /// The remote address.
         address: String,
     },
-    /// Something answers there, and no node.
+    /// The server at the address does not speak HTTP.
     Foreign {
-        /// Where.
+        /// The remote address.
         address: String,
     },
-    /// The node said no.
+    /// The node responded with an error.
     Refused {
-        /// The status.
+        /// The HTTP status.
         status: u16,
-        /// Its words.
+        /// The error message.
         text: String,
     },
 }
@@ -76,7 +75,9 @@ impl fmt::Display for CallError {
                 f,
                 "join address {address} appears to be serving HTTP when it should be Raft"
             ),
-            Self::Foreign { address } => write!(f, "what answers at {address} is no node"),
+            Self::Foreign { address } => {
+                write!(f, "the server at {address} is not a Quorlite node")
+            }
             Self::Refused { text, .. } => f.write_str(text),
         }
     }
@@ -84,22 +85,18 @@ impl fmt::Display for CallError {
 
 impl std::error::Error for CallError {}
 
-/// How a node is asked.
+/// The credentials and TLS settings for a call.
 #[derive(Clone, Copy, Default)]
 pub struct Way<'w> {
-    /// What all nodes of the cluster know.
+    /// The cluster secret.
     pub secret: Option<&'w Secret>,
-    /// `None`: in clear.
+    /// The TLS client settings; `None` for plaintext.
     pub tls: Option<&'w Arc<Caller>>,
-    /// Who asks, as the value of `Authorization`.
+    /// The value of the `Authorization` header.
     pub user: Option<&'w str>,
 }
 
-/// Asks the node at `address` by `POST /node/<name>`. `timeout` is how long the other may be silent
-/// while it is asked and while it answers.
-///
-/// # Errors
-/// See [`CallError`].
+/// Sends `POST /node/<name>` to the node at `address`. `timeout` applies to each read and write.
 pub fn call(
     address: &str,
     name: &str,

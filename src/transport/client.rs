@@ -1,8 +1,7 @@
-//! One connection to one address, over which requests go one at a time.
+//! An HTTP client with one connection to one address and one request at a time.
 //!
-//! ureq frames the requests; what it must not do is switched off: proxies of the environment,
-//! redirects, looking up a name for each request. A connection on which anything has failed is
-//! never used again, and nothing is ever sent twice.
+//! It uses ureq without environment proxies, redirects or a DNS lookup per request. It never
+//! retries a request or reuses a connection after a failure.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -24,25 +23,25 @@ use crate::os;
 use crate::raft::Term;
 use crate::tls::{self, Caller, Layer};
 
-/// What came back.
+/// An HTTP response.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) body: Vec<u8>,
-    /// Whether it comes from the node-to-node side of a node.
+    /// Whether the response has the `MARK` header of a Raft listener.
     pub(super) is_marked: bool,
 }
 
-/// Why nothing came back.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// The machine says that nobody listens there.
+    /// The host refused the connection.
     Refused,
-    /// There was no connection: nothing was sent.
+    /// Connecting failed, so nothing was sent.
     Unreachable(String),
-    /// What answered does not speak HTTP.
+    /// The server does not speak HTTP.
     Foreign,
-    /// It broke off, or took too long: perhaps it was received, and perhaps it was not.
+    /// The connection broke or timed out. The request may have been received.
     Broken(String),
 }
 
@@ -51,13 +50,13 @@ impl std::fmt::Display for Failure {
         match self {
             Self::Refused => f.write_str("connection refused"),
             Self::Unreachable(why) => write!(f, "cannot connect: {why}"),
-            Self::Foreign => f.write_str("what answers there is no node"),
+            Self::Foreign => f.write_str("the server is not a Quorlite node"),
             Self::Broken(why) => f.write_str(why),
         }
     }
 }
 
-/// Ends what a client has on its way, from another thread.
+/// Aborts a client's request from another thread.
 #[derive(Clone, Debug)]
 pub(super) struct Cutter(Agent);
 
@@ -71,16 +70,16 @@ impl Cutter {
 pub(super) struct Client {
     address: Arc<str>,
     secret: Option<String>,
-    /// What is sent as `RECOVERY_HEADER`.
+    /// The value of `RECOVERY_HEADER`.
     recovery: Option<Term>,
-    /// Who asks, where a user does.
+    /// The value of the `Authorization` header.
     authorization: Option<String>,
     agent: Agent,
     scheme: &'static str,
     silence_max: Duration,
-    /// The address as numbers, while it is known to be right.
+    /// The base URL with the resolved IP address, cached until a request fails.
     base: Option<String>,
-    /// Which of the addresses of a name is tried next.
+    /// Rotates through the addresses of a host name.
     turn: usize,
 }
 
@@ -91,8 +90,8 @@ impl std::fmt::Debug for Client {
 }
 
 impl Client {
-    /// Without a connection yet. Its silence, in sending or receiving, lasts `silence_max`, and for a
-    /// large message as much longer as a slow link takes.
+    /// Creates a client that connects on first use. `silence_max` is the timeout for each read and
+    /// write. A large request extends it by its transfer time at `RATE_MIN`.
     pub(super) fn new(
         address: Arc<str>,
         secret: Option<&str>,
@@ -119,7 +118,7 @@ impl Client {
         let (scheme, agent) = match tls {
             None => ("http", Agent::with_parts(config, Dial, DefaultResolver::default())),
             Some(caller) => {
-                // The URL has numbers, and the certificate has the name.
+                // The URL has an IP address, but the certificate must match the host name.
                 let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
                 let layer = Layer::to(Arc::clone(caller), host);
                 ("https", Agent::with_parts(config, Dial.chain(layer), DefaultResolver::default()))
@@ -138,17 +137,17 @@ impl Client {
         }
     }
 
-    /// Allows for more silence from now on, or for less.
+    /// Sets the read and write timeout for later requests.
     pub(super) fn set_silence_max(&mut self, silence_max: Duration) {
         self.silence_max = silence_max;
     }
 
-    /// Asks as a user: the value of the header that says so, never shown.
+    /// Sets the `Authorization` header, which is never logged.
     pub(super) fn authorize(&mut self, authorization: &str) {
         self.authorization = Some(authorization.to_owned());
     }
 
-    /// Says with each request which recovery by hand this node knows of.
+    /// Sets `RECOVERY_HEADER` for later requests.
     pub(super) fn say_recovery(&mut self, since: Term) {
         self.recovery = Some(since);
     }
@@ -166,7 +165,7 @@ impl Client {
     ) -> Result<Answer, Failure> {
         let answered = self.try_post(path, body, answer_max);
         if answered.is_err() {
-            // The name may mean another address by now.
+            // The name may resolve to another address by now.
             self.base = None;
         }
         answered
@@ -209,7 +208,7 @@ impl Client {
         Ok(Answer { status, body, is_marked })
     }
 
-    /// Asks whether somebody listens there, without saying anything.
+    /// Checks whether the address accepts a TCP connection. Sends no data.
     pub(super) fn probe(&mut self) -> Result<(), Failure> {
         let address = self.resolve()?;
         match TcpStream::connect_timeout(&address, PROBE_MAX) {
@@ -218,7 +217,7 @@ impl Client {
         }
     }
 
-    /// One of the addresses, in turn.
+    /// Resolves the address. Each call picks the next of a name's IP addresses.
     fn resolve(&mut self) -> Result<SocketAddr, Failure> {
         if let Ok(address) = self.address.parse() {
             return Ok(address);
@@ -231,13 +230,13 @@ impl Client {
     }
 }
 
-/// Looks a name up in a thread of its own: the system's way to do it has no time limit.
+/// Resolves a name on a separate thread, because the system resolver takes no timeout.
 fn look_up(address: &Arc<str>) -> io::Result<Vec<SocketAddr>> {
     let (sender, receiver) = bounded(1);
     let name = Arc::clone(address);
     os::spawn_with_stack("look-up", STACK_BYTES, move || {
         let found = name.to_socket_addrs().map(Iterator::collect::<Vec<_>>);
-        // Nobody waits any more when it took too long.
+        // The receiver is gone if the lookup timed out.
         drop(sender.send(found));
     })?;
     let found = receiver.recv_timeout(CONNECT_MAX).unwrap_or(Err(ErrorKind::TimedOut.into()))?;
@@ -261,7 +260,7 @@ fn failure(error: &Error) -> Failure {
 
 fn of_io(error: &io::Error) -> Failure {
     if let Some(why) = tls::is_not_begun(error) {
-        return Failure::Unreachable(format!("no TLS with it: {why}"));
+        return Failure::Unreachable(format!("TLS handshake failed: {why}"));
     }
     match error.kind() {
         ErrorKind::ConnectionRefused => Failure::Refused,

@@ -1,29 +1,29 @@
-//! What a frame says: its kinds and their fields.
+//! The kinds of frame and their fields. Field sizes are in bytes.
 //!
-//! | kind | says | fields |
-//! |-----:|------|--------|
+//! | kind | meaning | fields |
+//! |-----:|---------|--------|
 //! |  1 | pre-vote | last: term 8, index 8 |
-//! |  2 | its answer | granted 1 |
+//! |  2 | pre-vote reply | granted 1 |
 //! |  3 | vote | last: term 8, index 8; transfer 1 |
-//! |  4 | its answer | granted 1 |
+//! |  4 | vote reply | granted 1 |
 //! |  5 | heartbeat | commit 8, round 8 |
-//! |  6 | its answer | round 8, matched 8, last 8 |
+//! |  6 | heartbeat reply | round 8, matched 8, last 8 |
 //! |  7 | append | prev: term 8, index 8; commit 8, round 8; entries to the end, each: term 8, kind 1 as in the log, body length 4, body |
 //! |  8 | appended | matched 8, round 8 |
 //! |  9 | refused | prev 8; hint: term 8, index 8; round 8 |
-//! | 10 | campaign now | |
-//! | 16 | a piece of a body | SHA-256 32, the body's length 8, offset 8, bytes to the end; without bytes it asks how much is there |
-//! | 17 | a state begins | session 8; last: term 8, index 8; length 8; membership: length 4, bytes; settings: length 4, bytes |
-//! | 18 | a piece of the state | session 8, offset 8, bytes to the end |
-//! | 19 | the state is complete | session 8, SHA-256 32 |
-//! | 20 | append of one entry, whose body was handed over before | prev: term 8, index 8; commit 8, round 8; the entry: term 8, kind 1 as in the log, its body's SHA-256 32 |
-//! | 32 | answer: so much is there | offset 8 |
-//! | 33 | answer: the body is held | |
-//! | 34 | answer: a body is needed first | SHA-256 32 |
-//! | 35 | answer: you are no member | membership index 8 |
+//! | 10 | timeout now | |
+//! | 16 | body piece | SHA-256 32, body length 8, offset 8, bytes to the end; an empty piece queries the offset |
+//! | 17 | snapshot begin | session 8; last: term 8, index 8; length 8; membership: length 4, bytes; settings: length 4, bytes |
+//! | 18 | snapshot piece | session 8, offset 8, bytes to the end |
+//! | 19 | snapshot end | session 8, SHA-256 32 |
+//! | 20 | append of one entry whose body is sent separately | prev: term 8, index 8; commit 8, round 8; the entry: term 8, kind 1 as in the log, its body's SHA-256 32 |
+//! | 32 | reply: bytes received so far | offset 8 |
+//! | 33 | reply: the body is stored | |
+//! | 34 | reply: send this body first | SHA-256 32 |
+//! | 35 | reply: the sender was removed | membership index 8 |
 //!
-//! The state of a node never travels as a message: who has received all of it says so to its own
-//! core. Entries carry no index: they follow `prev` without a gap.
+//! `Payload::Snapshot` is never sent. The receiver passes it to its own core once the transfer is
+//! complete. Entries carry no index, because they follow `prev` without a gap.
 
 use std::sync::Arc;
 
@@ -56,10 +56,10 @@ const REMOVED: u8 = 35;
 /// A SHA-256.
 pub(crate) type Digest = [u8; 32];
 
-/// What a frame says.
+/// The decoded contents of a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Contents<'a> {
-    /// Any message but an append and the state itself.
+    /// Any Raft message except an append or a snapshot.
     Message(Payload),
     Append {
         prev: EntryId,
@@ -110,7 +110,7 @@ pub(super) enum Contents<'a> {
 }
 
 impl Contents<'_> {
-    /// A frame that says this. It takes `memory`, so that it can be used again.
+    /// Encodes a complete frame, reusing `memory` as its buffer.
     pub(super) fn seal(&self, envelope: &Envelope, memory: Vec<u8>) -> Vec<u8> {
         let mut draft = Draft::new(envelope, self.kind(), memory);
         self.write(&mut draft.fields);
@@ -150,7 +150,7 @@ impl Contents<'_> {
         }
     }
 
-    /// Whether only who leads or wants to lead says this.
+    /// Whether only leaders and candidates send this kind.
     pub(super) fn is_of_leaders(&self) -> bool {
         match self {
             Self::Message(payload) => matches!(
@@ -222,7 +222,7 @@ impl Contents<'_> {
         }
     }
 
-    /// What the fields of a frame of this kind say.
+    /// Parses the fields of a frame of this kind.
     pub(super) fn decode(kind: u8, mut fields: Reader<'_>) -> Result<Contents<'_>, BadFrame> {
         let is_known = matches!(kind, PRE_VOTE..=TIMEOUT_NOW)
             || matches!(kind, BODY_PIECE..=LARGE_APPEND)
@@ -318,7 +318,7 @@ fn read_append<'a>(from: &mut Reader<'_>) -> Option<Contents<'a>> {
         let kind = entry_kind(from.u8()?)?;
         let body: Arc<[u8]> = from.counted()?.into();
         entries.push(Entry { id: EntryId { term, index }, kind, body });
-        // Only a single entry may make an append that long.
+        // An append larger than `LARGE_BYTES` must have exactly one entry.
         if is_large && entries.len() > 1 {
             return None;
         }
@@ -374,12 +374,12 @@ fn read_piece<'a>(from: &mut Reader<'a>) -> Option<(u64, &'a [u8])> {
         .then_some((offset, piece))
 }
 
-/// A SHA-256 as it names a file.
+/// Formats a SHA-256 as a file name, in lower-case hexadecimal.
 pub(crate) fn name_of(digest: &Digest) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The SHA-256 that a name stands for; `None` when it is no such name.
+/// The inverse of `name_of`; `None` if the name is invalid.
 pub(super) fn digest_of(name: &str) -> Option<Digest> {
     let is_name = name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let mut digest = [0; 32];

@@ -1,8 +1,7 @@
-//! The sockets of a client, under ureq and under TLS.
+//! The client's TCP sockets, below ureq and TLS.
 //!
-//! A large message takes long on a slow link, so that a long wait says nothing of the peer. Its
-//! machine does: it acknowledges what has arrived. The kernel ends a connection on which it does
-//! not, and the wait with it.
+//! A large message needs a long timeout on a slow link, so timeouts detect a dead peer too late.
+//! With TCP keepalive and a user timeout, the kernel closes a connection that gets no ACKs.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -35,7 +34,7 @@ impl Connector for Dial {
         details: &ConnectionDetails<'_>,
         _: Option<()>,
     ) -> Result<Option<Socket>, Error> {
-        // The URL has numbers: there is one address.
+        // The URL holds an IP address, so there is only one.
         let address = details.addrs.first().ok_or(Error::HostNotFound)?;
         let stream = open(address, details.timeout)?;
         let sizes = (details.config.input_buffer_size(), details.config.output_buffer_size());
@@ -136,7 +135,7 @@ impl Transport for Socket {
         Ok(count > 0)
     }
 
-    /// Nothing to read and not ended: what else could be there is not ours.
+    /// Whether the connection is reusable: not closed, and without unexpected input.
     fn is_open(&mut self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         rustix::net::recv(&*self.stream, &mut [0], flags) == Err(Errno::AGAIN)

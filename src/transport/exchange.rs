@@ -1,7 +1,6 @@
-//! One request to a peer and its answer, with all that is to be noted and told about it.
+//! Performs one request to a peer, and logs and reports its outcome.
 //!
-//! Here an answer is checked as a message is: cluster, sender and receiver. What is done about a
-//! failure is decided by whoever sent.
+//! It checks the response's cluster, sender and receiver. The caller decides whether to retry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,17 +16,17 @@ use crate::raft::{Index, Message, Term};
 use crate::stats::{self, Stat};
 use crate::storage::Reader;
 
-/// Letters of a refusal that are kept: enough for every sentence of our own.
+/// Characters kept of an error response. All of Quorlite's own messages fit.
 const REFUSAL_LETTERS: usize = 400;
 
-/// What all threads of all peers share.
+/// The state shared by all peer threads.
 pub(super) struct Shared {
     pub(super) own: Arc<Own>,
     pub(super) log: Reader,
     pub(super) source: Arc<dyn SnapshotSource>,
     pub(super) bodies: Arc<dyn BodySource>,
     pub(super) events: Arc<dyn Events>,
-    /// Rises whenever what a leader sends is withdrawn.
+    /// Incremented whenever the leader's pending work is withdrawn.
     pub(super) epoch: AtomicU64,
 }
 
@@ -37,7 +36,7 @@ impl Shared {
     }
 }
 
-/// What a peer answers.
+/// A peer's decoded response.
 #[derive(Debug)]
 pub(super) enum Reply {
     Nothing,
@@ -47,16 +46,16 @@ pub(super) enum Reply {
     BodyNeeded(String),
 }
 
-/// Why there is no answer; all of it has been noted and told.
+/// Why a request failed. The failure has already been recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// Nobody knows whether it got there.
+    /// No response arrived. The peer may have received the request.
     Lost,
-    /// It got there, and was refused with this status.
+    /// The peer refused with this HTTP status; 200 means that its response was unusable.
     Refused(u16),
 }
 
-/// One of a peer's connections, in the hands of its thread.
+/// One of a peer's two connections, owned by its thread.
 pub(super) struct Connection {
     pub(super) shared: Arc<Shared>,
     pub(super) peer: Arc<Peer>,
@@ -105,7 +104,7 @@ impl Connection {
         let sent = frame.len() as u64;
         self.peer.count(|figures| figures.bytes_sent += sent);
         stats::add(Stat::TransportBytesSent, sent);
-        // What a large entry has stretched is not kept.
+        // Do not keep a buffer that a large entry has grown.
         if frame.capacity() <= 2 * super::limits::APPEND_BYTES_MAX {
             self.memory = frame;
         }
@@ -118,19 +117,22 @@ impl Connection {
             200 => self.read(&answer.body),
             status => {
                 let text = String::from_utf8_lossy(&answer.body);
-                let text = if answer.is_marked { text } else { "what answers is no node".into() };
+                let text = if answer.is_marked {
+                    text
+                } else {
+                    "the server is not a Raft listener".into()
+                };
                 Err(self.refused(status, &text))
             }
         };
         if reply.is_err() {
-            // Whoever is at the other end may be another by now at a new connection: a relay in
-            // between leads elsewhere, or a name does.
+            // A new connection may reach another node if a proxy or a DNS record has changed.
             self.reconnect();
         }
         reply
     }
 
-    /// Asks whether the peer's process is there.
+    /// Checks whether the peer's process is listening, and reports a failure.
     pub(super) fn probe(&mut self) {
         self.follow_address();
         if let Err(failure) = self.client.probe() {
@@ -140,8 +142,7 @@ impl Connection {
 
     fn follow_address(&mut self) {
         let address = self.peer.address();
-        // By place, not by what it says: a client is cut whenever the address changes, and it may
-        // have changed twice.
+        // Compare pointers: every change aborts the client, even if the address has changed back.
         if !Arc::ptr_eq(&address, &self.address) {
             self.address = address;
             self.reconnect();
@@ -165,7 +166,7 @@ impl Connection {
             || envelope.from != self.peer.id
             || envelope.to != *own.id()
         {
-            return Err(self.refused(200, "the answer is not of whom it was asked"));
+            return Err(self.refused(200, "the response has the wrong cluster, sender or receiver"));
         }
         self.succeeded();
         match contents {
@@ -179,14 +180,16 @@ impl Connection {
                 if !self.peer.is_stopping() {
                     self.shared.events.removed(&self.peer.id, index);
                 }
-                Err(self.refused(200, "it says that this node is no member"))
+                Err(self.refused(200, "this node was removed from the cluster"))
             }
             Contents::Append { .. }
             | Contents::BodyPiece { .. }
             | Contents::SnapshotBegin { .. }
             | Contents::SnapshotPiece { .. }
             | Contents::SnapshotEnd { .. }
-            | Contents::LargeAppend { .. } => Err(self.refused(200, "the answer is none")),
+            | Contents::LargeAppend { .. } => {
+                Err(self.refused(200, "the response has an unexpected kind"))
+            }
         }
     }
 
@@ -208,7 +211,7 @@ impl Connection {
     }
 
     fn lost(&mut self, failure: Failure) -> Trouble {
-        // A connection that breaks may be all that is left of a process: its machine knows.
+        // A broken connection may mean that the process died. A refused probe confirms that.
         let is_unclear = matches!(failure, Failure::Broken(_));
         let failure = match failure {
             broken if is_unclear && !self.peer.is_stopping() => match self.client.probe() {

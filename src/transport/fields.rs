@@ -1,11 +1,8 @@
-//! Numbers, names and bytes as they stand in a frame: little-endian, and read without believing
-//! any length.
-//!
-//! Knows nothing of what they mean.
+//! Encodes and decodes the little-endian fields of a frame. All reads are bounds-checked.
 
 use crate::raft::EntryId;
 
-/// Writes fields, one behind the other.
+/// Appends fields to a buffer.
 #[derive(Debug, Default)]
 pub(super) struct Writer(pub(super) Vec<u8>);
 
@@ -27,17 +24,13 @@ impl Writer {
         self.u64(id.index);
     }
 
-    /// # Panics
-    /// When it is longer than 255 bytes; names are checked where they come from.
+    /// Writes a name with a 1-byte length. Panics above 255 bytes; names are validated earlier.
     pub(super) fn name(&mut self, name: &str) {
         self.u8(u8::try_from(name.len()).expect("names have 255 bytes at most"));
         self.bytes(name.as_bytes());
     }
 
-    /// Bytes with their number before them.
-    ///
-    /// # Panics
-    /// When there are more than 4 GiB; entries and memberships are far shorter.
+    /// Writes bytes with a 4-byte length. Panics at 4 GiB; entries and memberships are smaller.
     pub(super) fn counted(&mut self, bytes: &[u8]) {
         self.u32(u32::try_from(bytes.len()).expect("what is counted is short"));
         self.bytes(bytes);
@@ -48,7 +41,7 @@ impl Writer {
     }
 }
 
-/// Reads fields; `None` when there are not enough bytes, or not the right ones.
+/// Reads fields. Its methods return `None` on truncated or invalid input.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 

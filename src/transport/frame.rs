@@ -1,4 +1,4 @@
-//! A frame: what goes over the wire in one direction of one exchange.
+//! A frame: the body of one request or response between nodes.
 //!
 //! | offset | size | field |
 //! |-------:|-----:|-------|
@@ -6,16 +6,16 @@
 //! |  3 | 1 | version, 1 |
 //! |  4 | 1 | kind: see `contents` |
 //! |  5 | 8 | the sender's term |
-//! | 13 | 8 | index of the membership that the sender goes by; 0: none |
+//! | 13 | 8 | log index of the sender's membership; 0 if none |
 //! | 21 | 1+n | cluster: length and UTF-8 |
 //! |    | 1+n | sender: length and UTF-8 |
 //! |    | 1+n | receiver: length and UTF-8 |
-//! |    |   | what the kind says |
-//! |    | 4 | CRC32C of all bytes before it |
+//! |    |   | the fields of this kind |
+//! |    | 4 | CRC32C of all preceding bytes |
 //!
-//! All numbers are little-endian, as in the log. The first four bytes mean the same in every
-//! version to come, so that a node can say which one it does not know. Nothing is allocated by a
-//! number in a frame: what it announces must be there already.
+//! All numbers are little-endian, as in the log. Future versions must keep the layout of the first
+//! four bytes, so that a node can report an unknown version. Decoding never allocates for bytes
+//! that have not arrived.
 
 use std::fmt;
 
@@ -23,19 +23,19 @@ use super::contents::Contents;
 use super::fields::{Reader, Writer};
 use crate::raft::{Index, NodeId, Term};
 
-/// What every frame begins with.
+/// The first bytes of every frame.
 const MAGIC: [u8; 3] = *b"QLT";
 
-/// The version that is spoken here.
+/// The protocol version of this release.
 pub(super) const VERSION: u8 = 1;
 
 /// Bytes of the checksum at the end.
 const CHECKSUM_BYTES: usize = 4;
 
-/// The longest head: what is before the kind's own fields.
+/// The maximum size of the header, which precedes the kind's fields.
 pub(super) const HEAD_BYTES_MAX: usize = 21 + 3 * 256;
 
-/// Who says something to whom, and as of when.
+/// The header fields common to all kinds of frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) term: Term,
@@ -45,31 +45,31 @@ pub(super) struct Envelope {
     pub(super) to: NodeId,
 }
 
-/// Why bytes are no frame. Each is a sentence that the sender is told.
+/// Why a frame could not be decoded. The sender receives the error's text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadFrame {
-    /// They are something else.
+    /// The magic bytes are wrong.
     Foreign,
-    /// Its version is not known here.
+    /// The version is unknown.
     Version(u8),
-    /// It was altered on the way.
+    /// The frame is truncated or corrupt.
     Checksum,
-    /// Its kind is not known here, or has no place there.
+    /// The kind is unknown.
     Kind(u8),
-    /// It is whole, and what it says cannot be said.
+    /// The checksum is valid, but the fields of this kind are malformed.
     Content(u8),
 }
 
 impl fmt::Display for BadFrame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Foreign => f.write_str("this is no message from node to node"),
+            Self::Foreign => f.write_str("this is not a node-to-node message"),
             Self::Version(version) => write!(
                 f,
                 "this node speaks version {VERSION} of the messages between nodes, and was sent \
                  one of version {version}: run the same release on all nodes"
             ),
-            Self::Checksum => f.write_str("the message was cut or altered on its way"),
+            Self::Checksum => f.write_str("the message was truncated or altered on its way"),
             Self::Kind(kind) => write!(f, "a message of kind {kind} has no meaning here"),
             Self::Content(kind) => write!(f, "a message of kind {kind} is malformed"),
         }
@@ -78,7 +78,7 @@ impl fmt::Display for BadFrame {
 
 impl std::error::Error for BadFrame {}
 
-/// A frame in the making.
+/// A frame being encoded.
 #[derive(Debug)]
 pub(super) struct Draft {
     pub(super) fields: Writer,
@@ -100,7 +100,7 @@ impl Draft {
         Self { fields }
     }
 
-    /// Ends it.
+    /// Appends the checksum and returns the frame.
     pub(super) fn seal(self) -> Vec<u8> {
         let mut fields = self.fields;
         fields.u32(crc32c::crc32c(&fields.0));
@@ -108,14 +108,13 @@ impl Draft {
     }
 }
 
-/// The envelope and the kind of a frame of which only the beginning is there: enough to refuse
-/// it. Whether it arrived as it was sent is not known yet.
+/// Parses the start of a frame, so that it can be refused early. Does not verify the checksum.
 pub(super) fn peek(bytes: &[u8]) -> Result<(Envelope, u8), BadFrame> {
     let (envelope, kind, _) = open(bytes)?;
     Ok((envelope, kind))
 }
 
-/// A whole frame.
+/// Verifies and parses a complete frame.
 pub(super) fn decode(bytes: &[u8]) -> Result<(Envelope, Contents<'_>), BadFrame> {
     check_version(bytes)?;
     let end = bytes.len().checked_sub(CHECKSUM_BYTES).ok_or(BadFrame::Checksum)?;

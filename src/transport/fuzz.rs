@@ -1,9 +1,9 @@
-//! Target of the fuzzer: frames, with a checksum that is right.
+//! Fuzz target: frames, with and without a valid checksum.
 
 use super::frame::{self, VERSION};
 
 pub(crate) fn frame(data: &[u8]) {
-    // As it may come from anywhere.
+    // First as raw, untrusted input.
     frame::peek(data).ok();
     frame::decode(data).ok();
 

@@ -1,7 +1,7 @@
-//! One detached body on its way to a peer, a piece at a time.
+//! Sends one detached body to a peer in pieces.
 //!
-//! The receiver says how much it has, and the next piece goes there: so a broken connection costs
-//! a piece. It hashes the whole before it gives it its name; what has been altered begins anew.
+//! The receiver returns the offset for the next piece, so a broken connection costs one piece. It
+//! verifies the hash at the end, and a mismatch restarts the transfer.
 
 use std::fs::File;
 use std::io;
@@ -16,23 +16,23 @@ use super::limits::{ALTERED_MAX, PIECE_BYTES, PIECE_BYTES_FIRST};
 use super::pace::Pace;
 use super::receiving::ALTERED;
 
-/// Where pieces of bodies are posted to.
+/// The request path for body pieces.
 pub(super) const BODY_PATH: &str = "/raft/body";
 
-/// What came of one exchange.
+/// The outcome of one step of a body transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It goes on.
+    /// The transfer continues.
     Onwards,
-    /// The peer has it.
+    /// The peer has the whole body.
     Held,
-    /// It may go on after a pause.
+    /// The step failed. Retry after a pause.
     Failed,
-    /// It never will.
+    /// The transfer cannot succeed.
     Impossible,
 }
 
-/// Where the bytes are.
+/// The source of the bytes.
 enum Source {
     File(File),
     /// The body of an entry.
@@ -53,15 +53,15 @@ impl Source {
     }
 }
 
-/// A body, and how much of it the peer has.
+/// A body transfer and its progress.
 pub(super) struct Handing {
     sha256: String,
     digest: Digest,
     bytes: u64,
     source: Source,
-    /// `None`: it has to be asked.
+    /// The peer's offset; `None` if it must be queried.
     offset: Option<u64>,
-    /// The most that it ever had.
+    /// The highest offset that the peer has reported.
     most: u64,
     altered: u32,
     piece: Vec<u8>,
@@ -75,7 +75,7 @@ impl Handing {
         Ok(Self::new(digest, bytes, Source::File(file)))
     }
 
-    /// The same for the body of an entry, which is in memory.
+    /// Starts a transfer of an entry's body from memory.
     pub(super) fn of_entry(digest: Digest, body: Arc<[u8]>) -> Self {
         Self::new(digest, body.len() as u64, Source::Memory(body))
     }
@@ -91,7 +91,7 @@ impl Handing {
         self.sha256 == sha256
     }
 
-    /// Sends the next piece, or asks which one that is.
+    /// Sends the next piece, or queries the peer's offset.
     pub(super) fn step(&mut self, connection: &mut Connection) -> Step {
         let offset = self.offset.unwrap_or(0);
         let left = if self.offset.is_none() { 0 } else { self.bytes - offset };
@@ -121,14 +121,17 @@ impl Handing {
                 Step::Held
             }
             Ok(Reply::Have(have)) if have <= self.bytes => {
-                // It has to get somewhere: whoever stands still is asked again after a pause.
+                // A reply without progress counts as a failure, so that the retry pauses first.
                 let is_progress = self.offset.is_none() || have > offset;
                 self.offset = Some(have);
                 self.has_come(connection, have);
                 if is_progress { Step::Onwards } else { Step::Failed }
             }
             Err(Trouble::Refused(ALTERED)) if self.altered + 1 == ALTERED_MAX => {
-                log::error!("body {} arrives altered each time: is it damaged?", self.sha256);
+                log::error!(
+                    "body {} keeps failing the peer's hash check and may be damaged",
+                    self.sha256
+                );
                 Step::Impossible
             }
             Err(Trouble::Refused(ALTERED)) => {
@@ -143,7 +146,7 @@ impl Handing {
             }
         }
     }
-    /// The peer has so much; what it had before is not counted again.
+    /// Updates the byte counter for the peer's offset. Resent bytes do not count.
     fn has_come(&mut self, connection: &Connection, have: u64) {
         let news = have.saturating_sub(self.most);
         self.most = self.most.max(have);

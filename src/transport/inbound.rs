@@ -1,8 +1,8 @@
-//! The inbound side: requests of other nodes, checked before they are believed.
+//! Validates requests from other nodes and passes them to an [`Inbox`].
 //!
-//! In this order: the secret, before anything is read; version, cluster, receiver and sender, from
-//! the first bytes; then the rest, its checksum, and what it says. Whoever fails one of these costs
-//! a counter and a sentence. What is asked for is done by an [`Inbox`], on other threads.
+//! It checks the secret before reading the body. It then checks version, cluster, receiver and
+//! sender from the first bytes. Last it reads the rest and checks the checksum and the contents. A
+//! failed check only increments a counter and returns an error message.
 
 use std::io::{ErrorKind, Read as _};
 use std::sync::Arc;
@@ -30,11 +30,11 @@ use crate::stats::{self, Stat};
 use crate::storage::bodies::Bodies;
 use crate::storage::{BODY_BYTES_MAX, Entry, Reader};
 
-/// Bytes of the longest request about a body or a state.
+/// The maximum size of a body or snapshot request.
 const TRANSFER_BYTES_MAX: u64 =
     (PIECE_BYTES + 2 * SETTINGS_BYTES_MAX + HEAD_BYTES_MAX + 128) as u64;
 
-/// Memory set aside for a request before its bytes have come; most fit.
+/// The most memory reserved for a request before its bytes arrive. Most requests fit.
 const RESERVED_BYTES: u64 = PIECE_BYTES as u64 + 4096;
 
 /// Answers the requests of other nodes whose path begins with `/raft/`.
@@ -47,7 +47,7 @@ pub struct Inbound {
     has_large: AtomicBool,
 }
 
-/// What is answered when nothing is wrong.
+/// The contents of a successful response.
 enum Answer {
     Nothing,
     Contents(Contents<'static>),
@@ -55,7 +55,7 @@ enum Answer {
 }
 
 impl Inbound {
-    /// Files come into being in `incoming`, which may be the folder of bodies itself.
+    /// Creates the handler. Transfers are written to `incoming`, which may be the bodies directory.
     pub fn new(own: Arc<Own>, log: Reader, inbox: Arc<dyn Inbox>, incoming: Bodies) -> Self {
         let receiving = Receiving::new(incoming);
         Self { own, log, inbox, receiving, has_large: AtomicBool::new(false) }
@@ -73,7 +73,7 @@ impl Inbound {
             return Err(Refusal::new(403, "the secret between the nodes is missing or wrong"));
         }
         let Some(length) = request.body.length() else {
-            return Err(Refusal::new(411, "a message between nodes has a length"));
+            return Err(Refusal::new(411, "the Content-Length header is required"));
         };
         let mut bytes = Vec::with_capacity(HEAD_BYTES_MAX);
         read(request, HEAD_BYTES_MAX as u64, &mut bytes)?;
@@ -104,7 +104,7 @@ impl Inbound {
         Ok(self.reply(&envelope, answer))
     }
 
-    /// Whether the sender may be heard; an answer when it is told why not.
+    /// Checks cluster, receiver and sender. Returns a `Removed` answer for a former member.
     fn check_sender(&self, envelope: &Envelope) -> Result<Option<Answer>, Refusal> {
         let cluster = self.own.cluster();
         if cluster.is_empty() {
@@ -130,7 +130,7 @@ impl Inbound {
         }
     }
 
-    /// Large messages are taken one at a time.
+    /// Takes the slot for a large message if `length` needs it. Refuses if the slot is in use.
     fn large_place(&self, length: u64) -> Result<Option<LargePlace<'_>>, Refusal> {
         if length <= LARGE_BYTES {
             return Ok(None);
@@ -205,16 +205,16 @@ impl Inbound {
         Ok(self.deliver(envelope, payload, entries, BULK_REPLY_MAX))
     }
 
-    /// The body of an entry that came in pieces; `None` when it has not come.
+    /// Reads the body of an entry that was sent in pieces; `None` if it has not arrived.
     fn read_body(&self, sha256: &Digest) -> Result<Option<Arc<[u8]>>, Refusal> {
         match self.inbox.read_body(&name_of(sha256)) {
             Ok(body) if body.len() <= BODY_BYTES_MAX => Ok(Some(body)),
-            Ok(_) => Err(Refusal::new(MALFORMED, "no entry is that long")),
+            Ok(_) => Err(Refusal::new(MALFORMED, "the entry exceeds the maximum size")),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                Err(Refusal::new(MALFORMED, "entries are only taken as a whole here"))
+                Err(Refusal::new(MALFORMED, "this node does not accept entries in pieces"))
             }
-            Err(error) => Err(Refusal::new(500, format!("cannot read what has come: {error}"))),
+            Err(error) => Err(Refusal::new(500, format!("cannot read the received body: {error}"))),
         }
     }
 
@@ -318,7 +318,7 @@ impl Handler for Inbound {
     }
 }
 
-/// The one place there is for a large message.
+/// Holds the single slot for a large message until dropped.
 struct LargePlace<'a>(&'a AtomicBool);
 
 impl Drop for LargePlace<'_> {
@@ -327,15 +327,15 @@ impl Drop for LargePlace<'_> {
     }
 }
 
-/// The first body that these entries name and this node lacks. One whose entry is in the log was
-/// there, and may have been used up since.
+/// The first body that these entries refer to and this node lacks. Skips entries that are already
+/// in the log or compacted, because their bodies may have been consumed.
 pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) -> Option<Digest> {
     let start = log.start().index;
     let missing = |entry: &Entry| {
         if entry.kind != EntryKind::Command {
             return None;
         }
-        // One that cannot be read is no business of the transport's.
+        // The transport does not reject commands that fail to parse.
         let sha256 = Command::body_named_by(&entry.body).ok()??;
         let id = entry.id;
         let is_taken = id.index <= start || log.term_at(id.index) == Some(id.term);
@@ -344,7 +344,7 @@ pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) ->
     entries.iter().find_map(missing)
 }
 
-/// The entries as the core sees them; `None`: one names members that cannot be read.
+/// Converts entries for the core; `None` if a membership entry cannot be parsed.
 pub(crate) fn heads(inbox: &dyn Inbox, entries: &[Entry]) -> Option<Vec<Head>> {
     let head = |entry: &Entry| {
         let content = match entry.kind {
@@ -370,7 +370,7 @@ fn have(offset: u64) -> Answer {
 
 fn read(request: &mut Request<'_>, bytes_max: u64, into: &mut Vec<u8>) -> Result<(), Refusal> {
     let read = (&mut request.body).take(bytes_max).read_to_end(into);
-    read.map_err(|error| Refusal::new(MALFORMED, format!("the message broke off: {error}")))?;
+    read.map_err(|error| Refusal::new(MALFORMED, format!("the message is incomplete: {error}")))?;
     Ok(())
 }
 

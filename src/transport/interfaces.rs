@@ -1,7 +1,4 @@
-//! What the transport asks of the node, and what it tells it.
-//!
-//! Nothing here does anything: these are the places where the threads of the transport and those
-//! of the node meet.
+//! The traits that connect the transport to the rest of the node.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,166 +11,153 @@ use crossbeam_channel::Sender;
 use crate::raft::{Append, Configuration, EntryId, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 
-/// Told by the threads of the peers; must not block.
+/// Callbacks from the peer threads. They must not block.
 pub trait Events: Send + Sync {
-    /// A message that came as an answer.
+    /// A Raft message arrived in a response.
     fn received(&self, from: &NodeId, message: Message);
 
-    /// An append to this peer is over, delivered or not; the next one may be given. Told after the
-    /// answer, if there was one.
+    /// An append has ended, delivered or not, so the next may be queued. Called after `received`.
     fn append_ended(&self, to: &NodeId);
 
-    /// Sending the state is over: what was sent, or that it was not. Told before the answer.
+    /// A snapshot transfer has ended; `sent` is `None` on failure. Called before `received`.
     fn snapshot_ended(&self, to: &NodeId, sent: Option<EntryId>);
 
-    /// The peer holds this body, synced and under its name.
+    /// The peer has stored this body durably.
     fn body_held(&self, to: &NodeId, sha256: &str);
 
-    /// The peer is back: something got through after a failure, or for the first time.
+    /// A request succeeded for the first time, or after the peer was unreachable.
     fn reachable(&self, to: &NodeId);
 
-    /// Something did not get through. Refused: its machine says that the process is not there.
+    /// A request or probe failed. `is_refused` means that no process listens at the address.
     fn unreachable(&self, to: &NodeId, is_refused: bool);
 
-    /// The peer says that this node is no member any more, as of this membership.
+    /// The peer reports that its membership at this index no longer includes this node.
     fn removed(&self, by: &NodeId, membership_index: Index);
 }
 
-/// What a node says to others; see [`super::Links`], which says it. Nothing here waits for a peer.
+/// Sends to peers without waiting for them. [`super::Links`] implements it.
 pub trait Outbound: Send {
-    /// Says who the peers are, and where.
+    /// Sets the peers and their addresses.
     fn set_peers(&mut self, peers: &[(NodeId, String)]);
 
     /// Sends a small message.
     fn send(&self, to: &NodeId, message: Message, membership_index: Index);
 
-    /// Sends entries; false: the last append to this peer is not over yet.
+    /// Queues an append. Returns false if one is still pending or the peer is unknown.
     fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool;
 
-    /// Sends the state.
+    /// Queues a snapshot transfer.
     fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index);
 
-    /// Sends a body ahead of its entry; false: that cannot be.
+    /// Queues a body ahead of its entry. Returns false if it cannot be queued.
     fn hand_body(&self, to: &NodeId, sha256: &str) -> bool;
 
-    /// Takes back what `hand_body` asked of all peers.
+    /// Cancels `hand_body` for this body on all peers.
     fn withdraw_body(&self, sha256: &str);
 
-    /// Gives up what only a leader sends; it may lead again in a moment.
+    /// Cancels the leader's pending work, but keeps open snapshots briefly in case of re-election.
     fn suspend(&self);
 
     /// Time since a peer last answered anything; `None` if it never did.
     fn silent_for(&self, id: &NodeId) -> Option<Duration>;
 
-    /// Asks whether a peer's process is there.
+    /// Checks whether a peer's process is listening.
     fn probe(&self, to: &NodeId);
 
-    /// How the peers are doing.
+    /// The status of each peer.
     fn status(&self) -> Vec<PeerStatus>;
 
-    /// Ends all that is on its way.
+    /// Aborts all requests and stops sending.
     fn stop(&mut self);
 }
 
-/// Where the state comes from that is sent to a peer.
+/// Provides the snapshots to send to peers.
 pub trait SnapshotSource: Send + Sync {
-    /// Begins a copy of the state as of now.
-    ///
-    /// # Errors
-    /// Why there is none now; it is asked again.
+    /// Opens a snapshot of the current state. After an error it is called again later.
     fn open(&self) -> io::Result<SnapshotStream>;
 
-    /// The same, and says which peer it is for.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
+    /// Like [`Self::open`], for a given peer.
     fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
         let _ = to;
         self.open()
     }
 }
 
-/// The state as of one entry.
+/// A snapshot being read.
 pub struct SnapshotStream {
     /// The last entry that it covers.
     pub last: EntryId,
-    /// The members then, as the body of a membership entry.
+    /// The membership as of `last`, encoded like the body of a membership entry.
     pub membership: String,
-    /// What else belongs to it; not looked at here.
+    /// Further state, opaque to the transport.
     pub settings: Vec<u8>,
-    /// How many bytes will come.
+    /// The total size in bytes.
     pub bytes: u64,
-    /// The bytes. One that fails or ends early makes no snapshot.
+    /// The data. A read error or an early end fails the transfer.
     pub reader: Box<dyn Read + Send>,
 }
 
-/// Where detached bodies come from.
+/// Provides the detached bodies to send to peers.
 pub trait BodySource: Send + Sync {
-    /// Opens a body that is held, and says how long it is.
-    ///
-    /// # Errors
-    /// `NotFound` when it is not held, else the system's.
+    /// Returns a body's length and its open file, or `NotFound` if it does not exist.
     fn open(&self, sha256: &str) -> io::Result<(u64, File)>;
 }
 
-/// What is known of one who sends.
+/// A sender's membership status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// It may say what it wants.
+    /// The sender's requests are accepted.
     Member,
-    /// It was one, and is told so.
+    /// The sender is a former member, and the response reports its removal.
     Removed {
-        /// The membership that this node goes by.
+        /// The log index of this node's membership.
         index: Index,
     },
-    /// Nobody knows it.
+    /// The sender is unknown and is refused.
     Stranger,
 }
 
-/// Told by the listener's threads. Each call is one request of a peer that has been checked: the
-/// secret, the cluster, to whom it goes, from whom it comes, and that it arrived as it was sent.
+/// Callbacks from the listener's threads. Except for `knows`, they run only after the request's
+/// secret, cluster, receiver, sender and checksum have been checked.
 pub trait Inbox: Send + Sync {
-    /// Whether `sender`, whose own membership is that of entry `membership_index`, may be heard.
+    /// Classifies `sender`, whose own membership is the entry at `membership_index`.
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known;
 
-    /// The members that a membership entry's body names; `None` when it names none.
+    /// Parses the body of a membership entry; `None` if it is invalid.
     fn configuration(&self, membership: &[u8]) -> Option<Configuration>;
 
-    /// The members that a membership entry puts in force; `None` when it names none.
+    /// The configuration that a membership entry puts in force; `None` if it is invalid.
     fn configuration_by(&self, entry: &Entry) -> Option<Configuration> {
         self.configuration(&entry.body)
     }
 
-    /// A message, with the bodies of an append's entries. The answer goes into `reply` if it comes
-    /// soon; when that fails, since nobody waits any more, it has to be sent as a message. Who has
-    /// no answer drops `reply`, and so ends the request.
+    /// Delivers a message, with its entries if it is an append. Send the reply to `reply`. If that
+    /// fails, the request has timed out, and the reply must go as a separate message. Drop `reply`
+    /// to end the request without one.
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>);
 
     /// Whether a body is held, or not needed any more.
     fn holds_body(&self, sha256: &str) -> bool;
 
-    /// Reads a body that is held, of an entry that came in pieces.
+    /// Reads the stored body of an entry that was sent in pieces.
     ///
     /// # Errors
-    /// `NotFound` when it is not held, or not what it was; `Unsupported` when entries are only taken
-    /// as a whole.
+    /// `NotFound` if it is missing or corrupt. `Unsupported` if only whole entries are accepted.
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
         let _ = sha256;
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// A body has come: a file of its own, synced, hashed, and named by its SHA-256.
-    ///
-    /// # Errors
-    /// Why it cannot be kept. The sender is told, and tries again.
+    /// Accepts a received body, which is synced, verified and named by its SHA-256. An error goes
+    /// to the sender, which retries.
     fn body_received(&self, path: PathBuf, sha256: &str, bytes: u64) -> io::Result<()>;
 
-    /// So many bytes of a state have come, of so many.
+    /// Reports the progress of an incoming snapshot: `received` out of `bytes`.
     fn snapshot_coming(&self, from: &NodeId, received: u64, bytes: u64) {
         let _ = (from, received, bytes);
     }
 
-    /// A state has come; as in [`Inbox::deliver`], the answer goes into `reply`.
+    /// Delivers a complete snapshot. `reply` works as in [`Inbox::deliver`].
     fn snapshot_received(
         &self,
         from: NodeId,
@@ -183,7 +167,7 @@ pub trait Inbox: Send + Sync {
     );
 }
 
-/// A state that has come: a file of its own, synced and hashed. Who takes it moves or removes it.
+/// A received snapshot, synced and verified. The consumer must move or remove its file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedSnapshot {
     /// The last entry that it covers.
@@ -192,7 +176,7 @@ pub struct ReceivedSnapshot {
     pub membership: String,
     /// See [`SnapshotStream::settings`].
     pub settings: Vec<u8>,
-    /// Where it is.
+    /// The path of its file.
     pub path: PathBuf,
     /// Its length.
     pub bytes: u64,

@@ -1,7 +1,7 @@
-//! The outbound side: to each peer two connections, each with its thread.
+//! The outbound side: two connections per peer, each with its own thread.
 //!
-//! Nothing here waits for a peer. What cannot be taken is refused or dropped, since whoever asks
-//! is the consensus thread, and everything it says may be lost.
+//! The consensus thread calls these methods, so they never wait for a peer. A full queue refuses or
+//! drops work, which Raft tolerates.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,12 +25,12 @@ use crate::storage::{Entry, Reader};
 pub struct Links {
     shared: Arc<Shared>,
     peers: BTreeMap<NodeId, Arc<Peer>>,
-    /// Also those of peers that are gone, until they have ended.
+    /// Includes the threads of removed peers until they finish.
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Links {
-    /// Without peers.
+    /// Creates the outbound side with no peers.
     pub fn new(
         own: Arc<Own>,
         log: Reader,
@@ -43,8 +43,8 @@ impl Links {
         Self { shared, peers: BTreeMap::new(), threads: Vec::new() }
     }
 
-    /// Says who the peers are, and where. Threads start and end, and addresses change; nothing is
-    /// told any more of one who is gone. This node itself may be among them, and is left out.
+    /// Sets the peers and their addresses, starting and stopping threads as needed. A removed peer
+    /// produces no further events. This node's own ID is ignored.
     pub fn set_peers(&mut self, peers: &[(NodeId, String)]) {
         let wanted: BTreeMap<&NodeId, &String> = peers
             .iter()
@@ -64,8 +64,10 @@ impl Links {
                 Some(peer) => peer.set_address(address),
                 None => match self.start(id, address) {
                     Ok(peer) => drop(self.peers.insert(id.clone(), peer)),
-                    // It is tried again with the next change of members, or at the next start.
-                    Err(error) => log::error!("no threads for the connections to {id}: {error}"),
+                    // The next membership change or restart retries this.
+                    Err(error) => {
+                        log::error!("cannot start the connection threads for {id}: {error}")
+                    }
                 },
             }
         }
@@ -73,7 +75,7 @@ impl Links {
 
     fn start(&mut self, id: &NodeId, address: &str) -> io::Result<Arc<Peer>> {
         let peer = Arc::new(Peer::new(id, address));
-        // The system takes no zeros in a thread's name, and shows only its beginning.
+        // Thread names cannot contain NUL, and the system truncates them.
         let name: String = id.chars().filter(char::is_ascii_graphic).collect();
         for lane in [Lane::Now, Lane::Bulk] {
             let connection = Connection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
@@ -93,11 +95,8 @@ impl Links {
         Ok(peer)
     }
 
-    /// Sends on the now connection. A newer heartbeat replaces one that waits; of too many
-    /// messages the oldest is dropped.
-    ///
-    /// # Panics
-    /// Appends and states have ways of their own.
+    /// Queues a message on the `now` connection. A heartbeat replaces a queued heartbeat. A full
+    /// queue drops its oldest message. An append or a snapshot makes the peer's thread panic.
     pub fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
         if let Some(peer) = self.peers.get(to)
             && !peer.push(message, membership_index)
@@ -106,15 +105,15 @@ impl Links {
         }
     }
 
-    /// Sends entries; false: the last append to this peer is not over yet, or there is no such
-    /// peer. `recent` are entries from behind `prev` on that need not be read from the log.
+    /// Queues an append. Returns false if one is still pending or the peer is unknown. `recent`
+    /// holds entries directly after `prev`, which then need not be read from the log.
     pub fn append(&self, append: Append, recent: Vec<Entry>, membership_index: Index) -> bool {
         let Some(peer) = self.peers.get(&append.to) else { return false };
         let epoch = self.shared.epoch();
         peer.order_append(AppendOrder { append, recent, membership_index, epoch })
     }
 
-    /// Sends the state, as soon as there is time. Its end is told by `Events::snapshot_ended`.
+    /// Queues a snapshot transfer. `Events::snapshot_ended` reports its outcome.
     pub fn snapshot(&self, to: &NodeId, term: Term, membership_index: Index) {
         if let Some(peer) = self.peers.get(to) {
             let epoch = self.shared.epoch();
@@ -122,27 +121,27 @@ impl Links {
         }
     }
 
-    /// Sends a body ahead of its entry, until the peer holds it or it is withdrawn; false: there
-    /// is no such peer, or too many bodies wait.
+    /// Queues a body ahead of its entry. It is retried until the peer has it or it is withdrawn.
+    /// Returns false if the peer is unknown or its queue is full.
     pub fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
         self.peers.get(to).is_some_and(|peer| peer.order_body(sha256))
     }
 
-    /// Takes back what `hand_body` asked of all peers.
+    /// Cancels `hand_body` for this body on all peers.
     pub fn withdraw_body(&self, sha256: &str) {
         self.peers.values().for_each(|peer| peer.withdraw_body(sha256));
     }
 
-    /// This node leads no more: appends, snapshots and bodies that wait are given up, and nothing
-    /// is told of them; of an append on its way its end is told as always. To be called before the log is cut by another leader's entries: an append
-    /// that was read from the log is not sent if this was called meanwhile, since its entries may
-    /// not be the ones that this leader had there.
+    /// Cancels queued appends, snapshots and bodies when this node stops leading. They produce no
+    /// events, but an append in flight still reports its end.
+    ///
+    /// Call this before another leader's entries truncate the log. It discards any append that is
+    /// being read from the log, which might otherwise include the new leader's entries.
     pub fn withdraw(&self) {
         self.withdraw_for(Duration::ZERO);
     }
 
-    /// The same for a node that may lead again in a moment: a snapshot that is being sent stays open
-    /// for a while, and goes on where it was when the peer is to be sent one again.
+    /// Like `withdraw`, but keeps an open snapshot for a while, so that it resumes on re-election.
     pub fn suspend(&self) {
         self.withdraw_for(SNAPSHOT_KEPT);
     }
@@ -157,20 +156,19 @@ impl Links {
         self.peers.get(id)?.silent_for()
     }
 
-    /// Asks whether the peer's process is there; if its machine says no, that is told as
-    /// unreachable, and refused.
+    /// Checks whether the peer's process is listening. `Events::unreachable` reports a failure.
     pub fn probe(&self, to: &NodeId) {
         if let Some(peer) = self.peers.get(to) {
             peer.ask_for_probe();
         }
     }
 
-    /// How the peers are doing, in order of their names.
+    /// The status of each peer, sorted by ID.
     pub fn status(&self) -> Vec<PeerStatus> {
         self.peers.values().map(|peer| peer.status()).collect()
     }
 
-    /// Ends all threads, and what they have on their way.
+    /// Aborts all requests and joins the threads.
     pub fn stop(&mut self) {
         self.peers.values().for_each(|peer| peer.stop());
         self.peers.clear();

@@ -1,8 +1,7 @@
-//! Messages, bodies and snapshots between nodes.
+//! Carries Raft messages, detached bodies and snapshots between nodes.
 //!
-//! The transport carries what the consensus core says, and keeps no promises: what it is given may
-//! be lost, doubled or come late. It never makes a caller wait. What it does promise is about bytes:
-//! what arrives is what was sent, from the member that it names, whole, or it does not arrive.
+//! Delivery is best effort: messages may be lost, duplicated or delayed. A message that is
+//! delivered is complete and unaltered, and comes from the member that it names.
 //!
 //! ```text
 //!   consensus thread                    another node
@@ -12,51 +11,50 @@
 //!   bulk-<peer>  one large POST at a time -> listener -> Inbound
 //!     |                                   |
 //!     v                                   v
-//!   Events (answers, ends, who is there)  the response: an answer, if there is one in time
+//!   Events (replies, outcomes, liveness)  the response: the Raft reply, if ready in time
 //! ```
 //!
 //! # Files
 //!
-//! | file | is for |
+//! | file | contents |
 //! |---|---|
-//! | `seams` | what the node implements: read this first |
-//! | `own` | who this node is, and the secret between the nodes |
-//! | `frame`, `contents`, `fields` | the bytes of a message: envelope, kinds, numbers |
-//! | `links`, `peer` | the outbound side: all peers; what waits for one, and how it is doing |
-//! | `now` | the thread of the now connection |
-//! | `bulk`, `handing`, `sending` | the thread of the bulk connection: appends; bodies; states |
-//! | `pace` | how much goes at a time |
-//! | `exchange`, `client`, `dial` | one request and its answer; one connection; its socket |
-//! | `inbound`, `receiving` | the inbound side: checks, then files that come in pieces |
-//! | `call` | small questions as JSON |
-//! | `limits` | every number, with its reason |
+//! | `seams` | the traits between transport and node (read this first) |
+//! | `own` | this node's identity and the cluster secret |
+//! | `frame`, `contents`, `fields` | the wire format: envelope, kinds, primitive fields |
+//! | `links`, `peer` | the outbound side: all peers; one peer's queues and status |
+//! | `now` | the thread of the `now` connection |
+//! | `bulk`, `handing`, `sending` | the thread of the bulk connection: appends; bodies; snapshots |
+//! | `pace` | adaptive request sizes |
+//! | `exchange`, `client`, `dial` | one request; the HTTP client; its socket |
+//! | `inbound`, `receiving` | the inbound side: validation; partial files |
+//! | `call` | small JSON calls |
+//! | `limits` | size limits and timeouts |
 //!
 //! # Two connections
 //!
-//! A peer has a connection for what must not wait (heartbeats, votes, rounds for reads) and one for
-//! what is large, each with its thread, one request at a time on each. So a slow peer or a long
-//! transfer holds up neither other peers nor its own heartbeats. Nothing is sent twice by itself, and
-//! a connection on which something failed is not used again.
+//! Each peer has a `now` connection for urgent messages (heartbeats, votes, read rounds) and a bulk
+//! connection for large ones. Each has its own thread and sends one request at a time. So a slow
+//! peer or a long transfer delays neither other peers nor heartbeats. The HTTP client never retries
+//! a request or reuses a failed connection.
 //!
-//! On the bulk connection appends go first; bodies and the state go in pieces between them. An
-//! append that names a detached body is refused by a node that lacks the body, and sent again once
-//! the body is there: so no node can be made to append such an entry without it.
+//! On the bulk connection, appends have priority over pieces of bodies and snapshots. A node
+//! refuses an append that refers to a detached body that it lacks. The sender then transfers the
+//! body and retries. So no node appends such an entry without its body.
 //!
 //! # Transfers
 //!
-//! Each piece has the frame's checksum, and the receiver says how much it has, so that a transfer
-//! goes on where it broke off. The whole is hashed by the receiver as it is written, and the file
-//! gets its name only if that is the SHA-256 it was announced with, after it is synced. Before the
-//! first byte the disk is asked for room.
+//! The receiver first checks for disk space. Each piece is a checksummed frame, and each response
+//! gives the offset received, so a transfer can resume. The receiver hashes the data while writing
+//! it. It accepts the file only after the SHA-256 matches and the file is synced.
 //!
-//! # What is promised
+//! # Invariants
 //!
-//! * **Invariant:** no caller of [`Links`] waits for a peer, and every queue has a bound.
-//! * **Invariant:** nothing is delivered that was not checked: the secret, the version, the cluster,
-//!   to whom, from whom, and the checksum, in this order.
-//! * **Invariant:** no allocation is sized by a number in a message.
-//! * **Invariant:** an append never holds an entry that its leader did not have there.
-//! * **Invariant:** nothing is told of a peer after it was removed.
+//! * No caller of [`Links`] waits for a peer, and every queue is bounded.
+//! * Secret, version, cluster, receiver, sender and checksum are checked before delivery, in this
+//!   order.
+//! * No length field in a frame sizes an allocation.
+//! * An append holds only entries that were in its leader's log at those indexes.
+//! * A removed peer produces no events.
 
 mod bulk;
 mod call;

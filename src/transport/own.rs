@@ -1,6 +1,6 @@
-//! Who this node is, as far as the others have to be told, and the secret that they share.
+//! This node's identity and the cluster secret.
 //!
-//! A secret is never printed, and compared in a time that says nothing about it.
+//! The secret is never printed and is compared in constant time.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -18,27 +18,27 @@ use crate::tls::Caller;
 /// The header that carries the secret, on every request from node to node.
 pub const SECRET_HEADER: &str = "x-quorlite-secret";
 
-/// The header that says which recovery by hand a node knows of: the term since which its members are
-/// in force. Who does not send it, as the first releases, is heard as if it knew.
+/// The header that carries the term of the last manual recovery (`peers.json`) known to the sender.
+/// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
-/// Time after which it is said again that somebody was refused: strangers must not fill the disk.
+/// The minimum interval between warnings about a bad secret, so that they cannot fill the disk.
 const COMPLAIN_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
-/// This node, as it introduces itself.
+/// This node's identity and credentials towards its peers.
 #[derive(Debug)]
 pub struct Own {
     id: NodeId,
     secret: Option<Secret>,
-    /// How others are called; `None`: in clear.
+    /// The TLS client settings; `None` for plaintext.
     tls: Option<Arc<Caller>>,
-    /// Empty until the node belongs to one.
+    /// The cluster ID; empty until the node belongs to a cluster.
     cluster: Mutex<Arc<str>>,
-    /// When it was last said that somebody was refused.
+    /// The time of the last warning about a bad secret.
     complained_at: Mutex<Option<Instant>>,
-    /// The term that the last recovery by hand began, as far as this node knows; 0 without one.
+    /// The term of the last known manual recovery; 0 if none.
     recovery: AtomicU64,
-    /// The recovery that candidates and leaders must know of to be heard.
+    /// Candidates and leaders that send a lower recovery term are refused.
     fence: AtomicU64,
 }
 
@@ -60,73 +60,72 @@ impl Own {
         }
     }
 
-    /// Has all others called through TLS, if there is any.
+    /// Sets the TLS settings for connections to peers.
     #[must_use]
     pub fn encrypted(self, tls: Option<Arc<Caller>>) -> Self {
         Self { tls, ..self }
     }
 
-    /// What encrypts.
+    /// The TLS client settings, if any.
     pub fn tls(&self) -> Option<&Arc<Caller>> {
         self.tls.as_ref()
     }
 
-    /// Says to which cluster the node belongs from now on.
+    /// Sets the cluster ID.
     ///
     /// # Panics
-    /// When the name is longer than [`NAME_BYTES_MAX`].
+    /// If the ID is longer than [`NAME_BYTES_MAX`].
     pub fn set_cluster(&self, cluster: &str) {
         assert!(cluster.len() <= NAME_BYTES_MAX, "clusters get short names");
         *os::lock(&self.cluster) = Arc::from(cluster);
     }
 
-    /// Its cluster; empty while there is none.
+    /// The cluster ID; empty until the node belongs to a cluster.
     pub fn cluster(&self) -> Arc<str> {
         Arc::clone(&os::lock(&self.cluster))
     }
 
-    /// Says which recovery by hand this node knows of. From then on candidates and leaders must know
-    /// of it too.
+    /// Records a manual recovery. Candidates and leaders unaware of it are refused from now on.
     pub fn set_recovery(&self, since: Term) {
         if self.recovery.swap(since, Ordering::AcqRel) != since {
             self.fence.store(since, Ordering::Release);
         }
     }
 
-    /// Hears those too who do not know of the recovery: it has changed no voter, so any two majorities
-    /// share a node as ever.
+    /// Accepts nodes that are unaware of the recovery. This is safe if the recovery changed no
+    /// voter, because majorities then still overlap.
     pub fn waive_recovery(&self) {
         self.fence.store(0, Ordering::Release);
     }
 
-    /// The recovery that this node knows of; 0 without one.
+    /// The term of the last known manual recovery; 0 if none.
     pub fn recovery(&self) -> Term {
         self.recovery.load(Ordering::Acquire)
     }
 
-    /// Whether a node that sends this as [`RECOVERY_HEADER`] knows of the same recovery, or may.
+    /// Whether this [`RECOVERY_HEADER`] value is recent enough. A missing or invalid one passes.
     pub(super) fn shares_recovery(&self, header: Option<&str>) -> bool {
         let known = header.and_then(|text| text.parse::<Term>().ok());
         known.is_none_or(|known| known >= self.fence.load(Ordering::Acquire))
     }
 
-    /// Its name in the protocol.
+    /// This node's Raft ID.
     pub fn id(&self) -> &NodeId {
         &self.id
     }
 
-    /// What it proves itself by.
+    /// The cluster secret, if any.
     pub fn secret(&self) -> Option<&Secret> {
         self.secret.as_ref()
     }
 
-    /// Whether a request may come in, given its header [`SECRET_HEADER`].
+    /// Whether a request with this [`SECRET_HEADER`] value is allowed.
     pub fn admits(&self, header: Option<&str>) -> bool {
         self.secret.as_ref().is_none_or(|secret| secret.check(header))
     }
 
-    /// Says that a request from `address` was not let in. It may be a node of this cluster that was
-    /// started otherwise: then this one hears nothing, though it can call that one.
+    /// Logs a rate-limited warning about a bad secret. The sender may be a misconfigured member,
+    /// which this node can call but never hears from.
     pub fn complain(&self, address: IpAddr, header: Option<&str>) {
         let mut complained_at = os::lock(&self.complained_at);
         if complained_at.is_some_and(|at| at.elapsed() < COMPLAIN_AGAIN_AFTER) {
@@ -142,32 +141,32 @@ impl Own {
     }
 }
 
-/// What all nodes of a cluster know and nobody else does.
+/// The shared secret that authenticates the nodes of a cluster.
 #[derive(Clone)]
 pub struct Secret {
-    /// The SHA-256 of the file's content, so that any bytes may be in it.
+    /// The SHA-256 of the secret in hexadecimal, so that the secret may contain any bytes.
     header: String,
-    /// The same of another secret that opens too.
+    /// The hash of a second accepted secret.
     other: Option<String>,
-    /// Whether no secret opens too.
+    /// Whether requests without a secret are accepted too.
     is_optional: bool,
 }
 
 impl Secret {
-    /// The secret that is these bytes.
+    /// Creates a secret from its raw bytes.
     pub fn new(bytes: &[u8]) -> Self {
         let hash = Sha256::digest(bytes);
         let header = hash.iter().map(|byte| format!("{byte:02x}")).collect();
         Self { header, other: None, is_optional: false }
     }
 
-    /// Opens to those too who send `other`.
+    /// Also accepts requests that carry `other`.
     #[must_use]
     pub fn or(self, other: &Self) -> Self {
         Self { other: Some(other.header.clone()), ..self }
     }
 
-    /// Opens to those too who send none.
+    /// Also accepts requests without a secret.
     #[must_use]
     pub fn or_none(self) -> Self {
         Self { is_optional: true, ..self }
@@ -178,8 +177,7 @@ impl Secret {
         &self.header
     }
 
-    /// Whether this is the header's value, found out in a time that depends on nothing but the
-    /// length of what was sent.
+    /// Whether this header value is accepted. The time taken depends only on the value's length.
     pub fn check(&self, header: Option<&str>) -> bool {
         let Some(header) = header else { return self.is_optional };
         let is_own = is_equal(&self.header, header);

@@ -1,7 +1,7 @@
-//! How much goes to a peer at a time: as much as takes a moment on its link.
+//! Adapts the request size to a link's speed.
 //!
-//! What is on its way when a connection breaks has to be sent again, and what is urgent waits behind
-//! it. So a slow or broken link is given less at a time, and a fast one as much as is allowed.
+//! A broken connection loses the request in flight, and a long request delays those after it. So a
+//! slow or unstable link gets small requests, and a fast link gets the maximum.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ impl Pace {
         self.bytes
     }
 
-    /// So many bytes were sent and answered for within this time.
+    /// Adjusts the size after a request of `sent` bytes succeeded in `time`.
     pub(super) fn took(&mut self, sent: usize, time: Duration) {
-        // What was nearly empty says nothing of the link.
+        // A small request does not measure the link's speed.
         if sent < self.bytes / 2 {
             return;
         }
@@ -37,7 +37,7 @@ impl Pace {
         }
     }
 
-    /// The connection broke, or there was no answer in time.
+    /// Reduces the size after a broken connection or a timeout.
     pub(super) fn lost(&mut self) {
         self.shrink(4);
     }
@@ -53,7 +53,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Sends over a link of this speed until so many bytes are there; the longest exchange.
+    /// Simulates sending `bytes` at this speed. Returns the longest request time.
     fn send(pace: &mut Pace, bytes_per_second: u64, bytes: usize) -> Duration {
         let (mut left, mut longest) = (bytes, Duration::ZERO);
         while left > 0 {

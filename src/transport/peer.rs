@@ -1,7 +1,6 @@
-//! What waits for one peer, and how it is doing: the meeting place of its two threads and of
-//! those who give them work.
+//! One peer's queues and status, shared between its two threads and their callers.
 //!
-//! One lock, held for a few lines at a time and never while anything is sent, read or told.
+//! The single lock is held briefly, and never during I/O or an event callback.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -14,20 +13,20 @@ use crate::os;
 use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
 use crate::storage::Entry;
 
-/// Reasons for failures that are logged of one outage. Two that take turns, as a relay's do, would
-/// fill the disk else; what comes after so many is in the status alone.
+/// The number of distinct errors logged per outage, once each. Alternating errors, as from a proxy,
+/// would otherwise fill the disk. Further errors appear only in the status.
 const REASONS_MAX: usize = 8;
 
 /// Which of a peer's two connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// For what must not wait.
+    /// For small urgent messages.
     Now,
-    /// For what is large.
+    /// For appends, bodies and snapshots.
     Bulk,
 }
 
-/// An append that was asked for.
+/// A queued append.
 #[derive(Clone, Debug)]
 pub(super) struct AppendOrder {
     pub(super) append: Append,
@@ -36,7 +35,7 @@ pub(super) struct AppendOrder {
     pub(super) epoch: u64,
 }
 
-/// A snapshot that was asked for.
+/// A queued snapshot transfer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotOrder {
     pub(super) term: Term,
@@ -44,7 +43,7 @@ pub(super) struct SnapshotOrder {
     pub(super) epoch: u64,
 }
 
-/// The next thing to do on the now connection.
+/// The next task for the `now` connection.
 #[derive(Debug)]
 pub(super) enum Now {
     Send(Message, Index),
@@ -52,18 +51,17 @@ pub(super) enum Now {
     Stop,
 }
 
-/// The next thing to do on the bulk connection.
+/// The next task for the bulk connection.
 #[derive(Debug)]
 pub(super) enum Bulk {
     Append(AppendOrder),
     Body(String),
     Snapshot(SnapshotOrder),
-    /// Nothing for now: what is open is not needed.
+    /// There is no work, so open transfers can be closed.
     Idle,
     Stop,
 }
 
-/// One peer.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
@@ -79,19 +77,19 @@ struct State {
     messages: VecDeque<(Message, Index)>,
     is_probe_due: bool,
     append: Option<AppendOrder>,
-    /// One waits or is on its way.
+    /// Whether an append is queued or in flight.
     is_append_out: bool,
     bodies: VecDeque<String>,
     snapshot: Option<SnapshotOrder>,
-    /// What is open stays so until then.
+    /// Withdrawn transfers stay open until this time.
     kept_until: Instant,
     cutters: [Option<Cutter>; 2],
-    /// Since when each connection waits for an answer.
+    /// The start time of each connection's request in flight.
     exchanges: [Option<Instant>; 2],
-    /// How often it has come back.
+    /// How often the peer has become reachable.
     returns: u64,
     last_contact: Option<Instant>,
-    /// Why it has failed, since it came back last.
+    /// The errors logged since the peer last became reachable.
     reasons: Vec<String>,
     figures: PeerStatus,
 }
@@ -128,12 +126,12 @@ impl Peer {
         os::lock(&self.state)
     }
 
-    /// False: it made an older message give way.
+    /// Queues a message. Returns false if the full queue dropped its oldest message.
     pub(super) fn push(&self, message: Message, membership_index: Index) -> bool {
         let mut state = self.lock();
         let is_heartbeat = |message: &Message| matches!(message.payload, Payload::Heartbeat { .. });
         if is_heartbeat(&message) {
-            // The newer one says all that the older one would have said.
+            // A newer heartbeat supersedes an older one.
             state.messages.retain(|(waiting, _)| !is_heartbeat(waiting));
         }
         let has_room = state.messages.len() < NOW_WAITING_MAX;
@@ -152,7 +150,7 @@ impl Peer {
         self.now_work.notify_one();
     }
 
-    /// False: one is out already.
+    /// Queues an append. Returns false if one is already queued or in flight.
     pub(super) fn order_append(&self, order: AppendOrder) -> bool {
         let mut state = self.lock();
         if state.is_append_out {
@@ -170,7 +168,7 @@ impl Peer {
         self.bulk_work.notify_one();
     }
 
-    /// False: too many wait.
+    /// Queues a body. Returns false if the queue is full.
     pub(super) fn order_body(&self, sha256: &str) -> bool {
         let mut state = self.lock();
         if state.bodies.iter().any(|waiting| waiting == sha256) {
@@ -189,7 +187,7 @@ impl Peer {
         self.lock().bodies.retain(|waiting| waiting != sha256);
     }
 
-    /// Forgets what only a leader sends; what is open may stay so for a while.
+    /// Cancels queued appends, bodies and snapshots. Open transfers stay open for `kept`.
     pub(super) fn withdraw(&self, kept: Duration) {
         let mut state = self.lock();
         if state.append.take().is_some() {
@@ -198,7 +196,7 @@ impl Peer {
         state.bodies.clear();
         state.snapshot = None;
         state.kept_until = Instant::now() + kept;
-        // A large entry on a slow link may take hours, and nobody wants it any more.
+        // Abort a long request: an obsolete large entry could occupy a slow link for hours.
         let since = state.exchanges[Lane::Bulk as usize];
         let is_long = since.is_some_and(|since| since.elapsed() > BULK_MAX);
         let cutter = state.cutters[Lane::Bulk as usize].take_if(|_| is_long);
@@ -207,7 +205,7 @@ impl Peer {
         cutter.into_iter().for_each(Cutter::cut);
     }
 
-    /// Ends its threads, and what they have on their way.
+    /// Signals the peer's threads to stop and aborts their requests.
     pub(super) fn stop(&self) {
         let mut state = self.lock();
         state.is_stopping = true;
@@ -236,7 +234,7 @@ impl Peer {
         }
     }
 
-    /// Keeps what ends this connection; false: it is to end now.
+    /// Stores the abort handle of a connection. Returns false if the peer is stopping.
     pub(super) fn register(&self, lane: Lane, cutter: Cutter) -> bool {
         let mut state = self.lock();
         state.cutters[lane as usize] = Some(cutter);
@@ -273,8 +271,8 @@ impl Peer {
         }
     }
 
-    /// Waits for work: appends go first, then bodies, then a snapshot. Whoever holds something
-    /// open is told, rather than left waiting, when there is none.
+    /// Waits for work: appends first, then bodies, then a snapshot. If the caller has an open
+    /// transfer and there is no work by `kept_until`, returns `Idle`.
     pub(super) fn next_bulk(&self, holds_open: bool) -> Bulk {
         let mut state = self.lock();
         loop {
@@ -308,11 +306,11 @@ impl Peer {
         self.lock().is_append_out = false;
     }
 
-    /// True: it was asked for still.
+    /// Completes a snapshot order. Returns false if it was withdrawn or replaced.
     pub(super) fn snapshot_ended(&self, order: SnapshotOrder) -> bool {
         let mut state = self.lock();
         state.figures.snapshot = None;
-        // Members may have changed meanwhile, which the copy need not know.
+        // Ignore `membership_index`: a membership change does not invalidate the snapshot.
         let is_this =
             |wanted: &mut SnapshotOrder| (wanted.term, wanted.epoch) == (order.term, order.epoch);
         state.snapshot.take_if(is_this).is_some()
@@ -322,7 +320,7 @@ impl Peer {
         self.lock().bodies.iter().any(|waiting| waiting == sha256)
     }
 
-    /// Lets time pass, but not when the peer has come back or the threads are to end.
+    /// Sleeps for `time`, or until the peer becomes reachable again or is stopped.
     pub(super) fn pause(&self, lane: Lane, time: Duration) {
         let until = Instant::now() + time;
         let mut state = self.lock();
@@ -341,7 +339,7 @@ impl Peer {
         }
     }
 
-    /// Something got through. True: for the first time, or after a failure.
+    /// Records a successful request. Returns whether the peer has just become reachable.
     pub(super) fn succeeded(&self) -> bool {
         let mut state = self.lock();
         state.last_contact = Some(Instant::now());
@@ -356,8 +354,7 @@ impl Peer {
         true
     }
 
-    /// Something did not get through, or was refused. True: for a reason that is new since it came
-    /// back.
+    /// Records a failed or refused request. Returns whether the error is new and should be logged.
     pub(super) fn failed(&self, why: String, is_lost: bool) -> bool {
         let mut state = self.lock();
         if is_lost {

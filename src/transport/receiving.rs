@@ -1,9 +1,9 @@
-//! Bodies and states as they come in, a piece at a time, into files.
+//! Writes incoming pieces of bodies and snapshots to files.
 //!
-//! What has come stays for a while when a connection breaks, so that the sender can go on. A body
-//! gets its name only when it is whole, synced, and has the hash that was announced. A state keeps a
-//! name of its own: two of them may be alike, and each is removed by whoever takes it. Nothing is
-//! begun for which the disk has no room.
+//! A transfer starts only if there is enough disk space. A partial file outlives a broken
+//! connection for a while, so that the sender can resume. A body is renamed to its hash once it is
+//! complete, verified and synced. A snapshot keeps a unique name, because two may be identical and
+//! each consumer removes its own.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -19,19 +19,19 @@ use crate::os;
 use crate::raft::{EntryId, NodeId, Term};
 use crate::storage::bodies::{Bodies, Body, Staging};
 
-/// The status that says: all has come, and it is not what was announced.
+/// The status for a finished transfer with the wrong hash or length.
 pub(super) const ALTERED: u16 = 422;
 
-/// The status that says: this is no message, or makes no sense.
+/// The status for an invalid frame or request.
 pub(super) const MALFORMED: u16 = 400;
 
-/// The status that says: not now.
+/// The status for a request that should be retried later.
 pub(super) const BUSY: u16 = 503;
 
-/// The status that says: nothing is known of this state.
+/// The status for an unknown snapshot session.
 pub(super) const UNKNOWN: u16 = 404;
 
-/// Why something is not taken, for the sender to read.
+/// An error response for the sender.
 #[derive(Debug)]
 pub(super) struct Refusal {
     pub(super) status: u16,
@@ -44,16 +44,16 @@ impl Refusal {
     }
 }
 
-/// What came of a piece.
+/// The state of a transfer after a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// So much is there now.
+    /// This many bytes have been received.
     Have(u64),
-    /// All of it, under its name.
+    /// All bytes have been received.
     Whole,
 }
 
-/// What a state is sent with.
+/// The metadata of an incoming snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct About {
     pub(super) from: NodeId,
@@ -65,17 +65,17 @@ pub(super) struct About {
     pub(super) settings: Vec<u8>,
 }
 
-/// A piece of something, and where it belongs.
+/// A piece of a file with its offset.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece<'a> {
     pub(super) offset: u64,
     pub(super) bytes: &'a [u8],
 }
 
-/// Everything that is coming in.
+/// All incoming transfers.
 pub(super) struct Receiving {
     folder: Bodies,
-    /// Whether there is anything, so that most requests need not look.
+    /// Whether any transfer may exist. It lets most requests skip the lock.
     is_busy: AtomicBool,
     partials: Mutex<Partials>,
 }
@@ -86,9 +86,9 @@ struct Partials {
     state: Option<(About, Arc<Mutex<Partial>>)>,
 }
 
-/// A file that is not whole yet.
+/// A partly received file.
 struct Partial {
-    /// `None`: it has got its name, or was given up.
+    /// `None` once the transfer is finished or abandoned.
     staging: Option<Staging>,
     bytes: u64,
     unsynced: u64,
@@ -100,7 +100,7 @@ impl Receiving {
         Self { folder, is_busy: AtomicBool::new(false), partials: Mutex::default() }
     }
 
-    /// Gives up what nobody goes on with. Cheap when there is nothing.
+    /// Deletes idle transfers. This is cheap when there are no transfers.
     pub(super) fn expire(&self) {
         if !self.is_busy.load(Ordering::Relaxed) {
             return;
@@ -113,7 +113,7 @@ impl Receiving {
         self.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
-    /// Takes a piece of a body, or says how much of it there is. `keep` is given the whole.
+    /// Stores a piece of a body and returns the progress. Calls `keep` with the finished body.
     pub(super) fn body_piece(
         &self,
         sha256: &Digest,
@@ -130,8 +130,9 @@ impl Receiving {
             Ok(Taken::Have(_)) => return taken,
             Ok(Taken::Whole) => {
                 partial.finish(&name_of(sha256), Staging::finish).and_then(|body| {
-                    keep(body)
-                        .map_err(|error| Refusal::new(500, format!("cannot keep it: {error}")))
+                    keep(body).map_err(|error| {
+                        Refusal::new(500, format!("cannot store the body: {error}"))
+                    })
                 })
             }
             Err(refusal) => Err(refusal),
@@ -141,8 +142,7 @@ impl Receiving {
         ended.map(|()| Taken::Whole)
     }
 
-    /// The body of this name as far as it has come, begun if it is new; `None` when a piece of it
-    /// comes that cannot be the first.
+    /// Finds or starts a body's transfer; `None` if it is unknown and the piece is not the first.
     fn body(
         &self,
         sha256: &Digest,
@@ -167,7 +167,7 @@ impl Receiving {
         Ok(Some(partial))
     }
 
-    /// Begins a state; it takes the place of any other.
+    /// Starts or resumes a snapshot and returns its offset. Replaces any not from a later term.
     pub(super) fn begin_state(&self, about: About) -> Result<u64, Refusal> {
         let mut partials = os::lock(&self.partials);
         if let Some((current, partial)) = &partials.state {
@@ -176,7 +176,7 @@ impl Receiving {
                 return Ok(partial.staging.as_ref().map_or(0, Staging::bytes));
             }
             if current.term > about.term {
-                return Err(Refusal::new(409, "a later leader sends its state"));
+                return Err(Refusal::new(409, "a newer leader is already sending a snapshot"));
             }
         }
         partials.state = None;
@@ -185,7 +185,7 @@ impl Receiving {
         Ok(0)
     }
 
-    /// Takes a piece of the state, and says how much there is, and how much there will be.
+    /// Stores a piece of the snapshot. Returns the bytes received and the total size.
     pub(super) fn state_piece(
         &self,
         from: &NodeId,
@@ -204,7 +204,7 @@ impl Receiving {
         }
     }
 
-    /// Ends the state: whole, and with this hash.
+    /// Finishes the snapshot after verifying its length and hash.
     pub(super) fn end_state(
         &self,
         from: &NodeId,
@@ -223,9 +223,9 @@ impl Receiving {
         let partials = os::lock(&self.partials);
         let current = partials.state.as_ref();
         let found = current.filter(|(about, _)| about.session == session && about.from == *from);
-        found.cloned().ok_or_else(|| {
-            Refusal::new(UNKNOWN, "nothing is left of the state that was being sent: begin again")
-        })
+        found
+            .cloned()
+            .ok_or_else(|| Refusal::new(UNKNOWN, "unknown snapshot session: restart the transfer"))
     }
 
     fn forget_state(&self, session: u64) {
@@ -237,11 +237,11 @@ impl Receiving {
         let to_come = partials.bodies.values().chain(partials.state.iter().map(|(_, it)| it));
         let to_come: u64 = to_come.map(to_come_of).sum();
         let free = os::free_bytes(self.folder.folder())
-            .map_err(|error| Refusal::new(500, format!("cannot look at the disk: {error}")))?;
+            .map_err(|error| Refusal::new(500, format!("cannot check the disk space: {error}")))?;
         let needed = bytes.saturating_add(to_come).saturating_add(SPACE_RESERVE);
         if needed > free {
             let text = format!(
-                "no room for {bytes} bytes: {free} are free, and {} of them are needed otherwise",
+                "no room for {bytes} bytes: {free} are free, and {} are reserved for other writes",
                 needed - bytes
             );
             return Err(Refusal::new(507, text));
@@ -257,7 +257,7 @@ impl Receiving {
 impl Partial {
     /// Writes a piece if it is the next one.
     fn take(&mut self, piece: Piece<'_>, bytes: u64) -> Result<Taken, Refusal> {
-        // It got its name a moment ago, or was given up: who asks again will hear.
+        // The transfer has just finished or was abandoned. The sender's next request learns which.
         let Some(staging) = &mut self.staging else { return Ok(Taken::Have(0)) };
         let end = piece.offset.saturating_add(piece.bytes.len() as u64);
         if bytes != self.bytes || end > self.bytes {
@@ -277,26 +277,27 @@ impl Partial {
         Ok(if have == self.bytes { Taken::Whole } else { Taken::Have(have) })
     }
 
-    /// Ends it by `finish`, if it has the hash that was announced.
+    /// Verifies the hash and then calls `finish`.
     fn finish(
         &mut self,
         sha256: &str,
         finish: impl FnOnce(Staging) -> io::Result<Body>,
     ) -> Result<Body, Refusal> {
         let staging = self.staging.take();
-        let staging = staging.ok_or_else(|| Refusal::new(UNKNOWN, "nothing is left of it"))?;
+        let staging =
+            staging.ok_or_else(|| Refusal::new(UNKNOWN, "the transfer has already ended"))?;
         let found = staging.sha256();
         if found != sha256 {
-            let text = format!("{sha256} was announced, and {found} has come: it was altered");
+            let text = format!("the file has SHA-256 {found} instead of {sha256}: it was altered");
             return Err(Refusal::new(ALTERED, text));
         }
         finish(staging).map_err(|error| disk(&error))
     }
 
     fn finish_whole(&mut self, sha256: &str) -> Result<Body, Refusal> {
-        // Whoever asks twice has not heard the first answer: it is not cut short.
+        // The sender repeats this request after a lost response. Do not report that as corruption.
         let Some(have) = self.staging.as_ref().map(Staging::bytes) else {
-            return Err(Refusal::new(UNKNOWN, "nothing is left of it"));
+            return Err(Refusal::new(UNKNOWN, "the transfer has already ended"));
         };
         if have != self.bytes {
             let text = format!("{} bytes were announced, and {have} have come", self.bytes);
@@ -306,12 +307,12 @@ impl Partial {
     }
 }
 
-/// What is at work is not idle.
+/// Whether a transfer has been idle for longer than `idle_max`. A locked one is in use.
 fn is_idle(partial: &Arc<Mutex<Partial>>, idle_max: std::time::Duration) -> bool {
     partial.try_lock().is_ok_and(|partial| partial.touched.elapsed() > idle_max)
 }
 
-/// Bytes that it will still write; what is at work counts as nothing, for a moment.
+/// The bytes that a transfer has yet to write. A transfer that is locked right now counts as 0.
 fn to_come_of(partial: &Arc<Mutex<Partial>>) -> u64 {
     partial.try_lock().map_or(0, |partial| {
         partial.staging.as_ref().map_or(0, |staging| partial.bytes.saturating_sub(staging.bytes()))
@@ -320,5 +321,5 @@ fn to_come_of(partial: &Arc<Mutex<Partial>>) -> u64 {
 
 fn disk(error: &io::Error) -> Refusal {
     let status = if os::is_no_room(error) { 507 } else { 500 };
-    Refusal::new(status, format!("cannot write it: {error}"))
+    Refusal::new(status, format!("cannot write the received data: {error}"))
 }

@@ -1,8 +1,8 @@
-//! The state of this node on its way to a peer, a piece at a time.
+//! Sends a snapshot to a peer in pieces.
 //!
-//! The stream cannot go back, so what was read of it is kept until the peer has it: a broken
-//! connection costs that again, and a peer that has lost what it had costs the whole. It has no limit
-//! of time, as long as it gets on.
+//! The stream cannot seek, so each piece is buffered until the peer confirms it. A broken
+//! connection costs one piece. If the peer loses its partial file, the transfer starts over. There
+//! is no time limit as long as the transfer makes progress.
 
 use std::io::{self, Read};
 use std::time::Instant;
@@ -19,23 +19,22 @@ use super::receiving::{BUSY, MALFORMED, UNKNOWN};
 use crate::os;
 use crate::raft::{EntryId, NodeId};
 
-/// Where the pieces of a state are posted to.
+/// The request path for snapshot transfers.
 pub(super) const SNAPSHOT_PATH: &str = "/raft/snapshot";
 
-/// What came of one exchange.
+/// The outcome of one step of a snapshot transfer.
 #[derive(Debug)]
 pub(super) enum Progress {
-    /// It goes on.
+    /// The transfer continues.
     Onwards,
-    /// It may go on after a pause.
+    /// The step made no progress. Retry after a pause.
     Stuck,
-    /// It is over, and the peer has nothing.
+    /// The transfer has failed.
     Failed,
-    /// It is over: the peer has taken it, and may have answered.
+    /// The peer has the snapshot up to this entry, and may have replied.
     Sent(EntryId, Reply),
 }
 
-/// How far it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Beginning,
@@ -43,20 +42,20 @@ enum Stage {
     Ending,
 }
 
-/// A state being sent.
+/// A snapshot transfer in progress.
 pub(super) struct Sending {
     stream: SnapshotStream,
     session: u64,
     stage: Stage,
     hash: Sha256,
-    /// What the peer has for certain.
+    /// The bytes that the peer has confirmed.
     offset: u64,
-    /// What comes next.
+    /// Data read from the stream but not confirmed yet.
     next: Vec<u8>,
     pace: Pace,
-    /// When it last got on.
+    /// The time of the last progress.
     moved: Instant,
-    /// The end was sent, and its answer lost.
+    /// Whether a `SnapshotEnd` request got no response.
     is_end_lost: bool,
 }
 
@@ -75,13 +74,13 @@ impl Sending {
         })
     }
 
-    /// Does one exchange.
+    /// Sends the next request of the transfer.
     pub(super) fn step(&mut self, connection: &mut Connection, order: SnapshotOrder) -> Progress {
         if self.stage == Stage::Pieces
             && self.next.is_empty()
             && let Err(error) = self.fill()
         {
-            log::warn!("a snapshot for {} broke off: {error}", connection.peer.id);
+            log::warn!("cannot read the snapshot for {}: {error}", connection.peer.id);
             return Progress::Failed;
         }
         let (offset, bytes) = (self.offset, self.stream.bytes);
@@ -136,7 +135,7 @@ impl Sending {
                 self.stage = self.stage_at(0);
                 Progress::Onwards
             }
-            // It may have more than the last piece: of one whose answer was lost.
+            // The peer may be past this piece if the response to a larger one was lost.
             (Stage::Pieces, Ok(Reply::Have(have))) if have > self.offset && have <= read_up_to => {
                 self.moved = Instant::now();
                 let taken = usize::try_from(have - self.offset).unwrap_or(self.next.len());
@@ -152,15 +151,15 @@ impl Sending {
                 self.is_end_lost = true;
                 self.wait()
             }
-            // It has been taken, most likely: the next append finds out.
+            // The first attempt probably succeeded. The next append verifies that.
             (Stage::Ending, Err(Trouble::Refused(UNKNOWN))) if self.is_end_lost => {
                 Progress::Sent(self.stream.last, Reply::Nothing)
             }
-            // What arrived altered, or at a bad time, is still here.
+            // The data is still buffered, so retry after a loss, corruption or a busy peer.
             (_, Err(Trouble::Lost | Trouble::Refused(MALFORMED | BUSY))) => self.wait(),
             (Stage::Pieces, Ok(Reply::Have(have))) if have == self.offset => self.wait(),
-            // It has lost what it had, gave another leader its place, has no room, or does not
-            // find what was sent.
+            // The peer lost its partial file, switched to another leader's snapshot, ran out of
+            // disk space, or computed another hash.
             (_, Ok(_) | Err(Trouble::Refused(_))) => Progress::Failed,
         }
     }
@@ -169,12 +168,12 @@ impl Sending {
         if offset == self.stream.bytes { Stage::Ending } else { Stage::Pieces }
     }
 
-    /// A copy of the state that is held open keeps the node from tidying up: not for ever.
+    /// Retries until `SNAPSHOT_PATIENCE` runs out, because an open snapshot blocks checkpoints.
     fn wait(&self) -> Progress {
         if self.moved.elapsed() < SNAPSHOT_PATIENCE { Progress::Stuck } else { Progress::Failed }
     }
 
-    /// Reads what comes next.
+    /// Reads the next piece from the stream.
     fn fill(&mut self) -> io::Result<()> {
         let left = self.stream.bytes - self.offset;
         let length = left.min(PIECE_BYTES as u64);

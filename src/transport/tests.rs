@@ -1,4 +1,4 @@
-//! Frames under a hail of wrong bytes: what is not exactly what was sent is refused.
+//! Tests that frames round-trip and that corrupt frames are refused.
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ fn nothing_cut_altered_or_longer_is_taken() {
         let whole = contents.seal(&envelope(), Vec::new());
         for end in 0..whole.len() {
             assert!(frame::decode(&whole[..end]).is_err(), "{contents:?} cut at {end}");
-            // Whatever it says of a part: it must not panic.
+            // The result does not matter, but it must not panic.
             drop(frame::peek(&whole[..end]));
         }
         for at in 0..whole.len() {
@@ -101,7 +101,7 @@ fn nothing_cut_altered_or_longer_is_taken() {
     }
 }
 
-/// Puts the right checksum behind wrong contents, as a faulty node would.
+/// Gives altered contents a valid checksum, as a faulty node would.
 fn resealed(bytes: &[u8]) -> Vec<u8> {
     let body = &bytes[..bytes.len() - 4];
     [body, &crc32c::crc32c(body).to_le_bytes()[..]].concat()
@@ -115,7 +115,7 @@ fn lies_with_the_right_checksum_cost_nothing_and_break_nothing() {
             for byte in [0, 1, 0x7f, 0x80, 0xff] {
                 let mut altered = whole.clone();
                 altered[at] = byte;
-                // Some of these are messages; all that matters is that no number is believed.
+                // Some of these are still valid frames. They must re-encode to the same bytes.
                 if let Ok((envelope, contents)) = frame::decode(&resealed(&altered)) {
                     let again = contents.seal(&envelope, Vec::new());
                     assert_eq!(again, resealed(&altered), "what is understood is all there was");

@@ -1,4 +1,4 @@
-//! The thread of a peer's now connection: small messages, one at a time, in order.
+//! The thread of a peer's `now` connection. It sends small urgent messages one at a time, in order.
 
 use super::contents::Contents;
 use super::exchange::{Connection, Reply, Trouble};
@@ -7,10 +7,10 @@ use super::peer::{Lane, Now};
 use crate::raft::{Index, Message};
 use crate::stats::{self, Stat};
 
-/// Where messages are posted to.
+/// The request path for Raft messages.
 pub(super) const MESSAGE_PATH: &str = "/raft/message";
 
-/// Sends until the peer is given up.
+/// Runs the send loop until the peer is removed or the transport stops.
 pub(super) fn run(mut connection: Connection) {
     loop {
         match connection.peer.next_now() {
