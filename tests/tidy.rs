@@ -1,16 +1,15 @@
-//! The tree's own rules: who may name whom, fenced words, sizes, module docs, dependencies.
+//! Checks the source tree's rules: layering, restricted words, sizes, module docs, dependencies.
 //!
-//! A rule that nothing checks decays. Each rule is a function from the text of one file to the
-//! lines that break it, and each is tried on planted bad text too. Nothing here parses Rust: a
-//! rule that needs more than words in lines belongs to a lint.
+//! Each rule maps a file's text to the offending lines, and is itself tested on bad input. Nothing
+//! here parses Rust. A rule that needs more than text matching belongs in a lint.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Lines a file may have.
+/// Maximum lines per file.
 const LINES_MAX: usize = 500;
 
-/// What a folder of `src/`, or a file in it, may name by `crate::`.
+/// The modules that each top-level module of `src/` may use through `crate::`.
 const LAYERS: [(&str, &[&str]); 21] = [
     ("raft", &[]),
     ("storage", &["raft", "os", "stats"]),
@@ -47,7 +46,7 @@ const LAYERS: [(&str, &[&str]); 21] = [
     ("tls", &[]),
 ];
 
-/// Words, and where alone they may stand in `src/` (prefixes of paths).
+/// Restricted words, each with the path prefixes in `src/` where it is allowed.
 const FENCES: [(&str, &[&str]); 15] = [
     ("rusqlite", &["db/"]),
     ("libsqlite3_sys", &["db/"]),
@@ -66,7 +65,7 @@ const FENCES: [(&str, &[&str]); 15] = [
     ("SystemTime::now", &["os.rs"]),
 ];
 
-/// Words that never stand in a folder: the consensus core has no clock, thread, file or chance.
+/// Words banned from a folder. The Raft core uses no clock, threads, files or randomness.
 const NEVER: [(&str, &[&str]); 1] = [(
     "raft/",
     &["Instant", "SystemTime", "thread::", "File", "HashMap", "HashSet", "TcpStream", "std::fs"],
@@ -76,7 +75,7 @@ const NEVER: [(&str, &[&str]); 1] = [(
 const UNSAFE: [&str; 5] =
     ["db/run/vfs.rs", "db/write/draft/file.rs", "db/run/raw.rs", "db/copies/snapshot.rs", "os.rs"];
 
-/// Each a decision: a new one is added here too.
+/// The allowed dependencies. Listing them here makes each addition a deliberate decision.
 const DEPENDENCIES: [&str; 43] = [
     "argon2",
     "base64",
@@ -126,7 +125,7 @@ const DEPENDENCIES: [&str; 43] = [
 /// Line (from 1) and what is wrong with it.
 type Finding = (usize, String);
 
-/// The line without comments and without what stands in string literals, each byte in its place.
+/// Strips comments and blanks string literals, preserving byte offsets.
 fn code(line: &str) -> String {
     let mut found = String::with_capacity(line.len());
     let (mut is_text, mut is_escaped) = (false, false);
@@ -142,7 +141,7 @@ fn code(line: &str) -> String {
     found
 }
 
-/// Whether `word` stands in `text` by itself, not as a part of a longer name.
+/// Whether `text` contains `word` other than as part of a longer identifier.
 fn names(text: &str, word: &str) -> bool {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
     text.match_indices(word).any(|(at, _)| {
@@ -221,13 +220,13 @@ fn module_doc(text: &str) -> Vec<Finding> {
     vec![(1, "no module doc: a file begins by saying what it is".to_owned())]
 }
 
-/// Bytes beyond ASCII, except in golden files, which hold what clients see.
+/// Finds non-ASCII lines. Golden files are exempt, because they hold real client output.
 fn ascii(text: &str) -> Vec<Finding> {
     let lines = text.lines().enumerate().filter(|(_, line)| !line.is_ascii());
     lines.map(|(number, _)| (number + 1, "not ASCII".to_owned())).collect()
 }
 
-/// What belongs to one machine or to a plan, and not into the tree.
+/// Finds machine-specific paths and markers of unfinished work.
 fn private(text: &str) -> Vec<Finding> {
     let words = ["/wo", "rk/", "/ro", "ot/", "/ho", "me/", "TO", "DO", "FIX", "ME"];
     let words: Vec<String> = words.chunks(2).map(<[&str]>::concat).collect();
@@ -281,7 +280,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Every file below `folder` with this ending, with its path from there.
+/// Returns the relative path and text of each file under `folder` with this suffix.
 fn each(folder: &str, ending: &str) -> Vec<(String, String)> {
     let base = root().join(folder);
     let wanted = files(&base).into_iter().filter(|path| path.to_string_lossy().ends_with(ending));

@@ -1,8 +1,7 @@
-//! A bucket of a real S3 server, which checks signatures, and a door in front of it that misbehaves.
+//! A real S3 server that checks signatures, behind a proxy (`Door`) that injects faults.
 //!
-//! The door passes each request on by a connection of its own, unless a rule says what is to go
-//! wrong with it. Signatures cover the name of the host that was asked, so the server sees requests
-//! for the door, as they were signed.
+//! The proxy forwards each request on a new connection unless a fault rule matches. It leaves the
+//! `Host` header unchanged, because the signature covers it.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -17,46 +16,46 @@ use tempfile::TempDir;
 use crate::support::eventually;
 use crate::support::server::free_port;
 
-/// Its only bucket.
+/// Name of the server's only bucket.
 pub(crate) const BUCKET: &str = "copies";
-/// The keys that it takes.
+/// Credentials that the server accepts.
 pub(crate) const ID: &str = "AKIDQUORLITE";
 pub(crate) const SECRET: &str = "s3cr3t/+with=signs";
 
-/// Longest wait for its start.
+/// Timeout for the S3 server to start.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// A server with one bucket and its door.
+/// An S3 server with one bucket, and the proxy in front of it.
 pub(crate) struct Bucket {
     process: Child,
     root: TempDir,
     pub(crate) door: Door,
 }
 
-/// What goes wrong with a request.
+/// A fault to inject into a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// This status and body instead of an answer; the server never sees the request.
+    /// Responds with this status and body without forwarding the request.
     Answer(u16, String),
-    /// The same, after the server has done it.
+    /// Forwards the request, then responds with this status and body.
     AnswerAfter(u16, String),
-    /// The connection ends after so many bytes of the request's body.
+    /// Closes the connection after this many bytes of the request body.
     CutRequest(u64),
-    /// The connection ends after so many bytes of the answer's body.
+    /// Closes the connection after this many bytes of the response body.
     CutAnswer(u64),
-    /// Nothing is answered for so long.
+    /// Sends no response for this long.
     Stall(Duration),
 }
 
-/// For requests whose first line holds all these words.
+/// Applies a fault to requests whose request line contains all of `words`.
 struct Rule {
     words: Vec<String>,
     fault: Fault,
-    /// How often it still applies.
+    /// Remaining number of uses.
     times: u32,
 }
 
-/// What stands before a server.
+/// The proxy that injects faults.
 pub(crate) struct Door {
     pub(crate) address: SocketAddr,
     shared: Arc<Shared>,
@@ -65,7 +64,7 @@ pub(crate) struct Door {
 #[derive(Default)]
 struct Shared {
     rules: Mutex<Vec<Rule>>,
-    /// First lines of all requests, without signatures.
+    /// All request lines so far, without signatures.
     seen: Mutex<Vec<String>>,
     tls: Mutex<Option<Arc<rustls::ServerConfig>>>,
 }
@@ -94,7 +93,7 @@ impl Bucket {
         Self { process, root, door: Door::to(server) }
     }
 
-    /// `sub` of a configuration for this path.
+    /// Returns the `sub` object of a backup configuration for this path.
     pub(crate) fn sub(&self, path: &str) -> Value {
         json!({
             "access_key_id": ID,
@@ -107,12 +106,12 @@ impl Bucket {
         })
     }
 
-    /// Where the server keeps this object.
+    /// Returns the file in which the server stores this object.
     pub(crate) fn file(&self, path: &str) -> PathBuf {
         self.root.path().join(BUCKET).join(path)
     }
 
-    /// Names of all objects, and of nothing else.
+    /// Lists the names of all objects.
     pub(crate) fn names(&self) -> Vec<String> {
         let mut names = Vec::new();
         let mut folders = vec![self.root.path().join(BUCKET)];
@@ -131,7 +130,7 @@ impl Bucket {
         names
     }
 
-    /// Parts of uploads that the server still keeps.
+    /// Counts the multipart upload parts that the server still stores.
     pub(crate) fn parts(&self) -> usize {
         let entries = std::fs::read_dir(self.root.path()).expect("it can be listed");
         let names = entries.map(|entry| entry.expect("it can be listed").file_name());
@@ -155,14 +154,14 @@ impl Door {
         start(move || {
             for caller in listener.incoming() {
                 let (caller, shared) = (caller.expect("a connection"), Arc::clone(&shared));
-                // Callers come and go as they like.
+                // Errors are ignored, because clients may disconnect at any time.
                 start(move || drop(serve(caller, server, &shared)));
             }
         });
         door
     }
 
-    /// Speaks TLS from now on, as `localhost`; its certificate, in PEM.
+    /// Switches the proxy to TLS as `localhost`. Returns the certificate in PEM.
     pub(crate) fn encrypt(&self) -> String {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
         let made = made.expect("a certificate can be made");
@@ -178,19 +177,19 @@ impl Door {
         made.cert.pem()
     }
 
-    /// Has the next `times` requests with these words in their first line go wrong.
+    /// Injects `fault` into the next `times` requests whose request line contains `words`.
     pub(crate) fn spoil(&self, words: &[&str], times: u32, fault: Fault) {
         let words = words.iter().map(|&word| word.to_owned()).collect();
         let mut rules = self.shared.rules.lock().expect("no thread panicked");
         rules.push(Rule { words, fault, times });
     }
 
-    /// From now on nothing goes wrong.
+    /// Removes all fault rules.
     pub(crate) fn mend(&self) {
         self.shared.rules.lock().expect("no thread panicked").clear();
     }
 
-    /// The first line of the last request with these words.
+    /// Returns the latest request line that contains `words`.
     pub(crate) fn last(&self, words: &[&str]) -> String {
         let seen = self.shared.seen.lock().expect("no thread panicked");
         let mut lines = seen.iter().rev();
@@ -198,7 +197,7 @@ impl Door {
         found.unwrap_or_else(|| panic!("no request with {words:?}")).clone()
     }
 
-    /// How many requests with these words have come.
+    /// Counts the request lines that contain `words`.
     pub(crate) fn count(&self, words: &[&str]) -> usize {
         let seen = self.shared.seen.lock().expect("no thread panicked");
         seen.iter().filter(|line| words.iter().all(|word| line.contains(word))).count()
@@ -219,7 +218,7 @@ fn serve(caller: TcpStream, server: SocketAddr, shared: &Shared) -> std::io::Res
     reader.get_mut().flush()
 }
 
-/// An error of S3's in XML.
+/// Builds the XML body of an S3 error.
 pub(crate) fn error(code: &str, message: &str) -> String {
     format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code>\
@@ -227,7 +226,7 @@ pub(crate) fn error(code: &str, message: &str) -> String {
     )
 }
 
-/// One request of a caller, or what it asks a proxy for and then a request.
+/// Handles one request, which a proxy `CONNECT` may precede.
 fn pass<S: Read + Write>(
     reader: &mut BufReader<S>,
     server: SocketAddr,
@@ -270,15 +269,14 @@ fn pass<S: Read + Write>(
     std::io::copy(&mut from.take(bytes), caller).map(drop)
 }
 
-/// A head as a server reads it, where a proxy was sent the whole URL.
+/// Replaces the absolute URL in the request line of a proxy request with its path.
 fn without_origin(head: &str) -> String {
     let Some((method, url)) = head.split_once(" http://") else { return head.to_owned() };
     let path = url.find('/').unwrap_or_default();
     format!("{method} {}", &url[path..])
 }
 
-/// The lines of a head but for the empty one and what says how long the connection lasts, and the
-/// length of the body.
+/// Reads an HTTP head. Returns its lines without the `Connection` header, and the body length.
 fn read_head(reader: &mut impl BufRead) -> std::io::Result<Option<(Vec<String>, u64)>> {
     let (mut head, mut length) = (Vec::new(), 0);
     loop {

@@ -1,5 +1,4 @@
-//! A clock that jumps by years: time in the database never goes back, backups are taken as ever, and
-//! what was taken last stays.
+//! Clock jumps of years: database time never goes back, backups continue, and the latest is kept.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Three nodes: one takes the backups, and another goes on where it ended.
+//! Backups with three nodes: the leader takes them, and the next leader continues.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Three nodes that all take backups as this file says.
+/// Starts three nodes that share this backup configuration.
 fn cluster(config: &str) -> [Server; 3] {
     let first = server(config);
     let join = first.raft().to_string();
@@ -49,7 +49,7 @@ fn only_the_leader_takes_backups_and_the_next_goes_on() {
     assert!(shown["sequence"].as_u64() > sequence, "{shown}");
 }
 
-/// The next leader, once it takes writes: its first entry must be committed for that.
+/// Waits for a new leader that has committed its first entry and so accepts writes.
 fn new_leader(nodes: &[Server]) -> &Server {
     let leads = |node: &&Server| is_leader(node) && node.is_ready();
     eventually("another leads", WAIT_MAX, || nodes.iter().find(leads))

@@ -1,4 +1,4 @@
-//! Copies handed to a command: it must read everything, end well, and end at all.
+//! Backups piped to a command, which must read all its input and exit successfully in time.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
 use crate::support::server::Server;
 use crate::support::{database, eventually};
 
-/// Waits for a failure, and gives its sentence.
+/// Waits for a backup to fail and returns the error message.
 fn await_failure(server: &Server) -> String {
     eventually("a failure", WAIT_MAX, || {
         let shown = status(server);
@@ -86,7 +86,7 @@ fn a_command_never_takes_a_part_for_the_whole() {
         let shelf = Shelf::new();
         let (copy, id) = (shelf.beside("copy"), shelf.beside("id"));
         fs::write(&copy, "good").expect("a file can be written");
-        // The last command of the group must be gone as well as the first.
+        // Every process of the pipeline must be killed, not only the first.
         let command = format!(
             "echo $$ > {}; cat | cat > {1}.new && mv {1}.new {1}",
             id.display(),

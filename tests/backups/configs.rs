@@ -1,4 +1,4 @@
-//! Configuration files that are wrong end the start; what they say is the last line of the log.
+//! An invalid configuration file aborts startup, and the last log line gives the reason.
 
 use std::fs;
 

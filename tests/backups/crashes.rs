@@ -1,4 +1,4 @@
-//! Kills at any moment: the next run leaves whole copies at the target, known ones, and no more.
+//! Kills during a backup: after the next run the target holds only complete, catalogued backups.
 
 use std::time::Duration;
 

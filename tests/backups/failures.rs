@@ -1,4 +1,4 @@
-//! Targets that fail: the node goes on, says so, tries again less and less often, and recovers.
+//! Failing targets: the node keeps running, reports the error, retries with backoff and recovers.
 
 use std::fs;
 use std::time::Duration;
@@ -54,7 +54,7 @@ fn a_folder_that_is_missing_is_a_failure_until_it_is_there_again() {
     let server = server(&shelf.config(&json!({})));
     assert!(server.log().contains("the folder for backups was not there and is made"));
     await_backup(&server);
-    // As when its disk is no longer mounted: what is below is another disk.
+    // Simulates an unmounted disk. Recreating the folder would write to a different disk.
     fs::remove_dir_all(shelf.folder()).expect("it is there");
     let error = eventually("a failure", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)

@@ -1,4 +1,4 @@
-//! Copies in a folder: what they hold, what they are called, and which of them stay.
+//! Backups to a folder: content, names and retention.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -47,7 +47,7 @@ fn a_backup_is_taken_verified_described_and_restored() {
     restore(&shelf.folder().join("b.gz"), &[("one", 1), ("two", 1)]);
 }
 
-/// Restores a copy into a fresh server by the client.
+/// Restores a backup into a fresh server with `quorlite restore`.
 fn restore(copy: &std::path::Path, expected: &[(&str, i64)]) {
     let fresh = Server::fresh();
     let (host, port) = (fresh.http().ip().to_string(), fresh.http().port().to_string());
@@ -70,7 +70,7 @@ fn without_a_change_nothing_is_taken_even_after_a_restart() {
     let shelf = Shelf::new();
     let mut server = server(&shelf.config(&json!({ "timestamp": true })));
     await_backup(&server);
-    // A write that changes nothing is no reason for a backup either.
+    // A write that changes nothing does not trigger a backup either.
     let reply = server.post("/db/execute", &json!(["INSERT INTO nowhere VALUES(1)"]));
     assert!(reply.text().contains("no such table"), "{}", reply.text());
     let before = shelf.copies();
@@ -93,7 +93,7 @@ fn without_a_change_nothing_is_taken_even_after_a_restart() {
     });
     assert_eq!((shelf.copies(), counter(&server, "num_uploads_ok")), (before.clone(), 0));
 
-    // A copy that somebody has removed is missed, though nothing has changed.
+    // A deleted backup is replaced even if the database has not changed.
     fs::remove_file(shelf.folder().join(&before[0])).expect("it is there");
     eventually("another copy", WAIT_MAX, || (!shelf.copies().is_empty()).then_some(()));
 }

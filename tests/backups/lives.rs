@@ -1,5 +1,5 @@
-//! What may become of a copy, and what may not: lost clusters, paused leaders, data directories that are
-//! put back, wrong clocks, altered files, disks that are swapped or not mounted.
+//! Keeping backups safe from lost clusters, paused leaders, rolled-back data directories, wrong
+//! clocks, altered files, and swapped or unmounted disks.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -15,7 +15,7 @@ use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
-/// What is in a copy.
+/// Returns the values of table `t` in a backup.
 fn values(shelf: &Shelf, name: &str) -> Vec<String> {
     let copy = database::open(&shelf.unpack(name));
     database::rows(&copy, "SELECT v FROM t ORDER BY id")
@@ -44,7 +44,7 @@ fn a_new_cluster_keeps_the_copy_of_the_one_before() {
         insert(&server, value);
     }
     assert_eq!(shelf.copies(), copies, "its own copy is replaced as ever");
-    // An empty machine gets the newest.
+    // A new machine restores from this name, so it must hold the newest backup.
     assert_eq!(values(&shelf, "b.gz").len(), 3);
 }
 
@@ -53,7 +53,7 @@ fn a_copy_whose_time_has_changed_is_known_by_its_content() {
     let shelf = Shelf::new();
     let server = server(&shelf.config(&json!({})));
     insert(&server, "one");
-    // So does a FAT disk, when the clocks go forward.
+    // Shifts the modification time, as FAT does when daylight saving time begins.
     let path = shelf.folder().join("b.gz");
     let file = fs::File::options().write(true).open(&path).expect("it is there");
     let hour = std::time::Duration::from_secs(3600);
@@ -80,7 +80,7 @@ fn a_file_that_nobody_knows_is_kept_as_well() {
 #[test]
 fn a_leader_that_was_paused_replaces_no_newer_copy() {
     let shelf = Shelf::new();
-    // A copy takes some seconds.
+    // The rate limit makes a backup take several seconds.
     let config = shelf.config(&json!({ "max_rate": "60K", "compress": "none" }));
     let first = server(&config);
     let join = first.raft().to_string();
@@ -170,7 +170,7 @@ fn a_clock_that_is_behind_at_boot_keeps_no_backup_away() {
     });
 }
 
-/// A copy whose database says something else now, and is sound.
+/// Changes the rows in a backup and leaves it a valid database.
 fn alter(shelf: &Shelf, name: &str) {
     let unpacked = shelf.unpack(name);
     database::open(&unpacked).execute_batch("UPDATE t SET v='9000'").expect("it can be changed");

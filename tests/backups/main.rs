@@ -1,5 +1,4 @@
-//! Automatic backups by real servers: taken, verified, kept, removed, shown, and restored at the
-//! first start of others, whatever fails.
+//! Tests automatic backups, and automatic restores at first start, with real servers and faults.
 
 #[path = "../support/faults.rs"]
 #[expect(dead_code, reason = "other test programs use the rest of it")]

@@ -1,4 +1,4 @@
-//! One place for copies and more than one cluster: none destroys what another has stored.
+//! Clusters that share a backup target must not destroy each other's backups.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Waits for a failure of which these words are said.
+/// Waits for a backup error that contains `words`.
 fn await_failure(server: &Server, words: &str) {
     eventually("a failure", WAIT_MAX, || {
         let shown = status(server);
@@ -27,7 +27,7 @@ fn an_empty_node_never_takes_the_place_of_the_only_copy() {
     let copy = fs::read(shelf.folder().join("b.gz")).expect("it is there");
     let new = Options::default().flags(&["-auto-backup", &config]).start();
     await_failure(&new, "this database holds nothing, and there is a copy of another one at dir:");
-    // Copies of rqlite have no catalogue.
+    // Backups made by rqlite have no catalogue.
     fs::remove_file(shelf.folder().join("b.gz.catalogue.json")).expect("it is there");
     drop(new);
     let new = Options::default().flags(&["-auto-backup", &config]).start();

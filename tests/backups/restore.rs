@@ -1,5 +1,4 @@
-//! A new node's first database comes from a copy, whole or not at all, and never takes the place of
-//! anything.
+//! `-auto-restore` loads a backup into a new node atomically and never overwrites existing data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,10 +13,9 @@ use crate::support::database;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Longest wait for what takes a moment.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A database of some size, as a file.
+/// Creates a database file with 2000 rows and returns its bytes.
 pub(crate) fn database(folder: &Path) -> Vec<u8> {
     let sql = "CREATE TABLE t(a INTEGER PRIMARY KEY, b); WITH RECURSIVE n(i) AS (SELECT 1 UNION \
                ALL SELECT i + 1 FROM n WHERE i < 2000) INSERT INTO t SELECT i, randomblob(400) \
@@ -25,14 +23,14 @@ pub(crate) fn database(folder: &Path) -> Vec<u8> {
     database::create(&folder.join("made.sqlite"), sql)
 }
 
-/// Writes a configuration and gives the flags that name it.
+/// Writes a restore configuration and returns the flags that select it.
 pub(crate) fn flags(folder: &Path, config: &Value) -> [String; 2] {
     let path = folder.join("restore.json");
     fs::write(&path, config.to_string()).expect("a file can be written");
     ["-auto-restore".to_owned(), path.to_str().expect("a path is text").to_owned()]
 }
 
-/// A server with this configuration, in an empty directory.
+/// Builds an unstarted server with this restore configuration and an empty directory.
 fn prepared(config: &Value) -> Server {
     let mut server = Options::default().build();
     let [flag, path] = flags(server.scratch(), config);
@@ -56,7 +54,7 @@ fn assert_is_restored(server: &Server) {
     assert!(!server.directory().join("restore").exists(), "nothing is left of it");
 }
 
-/// What stands in the data directory, but for the lock.
+/// Lists the data directory without the lock file.
 fn leftovers(server: &Server) -> Vec<PathBuf> {
     let entries = fs::read_dir(server.directory()).expect("it can be listed");
     let paths = entries.map(|entry| entry.expect("it can be listed").path());
@@ -77,7 +75,7 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     database(folder.path());
     let sub = bucket.sub("db.gz");
     put(&sub, &copy("db.gz", None), &pack("gzip", &folder.path().join("made.sqlite"))).unwrap();
-    // A slow start of the service is no reason to give up.
+    // The restore must retry after a temporary S3 error.
     let slow = Fault::Answer(503, error("SlowDown", "x"));
     bucket.door.spoil(&["GET"], 1, slow);
     let mut server = prepared(&json!({"version": 1, "type": "s3", "sub": sub}));
@@ -88,7 +86,7 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     server.restart();
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(10));
     assert_eq!(counter(&server, "store", "num_auto_restores_skipped"), 1);
-    // Nor when nothing is left in it but what was written since.
+    // The restore is also skipped after all restored data has been dropped.
     server.execute(&["DROP TABLE t"]);
     server.kill9();
     server.start();
@@ -111,7 +109,7 @@ fn files_and_commands_are_sources_too_packed_or_not() {
         {"name": "db.zst", "sequence": 2, "state": "taken", "verified": true},
         {"name": "text", "sequence": 1, "state": "taken", "verified": true},
     ]});
-    // Older than what the catalogue names, and no database either.
+    // These files are older than the catalogued backups and are not databases.
     fs::write(folder.path().join("db"), "old").unwrap();
     fs::write(folder.path().join("text"), "old").unwrap();
     fs::write(folder.path().join("db.catalogue.json"), catalogue.to_string()).unwrap();
@@ -187,7 +185,7 @@ fn nothing_is_written_before_the_copy_and_a_crash_only_delays_it() {
     let plain = database(folder.path());
     let config = json!({"type": "file", "sub": {"path": folder.path().join("made.sqlite")}});
     let mut server = prepared(&config);
-    // As after a crash, but with a copy that something else has spoilt.
+    // Simulates a crash that left a staged backup, which was then corrupted.
     let staged = server.directory().join("restore/copy");
     fs::create_dir_all(staged.parent().unwrap()).unwrap();
     fs::write(&staged, &plain[..plain.len() - 4096]).unwrap();
@@ -226,7 +224,7 @@ fn a_start_that_is_killed_at_any_moment_is_made_up_for_by_the_next() {
         server.start();
         digest(&server)
     };
-    // A slow source: the kills come while it is fetched, checked, loaded and tidied up.
+    // The source is slow, so that kills hit the download, check, load and cleanup phases.
     let path = folder.path().join("made.sqlite");
     let slow = format!("head -c 300000 '{0}'; sleep 0.1; tail -c +300001 '{0}'", path.display());
     let config = json!({"type": "exec", "sub": {"command": slow}});

@@ -1,4 +1,4 @@
-//! Several nodes that begin a cluster, each with a copy: it is loaded once, and never over data.
+//! `-auto-restore` while a cluster bootstraps: the backup is loaded once, and never over data.
 
 use std::fs;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use crate::restore::{counter, database, digest, flags};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Longest wait for an election, a load and what follows it.
+/// Timeout for the election, the load and its replication.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Three servers that expect each other; those of `restoring` have a copy to begin with.
+/// Builds three servers that bootstrap together. Those in `restoring` get `-auto-restore`.
 fn prepared(restoring: &[usize], folder: &std::path::Path) -> Vec<Server> {
     let mut servers: Vec<Server> = (0..3).map(|_| Options::default().build()).collect();
     let addresses: Vec<String> = servers.iter().map(|server| server.raft().to_string()).collect();
@@ -57,7 +57,7 @@ fn a_cluster_that_begins_loads_one_copy_once() {
     let digests: Vec<_> = servers.iter().map(digest).collect();
     assert!(digests.iter().all(|digest| digest == &digests[0]), "{digests:?}");
     servers[0].execute(&["INSERT INTO t(b) VALUES('more')"]);
-    // Whoever starts anew with an empty directory belongs to a cluster that has data.
+    // A wiped node rejoins a cluster that has data, so it must not restore.
     let last = servers.last_mut().unwrap();
     last.kill9();
     fs::remove_dir_all(last.directory()).unwrap();
@@ -102,7 +102,7 @@ fn a_copy_never_comes_over_what_was_written_first() {
     database(folder.path());
     let mut servers = prepared(&[2], folder.path());
     servers.iter_mut().for_each(Server::spawn);
-    // Until somebody writes it is open which of them leads, and so whether there is a copy.
+    // Any node may win the election, so the backup may or may not be restored.
     eventually("somebody has written, or restored", WAIT_MAX, || {
         let body = b"[\"CREATE TABLE t(x)\"]";
         let mut client = crate::support::client::Client::connect(servers[0].http()).ok()?;

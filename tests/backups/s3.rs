@@ -1,4 +1,4 @@
-//! Copies in a bucket of a real S3 server: stored, described, read back, replaced and removed.
+//! Stores, describes, reads, replaces and deletes backups on a real S3 server.
 
 use std::io::Read;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::bucket::{Bucket, Fault, error};
 use crate::support::Random;
 
-/// Two whole parts and a little of a third one.
+/// An object size slightly above two upload parts.
 const LARGE: usize = (16 << 20) + 12_345;
 
 pub(crate) fn context() -> Context {
@@ -26,7 +26,7 @@ pub(crate) fn copy(name: &str, bytes: Option<usize>) -> Copy {
     }
 }
 
-/// Bytes without a pattern.
+/// Returns pseudo-random bytes.
 pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     let mut random = Random(7);
     (0..bytes.div_ceil(8)).flat_map(|_| random.next().to_le_bytes()).take(bytes).collect()

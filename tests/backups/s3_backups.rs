@@ -1,4 +1,4 @@
-//! From a server's database to a bucket, and from there to the first database of another server.
+//! End-to-end tests: one server backs up to S3, and a new server restores from it.
 
 use std::fs;
 use std::time::Duration;
@@ -12,11 +12,10 @@ use crate::shelf::{await_backup, counter, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Longest wait for a large copy on a busy machine.
+/// Timeout for a large backup on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// Memory that a backup to a bucket and a restore from it may take above what the server has: one
-/// part, and what carries it.
+/// Extra memory allowed for an S3 backup or restore: one upload part plus overhead.
 const MEMORY_MAX: u64 = 32 << 20;
 
 /// A server whose backups go to the bucket.
@@ -33,7 +32,7 @@ fn server(sub: &Value, more: &Value) -> Server {
     server
 }
 
-/// An empty server that restores from there.
+/// Starts an empty server that restores from the bucket.
 fn restored(sub: &Value) -> Server {
     let mut server = Options::default().build();
     let config = json!({"type": "s3", "sub": sub});
@@ -43,7 +42,7 @@ fn restored(sub: &Value) -> Server {
     server
 }
 
-/// Rows of bytes that cannot be packed.
+/// Inserts incompressible rows.
 fn fill(server: &Server, megabytes: u32) {
     server.execute(&[
         "CREATE TABLE t(a INTEGER PRIMARY KEY, b BLOB)",
@@ -131,7 +130,7 @@ fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
         names.retain(|name| name.ends_with("_db.zst"));
         (names.len() == 2).then_some(())
     });
-    // One under the plain name is older than those that the catalogue names.
+    // Catalogued backups take precedence over an object with the plain name.
     s3::put(&sub, &s3::copy("db.zst", None), b"old").unwrap();
     let copy = restored(&sub);
     assert_eq!(copy.value("SELECT max(a) FROM t"), json!(3));
@@ -173,7 +172,7 @@ fn large_copies_take_little_memory_up_and_down() {
         "type": "s3", "interval": "1s", "min_free": 0, "no_compress": true, "sub": sub,
     });
     fs::write(&path, config.to_string()).unwrap();
-    // Started again, so that what the writes took does not count.
+    // Restart so that the memory peak excludes the writes.
     source.restart();
     let before = source.resident_peak();
     source.change_flags(&["-auto-backup", path.to_str().unwrap()]);

@@ -1,12 +1,11 @@
-//! A service that fails, stands still, cuts connections and answers nonsense: a copy is stored
-//! whole or not at all, and is read whole or not at all.
+//! S3 errors, stalls, disconnects and invalid responses never yield a partial upload or download.
 
 use std::time::{Duration, Instant};
 
 use crate::bucket::{Bucket, Fault, error};
 use crate::s3::{copy, noise, put, read};
 
-/// Two whole parts and a little of a third one.
+/// An object size slightly above two upload parts.
 const LARGE: usize = (16 << 20) + 12_345;
 
 fn slow_down() -> Fault {
@@ -61,7 +60,7 @@ fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
         assert_eq!(bucket.parts(), 0, "no parts are left after: {error}");
         assert_eq!(read(&sub).unwrap().unwrap(), b"old", "{error}");
     }
-    // Refusals are not repeated.
+    // Permanent errors are not retried.
     assert_eq!(bucket.door.count(&["partNumber=2"]), 1 + 5 + 1);
 }
 
@@ -90,7 +89,7 @@ fn a_transfer_that_breaks_goes_on_where_it_was() {
     bucket.door.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(0));
     assert!(read(&sub).unwrap().unwrap() == noise, "the copy is whole");
     assert_eq!(bucket.door.count(&["GET", "/db?"]), 8);
-    // One that never gets on is given up.
+    // A download that makes no progress is abandoned.
     bucket.door.spoil(&["GET", "/db?"], u32::MAX, Fault::CutAnswer(0));
     let error = read(&sub).unwrap_err();
     assert!(error.contains("broke off after 0 bytes"), "{error}");
@@ -102,7 +101,7 @@ fn an_object_that_is_replaced_in_between_is_not_mixed_with_the_new_one() {
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     put(&sub, &copy("db", None), &noise).unwrap();
     bucket.door.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
-    // The condition on the tag is what refuses it.
+    // S3 rejects the resumed download because the ETag no longer matches.
     bucket.door.spoil(&["GET", "/db?"], 1, Fault::Answer(412, error("PreconditionFailed", "x")));
     let error = read(&sub).unwrap_err();
     assert!(error.contains("replaced while it was read"), "{error}");
@@ -112,7 +111,7 @@ fn an_object_that_is_replaced_in_between_is_not_mixed_with_the_new_one() {
 fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("x/db"), noise(LARGE));
-    // An upload that is neither finished nor ended, as after a crash.
+    // Leave an upload neither completed nor aborted, as a crash would.
     bucket.door.spoil(&["POST", "uploadId"], 1, Fault::Answer(400, error("InvalidPart", "x")));
     bucket.door.spoil(&["DELETE", "uploadId"], 1, Fault::Answer(403, error("AccessDenied", "x")));
     put(&sub, &copy("1_db", None), &noise).unwrap_err();
@@ -127,7 +126,7 @@ fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
         upload("x/1_db", &id),
         listed.concat()
     );
-    // This server cannot list them by itself.
+    // The test server cannot list multipart uploads, so the proxy fakes the list.
     bucket.door.spoil(&["GET", "uploads"], 1, Fault::Answer(200, listed));
     put(&sub, &copy("1_db", None), &noise).unwrap();
     assert_eq!(bucket.parts(), 0, "no parts are left");

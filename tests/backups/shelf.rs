@@ -1,4 +1,4 @@
-//! A folder that backups go to, the file that says so, and what is found there.
+//! Helpers that create a backup folder and its configuration, and inspect the backups.
 
 use std::fs;
 use std::io::Read as _;
@@ -12,10 +12,10 @@ use tempfile::TempDir;
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
-/// Longest wait for anything here; generous, for a machine that runs many tests at once.
+/// Timeout for all waits. It is generous because many tests run in parallel.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A place for backups.
+/// A temporary backup target.
 pub(crate) struct Shelf {
     home: TempDir,
 }
@@ -25,17 +25,16 @@ impl Shelf {
         Self { home: tempfile::tempdir().expect("a temporary directory can be made") }
     }
 
-    /// Where the copies are.
     pub(crate) fn folder(&self) -> PathBuf {
         self.home.path().join("copies")
     }
 
-    /// A path for something else of the test's.
+    /// Returns a scratch path outside the backup folder.
     pub(crate) fn beside(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
-    /// Writes a configuration of type `file` with these fields more; its path.
+    /// Writes a configuration of type `file` with the extra fields `more`. Returns its path.
     pub(crate) fn config(&self, more: &Value) -> String {
         let sub = json!({ "dir": self.folder(), "name": "b.gz" });
         self.write(json!({ "type": "file", "interval": "100ms", "min_free": 0, "sub": sub }), more)
@@ -55,14 +54,14 @@ impl Shelf {
         path.to_str().expect("it is text").to_owned()
     }
 
-    /// What is there, in order; no catalogue, nor what describes the newest.
+    /// Lists the backups in sorted order, without the JSON metadata files.
     pub(crate) fn copies(&self) -> Vec<String> {
         let mut names = self.names();
         names.retain(|name| !name.ends_with(".json"));
         names
     }
 
-    /// Everything that is there.
+    /// Lists all files in the backup folder.
     pub(crate) fn names(&self) -> Vec<String> {
         let Ok(entries) = fs::read_dir(self.folder()) else { return Vec::new() };
         let mut names: Vec<String> = entries
@@ -72,19 +71,19 @@ impl Shelf {
         names
     }
 
-    /// The catalogue, once there is one.
+    /// Returns the catalogue, or null if there is none yet.
     pub(crate) fn catalogue(&self) -> Value {
         let text = fs::read(self.folder().join("b.gz.catalogue.json")).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Unpacks a copy into a file.
+    /// Decompresses a backup and returns the path of the result.
     pub(crate) fn unpack(&self, name: &str) -> PathBuf {
         unpack(&self.folder().join(name), &self.beside("unpacked"))
     }
 }
 
-/// Unpacks a file, and fails unless it is whole and a sound database.
+/// Decompresses a file and asserts that it is a complete, valid database.
 pub(crate) fn unpack(packed: &Path, to: &Path) -> PathBuf {
     let packed = fs::File::open(packed).expect("the copy is there");
     let mut bytes = Vec::new();
@@ -94,26 +93,25 @@ pub(crate) fn unpack(packed: &Path, to: &Path) -> PathBuf {
     to.to_owned()
 }
 
-/// A server that takes backups as this file says, with a table.
+/// Starts a server with this backup configuration and creates table `t`.
 pub(crate) fn server(config: &str) -> Server {
     let server = Options::default().flags(&["-auto-backup", config]).start();
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
     server
 }
 
-/// What it says of its backups.
 pub(crate) fn status(server: &Server) -> Value {
     server.get("/status").json()["auto_backups"].clone()
 }
 
-/// One of rqlite's counters.
+/// Returns one of the rqlite-compatible `uploader` counters.
 pub(crate) fn counter(server: &Server, name: &str) -> u64 {
     let all = server.get("/debug/vars?key=uploader").json();
     all["uploader"][name].as_u64().unwrap_or_else(|| panic!("{name} in {all}"))
 }
 
-/// Waits until a backup holds everything that is there now: until the server has looked twice and
-/// found that nothing has changed. At the first of these looks it may have looked before.
+/// Waits until a backup covers all writes so far, shown by two checks that find no change. One
+/// check is not enough, because it may have started before the last write.
 pub(crate) fn await_backup(server: &Server) -> Value {
     let looks =
         || counter(server, "num_uploads_skipped") + counter(server, "num_uploads_skipped_id");

@@ -1,37 +1,37 @@
-//! Whether what clients saw of registers could have come from one register at a time.
+//! Checks a history of register operations for linearizability.
 //!
-//! The search of Wing and Gong with Lowe's improvements (Testing for linearizability, 2017): the
-//! calls and returns of one key are a linked list in the order of time; a call that fits the state
-//! is lifted out, a return that is met first means that the last choice was wrong. What has been
-//! tried is remembered as a pair of the set of lifted calls and the state, the set as a sum of
-//! random numbers, one for each call. It never looks at anything but the history it is given.
+//! Uses the search of Wing and Gong with Lowe's improvements (Testing for linearizability, 2017).
+//! The calls and returns of one key form a linked list in time order. The search lifts out a call
+//! that fits the state, and backtracks when it reaches a return. It caches each visited pair of
+//! state and set of lifted calls. The set is hashed as a sum of one random number per call. The
+//! history is the only input.
 
 use std::collections::{BTreeMap, HashSet};
 
-/// What a client asked of a register.
+/// An operation on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
     Read,
     /// Every value is written at most once.
     Write(u64),
-    /// Writes the second if the first stands there.
+    /// Compare-and-swap: writes the second value if the register holds the first.
     Cas(u64, u64),
 }
 
-/// What it was told.
+/// The result that the client received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// Nothing: it may have happened, may yet happen, or never.
+    /// No response. The call may have taken effect, may do so later, or never.
     Unknown,
-    /// What a read found.
+    /// The value that a read returned.
     Found(Option<u64>),
-    /// It was written.
+    /// The write succeeded.
     Done,
-    /// Something else stood there.
+    /// The compare-and-swap found a different value.
     Mismatch,
 }
 
-/// One call and its answer. What was refused has not happened, and is left out.
+/// One call and its result. Histories omit rejected calls, which have no effect.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
     pub(crate) client: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Operation {
 
 type State = Option<u64>;
 
-/// A history that no register could have given is told by the calls at which the search stuck.
+/// Checks that `history` is linearizable. The error lists the calls where the search got stuck.
 pub(crate) fn check(history: &[Operation]) -> Result<(), String> {
     let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
     for operation in history {
@@ -54,8 +54,8 @@ pub(crate) fn check(history: &[Operation]) -> Result<(), String> {
     keys.into_values().try_for_each(|operations| check_key(&simplified(operations)))
 }
 
-/// Without what constrains nothing: reads without an answer, mismatches with what nobody wrote, and
-/// writes without an answer that nobody saw, which may as well have come last.
+/// Drops operations that constrain nothing: unanswered reads, mismatches against a value never
+/// written, and unanswered writes that were never observed (they can be ordered last).
 fn simplified(mut operations: Vec<Operation>) -> Vec<Operation> {
     let written: HashSet<u64> = operations.iter().filter_map(may_write).collect();
     operations.retain(|operation| match (operation.call, operation.answer) {
@@ -91,7 +91,7 @@ fn may_write(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// What the call does to the state, if its answer fits.
+/// Returns the state after the operation, or `None` if its result contradicts `state`.
 fn apply(operation: &Operation, state: State) -> Option<State> {
     match (operation.call, operation.answer) {
         (Call::Read, Answer::Found(value)) => (value == state).then_some(state),
@@ -105,8 +105,8 @@ fn apply(operation: &Operation, state: State) -> Option<State> {
     }
 }
 
-/// Calls and returns in the order of time: place 0 is the head, `2 n + 1` the call of operation
-/// `n` and `2 n + 2` its return.
+/// A linked list of calls and returns in time order. Index 0 is the head. Operation `n` has its
+/// call at `2 n + 1` and its return at `2 n + 2`.
 struct List {
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -120,7 +120,7 @@ impl List {
             order.push((operation.begin, false, 2 * number + 1));
             order.push((if is_open { u64::MAX } else { operation.end }, true, 2 * number + 2));
         }
-        // At the same moment calls come first: that allows more, and never less.
+        // On equal timestamps calls sort before returns, which can only allow more orders.
         order.sort_unstable();
         let count = 2 * operations.len() + 1;
         let mut list = Self { next: vec![0; count], previous: vec![0; count] };
@@ -170,7 +170,7 @@ fn check_key(operations: &[Operation]) -> Result<(), String> {
         let number = (place - 1) / 2;
         let is_call = place % 2 == 1;
         if !is_call && operations[number].answer == Answer::Unknown {
-            // Whatever is left may never have happened.
+            // The remaining calls have no response, so they need not have taken effect.
             return Ok(());
         }
         if is_call {
@@ -204,8 +204,8 @@ fn check_key(operations: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes without an answer that nobody saw can only explain why something else did not stand
-/// there, and any of them can: it is enough to try them in order. Gives the one before each.
+/// Returns the predecessor of each unanswered, unobserved write. Such writes can only explain a
+/// mismatch, and any of them can, so the search tries them in one fixed order.
 fn interchangeable(operations: &[Operation]) -> Vec<Option<usize>> {
     let mut seen = HashSet::new();
     for operation in operations {
@@ -229,7 +229,7 @@ fn interchangeable(operations: &[Operation]) -> Vec<Option<usize>> {
     before
 }
 
-/// A random number for each call, so that the sum over a set names the set.
+/// Returns a pseudo-random number for a call. The sum over a set of calls identifies the set.
 fn mark(number: usize) -> u128 {
     let half = |seed: u64| {
         let mut mixed = (number as u64).wrapping_add(seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -1,4 +1,4 @@
-//! Tries the checker of histories: good ones pass, and each kind of planted anomaly is found.
+//! Tests the linearizability checker: valid histories pass, and planted anomalies are found.
 
 mod linear;
 
@@ -23,7 +23,7 @@ fn place(number: u64) -> usize {
     usize::try_from(number).expect("it is small")
 }
 
-/// What clients see of real registers: each call takes effect at one moment between its ends.
+/// Generates a linearizable history: each call takes effect between its start and its end.
 fn history(seed: u64, count: usize, keys: u64) -> Vec<Operation> {
     let mut random = Random(seed);
     let mut free_at = [0; 5];
@@ -50,10 +50,10 @@ fn history(seed: u64, count: usize, keys: u64) -> Vec<Operation> {
         if let Call::Cas(from, to) = operation.call
             && random.below(2) == 0
         {
-            // Most guesses would be wrong: half of them get to know.
+            // Most random guesses would mismatch, so half of them use the current value.
             operation.call = Call::Cas(register.unwrap_or(from), to);
         }
-        // One in forty writes gets lost on its way here, another's answer on its way back.
+        // One write in forty loses its request, and another one loses its response.
         let fate = if operation.call == Call::Read { 9 } else { random.below(40) };
         operation.answer = match (operation.call, fate) {
             (_, 0) => Answer::Unknown,
@@ -83,7 +83,7 @@ fn writes(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// Two writes of one key and, behind both, a read; chosen by `random`.
+/// Picks at random two writes of one key and a read that follows both.
 fn two_writes_and_a_read(
     history: &[Operation],
     random: &mut Random,
@@ -133,9 +133,9 @@ fn planted_anomalies_are_found() {
             });
         };
         match kind {
-            // A stale read: of what had been overwritten before it began.
+            // A stale read: it returns a value that was overwritten before it began.
             0 => history[read].answer = Answer::Found(old),
-            // A lost write: nobody sees the second, whoever began after it.
+            // A lost write: no read sees the second write, not even a later one.
             1 => {
                 let lost = Answer::Found(writes(&second));
                 history[read].answer = lost;
@@ -148,9 +148,9 @@ fn planted_anomalies_are_found() {
                 later(&mut history, writes(&second), second.end);
                 later(&mut history, old, second.end + 3);
             }
-            // A phantom: nobody wrote it.
+            // A phantom: a value that was never written.
             3 => history[read].answer = Answer::Found(Some(1_000_000)),
-            // Reordered: one sees the second before the first, and another the first before it.
+            // A reordering: later reads see the second write and then the first.
             _ => {
                 later(&mut history, writes(&second), end);
                 later(&mut history, old, end + 3);

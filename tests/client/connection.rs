@@ -1,4 +1,4 @@
-//! Tests of the client: where it connects, as whom, and what its exit status says.
+//! Tests of the client: choice of server, credentials and exit statuses.
 
 mod failures;
 mod help;
@@ -12,12 +12,12 @@ use std::path::Path;
 use crate::fake::{Fake, reply};
 use crate::program::{Ran, quorlite_alone};
 
-/// A server that says of any node that it leads.
+/// Starts a fake server that reports `name` as the leader.
 fn named(name: &'static str) -> Fake {
     Fake::start(move |_| reply("200 OK", &[], &leader(name)))
 }
 
-/// What such a server answers; `quorlite leader` makes `NAME x` of it.
+/// Builds a `/leader` response, which `quorlite leader` prints as `NAME x`.
 fn leader(name: &str) -> Vec<u8> {
     format!(r#"{{"id":"{name}","api_addr":"x"}}"#).into_bytes()
 }
@@ -26,7 +26,7 @@ fn port(fake: &Fake) -> String {
     fake.address.port().to_string()
 }
 
-/// Calls the program with nothing in its environment but this.
+/// Runs the client with a clean environment plus these variables.
 fn run(home: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Ran {
     let call = quorlite_alone(home, arguments);
     environment.iter().fold(call, |call, (name, value)| call.environment(name, value)).run()

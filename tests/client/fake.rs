@@ -1,18 +1,18 @@
-//! A server that answers exactly what a test wants, also what no server should.
+//! A fake HTTP server that sends arbitrary responses, including invalid ones.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-/// It listens until the test program ends.
+/// A fake server that listens until the test program exits.
 pub(crate) struct Fake {
     pub(crate) address: SocketAddr,
     heads: Arc<Mutex<Vec<String>>>,
 }
 
 impl Fake {
-    /// Gives every connection what `answer` makes of its request's head, then ends it.
+    /// Starts a server that responds with `answer(head)` and then closes the connection.
     pub(crate) fn start(answer: impl Fn(&str) -> Vec<u8> + Send + 'static) -> Fake {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let address = listener.local_addr().expect("it is bound");
@@ -23,7 +23,7 @@ impl Fake {
                 let head = read_head(&stream);
                 seen.lock().expect("nobody panics with it").push(head.clone());
                 let mut stream = stream;
-                // The client may have gone.
+                // The client may have disconnected.
                 stream.write_all(&answer(&head)).ok();
                 stream.shutdown(Shutdown::Write).ok();
                 std::io::copy(&mut stream, &mut std::io::sink()).ok();
@@ -48,7 +48,7 @@ fn read_head(mut stream: &TcpStream) -> String {
     String::from_utf8_lossy(&head).into_owned()
 }
 
-/// A server that reads a request's body up to so many bytes, then says this and ends it.
+/// Starts a server that reads up to `bytes` of the request body, sends `answer` and closes.
 pub(crate) fn lying(
     answer: impl AsRef<[u8]> + Send + 'static,
     bytes: u64,
@@ -74,7 +74,7 @@ pub(crate) fn lying(
     (address, serving.expect("a thread"))
 }
 
-/// An answer with this status line, these headers and this body.
+/// Builds a raw HTTP response.
 pub(crate) fn reply(status: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     let mut bytes = format!("HTTP/1.1 {status}\r\n").into_bytes();
     for (name, value) in headers {

@@ -1,4 +1,4 @@
-//! hash-password: what it prints lets the same password in, and no other.
+//! The hash that `hash-password` prints accepts only the original password.
 
 use serde_json::json;
 

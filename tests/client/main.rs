@@ -1,4 +1,4 @@
-//! Black-box tests of `quorlite`: the program as a script calls it, against real servers.
+//! Black-box tests that run the `quorlite` program against real servers.
 
 #[path = "../support/mod.rs"]
 #[expect(dead_code, reason = "each test program uses its own part")]

@@ -1,9 +1,9 @@
-//! The manual's pages and README.md: both programs print the pages, links lead somewhere, and the
-//! examples print what stands there.
+//! Checks the manual and README.md: both programs print the pages, links resolve, and examples
+//! produce the output shown.
 //!
-//! In a block marked `console`, `$ ` begins a command; what follows up to the next one is all that
-//! it prints. The blocks of a page run in order, in one folder and with one server, which is
-//! `localhost:4001` to them. `UPDATE_GOLDEN=1` writes what was printed into the pages.
+//! In a `console` block, `$ ` starts a command, and the lines up to the next command are its full
+//! output. The blocks of a page run in order in one folder, against one server that replaces
+//! `localhost:4001`. `UPDATE_GOLDEN=1` writes the actual output into the pages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,10 +14,9 @@ use quorlite::manual::{PAGES, find};
 use crate::program::{PROGRAM, quorlite_alone};
 use crate::support::server::{self, Server};
 
-/// Lines that README.md may have.
 const README_LINES_MAX: usize = 150;
 
-/// Letters in a line of text or of a table, so that each terminal shows it whole.
+/// Maximum width of text and tables, so that they fit any terminal.
 const COLUMNS_MAX: usize = 80;
 
 /// The day that examples show.
@@ -37,7 +36,7 @@ fn read(file: &Path) -> String {
     fs::read_to_string(file).expect("the page can be read")
 }
 
-/// The lines that are in no block of code, with their numbers.
+/// Returns the numbered lines outside code blocks.
 fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_code = false;
     text.lines().enumerate().filter_map(move |(number, line)| {
@@ -172,7 +171,7 @@ fn blocks_of_code_are_what_they_say() {
     }
 }
 
-/// The page with what its commands print now.
+/// Runs the examples of a page and returns the page with their actual output.
 fn replay(text: &str) -> String {
     let server = Server::fresh();
     let mut page = String::new();
@@ -203,13 +202,13 @@ fn replay(text: &str) -> String {
     page
 }
 
-/// Whether a command goes on in the next line: in quotes, or up to `END`.
+/// Whether a command continues on the next line (open quote, backslash or here-document).
 fn is_open(typed: &str) -> bool {
     let is_quoted = typed.matches('\'').count() % 2 == 1;
     is_quoted || typed.ends_with('\\') || (typed.contains("<< END") && !typed.ends_with("\nEND"))
 }
 
-/// What a command prints, as it would on the day and at the address that the pages show.
+/// Runs a command. Returns its output with the date and address replaced by those in the manual.
 fn run(server: &Server, typed: &str) -> String {
     let folder = Path::new(PROGRAM).parent().expect("it is in a folder").display();
     let path = std::env::var("PATH").expect("there is a PATH");
@@ -229,7 +228,7 @@ fn run(server: &Server, typed: &str) -> String {
     printed = printed.replace(&address, "127.0.0.1:4001");
     let mut steady = String::new();
     for line in printed.lines() {
-        // How long it took stands at the end, and is another each time.
+        // Normalize the duration at the end of the line, which varies between runs.
         let is_timed = |mark: &&&str| line.contains(**mark);
         let mark = ["verified, ", " bytes in "].iter().find(is_timed);
         let start = mark.and_then(|mark| Some((line.split_once(mark)?.0, mark)));

@@ -1,4 +1,4 @@
-//! Tests of the client: questions and orders to nodes.
+//! Tests of the client commands that inspect and administer nodes.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use crate::fake::{Fake, reply};
 use crate::program::{Ran, quorlite, quorlite_alone};
 use crate::support::server::{Options, PROGRAM, Server, free_port};
 
-/// A node that is never ready: it waits for a cluster that nobody founds.
+/// A node that never becomes ready, because the cluster it waits for does not exist.
 struct Lonely {
     process: Child,
     port: u16,
@@ -135,7 +135,7 @@ fn readiness_is_told_by_word_and_status() {
     quorlite(&server, &["ready", "--wait", "-1s"]).run().fails(2, "");
 
     let lonely = Lonely::start();
-    // It listens before long; until then it cannot be reached.
+    // `--wait` covers the time until the node listens.
     assert_eq!(lonely.quorlite(&["ready", "--noleader", "--wait", "30s"]).expect(), "ready\n");
     let ran = lonely.quorlite(&["ready"]);
     assert_eq!((ran.status, ran.stdout.as_str()), (Some(4), "not ready\n"));

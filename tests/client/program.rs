@@ -1,4 +1,4 @@
-//! The client's program: called with arguments, input and an environment of its own.
+//! Runs the client with given arguments and input in an isolated environment.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -8,20 +8,19 @@ use quorlite::os;
 
 use crate::support::server::Server;
 
-/// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorlite");
 
-/// What the program is started by, so that it hears signals also where the tests run in the
-/// background, or under `nohup`, and ignore them.
+/// Command prefix that restores default signal handling. Without it the client would inherit
+/// ignored signals when the tests run in the background or under `nohup`.
 pub(crate) const HEARING: [&str; 2] = ["env", "--default-signal=HUP,INT,TERM"];
 
-/// A call that is being put together.
+/// A builder for one run of the client.
 pub(crate) struct Call {
     command: Command,
     input: Vec<u8>,
 }
 
-/// What a call did.
+/// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) status: Option<i32>,
@@ -29,8 +28,7 @@ pub(crate) struct Ran {
     pub(crate) stderr: String,
 }
 
-/// A command for the program in which nothing of this machine's user shows: no home, no
-/// variables of proxies, of terminals or of other clients.
+/// Builds a client command that is isolated from the user's home folder and environment.
 pub(crate) fn command(home: &Path) -> Command {
     let [starter, option] = HEARING;
     let mut command = Command::new(starter);
@@ -65,14 +63,14 @@ impl Call {
         self
     }
 
-    /// Runs it to its end.
+    /// Runs the client until it exits.
     pub(crate) fn run(mut self) -> Ran {
         let (stdin, stdout, stderr) = (Stdio::piped(), Stdio::piped(), Stdio::piped());
         let mut child = self.command.stdin(stdin).stdout(stdout).stderr(stderr).spawn();
         let child = child.as_mut().expect("the client starts");
         let mut stdin = child.stdin.take().expect("it was piped");
         let input = std::mem::take(&mut self.input);
-        // It may end without having read all of it.
+        // The client may exit without reading all its input.
         let writer = os::spawn("stdin", move || stdin.write_all(&input).ok());
         let stdout = child.stdout.take().expect("it was piped");
         let stderr = child.stderr.take().expect("it was piped");
@@ -90,13 +88,13 @@ impl Call {
 }
 
 impl Ran {
-    /// What went to standard output, of a call that must have succeeded.
+    /// Asserts success and returns standard output.
     pub(crate) fn expect(self) -> String {
         assert_eq!(self.status, Some(0), "{}{}", self.stdout, self.stderr);
         self.stdout
     }
 
-    /// Insists on this exit status, on nothing in standard output, and on a word of the sentence.
+    /// Asserts this exit status, empty standard output, and `word` in standard error.
     pub(crate) fn fails(&self, status: i32, word: &str) {
         assert_eq!((self.status, self.stdout.as_str()), (Some(status), ""), "{}", self.stderr);
         assert!(self.stderr.contains(word), "{word} in {}", self.stderr);

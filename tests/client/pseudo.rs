@@ -1,4 +1,4 @@
-//! A terminal that a test types on: a pseudo-terminal with the program on its other end.
+//! Runs the client on a pseudo-terminal that a test types into.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -14,16 +14,15 @@ use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 use crate::program;
 use crate::support::eventually;
 
-/// Longest wait for what must be printed.
+/// Timeout for expected output.
 const PRINT_MAX: Duration = Duration::from_secs(20);
 
-/// The terminal and the program.
 pub(crate) struct Pseudo {
     keys: File,
     slave: File,
     child: Child,
     printed: Arc<Mutex<Vec<u8>>>,
-    /// How much of what was printed has been looked at.
+    /// Length of the output that `expect` has consumed.
     seen: usize,
 }
 
@@ -45,7 +44,7 @@ impl Pseudo {
         let reader = std::thread::Builder::new().name("screen".to_owned());
         let read = move || {
             let mut chunk = [0; 4096];
-            // It fails when nobody has the other end open any more.
+            // The read fails once the other end is closed.
             while let Ok(length @ 1..) = output.read(&mut chunk) {
                 all.lock().expect("nobody panics with it").extend_from_slice(&chunk[..length]);
             }
@@ -61,24 +60,24 @@ impl Pseudo {
         Pseudo { keys, slave, child, printed, seen: 0 }
     }
 
-    /// Presses keys; control characters as they are.
+    /// Types `keys`, passing control characters through.
     pub(crate) fn press(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).expect("keys can be pressed");
     }
 
-    /// Waits until `text` is printed, past what was waited for before.
+    /// Waits until `text` appears after the previous match.
     pub(crate) fn expect(&mut self, text: &str) {
         let found = self.wait_for(text);
         self.seen = found.unwrap_or_else(|| panic!("{text:?} is not in {:?}", self.text()));
     }
 
-    /// What was printed, without control sequences.
+    /// Returns the output without control sequences.
     pub(crate) fn text(&self) -> String {
         let printed = self.printed.lock().expect("nobody panics with it");
         plain(&String::from_utf8_lossy(&printed))
     }
 
-    /// Insists that the program ends with this status.
+    /// Asserts that the client exits with this status.
     pub(crate) fn ends(&mut self, status: i32) {
         let child = &mut self.child;
         let ended = eventually("the client ends", PRINT_MAX, || {
@@ -87,7 +86,7 @@ impl Pseudo {
         assert_eq!(ended.code(), Some(status), "{:?}", self.text());
     }
 
-    /// Whether keys are echoed and taken line by line, as a shell's user expects to find them.
+    /// Whether the terminal is in its normal mode, with line buffering, echo and signals.
     pub(crate) fn is_cooked(&self) -> bool {
         let modes = tcgetattr(&self.slave).expect("it is a terminal").local_modes;
         modes.contains(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG)
@@ -113,14 +112,14 @@ impl Pseudo {
 
 impl Drop for Pseudo {
     fn drop(&mut self) {
-        // It has ended already when all went well.
+        // The client has normally exited already.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// The program with the terminal as its own, so that Ctrl-C reaches it: `setsid` does not fork
-/// when it is no leader of a group, so its process is the program's.
+/// Builds a command that makes the terminal the client's controlling one, so that Ctrl-C works.
+/// `setsid` forks only if it leads a process group, so the child's pid is the client's.
 fn command(home: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new("setsid");
     let plain = program::command(home);
@@ -137,8 +136,7 @@ fn command(home: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// A text without its control sequences (ECMA-48) and carriage returns. One that is not complete
-/// yet is left out.
+/// Strips carriage returns and ECMA-48 control sequences, including an incomplete last one.
 fn plain(text: &str) -> String {
     let mut found = String::new();
     let mut letters = text.chars();

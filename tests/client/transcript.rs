@@ -1,10 +1,9 @@
-//! Runs golden files of terminal sessions: a command as it is typed, and all that it prints.
+//! Runs golden files that list shell commands and their full output.
 //!
-//! `$ ` begins a command for `sh`, in which `quorlite` is the program and the server of the file
-//! is its node; `> ` goes on with it. What follows is its standard output, then its standard error
-//! with `2> ` before each line, then `[3]` for an exit status of 3. `\c` at the end of a line says
-//! that no line end follows. `# ` is a comment; the first is the claim. `UPDATE_GOLDEN=1` writes
-//! what was printed into the files.
+//! `$ ` starts an `sh` command and `> ` continues it. In a command, `quorlite` connects to a server
+//! started for this file. Standard output follows, then standard error with the prefix `2> `, then
+//! the exit status as in `[3]`. A trailing `\c` marks a missing newline. `# ` starts a comment, and
+//! the first comment describes the test. `UPDATE_GOLDEN=1` writes the actual output into the files.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +12,7 @@ use std::process::{Command, Stdio};
 use crate::program::PROGRAM;
 use crate::support::server::Server;
 
-/// Runs one file on a server of its own; what differs, or nothing.
+/// Runs a transcript on a fresh server. Returns the difference, if any.
 pub(crate) fn check(path: &Path) -> Option<String> {
     let text = fs::read_to_string(path).expect("the transcript can be read");
     let server = Server::fresh();
@@ -40,13 +39,13 @@ pub(crate) fn check(path: &Path) -> Option<String> {
 
 enum Block {
     Comment(String),
-    /// With its `$ ` and `> `.
+    /// A command, including its `$ ` and `> ` prefixes.
     Command(String),
 }
 
 fn commands(text: &str) -> Vec<Block> {
     let mut blocks = Vec::new();
-    // A comment stands before a command; within an output it is output.
+    // Inside a command's output, a `#` line is output and not a comment.
     let mut is_output = false;
     for line in text.lines() {
         if line.starts_with("$ ") {
@@ -66,7 +65,7 @@ fn commands(text: &str) -> Vec<Block> {
     blocks
 }
 
-/// What a command prints, with an empty line behind it.
+/// Runs a command and returns its output followed by an empty line.
 fn run(server: &Server, lines: &str) -> String {
     let typed: Vec<&str> = lines.lines().map(|line| &line[2..]).collect();
     let mut command = Command::new("sh");

@@ -1,11 +1,10 @@
-//! Writes whose outcome depends on the machine, its clock, its memory or the planner's mood: all nodes
-//! hold the same afterwards.
+//! Nodes stay identical after writes that depend on the machine, clock, memory or query planner.
 
 use serde_json::json;
 
 use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
 
-/// Each once at every node, as leader; `#` is its number.
+/// Each request runs once with each node as leader. `#` stands for that node's number.
 const REQUESTS: &[&[&str]] = &[
     &[
         "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, a, b)",
@@ -14,14 +13,14 @@ const REQUESTS: &[&[&str]] = &[
         "CREATE INDEX IF NOT EXISTS ta ON t(a)",
         "CREATE TABLE IF NOT EXISTS joined (id INTEGER PRIMARY KEY, x, y)",
     ],
-    // A statement in its own way, and a table that is its own content.
+    // A statement that locks itself out, and an FTS table that is its own content table.
     &[
         "CREATE VIRTUAL TABLE IF NOT EXISTS rt USING rtree(id, x1, x2)",
         "INSERT INTO rt SELECT NULL, id, id + 1 FROM t",
         "DELETE FROM rt WHERE id=(SELECT id FROM rt WHERE x1>4 LIMIT 1)",
         "CREATE VIRTUAL TABLE a# USING fts4(content=a#)",
     ],
-    // Statistics, and plans that were made with others.
+    // Planner statistics, and plans based on stale statistics.
     &["ANALYZE", "PRAGMA optimize"],
     &["ANALYZE; DROP INDEX ta"],
     &["INSERT INTO joined(x, y) SELECT l.id, r.id FROM t l JOIN t r USING(a) LIMIT 300"],
@@ -29,7 +28,7 @@ const REQUESTS: &[&[&str]] = &[
     // Time zones, locales and processors.
     &["INSERT INTO joined(x, y) VALUES(datetime('now','localtime'), strftime('%s','now','utc'))"],
     &["INSERT INTO joined(x, y) SELECT sin(id) + exp(id / 100.0), pow(id, 0.3) * ln(id) FROM t"],
-    // Row ids at their end, and what a node knows of itself.
+    // The maximum row id, and node-local state.
     &[
         "CREATE TABLE IF NOT EXISTS last (id INTEGER PRIMARY KEY, a UNIQUE)",
         "REPLACE INTO last VALUES(9223372036854775807, 1)",
@@ -49,7 +48,7 @@ const REQUESTS: &[&[&str]] = &[
     &["VACUUM"],
 ];
 
-/// What each node has of its own.
+/// A different environment for each node.
 const ENVIRONMENTS: [[(&str, &str); 3]; 3] = [
     [("TZ", "UTC"), ("LC_ALL", "C"), ("GLIBC_TUNABLES", "")],
     [
@@ -85,13 +84,13 @@ fn nodes_that_differ_hold_the_same() {
             let body = json!(statements).to_string();
             let reply = cluster.node(place).request("POST", "/db/execute", body.as_bytes());
             assert!(reply.status() == 200, "{statements:?}: {}", reply.text());
-            // One that was just started knows other statistics.
+            // A restarted node may load different planner statistics.
             let other = cluster.others(place)[usize::from(statements.len().is_multiple_of(2))];
             cluster.kill9(other);
             cluster.spawn(other);
             cluster.await_all_ready(CONVERGE_MAX);
         }
-        // It ends amid the statement, and on all nodes at the same row.
+        // The timeout interrupts this insert. All nodes must end up with the same rows.
         let body = json!([
             "CREATE VIRTUAL TABLE IF NOT EXISTS f USING fts5(x)",
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200000)

@@ -1,4 +1,4 @@
-//! Several nodes on a network that can be disturbed, and what a test asks of them as a whole.
+//! A test cluster with fault injection and cluster-wide checks.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,16 +17,16 @@ use crate::support::server::free_port;
 use crate::support::synced::PowerCut;
 use crate::support::{Random, eventually};
 
-/// Longest wait for a cluster to come up; generous, for a machine that runs many tests at once.
+/// Timeout for cluster startup. It is generous because many tests run in parallel.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// Longest time from the end of all faults until all nodes hold the same.
+/// Timeout for the nodes to converge after all faults end.
 pub(crate) const CONVERGE_MAX: Duration = Duration::from_secs(60);
 
-/// Ports in a namespace, where nobody else listens.
+/// HTTP and Raft ports inside a network namespace, where they are always free.
 const SPACE_PORTS: (u16, u16) = (4001, 4002);
 
-/// What is between the nodes.
+/// The kind of network between the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Between {
     /// Proxies on loopback.
@@ -34,22 +34,22 @@ pub(crate) enum Between {
     Links,
     /// Network namespaces.
     Spaces,
-    /// Nothing but loopback, so that a node that is gone refuses connections at once.
+    /// Plain loopback, where connections to a dead node are refused immediately.
     Nothing,
 }
 
-/// How a cluster is to be.
+/// The configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) nodes: usize,
     pub(crate) between: Between,
     /// Flags of every node.
     pub(crate) flags: Vec<&'static str>,
-    /// Whether disks may stall and clocks be set.
+    /// Whether disk and clock faults can be injected.
     pub(crate) has_faults: bool,
-    /// Megabytes of each node's own disk; 0: it has none of its own.
+    /// Size of each node's dedicated disk, or 0 for no dedicated disk.
     pub(crate) megabytes: u32,
-    /// Whether a kill is a power cut: what was not synced may be lost.
+    /// Whether a kill simulates a power cut, which may lose unsynced data.
     pub(crate) has_power_cuts: bool,
     pub(crate) seed: u64,
 }
@@ -62,9 +62,9 @@ impl Default for Plan {
     }
 }
 
-/// A cluster, and everything that can happen to it.
+/// The nodes with their disks, network and fault injectors.
 pub(crate) struct Cluster {
-    // In this order: the processes end first, what they run on goes after them.
+    // Drop order matters: the processes must end before their disks and network are removed.
     pub(crate) nodes: Vec<Node>,
     disks: Vec<Disk>,
     /// Nodes whose disks are full.
@@ -72,7 +72,7 @@ pub(crate) struct Cluster {
     links: Option<Links>,
     spaces: Option<Spaces>,
     faults: Option<Faults>,
-    /// One for each node, where kills are power cuts.
+    /// One per node if the plan has power cuts.
     power: Vec<PowerCut>,
     random: Random,
     plan: Plan,
@@ -80,8 +80,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all nodes, the first alone and the others joining it, and waits until all are ready.
-    /// `None`, with the reason printed, when something it takes is not permitted here.
+    /// Starts the first node, joins the others to it and waits until all are ready. Prints the
+    /// reason and returns `None` if this machine does not permit the plan.
     pub(crate) fn start(plan: Plan) -> Option<Self> {
         let mut cluster = Self::prepare(plan)?;
         for number in 1..=cluster.plan.nodes {
@@ -96,13 +96,13 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// A cluster without nodes.
+    /// Creates a cluster without nodes.
     pub(crate) fn prepare(plan: Plan) -> Option<Self> {
         let home = tempfile::tempdir().expect("a temporary directory can be made");
         let (mut links, mut spaces) = (None, None);
         match plan.between {
             Between::Links => links = Some(Links::new(plan.seed)),
-            // Room for some that come later.
+            // Two spare namespaces for nodes that join later.
             Between::Spaces => spaces = Some(Spaces::make(plan.nodes + 2)?),
             Between::Nothing => {}
         }
@@ -112,7 +112,7 @@ impl Cluster {
         Some(Self { nodes, disks, full, links, spaces, faults, power, random, plan, home })
     }
 
-    /// Makes one more node, which is not started yet; its number.
+    /// Adds a node without starting it and returns its number.
     pub(crate) fn add_node(&mut self) -> usize {
         let number = self.nodes.len() + 1;
         let loopback = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
@@ -148,28 +148,25 @@ impl Cluster {
         number
     }
 
-    /// The proxies.
     pub(crate) fn links(&self) -> &Links {
         self.links.as_ref().expect("the plan has links")
     }
 
-    /// The namespaces.
     pub(crate) fn spaces(&self) -> &Spaces {
         self.spaces.as_ref().expect("the plan has namespaces")
     }
 
-    /// Something is wrong with a node's machine from now on.
+    /// Injects a disk or clock fault into a node.
     pub(crate) fn begin_fault(&self, number: usize, fault: Fault) {
         let faults = self.faults.as_ref().expect("the plan has faults");
         faults.begin(&self.node(number).id(), fault);
     }
 
-    /// Nothing is wrong with it any more.
     pub(crate) fn end_fault(&self, number: usize) {
         self.faults.as_ref().expect("the plan has faults").end(&self.node(number).id());
     }
 
-    /// Takes all the room on a node's own disk, if it has one.
+    /// Fills the node's dedicated disk, if it has one.
     pub(crate) fn fill_disk(&mut self, number: usize) {
         if let Some(disk) = self.disks.get(number - 1)
             && self.full.insert(number)
@@ -178,34 +175,31 @@ impl Cluster {
         }
     }
 
-    /// Gives the room back, if it was taken.
+    /// Undoes `fill_disk`.
     pub(crate) fn release_disk(&mut self, number: usize) {
         if self.full.remove(&number) {
             self.disks[number - 1].release();
         }
     }
 
-    /// A folder for files of the test's.
     pub(crate) fn scratch(&self) -> &std::path::Path {
         self.home.path()
     }
 
-    /// A node by its number.
+    /// Returns a node by its number, which starts at 1.
     pub(crate) fn node(&self, number: usize) -> &Node {
         &self.nodes[number - 1]
     }
 
-    /// A node by its number.
     pub(crate) fn node_mut(&mut self, number: usize) -> &mut Node {
         &mut self.nodes[number - 1]
     }
 
-    /// Numbers of all nodes but this.
+    /// Returns the numbers of all other nodes.
     pub(crate) fn others(&self, number: usize) -> Vec<usize> {
         (1..=self.nodes.len()).filter(|&other| other != number).collect()
     }
 
-    /// Starts a node.
     pub(crate) fn spawn(&mut self, number: usize) {
         self.node_mut(number).spawn();
         if let Some(links) = &self.links {
@@ -213,14 +207,14 @@ impl Cluster {
         }
     }
 
-    /// Kills a node, as a power cut where the plan says so; the sectors that were damaged.
+    /// Kills a node, with a power cut if the plan has them. Returns the number of damaged sectors.
     pub(crate) fn kill9(&mut self, number: usize) -> u64 {
         self.node_mut(number).kill9();
         let Some(power) = self.power.get(number - 1) else { return 0 };
         power.strike(self.nodes[number - 1].directory(), &mut self.random).sectors
     }
 
-    /// Gives a node other addresses, from its next start.
+    /// Assigns new addresses that the node uses from its next start.
     pub(crate) fn move_node(&mut self, number: usize) {
         assert!(self.spaces.is_none(), "nodes in namespaces stay where they are");
         let loopback = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
@@ -251,7 +245,7 @@ impl Cluster {
         Some((raft["state"].as_str()?.to_owned(), raft["term"].as_u64()?))
     }
 
-    /// The running node that leads in the highest term, if any does.
+    /// Returns the running leader with the highest term, if any.
     pub(crate) fn current_leader(&self) -> Option<usize> {
         let running = self.nodes.iter().filter(|node| node.is_running());
         let roles = running.filter_map(|node| Some((self.role(node.number)?, node.number)));
@@ -264,7 +258,7 @@ impl Cluster {
         eventually("there is a leader", START_MAX, || self.current_leader())
     }
 
-    /// Waits for a leader that is another than this.
+    /// Waits until a different node is the leader.
     pub(crate) fn other_leader(&self, than: usize) -> usize {
         eventually("another node leads", Duration::from_secs(60), || {
             self.current_leader().filter(|&leader| leader != than)
@@ -277,12 +271,12 @@ impl Cluster {
         numbers.filter_map(|number| self.role(number)).map(|(_, term)| term).max().unwrap_or(0)
     }
 
-    /// Whether its network is one of proxies.
+    /// Whether the nodes are connected through proxies.
     pub(crate) fn has_links(&self) -> bool {
         self.links.is_some()
     }
 
-    /// Everything that nodes say arrives again.
+    /// Ends all network faults.
     pub(crate) fn heal_network(&self) {
         if let Some(links) = &self.links {
             links.heal();
@@ -292,7 +286,7 @@ impl Cluster {
         }
     }
 
-    /// Hands leadership to another node, and waits until that leads.
+    /// Asks node `asked` to transfer leadership to `target`, and waits for the transfer.
     pub(crate) fn transfer(&self, asked: usize, target: usize) {
         let body = json!({ "id": self.node(target).id() }).to_string();
         let reply = self.node(asked).request("POST", "/leader?wait", body.as_bytes());
@@ -302,7 +296,7 @@ impl Cluster {
         });
     }
 
-    /// Ends all faults and starts what does not run.
+    /// Ends all faults and restarts stopped nodes.
     pub(crate) fn heal(&mut self) {
         self.heal_network();
         for number in 1..=self.nodes.len() {
@@ -321,8 +315,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until all running nodes are ready and hold the same after the same entry; which is
-    /// their digest there.
+    /// Waits until all running nodes are ready and have equal digests at one index. Returns the
+    /// digest.
     pub(crate) fn converge(&mut self, deadline: Duration) -> Value {
         let begin = Instant::now();
         self.await_all_ready(deadline);
@@ -366,7 +360,7 @@ impl Cluster {
         }
     }
 
-    /// A write at this node, with a limit to its time; whether it was acknowledged.
+    /// Sends a write with a timeout to this node. Returns whether it was acknowledged.
     pub(crate) fn try_write(&self, number: usize, sql: &str) -> bool {
         let body = json!([sql]).to_string();
         let target = "/db/execute?timeout=2s";

@@ -1,7 +1,7 @@
-//! What clients did and were told, and what must be true of it afterwards.
+//! Records client requests and their outcomes, and checks the record afterwards.
 //!
-//! An outcome is only called failed when the answer says that nothing was done; whatever else is
-//! no success counts as unknown: it may have happened, happen later, or never.
+//! A request counts as failed only if the response guarantees that it had no effect. Any other
+//! error counts as unknown: the request may have taken effect, may do so later, or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,18 +11,17 @@ use serde_json::Value;
 use crate::linear::{Call, Operation};
 use crate::support::client::Reply;
 
-/// What became of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
-    /// It was done; with the results.
+    /// The request succeeded with these results.
     Done(Value),
-    /// It was not done, and never will be.
+    /// The request had no effect and never will.
     Failed(String),
-    /// Nobody knows.
+    /// The request may or may not take effect.
     Unknown(String),
 }
 
-/// Answers that promise that nothing was done, by how they begin.
+/// Prefixes of the errors that guarantee that a request had no effect.
 const DEFINITE: [&str; 4] = [
     "leader not found",
     "leader not reachable, nothing was done",
@@ -31,7 +30,7 @@ const DEFINITE: [&str; 4] = [
 ];
 
 impl Outcome {
-    /// What an answer, or its absence, means.
+    /// Classifies a response or I/O error.
     pub(crate) fn of(reply: io::Result<Reply>) -> Self {
         let reply = match reply {
             Ok(reply) => reply,
@@ -57,7 +56,7 @@ impl Outcome {
     }
 }
 
-/// Everything that one client did.
+/// The history of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     /// Operations on registers. Times are nanoseconds of one clock.
@@ -66,20 +65,19 @@ pub(crate) struct Record {
     pub(crate) weak: Vec<(u64, u64, u64)>,
     /// Ids that were acknowledged.
     pub(crate) inserted: BTreeSet<u64>,
-    /// Ids that may be there.
+    /// Ids whose insert has an unknown outcome.
     pub(crate) maybe: BTreeSet<u64>,
     /// Ids that were refused.
     pub(crate) refused: BTreeSet<u64>,
-    /// Operations that were acknowledged, reads and writes.
+    /// Number of acknowledged reads and writes.
     pub(crate) done: u64,
-    /// Why others were not, with numbers of each.
+    /// Number of unacknowledged operations, by reason.
     pub(crate) reasons: BTreeMap<String, u64>,
-    /// What must never be seen and was.
+    /// Invariant violations that the client observed.
     pub(crate) violations: Vec<String>,
 }
 
 impl Record {
-    /// Adds what another client did.
     pub(crate) fn merge(&mut self, other: Self) {
         self.operations.extend(other.operations);
         self.weak.extend(other.weak);
@@ -93,15 +91,15 @@ impl Record {
         self.violations.extend(other.violations);
     }
 
-    /// Counts why something was not acknowledged.
+    /// Counts an unacknowledged operation under its reason.
     pub(crate) fn note(&mut self, reason: &str) {
-        // Numbers differ from case to case: indexes, times, ports.
+        // Mask indexes, times and ports, so that equal reasons are counted together.
         let bare: String =
             reason.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).take(120).collect();
         *self.reasons.entry(bare).or_default() += 1;
     }
 
-    /// Fails when a weak read gave a value that nobody had tried to write by then.
+    /// Asserts that no weak read returned a value before the write of that value began.
     pub(crate) fn assert_weak_reads_make_sense(&self) {
         let mut written = BTreeMap::new();
         for operation in &self.operations {
@@ -115,8 +113,8 @@ impl Record {
         }
     }
 
-    /// Fails unless what is there is what was acknowledged, each once, and perhaps what nobody
-    /// knows of, and nothing that was refused.
+    /// Asserts that `found` has no duplicates, every acknowledged id, and otherwise only ids with
+    /// an unknown outcome.
     pub(crate) fn assert_inserts(&self, found: &[u64]) {
         let unique: BTreeSet<u64> = found.iter().copied().collect();
         assert_eq!(unique.len(), found.len(), "something was inserted twice");

@@ -1,4 +1,4 @@
-//! A cluster in which nothing happens writes nothing, on no node, though its nodes talk all the time.
+//! No node of an idle cluster writes to disk, although heartbeats continue.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::cluster::{Between, Cluster, Plan};
 use crate::support::eventually;
 use crate::writes::Writes;
 
-/// How long it is watched: many heartbeats.
+/// Observation time, which spans many heartbeats.
 const IDLE: Duration = Duration::from_secs(12);
 
 #[test]

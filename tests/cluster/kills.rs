@@ -1,4 +1,4 @@
-//! Processes that die at any moment, one, a minority or all of them, and those that stand still.
+//! Kills one node, a minority or all nodes at random times, and pauses nodes.
 
 use std::time::{Duration, Instant};
 
@@ -8,11 +8,11 @@ use crate::support::golden::say;
 use crate::support::{Random, environment_number};
 use crate::workload::Workload;
 
-/// Times that the leader is killed to see how long it takes until another acknowledges a write.
+/// Number of leader kills used to measure failover time.
 const FAILOVERS: u64 = 5;
 
-/// The quickest fail-over takes less: a node that was not told that its leader's process is gone
-/// waits for a second. On a busy machine not all are quick.
+/// Limit for the fastest failover. A node that misses the death of the leader's process waits a
+/// full second. Only the fastest is checked, because a busy machine delays some.
 const FAILOVER_MAX: Duration = Duration::from_millis(700);
 
 #[test]
@@ -81,7 +81,7 @@ fn all_are_killed_at_once_again_and_again() {
     story.end();
 }
 
-/// Power cuts, one after another and all at once: what a disk was not told to keep may be gone.
+/// Cuts the power of single nodes and of all at once. Unsynced data may be lost.
 #[test]
 fn the_power_fails_on_some_and_on_all() {
     let flags =
@@ -119,8 +119,8 @@ fn nodes_stand_still_longer_than_an_election_takes() {
         let victim = if turn < 4 { leader } else { story.cluster.others(leader)[0] };
         story.cluster.node_mut(victim).pause();
         story.await_writes(20);
-        // So long that clients have come back to it: what they ask now it finds when it goes on,
-        // before it finds out how late it is.
+        // Pause until clients have returned to this node. On resume it then sees their requests
+        // before it notices how much time has passed.
         let milliseconds = 2_500 + story.random.below(1_000);
         story.pass(milliseconds);
         story.cluster.node_mut(victim).resume();
@@ -142,7 +142,7 @@ fn a_rolling_restart_is_hardly_noticed() {
     story.end();
 }
 
-/// From the kill of the leader until another node acknowledges a write, again and again.
+/// Measures the time from killing the leader until another node acknowledges a write.
 #[test]
 fn another_leader_is_soon_found() {
     let plan = Plan { between: Between::Nothing, seed: seed(), ..Plan::default() };
@@ -174,7 +174,7 @@ fn another_leader_is_soon_found() {
     cluster.converge(CONVERGE_MAX);
 }
 
-/// The load alone, to see what the figures of the other stories are to be compared with.
+/// Runs the workload without faults, as a baseline for the other tests.
 #[test]
 fn nothing_happens_and_no_request_fails() {
     let Some(mut cluster) = Cluster::start(Plan { seed: seed(), ..Plan::default() }) else {
@@ -186,7 +186,7 @@ fn nothing_happens_and_no_request_fails() {
     let record = workload.stop();
     cluster.converge(CONVERGE_MAX);
     crate::workload::verify(&cluster, &record, "no faults");
-    // A machine that is busy with something else may have a client wait for too long.
+    // A few requests may time out on a busy machine.
     let late: u64 = record.reasons.values().sum();
     assert!(late * 200 <= record.done, "{late} of {}: {:?}", record.done, record.reasons);
     assert!(record.done > 500, "only {} operations", record.done);

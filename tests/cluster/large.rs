@@ -1,4 +1,4 @@
-//! Rows so large that the log is read back in parts, and files that are restored again.
+//! Rows so large that the log is read in several batches, and repeated restores of one file.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,18 +12,17 @@ use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::{Random, environment_number};
 
-/// Rounds without a number in the environment.
+/// Default number of rounds.
 const ROUNDS: u64 = 3;
 
-/// Longest wait for an answer where each sync takes seconds.
+/// Response timeout when each sync takes seconds.
 const PATIENCE: Duration = Duration::from_mins(2);
 
 fn insert(cluster: &Cluster, leader: usize, bytes: u64) {
     cluster.node(leader).execute(&[&format!("INSERT INTO large VALUES(randomblob({bytes}))")]);
 }
 
-/// A follower dies with megabytes in its log that it has not applied, and more is written before it
-/// is back and after.
+/// Kills a follower with megabytes of unapplied log. Writes continue before and after its restart.
 #[test]
 fn a_restarted_follower_applies_all_that_is_in_its_log() {
     let plan = Plan { between: crate::cluster::Between::Nothing, ..Plan::default() };
@@ -34,7 +33,7 @@ fn a_restarted_follower_applies_all_that_is_in_its_log() {
     for round in 0..environment_number("CLUSTER_LARGE_ROUNDS", ROUNDS) {
         let leader = cluster.leader();
         let victim = cluster.others(leader)[usize::from(round % 2 == 0)];
-        // More than is read back at one go, with any sizes.
+        // Write more than one log read returns, in entries of random sizes.
         let mut written = 0;
         while written < 7_000_000 {
             let bytes = if random.below(3) == 0 { 10 } else { 1 + random.below(900_000) };
@@ -61,7 +60,7 @@ fn a_restarted_follower_applies_all_that_is_in_its_log() {
     say(&format!("large rows: the last cluster has {rows}, and every node all of them"));
 }
 
-/// Followers whose disks are quicker than their leader's get more than they can apply.
+/// Followers with faster disks than the leader's build up uncommitted entries.
 #[test]
 fn followers_apply_all_that_comes_faster_than_it_is_committed() {
     let flags = vec!["-raft-election-timeout", "10s"];
@@ -89,7 +88,7 @@ fn followers_apply_all_that_comes_faster_than_it_is_committed() {
     }
 }
 
-/// What is restored is the file, and not what has become of it since it was restored last.
+/// A second restore must load the original file, without the writes made since the first.
 #[test]
 fn the_same_file_is_restored_again() {
     let Some(mut cluster) = Cluster::start(Plan::default()) else { return };
@@ -106,7 +105,7 @@ fn the_same_file_is_restored_again() {
         }
         cluster.node(leader).execute(&[&format!("UPDATE t SET n = {mistake}")]);
         cluster.converge(CONVERGE_MAX);
-        // The live file holds the mistake, and not its WAL alone.
+        // Checkpoint, so that the unwanted write reaches the main file and not only the WAL.
         for number in 1..=3 {
             let reply = cluster.node(number).request("POST", "/snapshot", b"");
             assert_eq!(reply.status(), 200, "{}", reply.text());
@@ -114,7 +113,7 @@ fn the_same_file_is_restored_again() {
     }
 }
 
-/// Ends what goes on beside a test.
+/// Stops background threads when dropped.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -123,7 +122,7 @@ impl Drop for Over<'_> {
     }
 }
 
-/// A copy is of one database and stands at its entry, whichever is in force when it is taken.
+/// A backup taken during restores holds exactly one database, at the index it reports.
 #[test]
 fn backups_amid_restores_are_whole() {
     let Some(cluster) = Cluster::start(Plan { nodes: 1, ..Plan::default() }) else { return };
@@ -142,7 +141,7 @@ fn backups_amid_restores_are_whole() {
                 }
             });
         }
-        // Also where this fails: they would go on for ever.
+        // The guard stops the threads even if an assertion fails.
         let end = Over(&is_over);
         for number in 0..30 {
             let reply = node.request("POST", "/db/load", &copy.body);

@@ -1,9 +1,9 @@
-//! A network that a test can disturb, made of proxies on loopback: one in front of each node.
+//! Network fault injection with a loopback proxy in front of each node. Does not need root.
 //!
-//! A node is known to the others by its proxy's address only. A proxy finds out who connects by
-//! looking up whose socket it is, so each ordered pair of nodes has rules of its own: a cut from A
-//! to B holds back every byte that A sends to B, in connections that either of them has opened,
-//! and gives them on once it is healed, as TCP does. Needs no root. What packets do is `spaces`.
+//! Nodes advertise only their proxy's address. The proxy identifies the connecting node by the
+//! owner of its socket, so each ordered pair of nodes has its own rule. A cut from A to B holds
+//! back all bytes from A to B, whichever side connected, and delivers them after healing, as TCP
+//! does. See `spaces` for packet-level faults.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -17,27 +17,27 @@ use quorlite::os::{lock, spawn};
 use crate::sockets;
 use crate::support::Random;
 
-/// Time between two looks at whether something may go on.
+/// Polling interval of the proxies.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// A byte that comes this long after the last begins another message, with a delay of its own.
+/// A gap of this length starts a new message, which gets its own delay.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Bytes of one connection that may be said again on another.
+/// Maximum bytes of a connection that are recorded for replay.
 const ECHO_BYTES_MAX: usize = 256 << 10;
 
-/// What happens to bytes on their way from one node to another.
+/// The faults applied to traffic from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rule {
-    /// Nothing passes.
+    /// Holds back all bytes.
     pub(crate) is_cut: bool,
-    /// Connections are refused, and those that are there are reset.
+    /// Refuses new connections and resets existing ones.
     pub(crate) is_refused: bool,
-    /// Longest time a message takes; each takes another, so those of two connections overtake.
+    /// Maximum random delay per message. Delays reorder messages across connections.
     pub(crate) delay_max: Duration,
-    /// Bytes a second of each connection; 0: any number.
+    /// Rate limit per connection, or 0 for none.
     pub(crate) bytes_per_second: u64,
-    /// Of so many connections one is said again later on a connection of its own; 0: none.
+    /// Replays one in this many connections later on a new connection. 0 disables replay.
     pub(crate) echo_one_in: u64,
 }
 
@@ -56,14 +56,13 @@ struct Shared {
 #[derive(Default)]
 struct State {
     rules: BTreeMap<(usize, usize), Rule>,
-    /// Process of each node, to know who connects.
+    /// Process id of each node, used to identify the source of a connection.
     processes: BTreeMap<usize, u32>,
     /// Where the node behind each proxy listens.
     targets: BTreeMap<usize, SocketAddr>,
 }
 
 impl Links {
-    /// A network without nodes.
     pub(crate) fn new(seed: u64) -> Self {
         let shared = Shared {
             state: Mutex::default(),
@@ -74,7 +73,7 @@ impl Links {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Puts a proxy in front of this node; its address.
+    /// Starts a proxy in front of this node and returns its address.
     pub(crate) fn add(&self, node: usize, target: SocketAddr) -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
         let address = listener.local_addr().expect("it is bound");
@@ -85,22 +84,21 @@ impl Links {
         address
     }
 
-    /// This node listens elsewhere from now on.
+    /// Points the node's proxy at a new address.
     pub(crate) fn retarget(&self, node: usize, target: SocketAddr) {
         self.lock().targets.insert(node, target);
     }
 
-    /// This node is that process from now on.
+    /// Records the node's current process id.
     pub(crate) fn is_process(&self, node: usize, process: u32) {
         self.lock().processes.insert(node, process);
     }
 
-    /// Sets what happens to bytes from one node to another.
     pub(crate) fn set(&self, from: usize, to: usize, rule: Rule) {
         self.lock().rules.insert((from, to), rule);
     }
 
-    /// Sets it for all pairs that there may be among so many nodes.
+    /// Sets the rule for every ordered pair of nodes.
     pub(crate) fn set_all(&self, nodes: usize, rule: Rule) {
         for from in 1..=nodes {
             for to in (1..=nodes).filter(|&to| to != from) {
@@ -109,12 +107,11 @@ impl Links {
         }
     }
 
-    /// Everything passes.
     pub(crate) fn heal(&self) {
         self.lock().rules.clear();
     }
 
-    /// Connections that were said again.
+    /// Returns the number of replayed connections.
     pub(crate) fn echoes(&self) -> u64 {
         self.shared.echoes.load(Ordering::Relaxed)
     }
@@ -136,7 +133,7 @@ struct Way {
     to: Option<usize>,
     source: TcpStream,
     sink: TcpStream,
-    /// What passed, as long as it may be said again.
+    /// The forwarded bytes, if this connection is recorded for replay.
     said: Option<Arc<Mutex<Vec<u8>>>>,
 }
 
@@ -170,13 +167,15 @@ impl Shared {
         }
     }
 
-    /// Carries one connection to `node`.
+    /// Proxies one connection to `node`.
     fn connection(self: Arc<Self>, near: TcpStream, peer: SocketAddr, node: usize) {
         let target = lock(&self.state).targets[&node];
-        // First, and cheaply: those that run ask those that do not many times a second.
+        // Connect before the costly owner lookup, because dead nodes are retried many times a
+        // second.
         let Ok(far) = TcpStream::connect_timeout(&target, Duration::from_secs(5)) else { return };
         let from = near.local_addr().ok().and_then(|own| self.who(peer, own));
-        // A connection that is over already is nobody's; while rules are in force it stays so.
+        // A closed connection has no owner. Drop it while rules are active, so it cannot bypass
+        // them.
         let is_nobodys = from.is_none() && !lock(&self.state).rules.is_empty();
         if is_nobodys || self.rule(from, Some(node)).is_refused {
             return;
@@ -197,14 +196,14 @@ impl Shared {
         self.carry(there);
     }
 
-    /// Which node has opened the connection that comes from there.
+    /// Returns the node that opened the connection from `peer`.
     fn who(&self, peer: SocketAddr, own: SocketAddr) -> Option<usize> {
         let processes = self.lock().processes.clone();
         let owner = sockets::owner(processes.values().copied(), peer, own)?;
         processes.into_iter().find(|(_, process)| *process == owner).map(|(node, _)| node)
     }
 
-    /// Moves bytes one way until either end has enough.
+    /// Copies bytes in one direction until either end closes.
     fn carry(&self, mut way: Way) {
         way.source.set_nodelay(true).ok();
         way.source.set_read_timeout(Some(Duration::from_millis(100))).ok();
@@ -239,7 +238,7 @@ impl Shared {
         way.sink.shutdown(Shutdown::Both).ok();
     }
 
-    /// Waits as long as these bytes take; false when they never arrive.
+    /// Delays `count` bytes as the rule requires. Returns false if they must be dropped.
     fn hold(&self, way: &Way, count: usize, is_new: bool) -> bool {
         let rule = self.rule(way.from, way.to);
         if is_new && !rule.delay_max.is_zero() {
@@ -260,9 +259,8 @@ impl Shared {
         }
     }
 
-    /// Says later, on a connection of its own, what was said on another. What clients have asked
-    /// is not said again: no network does that to a connection, and only messages between nodes
-    /// are made for it.
+    /// Replays recorded bytes later on a new connection. Skips forwarded client requests: TCP never
+    /// duplicates them, and only Raft messages are designed to tolerate duplicates.
     fn echo(&self, said: &Mutex<Vec<u8>>, target: SocketAddr) {
         std::thread::sleep(Duration::from_millis(50 + self.below(1_500)));
         let bytes = lock(said).clone();

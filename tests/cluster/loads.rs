@@ -1,4 +1,4 @@
-//! Backups, loads and long statements in a cluster that goes on working, and loses nodes meanwhile.
+//! Backups, loads and long statements in a busy cluster while nodes fail.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,23 +12,23 @@ use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::{database, eventually};
 
-/// Longest silence in the course of a backup or load.
+/// Socket timeout during a backup or load.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Rows whose index takes a second or so for each 200.
+/// Rows of the slow index, which takes about a second per 200 rows to build.
 const SLOW_ROWS: u32 = 2_000;
 
-/// Longest wait for that index, on a machine that has much else to do.
+/// Timeout for building the slow index on a busy machine.
 const SLOW_MAX: Duration = Duration::from_secs(240);
 
-/// Takes backups and loads texts until told to stop; numbers of both that were done.
+/// The stop flag and success counters of the background backups and loads.
 struct Disturbance {
     is_over: AtomicBool,
     backups: AtomicU64,
     loads: AtomicU64,
 }
 
-/// Ends it, also where a test fails.
+/// Stops the background work when dropped, even if the test fails.
 struct End<'a>(&'a Disturbance);
 
 impl Drop for End<'_> {
@@ -64,7 +64,7 @@ impl Disturbance {
     }
 }
 
-/// Fails unless a copy that came to its end is one moment of the database.
+/// Asserts that a fully received backup is a consistent snapshot.
 fn assert_whole(bytes: &[u8], target: &str, path: &std::path::Path) {
     if target.contains("sql") {
         assert!(bytes.ends_with(b"COMMIT;\n"), "{target} is cut short and looks whole");
@@ -117,7 +117,7 @@ fn backups_and_loads_go_on_while_nodes_die() {
     story.end();
 }
 
-/// The leader's database with another number in it.
+/// Returns a backup of the leader's database with the epoch changed.
 fn next_epoch(cluster: &Cluster, epoch: i64) -> Vec<u8> {
     let copy = cluster.node(cluster.leader()).get("/db/backup?fmt=delete");
     assert_eq!(copy.status(), 200, "{}", copy.text());
@@ -129,7 +129,7 @@ fn next_epoch(cluster: &Cluster, epoch: i64) -> Vec<u8> {
     std::fs::read(&path).expect("the file is there")
 }
 
-/// A file is loaded through each node in turn, while the leader, a follower or nobody dies.
+/// Loads a file through each node in turn, while killing the leader, a follower or no node.
 #[test]
 fn files_are_loaded_whole_or_not_at_all() {
     let Some(mut cluster) = Cluster::start(Plan { seed: seed(), ..Plan::default() }) else {
@@ -178,8 +178,7 @@ fn files_are_loaded_whole_or_not_at_all() {
     }
 }
 
-/// What was loaded before the nodes were restarted reaches those that come later, though its file
-/// has become the database on all that had it.
+/// After a restart the loaded file exists only as the live database. New members must still get it.
 #[test]
 fn new_members_get_what_was_loaded_before_a_restart() {
     let Some(mut cluster) = Cluster::start(Plan { seed: seed(), ..Plan::default() }) else {
@@ -198,7 +197,7 @@ fn new_members_get_what_was_loaded_before_a_restart() {
             cluster.spawn(number);
             cluster.await_all_ready(Duration::from_secs(60));
         }
-        // Not the first node, which would found another cluster.
+        // Do not wipe the first node, which would bootstrap a new cluster.
         let follower = cluster.others(cluster.leader())[1];
         cluster.node_mut(follower).kill9();
         cluster.node_mut(follower).wipe();
@@ -209,7 +208,7 @@ fn new_members_get_what_was_loaded_before_a_restart() {
     }
 }
 
-/// An index that takes a long time to make costs nobody the leadership, and reads go on.
+/// Reads must also continue while the slow index is built.
 #[test]
 fn a_long_statement_causes_no_election() {
     let Some(story) = Story::begin("long index", Plan::default()) else { return };
@@ -250,7 +249,7 @@ fn a_long_statement_causes_no_election() {
         story.cluster.nodes.iter().all(found).then_some(())
     });
     assert_eq!(story.cluster.term(), term, "an election because of a long statement");
-    // The story's end checks each index, which would take as long again.
+    // `Story::end` checks every index, which would take as long as building this one.
     story.cluster.node(leader).execute(&["DROP INDEX long_one"]);
     story.end();
 }

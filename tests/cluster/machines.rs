@@ -1,5 +1,4 @@
-//! Machines that fail in other ways than by dying: disks that are full, stand still or break, and
-//! clocks that are set.
+//! Machine faults other than crashes: full, stalled and failing disks, and clock changes.
 
 use std::time::{Duration, Instant};
 
@@ -11,14 +10,14 @@ use crate::story::Story;
 use crate::support::disk::Disk;
 use crate::support::{Random, eventually};
 
-/// Size of each node's disk where it is to be filled up.
+/// Size of each node's disk in the full-disk tests.
 const MEGABYTES: u32 = 96;
 
 fn may_mount() -> bool {
     Disk::mount(1).is_some()
 }
 
-/// Fills a node's disk while its cluster is under load, and gives the room back.
+/// Fills a node's disk under load, then frees the space.
 fn full_disk(name: &'static str, is_leader: bool) {
     if !may_mount() {
         return;
@@ -30,7 +29,7 @@ fn full_disk(name: &'static str, is_leader: bool) {
     let leader = story.cluster.leader();
     let victim = if is_leader { leader } else { story.cluster.others(leader)[0] };
     story.cluster.fill_disk(victim);
-    // Whoever leads now has room: the cluster goes on without the full one.
+    // The cluster continues under a leader that has disk space.
     story.await_writes(200);
     let reply =
         story.cluster.node(victim).get("/db/query?level=none&q=SELECT%20n%20FROM%20counter");
@@ -65,7 +64,7 @@ fn all_disks_are_full_and_then_are_not() {
     for number in 1..=3 {
         story.cluster.fill_disk(number);
     }
-    // What room files have already goes first; then nothing is acknowledged any more.
+    // Writes succeed until the space already allocated to files is used up.
     let is_refused = || !story.cluster.try_write(1, "INSERT INTO log(id) SELECT 0 WHERE 0");
     let body =
         json!([format!("INSERT INTO counter SELECT 0 WHERE '{}' = ''", "x".repeat(200_000))]);
@@ -95,8 +94,7 @@ fn the_leaders_disk_stands_still() {
     for _ in 0..2 {
         let leader = story.cluster.leader();
         story.cluster.begin_fault(leader, Fault::Stall);
-        // A leader whose own disk does not answer is of no use: another takes over, or the two
-        // others go on without its vote.
+        // Either another node takes over, or the followers commit without the leader's disk.
         story.await_writes(30);
         story.pass(3_000);
         story.await_writes(30);
@@ -134,7 +132,7 @@ fn slow_disks_only_slow_down() {
     story.end();
 }
 
-/// An SD card takes seconds for a sync now and then, and an election a second.
+/// A sync on an SD card can take seconds, while the election timeout is one second.
 #[test]
 fn disks_that_are_slower_than_an_election_are_written_to() {
     let Some(cluster) = Cluster::start(with_faults()) else { return };
@@ -156,11 +154,11 @@ fn disks_that_are_slower_than_an_election_are_written_to() {
         }
         (terms.len() == 4).then_some(())
     });
-    // The first slow sync is a surprise.
+    // The first slow sync may cause an election, but later ones must not.
     assert_eq!(terms[1], terms[3], "an election because of slow disks: {terms:?}");
 }
 
-/// A sync that fails can never be believed again: the process ends, and the others go on.
+/// A failed sync cannot be retried safely, so the process exits and the other nodes continue.
 #[test]
 fn the_leaders_disk_breaks() {
     let Some(mut story) = Story::begin("broken disk", with_faults()) else { return };
@@ -175,7 +173,7 @@ fn the_leaders_disk_breaks() {
     story.end();
 }
 
-/// The time that SQL sees never goes back, whoever leads.
+/// The time that SQL sees never goes back, even when the leader changes.
 #[test]
 fn clocks_are_set_and_nobody_minds() {
     let Some(story) = Story::begin("clocks", with_faults()) else { return };
@@ -191,7 +189,7 @@ fn clocks_are_set_and_nobody_minds() {
         story.pass(500 + random.below(1_000));
         story.await_writes(20);
     }
-    // Now led by a node whose clock was never set.
+    // Hand leadership to a node whose clock was never changed.
     let leader = story.cluster.leader();
     let target = story.cluster.others(leader)[0];
     story.cluster.transfer(leader, target);
@@ -202,8 +200,7 @@ fn clocks_are_set_and_nobody_minds() {
     story.end();
 }
 
-/// The faults are real ones: else none of the stories above would show anything.
-/// The year of the time in SQL, as a write has it.
+/// Returns the current year as seen by a write.
 fn year(cluster: &Cluster, number: usize) -> i64 {
     let insert = "INSERT INTO time VALUES(strftime('%Y', 'now'))";
     eventually("a leader is there", Duration::from_secs(60), || {
@@ -215,7 +212,7 @@ fn year(cluster: &Cluster, number: usize) -> i64 {
     reply.json()["results"][0]["values"][0][0].as_i64().expect("a year")
 }
 
-/// Time in SQL would stand still for ten years.
+/// If that node led, SQL time would jump ahead and then stand still for ten years.
 #[test]
 fn a_clock_that_is_years_ahead_does_not_lead_and_can_be_undone() {
     let Some(mut story) = Story::begin("years ahead", with_faults()) else { return };
@@ -227,7 +224,7 @@ fn a_clock_that_is_years_ahead_does_not_lead_and_can_be_undone() {
     assert!(year(&story.cluster, wrong) <= before + 1, "it was believed at once");
     let leader = story.cluster.other_leader(wrong);
     assert!(year(&story.cluster, leader) <= before + 1, "the next one has its time");
-    // All are wrong together, and nobody can know it; then they are set right.
+    // Make all clocks equally wrong, which no node can detect. Then correct them.
     for number in 1..=3 {
         story.kill9(number);
         story.cluster.begin_fault(number, Fault::Clock(10 * 365 * 86_400));
@@ -281,8 +278,7 @@ fn faults_reach_the_process() {
     assert!(!cluster.node_mut(1).await_end(Duration::from_secs(10)).success(), "it ends");
 }
 
-/// Network namespaces and proxies are two ways to the same end; this one only looks whether real
-/// addresses other than those of loopback work.
+/// Checks only that a cluster works on addresses other than loopback.
 #[test]
 fn a_cluster_over_a_bridge_is_a_cluster() {
     let plan = Plan { between: Between::Spaces, ..Plan::default() };

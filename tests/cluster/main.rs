@@ -1,10 +1,9 @@
-//! Whole clusters of real `quorlited` processes, hurt in every way that a machine or a network
-//! can be, while clients write down what they are told.
+//! Tests clusters of real `quorlited` processes under machine and network faults.
 //!
-//! `history` and `linear` say what must be true of it, `workload` are the clients, `cluster`,
-//! `node`, `links` and `spaces` what they talk to. The other files are stories: each begins with a
-//! healthy cluster, ends all faults after a while, and ends in [`story::Story::end`], which
-//! compares the nodes with each other and with the clients' records.
+//! `workload` runs the clients, and `history` and `linear` check their records. `cluster`, `node`,
+//! `links` and `spaces` provide the cluster. The other files hold scenarios ("stories"). Each
+//! starts a healthy cluster, injects faults and calls [`story::Story::end`], which compares the
+//! nodes with each other and with the clients' records.
 
 #[path = "../checker/linear.rs"]
 mod linear;

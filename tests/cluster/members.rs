@@ -1,4 +1,4 @@
-//! Members that come and go, move, lose their disks or stay away too long; leaders that hand over.
+//! Membership: joins, removals, address changes, lost disks, long absences, leadership transfers.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::cluster::{Between, Cluster, Plan};
 use crate::story::Story;
 use crate::support::eventually;
 
-/// Longest time until a change of members is known everywhere.
+/// Timeout for a membership change to reach all nodes.
 const KNOWN_MAX: Duration = Duration::from_secs(20);
 
 /// Members as a node lists them: id, address, whether it votes.
@@ -59,7 +59,7 @@ fn members_come_and_go_under_load() {
     story.cluster.node_mut(leader).retire();
     story.await_writes(50);
     assert_eq!(ids(&story.cluster, next).len(), 3, "{:?}", ids(&story.cluster, next));
-    // The new ones carry the cluster.
+    // After this kill the quorum depends on the new members.
     let still = [followers[1], fourth, fifth];
     let victim = still.into_iter().find(|number| *number != story.cluster.leader());
     let victim = victim.expect("two follow");
@@ -68,7 +68,7 @@ fn members_come_and_go_under_load() {
     story.end();
 }
 
-/// What is left after a change can go on: also when one of the others has died a moment ago.
+/// A removal must leave a live quorum, even if another node has only just died.
 #[test]
 fn a_node_that_the_others_need_is_not_removed() {
     let Some(mut story) = Story::begin("needed", Plan::default()) else { return };
@@ -90,7 +90,7 @@ fn a_node_that_the_others_need_is_not_removed() {
     story.end();
 }
 
-/// First every node sends the secret and lets in who sends none, then it lets nobody else in.
+/// In the first pass nodes send the secret without requiring it. In the second they require it.
 #[test]
 fn a_secret_is_given_to_a_running_cluster_node_by_node() {
     let Some(mut story) = Story::begin("secret", Plan::default()) else { return };
@@ -111,7 +111,7 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
             story.await_writes(20);
         }
     }
-    // One that knows another hears nobody, and says why.
+    // A node with the wrong secret is cut off and reports why.
     let away = story.cluster.others(story.cluster.leader())[0];
     story.kill9(away);
     let other = format!("{file}-old");
@@ -127,7 +127,7 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
     story.end();
 }
 
-/// A node that was removed and does not know it campaigns; nobody loses anything by that.
+/// The node does not know that it was removed, so it campaigns.
 #[test]
 fn a_removed_node_disturbs_nobody() {
     let Some(mut story) = Story::begin("removed", Plan::default()) else { return };
@@ -139,7 +139,7 @@ fn a_removed_node_disturbs_nobody() {
     let term = story.cluster.term();
     story.cluster.node_mut(gone).join = Vec::new();
     story.spawn(gone);
-    // For longer than it takes to look for the others where they may not know it any more.
+    // Wait until the removed node has had time to search for its former peers.
     story.pass(7_000);
     story.await_writes(50);
     assert_eq!(ids(&story.cluster, leader).len(), 2, "it has come back by itself");
@@ -161,7 +161,7 @@ fn a_read_replica_follows_and_never_leads() {
     let body = json!({ "id": story.cluster.node(replica).id() }).to_string();
     let reply = story.cluster.node(leader).request("POST", "/leader?wait", body.as_bytes());
     assert_eq!(reply.status(), 500, "leadership for a replica: {}", reply.text());
-    // It does not count: with one voter of three and the replica nothing is written.
+    // The replica is not part of the quorum, so it cannot help one of three voters commit.
     let others = story.cluster.others(leader);
     let voters: Vec<usize> = others.into_iter().filter(|number| *number != replica).collect();
     for &number in &voters {
@@ -186,7 +186,7 @@ fn leadership_is_handed_on_under_load() {
     for turn in 0..6 {
         let leader = story.cluster.leader();
         let others = story.cluster.others(leader);
-        // Asked of the leader, of the one that is to lead, and of the third.
+        // Send the request to each of the three nodes in turn.
         let asked = [leader, others[0], others[1]][turn % 3];
         story.cluster.transfer(asked, others[turn % 2]);
         story.await_writes(20);
@@ -217,7 +217,7 @@ fn nodes_move_one_by_one() {
     story.end();
 }
 
-/// One list for all nodes, in which each finds itself too, at every start of their lives.
+/// Every node always starts with the same join list, which includes its own address.
 #[test]
 fn members_are_started_as_ever_and_never_give_up() {
     let Some(mut story) = Story::begin("restarts", Plan::default()) else { return };
@@ -234,7 +234,7 @@ fn members_are_started_as_ever_and_never_give_up() {
         story.cluster.await_all_ready(KNOWN_MAX);
         story.await_writes(20);
     }
-    // One that finds nobody waits for the others, for longer than one attempt takes.
+    // A member that reaches no peer keeps waiting after its join attempt fails.
     for number in 1..=2 {
         story.kill9(number);
     }
@@ -244,7 +244,7 @@ fn members_are_started_as_ever_and_never_give_up() {
     story.end();
 }
 
-/// Two of three are elsewhere, and only the third could lead: it is told where they are.
+/// Two nodes change address. Only the third can be elected, so it must learn their new addresses.
 #[test]
 fn a_majority_that_has_moved_is_found_again() {
     let Some(mut story) = Story::begin("two moved", Plan::default()) else { return };
@@ -253,7 +253,7 @@ fn a_majority_that_has_moved_is_found_again() {
     for &number in &moved {
         story.kill9(number);
     }
-    // It is in the log of the leader alone.
+    // This entry reaches only the leader's log.
     story.cluster.try_write(leader, "UPDATE counter SET n = n + 1");
     story.kill9(leader);
     for number in moved {
@@ -303,7 +303,7 @@ fn all_nodes_move_at_once() {
     story.end();
 }
 
-/// One of three finds the file, and the two others live: there is one history, not two.
+/// One node finds a recovery file while the other two are alive. The history must not fork.
 #[test]
 fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
     let plan = Plan { between: Between::Nothing, ..Plan::default() };
@@ -326,7 +326,7 @@ fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
     let said = cluster.node(recovered).said();
     assert!(!status.success() && said.contains("follows a leader, at"), "{said}");
     assert!(path.exists(), "nothing was changed");
-    // Now nobody is there to be asked, and the others come back later.
+    // Repeat while the other nodes are down, and restart them later.
     for &number in &others {
         cluster.kill9(number);
     }
@@ -348,7 +348,7 @@ fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
     assert!(cluster.try_write(recovered, "CREATE TABLE t (a)"), "the recovered one goes on");
 }
 
-/// Two of three are gone for good: the third goes on alone, with everything that it has.
+/// Two of three nodes are lost permanently. The third continues alone with all its data.
 #[test]
 fn the_last_of_three_goes_on_alone() {
     let Some(mut story) = Story::begin("alone", Plan::default()) else { return };
@@ -390,7 +390,7 @@ fn a_node_without_its_disk_comes_back_under_its_name() {
     story.end();
 }
 
-/// The log is cut while a follower is away: it gets the whole database instead.
+/// The log is compacted while the follower is down.
 #[test]
 fn a_follower_that_stayed_away_too_long_gets_a_snapshot() {
     let flags =
@@ -413,7 +413,7 @@ fn a_follower_that_stayed_away_too_long_gets_a_snapshot() {
             story.cluster.node(number).request("POST", "/snapshot?trailing_logs=1", b"");
         }
         story.spawn(away);
-        // It dies once more, while it is being sent.
+        // Kill the follower again during the snapshot transfer.
         let milliseconds = story.random.below(400);
         story.pass(milliseconds);
         story.kill9(away);

@@ -1,7 +1,6 @@
-//! One `quorlited` process of a cluster: started, stopped, hurt, moved and wiped by a test.
+//! Controls one `quorlited` process of a test cluster.
 //!
-//! What it says is kept and shown when the test fails. No process is signalled that was not
-//! started here.
+//! Its log is printed when the test fails. Signals go only to processes started here.
 
 use std::fs::{self, OpenOptions};
 use std::net::SocketAddr;
@@ -17,7 +16,7 @@ use crate::support::eventually;
 use crate::support::golden::say;
 use crate::support::server::PROGRAM;
 
-/// Longest silence of a node before a question of the test's own is given up.
+/// Socket timeout for the test's own requests.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Lines of the log shown when a test fails.
@@ -26,40 +25,36 @@ const LOG_LINES_SHOWN: usize = 40;
 /// How a process is started.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recipe {
-    /// What comes before the program.
+    /// A wrapper command that precedes the program.
     pub(crate) prefix: Vec<String>,
-    /// Added to its environment.
+    /// Extra environment variables.
     pub(crate) environment: Vec<(String, String)>,
-    /// Flags of every start, but for addresses and whom to join.
+    /// Flags other than the addresses and the join list.
     pub(crate) flags: Vec<String>,
 }
 
 /// A member of a cluster, running or not.
 pub(crate) struct Node {
-    /// Its place in the cluster, from 1.
+    /// The node's number, starting at 1.
     pub(crate) number: usize,
-    /// Where it answers clients.
     pub(crate) http: SocketAddr,
-    /// Where it listens for other nodes.
     pub(crate) raft: SocketAddr,
-    /// Where other nodes are told to find it.
+    /// The Raft address advertised to other nodes.
     pub(crate) advertised: SocketAddr,
-    /// How it is started.
     pub(crate) recipe: Recipe,
-    /// Whom it asks to be taken in, at each start; empty: nobody.
+    /// Addresses passed to `-join` at each start, if any.
     pub(crate) join: Vec<SocketAddr>,
-    /// How often it asks them before it gives up.
     pub(crate) join_attempts: u32,
     directory: PathBuf,
     log: PathBuf,
     process: Option<Child>,
     is_paused: bool,
-    /// It is no member any more and stays down.
+    /// Whether the node has left the cluster and must not be restarted.
     is_retired: bool,
 }
 
 impl Node {
-    /// One that was not started yet, with its data in `directory` and its words in `log`.
+    /// Creates an unstarted node with its data and log under `home`.
     pub(crate) fn new(number: usize, http: SocketAddr, raft: SocketAddr, home: &Path) -> Self {
         Self {
             number,
@@ -77,27 +72,25 @@ impl Node {
         }
     }
 
-    /// Its name in the cluster.
     pub(crate) fn id(&self) -> String {
         format!("n{}", self.number)
     }
 
-    /// Its data directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Puts its data elsewhere, before its first start.
+    /// Changes the data directory. Call this before the first start.
     pub(crate) fn set_directory(&mut self, path: &Path) {
         path.clone_into(&mut self.directory);
     }
 
-    /// Everything it has said since its first start.
+    /// Returns the node's log output since its first start.
     pub(crate) fn said(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Starts it, without waiting for anything.
+    /// Starts the process without waiting for readiness.
     pub(crate) fn spawn(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.id());
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
@@ -128,7 +121,6 @@ impl Node {
         command
     }
 
-    /// Its process, if it runs.
     pub(crate) fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
@@ -138,7 +130,7 @@ impl Node {
         self.process.is_some() && !self.is_paused
     }
 
-    /// How it has ended by itself, if it has.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         let ended = self.process.as_mut()?.try_wait().expect("a child can be waited for");
         if ended.is_some() {
@@ -147,12 +139,11 @@ impl Node {
         ended
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit.
     pub(crate) fn await_end(&mut self, deadline: Duration) -> ExitStatus {
         eventually("the node ends by itself", deadline, || self.ended())
     }
 
-    /// Ends it as a crash would.
     pub(crate) fn kill9(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().expect("one's own child can be killed");
@@ -166,19 +157,18 @@ impl Node {
         kill_process(pid.expect("it runs"), signal).expect("a child can be signalled");
     }
 
-    /// Asks it to end, and waits for that.
+    /// Signals the process to stop and waits for it to exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.await_end(Duration::from_secs(30))
     }
 
-    /// Holds it up as a machine does that swaps or is moved.
+    /// Freezes the process, as swapping or a VM migration would.
     pub(crate) fn pause(&mut self) {
         self.signal(Signal::STOP);
         self.is_paused = true;
     }
 
-    /// Lets it go on.
     pub(crate) fn resume(&mut self) {
         if self.is_paused {
             self.signal(Signal::CONT);
@@ -186,24 +176,23 @@ impl Node {
         }
     }
 
-    /// Ends it for good.
+    /// Kills the node and excludes it from restarts.
     pub(crate) fn retire(&mut self) {
         self.kill9();
         self.is_retired = true;
     }
 
-    /// Whether it was ended for good.
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired
     }
 
-    /// Takes its disk away.
+    /// Deletes the data directory.
     pub(crate) fn wipe(&mut self) {
         assert!(self.process.is_none(), "{} runs", self.id());
         fs::remove_dir_all(&self.directory).expect("one's own folder can be removed");
     }
 
-    /// One request on a connection of its own.
+    /// Sends a request on a new connection.
     pub(crate) fn try_request(
         &self,
         method: &str,
@@ -214,18 +203,17 @@ impl Node {
         client.request(method, target, &[("Content-Type", "application/json")], body)
     }
 
-    /// One request that must be answered, somehow.
+    /// Sends a request and panics if there is no response.
     pub(crate) fn request(&self, method: &str, target: &str, body: &[u8]) -> Reply {
         let reply = self.try_request(method, target, body);
         reply.unwrap_or_else(|error| panic!("{} {method} {target}: {error}", self.id()))
     }
 
-    /// A GET that must be answered.
     pub(crate) fn get(&self, target: &str) -> Reply {
         self.request("GET", target, b"")
     }
 
-    /// A GET whose answer is JSON; null when there is none.
+    /// Sends a GET and returns the JSON body, or null if there is no response.
     pub(crate) fn ask(&self, target: &str) -> Value {
         self.try_request("GET", target, b"").map_or(Value::Null, |reply| reply.json())
     }
@@ -237,7 +225,7 @@ impl Node {
         assert!(reply.is_success(), "{} {statements:?}: {}", self.id(), reply.text());
     }
 
-    /// The rows of a query that must succeed, as this node has them.
+    /// Queries the node's local database and returns the rows. Panics on failure.
     pub(crate) fn rows(&self, sql: &str) -> Value {
         let body = Value::from(vec![sql]).to_string();
         let reply = self.request("POST", "/db/query?level=none", body.as_bytes());
@@ -245,7 +233,6 @@ impl Node {
         reply.json()["results"][0].get("values").cloned().unwrap_or_else(|| Value::Array(vec![]))
     }
 
-    /// Whether it says that it is ready.
     pub(crate) fn is_ready(&self) -> bool {
         self.try_request("GET", "/readyz", b"").is_ok_and(|reply| reply.status() == 200)
     }

@@ -1,7 +1,6 @@
-//! Networks that let only some of what is said pass, or all of it late and in another order.
+//! Network partitions, loss, delays and reordering.
 //!
-//! With proxies bytes are held back and come later, as TCP makes it look to a program; with network
-//! namespaces packets are really dropped.
+//! Proxies hold bytes back and deliver them later, as TCP does. Namespaces really drop packets.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use crate::story::Story;
 use crate::support::eventually;
 use crate::support::golden::say;
 
-/// Longest time in which the larger part of a cluster finds a leader and writes.
+/// Timeout for the majority to elect a leader and accept writes.
 const RECOVERS_MAX: Duration = Duration::from_secs(60);
 
 const CUT: Rule = Rule {
@@ -22,13 +21,13 @@ const CUT: Rule = Rule {
     echo_one_in: 0,
 };
 
-/// What is between two nodes, in both directions.
+/// Cuts the link between two nodes in both directions.
 fn cut_pair(cluster: &Cluster, one: usize, other: usize) {
     cut(cluster, one, other);
     cut(cluster, other, one);
 }
 
-/// One direction, on whichever network it is.
+/// Cuts one direction on either kind of network.
 fn cut(cluster: &Cluster, from: usize, to: usize) {
     if cluster.has_links() {
         cluster.links().set(from, to, CUT);
@@ -48,8 +47,8 @@ fn await_writes_at(story: &Story, numbers: &[usize]) {
     });
 }
 
-/// The others have a new leader at about the time at which the old one gives up: in between it
-/// must not answer from what it has.
+/// A new leader may be elected just before the old one steps down. The old one must not serve stale
+/// reads in between.
 #[test]
 fn a_leader_cut_off_tells_nothing_old() {
     let Some(mut story) = Story::begin("cut off", Plan::default()) else { return };
@@ -69,7 +68,7 @@ fn a_leader_cut_off_tells_nothing_old() {
     story.end();
 }
 
-/// Leader alone, follower alone, and a leader with a minority of five.
+/// Isolates in turn the leader, the leader with one follower, and two followers, out of five nodes.
 fn halves(name: &'static str, between: Between) {
     let Some(mut story) = Story::begin(name, Plan { nodes: 5, between, ..Plan::default() }) else {
         return;
@@ -107,7 +106,7 @@ fn halves_of_five_with_dropped_packets() {
     halves("halves, packets", Between::Spaces);
 }
 
-/// A leader that is heard and hears nothing, and one that hears and is not heard.
+/// Tests a leader that can only send, then one that can only receive.
 fn one_way(name: &'static str, between: Between) {
     let Some(story) = Story::begin(name, Plan { between, ..Plan::default() }) else { return };
     for is_deaf in [true, false] {
@@ -136,8 +135,8 @@ fn a_deaf_leader_and_a_mute_one_with_dropped_packets() {
     one_way("one way, packets", Between::Spaces);
 }
 
-/// Two nodes that do not hear each other and a third that hears both: first the leader is one of
-/// the two, then the one in the middle.
+/// Two nodes cannot reach each other, but both reach a third. The leader is first one of the two,
+/// then the third.
 #[test]
 fn two_that_meet_only_over_a_third() {
     let Some(story) = Story::begin("bridge", Plan::default()) else { return };
@@ -158,8 +157,7 @@ fn two_that_meet_only_over_a_third() {
     story.end();
 }
 
-/// Five nodes of which each hears only its two neighbours: all in all a majority is in touch with
-/// each, and nobody with all.
+/// Each node reaches only its two neighbours, so each sees a majority and none sees all nodes.
 #[test]
 fn a_ring_of_five_writes_on() {
     let Some(story) = Story::begin("ring", Plan { nodes: 5, ..Plan::default() }) else { return };
@@ -196,7 +194,7 @@ fn messages_are_late_overtake_each_other_and_come_twice() {
     let Some(story) = Story::begin("delays", Plan::default()) else { return };
     let delay_max = Duration::from_millis(150);
     story.cluster.links().set_all(3, Rule { delay_max, echo_one_in: 2, ..Rule::default() });
-    // Connections are kept for long: new ones are what can be said again.
+    // Force reconnects, because connections are long-lived and only new ones are replayed.
     for _ in 0..4 {
         story.cluster.links().set_all(3, Rule { is_refused: true, ..Rule::default() });
         story.pass(150);
@@ -215,7 +213,7 @@ fn a_thin_line_is_slow_and_no_reason_for_elections() {
     let Some(story) = Story::begin("200 kbit", Plan::default()) else { return };
     let term = story.cluster.term();
     story.cluster.links().set_all(3, Rule { bytes_per_second: 25_000, ..Rule::default() });
-    // A row that takes seconds on this line: heartbeats must not wait behind it.
+    // This row takes seconds to send. Heartbeats must not queue behind it.
     let leader = story.cluster.leader();
     story.cluster.node(leader).execute(&["CREATE TABLE wide (b)"]);
     let text = "x".repeat(150_000);
@@ -226,7 +224,7 @@ fn a_thin_line_is_slow_and_no_reason_for_elections() {
     story.end();
 }
 
-/// Connections that neither side closes and that say nothing: as when a machine loses its power.
+/// Connections stay open but silent, as when a machine loses power.
 #[test]
 fn a_machine_that_vanishes_with_its_connections_open() {
     let Some(mut story) = Story::begin("half open", Plan::default()) else { return };
@@ -244,7 +242,7 @@ fn a_machine_that_vanishes_with_its_connections_open() {
     story.end();
 }
 
-/// Cut and healed so often that no election is left in peace.
+/// Cuts and heals links often enough to disturb every election.
 #[test]
 fn a_line_that_comes_and_goes() {
     let Some(mut story) = Story::begin("flapping", Plan::default()) else { return };

@@ -1,5 +1,5 @@
-//! Databases that rot while clients read and write: the node that has the damage finds it, serves
-//! none of it as good, and is repaired from the others without losing its log or its vote.
+//! Database corruption under load. The damaged node detects it, never serves damaged data as valid,
+//! and is repaired from its peers without losing its log or vote.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::support::eventually;
 
 const NEEDLE: &str = "a row that nobody will ever write again";
 
-/// Longest wait for a scrub or a repair of a small database on a machine that is busy.
+/// Timeout for a scrub or repair of a small database on a busy machine.
 const WORK_MAX: Duration = Duration::from_secs(90);
 
 fn plan() -> Plan {
     Plan { flags: vec!["-scrub-rate", "0", "-raft-snap", "500"], ..Plan::default() }
 }
 
-/// A row in everybody's main file.
+/// Writes the row to be corrupted into every node's main database file.
 fn plant(cluster: &Cluster) {
     let leader = cluster.leader();
     cluster.node(leader).execute(&[
@@ -39,7 +39,7 @@ fn plant(cluster: &Cluster) {
     }
 }
 
-/// Whether what makes this table, which is all of one entry, has been applied.
+/// Whether the node has applied the entry that creates and fills this table.
 fn has_table(node: &Node, name: &str) -> bool {
     let sql = format!("SELECT count(*) FROM sqlite_schema WHERE name = '{name}'");
     node.rows(&sql) == json!([[1]])
@@ -50,12 +50,12 @@ fn rot(cluster: &Cluster, number: usize) {
     assert_eq!(rotten::flip_text(&path, NEEDLE), 1, "the row is in the main file");
 }
 
-/// What is known of scrubs at a node.
+/// Returns a node's scrub status.
 fn known(cluster: &Cluster, number: usize) -> Value {
     cluster.node(number).ask("/status?key=store.quorlite.scrub")
 }
 
-/// Has a node scrub itself; its report.
+/// Runs a scrub on a node and returns its report.
 fn scrub(cluster: &Cluster, number: usize) -> Value {
     let before = known(cluster, number)["finished"].as_u64();
     let begun = cluster.node(number).request("POST", "/scrub", b"");
@@ -127,7 +127,7 @@ fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired_from_any_lead
     plant(&story.cluster);
     let leader = story.cluster.leader();
     let victim = story.cluster.others(leader)[0];
-    // Killed, it keeps no checksums: what it reads first is what it believes.
+    // A killed node loses its checksums and trusts the pages that it reads after the restart.
     story.kill9(victim);
     rot(&story.cluster, victim);
     story.spawn(victim);
@@ -140,7 +140,7 @@ fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired_from_any_lead
     assert_eq!(differs["comparison"]["result"], "differ", "{differs}");
     assert_eq!(differs["comparison"]["nodes"], json!([id]), "{differs}");
     assert_not_served(&story.cluster, victim);
-    // The others say so too.
+    // A scrub on another node reaches the same verdict.
     let others = eventually("another compares", WORK_MAX, || {
         let found = scrub(&story.cluster, leader);
         (found["comparison"]["result"] != "unknown").then_some(found)
@@ -179,11 +179,11 @@ fn a_repair_outlives_a_kill_and_a_change_of_leader() {
     story.end();
 }
 
-/// It applies nothing meanwhile: if it led, nobody's writes would be answered.
+/// A node applies nothing while it awaits repair, so as leader it could acknowledge no writes.
 #[test]
 fn a_node_that_awaits_its_database_lets_others_lead() {
     let Some(mut story) = Story::begin("repair without a leader", plan()) else { return };
-    // The first by name asks for votes first when the leader's process is gone.
+    // When the leader's process dies, the node with the lowest id campaigns first.
     let (victim, last) = (1, 3);
     if story.cluster.leader() != last {
         story.cluster.transfer(story.cluster.leader(), last);
@@ -210,7 +210,7 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
         return;
     };
     let leader = story.cluster.leader();
-    // What it changes is more than an entry holds.
+    // The changes of this load are too large for one log entry.
     let text = "CREATE TABLE loaded (v); INSERT INTO loaded VALUES(randomblob(6000000));";
     let load = story.cluster.node(leader).request("POST", "/db/load", text.as_bytes());
     assert_eq!(load.status(), 200, "{}", load.text());
@@ -226,7 +226,7 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
     story.cluster.await_all_ready(WORK_MAX);
     let has_said = |what: &str| story.cluster.node(victim).said().contains(what);
     assert!(has_said("is damaged: its SHA-256 is another than its name"));
-    // The body may be here before the answer of the one who was asked for it.
+    // The body may arrive before the peer's response to the request for it.
     eventually("another hands it over", WORK_MAX, || has_said("hands over body").then_some(()));
     story.end();
 }

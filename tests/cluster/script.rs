@@ -13,7 +13,7 @@ use crate::support::server::PROGRAM;
 
 fn run(arguments: &[&str]) -> Child {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster");
-    // Whoever runs the tests in the background has Ctrl-C ignored by all that they start.
+    // Tests that run in the background would pass an ignored SIGINT on to the script.
     let mut command = Command::new("env");
     command
         .arg("--default-signal=INT")

@@ -1,4 +1,4 @@
-//! Members behind links that are slow and that break: whatever gets on must arrive, and once.
+//! Transfers over slow, unreliable links must complete without starting over.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
 use crate::links::Rule;
 
-/// Longest time until a member has what it is sent, on a machine that has much else to do.
+/// Timeout for a transfer on a busy machine.
 const ARRIVAL_MAX: Duration = Duration::from_secs(120);
 
-/// Time between two breaks of all connections.
+/// Interval between connection resets.
 const BREAK_EVERY: Duration = Duration::from_secs(1);
 
-/// One node that holds so many rows of a megabyte, and another that is about to join it.
+/// Starts one node with `rows` rows of 1 MB, and prepares a second node to join it.
 fn begin(flags: &[&'static str], rows: usize) -> Option<(Cluster, usize)> {
     let plan = Plan { nodes: 1, flags: flags.to_vec(), ..Plan::default() };
     let mut cluster = Cluster::start(plan)?;
@@ -27,7 +27,7 @@ fn begin(flags: &[&'static str], rows: usize) -> Option<(Cluster, usize)> {
     Some((cluster, newcomer))
 }
 
-/// Ends all connections from the first node to another, which then is as `rule` says again.
+/// Resets all connections from node 1 to node `to`, then reinstates `rule`.
 fn break_connections(cluster: &Cluster, to: usize, rule: Rule) {
     cluster.links().set(1, to, Rule { is_refused: true, ..Rule::default() });
     // Proxies look at their rules ten times a second.
@@ -39,8 +39,8 @@ fn copies_sent(cluster: &Cluster) -> Value {
     cluster.node(1).ask("/debug/vars")["transport"]["snapshots_sent"].clone()
 }
 
-/// The copy takes longer than any backup may, and holds more of the WAL. Meanwhile connections break,
-/// and more is written than would be kept of the log for anybody else.
+/// The snapshot transfer exceeds the age and WAL limits for backups. Meanwhile connections break,
+/// and the log grows beyond its normal retention.
 #[test]
 fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     let flags = ["-backup-age-max", "200ms", "-backup-wal-max", "50000"];
@@ -52,10 +52,10 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     let (mut said, mut rows) = (String::new(), 6);
     while !cluster.node(newcomer).is_ready() {
         assert!(began.elapsed() < ARRIVAL_MAX, "it is not ready; it said: {said}");
-        // Less than the link has room for.
+        // Write more slowly than the link can carry.
         cluster.node(1).execute(&["INSERT INTO large VALUES(randomblob(1000))"]);
         rows += 1;
-        // Drops all of the log that nobody needs.
+        // Compact the log as far as possible.
         cluster.node(1).request("POST", "/snapshot", b"");
         if let Ok(reply) = cluster.node(newcomer).try_request("GET", "/readyz", b"")
             && reply.text().contains("of the database have come from node n1")
@@ -69,7 +69,7 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     }
     assert!(said.contains("store not ready"), "it says how much has come: {said:?}");
     assert_eq!(copies_sent(&cluster), json!(1));
-    // Those limits would end the look at its content, too.
+    // The backup limits would also abort the digest computation.
     cluster.node_mut(newcomer).recipe.flags.clear();
     cluster.kill9(newcomer);
     cluster.spawn(newcomer);
@@ -79,7 +79,7 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     assert_eq!(cluster.node(newcomer).rows(count), json!([[rows]]));
 }
 
-/// No connection lives for as long as the entry takes.
+/// Sending the entry takes longer than any one connection lasts.
 #[test]
 fn a_large_entry_arrives_over_a_link_that_breaks() {
     let Some((mut cluster, replica)) = begin(&[], 0) else { return };
@@ -107,7 +107,7 @@ fn a_restarted_leader_has_the_log_that_others_lack() {
     cluster.spawn(replica);
     cluster.converge(CONVERGE_MAX);
     cluster.kill9(replica);
-    // More than one file of the log holds, since files go as a whole.
+    // Write more than one log segment, because compaction deletes whole segments.
     let insert = format!("INSERT INTO large VALUES('{}')", "x".repeat(1_000_000));
     (0..18).for_each(|_| cluster.node(1).execute(&[&insert]));
     cluster.node_mut(1).terminate();

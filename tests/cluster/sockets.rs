@@ -1,4 +1,4 @@
-//! Whose socket is at the other end of a connection on this machine.
+//! Finds the process that owns the other end of a local TCP connection.
 
 use std::fs;
 use std::io;
@@ -6,7 +6,7 @@ use std::net::{SocketAddr, SocketAddrV4};
 
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
 
-/// `SOCK_DIAG_BY_FAMILY` of `linux/sock_diag.h`: asks for a socket, and answers with one.
+/// `SOCK_DIAG_BY_FAMILY` of `linux/sock_diag.h`, the type of both request and response.
 const BY_FAMILY: u16 = 20;
 
 /// `NLM_F_REQUEST` of `linux/netlink.h`.
@@ -18,7 +18,7 @@ const HEADER_BYTES: usize = 16;
 /// Where `idiag_inode` is in an `inet_diag_msg`.
 const INODE_AT: usize = HEADER_BYTES + 68;
 
-/// Which of these processes holds the end `here` of a connection, whose other end is `there`.
+/// Returns the process whose socket has local address `here` and remote address `there`.
 pub(crate) fn owner(
     mut processes: impl Iterator<Item = u32>,
     here: SocketAddr,
@@ -34,8 +34,8 @@ pub(crate) fn owner(
     })
 }
 
-/// The kernel is asked for this one socket. Its list of all, `/proc/net/tcp`, takes long and leaves
-/// some out when thousands of connections have just ended.
+/// Looks up one socket's inode through netlink. `/proc/net/tcp` is slow, and omits sockets when
+/// thousands of connections have just closed.
 fn inode(here: SocketAddr, there: SocketAddr) -> io::Result<u32> {
     let (SocketAddr::V4(here), SocketAddr::V4(there)) = (here, there) else {
         return Err(io::ErrorKind::Unsupported.into());

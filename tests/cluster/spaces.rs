@@ -1,8 +1,7 @@
-//! A network of real packets: each node in a network namespace of its own, all on one bridge.
+//! Packet-level fault injection with one network namespace per node, all on one bridge.
 //!
-//! Packets from one node to another are dropped by the receiver's own filter, all of them or some
-//! by chance. Clients come over the bridge from outside and are never disturbed. Needs root and
-//! the programs `ip` and `nft`; where it cannot be, [`Spaces::make`] says why.
+//! A filter on the receiver drops all or a random share of the packets from another node. Client
+//! traffic is never affected. Needs root, `ip` and `nft`; [`Spaces::make`] reports what is missing.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
@@ -13,17 +12,17 @@ use crate::support::golden::say;
 /// Networks made by this process so far.
 static MADE: AtomicU32 = AtomicU32::new(0);
 
-/// The network of one cluster; gone when the value is dropped.
+/// The network of one cluster, removed on drop.
 pub(crate) struct Spaces {
-    /// Begins the names of its namespaces and interfaces.
+    /// Prefix of the namespace and interface names.
     name: String,
-    /// The third number of its addresses.
+    /// Third octet of the IP addresses.
     subnet: u8,
     nodes: usize,
 }
 
 impl Spaces {
-    /// `None`, with the reason printed, where it is not permitted.
+    /// Creates the network. Prints the reason and returns `None` if that is not permitted.
     pub(crate) fn make(nodes: usize) -> Option<Self> {
         let number = std::process::id().wrapping_mul(8) + MADE.fetch_add(1, Ordering::Relaxed);
         let subnet = u8::try_from(number % 250).expect("below 250");
@@ -49,7 +48,7 @@ impl Spaces {
             &["link", "add", &outer, "type", "veth", "peer", "name", "outer0", "netns", &hub],
         )?;
         run("ip", &["-n", &hub, "link", "set", "outer0", "master", "bridge0", "up"])?;
-        // Addresses that are set aside for tests of networks (RFC 2544).
+        // RFC 2544 reserves this range for network tests.
         run("ip", &["addr", "add", &format!("198.18.{subnet}.254/24"), "dev", &outer])?;
         run("ip", &["link", "set", &outer, "up"])?;
         for node in 1..=self.nodes {
@@ -77,17 +76,15 @@ impl Spaces {
         format!("{}-{node}", self.name)
     }
 
-    /// The address of a node.
     pub(crate) fn address(&self, node: usize) -> Ipv4Addr {
         Ipv4Addr::new(198, 18, self.subnet, u8::try_from(node).expect("few nodes"))
     }
 
-    /// A place where a node may listen: ports are its own.
     pub(crate) fn socket(&self, node: usize, port: u16) -> SocketAddr {
         SocketAddr::from((self.address(node), port))
     }
 
-    /// What comes before a command that is to run as this node; it becomes that command.
+    /// Returns a prefix that execs a command in this node's namespace.
     pub(crate) fn prefix(&self, node: usize) -> Vec<String> {
         let space = self.space(node);
         ["ip", "netns", "exec", &space].iter().map(|&word| word.to_owned()).collect()
@@ -102,12 +99,12 @@ impl Spaces {
         self.nft(to, &rule).expect("a rule can be added");
     }
 
-    /// Packets from one node to another get lost from now on.
+    /// Drops all packets from one node to another.
     pub(crate) fn cut(&self, from: usize, to: usize) {
         self.add_rule(from, to, "drop");
     }
 
-    /// So many of a hundred do, between all nodes.
+    /// Drops this percentage of the packets between all nodes.
     pub(crate) fn lose(&self, percent: u8) {
         for to in 1..=self.nodes {
             for from in (1..=self.nodes).filter(|&from| from != to) {
@@ -116,7 +113,6 @@ impl Spaces {
         }
     }
 
-    /// Every packet arrives again.
     pub(crate) fn heal(&self) {
         for node in 1..=self.nodes {
             self.nft(node, "flush chain inet test in").expect("rules can be taken away");

@@ -1,5 +1,5 @@
-//! What every story has in common: a healthy cluster under load in the beginning, one whose nodes
-//! agree with each other and with the clients in the end.
+//! The frame of every scenario: start a healthy cluster under load, and finally check that the
+//! nodes agree with each other and with the clients.
 
 use std::time::{Duration, Instant};
 
@@ -8,11 +8,10 @@ use crate::support::golden::say;
 use crate::support::{Random, environment_number};
 use crate::workload::{Workload, verify};
 
-/// Writes that must be acknowledged before anything is hurt, and after all is well again: else
-/// nothing was shown.
+/// Acknowledged writes required before and after the faults for the test to be meaningful.
 const WRITES_MIN: u64 = 100;
 
-/// Longest wait for these.
+/// Timeout when waiting for acknowledged writes.
 const WRITES_MAX_TIME: Duration = Duration::from_secs(30);
 
 /// A cluster under load.
@@ -24,13 +23,13 @@ pub(crate) struct Story {
     begin: Instant,
 }
 
-/// The seed of this run.
 pub(crate) fn seed() -> u64 {
     environment_number("CLUSTER_SEED", 1)
 }
 
 impl Story {
-    /// Begins with a cluster as planned; `None`, with the reason printed, where that cannot be.
+    /// Starts the cluster and workload. Prints the reason and returns `None` if the plan cannot
+    /// run.
     pub(crate) fn begin(name: &'static str, plan: Plan) -> Option<Self> {
         let begin = Instant::now();
         let seed = seed();
@@ -39,38 +38,38 @@ impl Story {
         Some(Self { begin, ..story })
     }
 
-    /// Begins with a cluster that has no tables of another story's.
+    /// Starts a new workload on an existing cluster.
     pub(crate) fn go_on(name: &'static str, cluster: Cluster, seed: u64) -> Self {
         let workload = Workload::start(&cluster, seed);
         workload.await_writes(WRITES_MIN, WRITES_MAX_TIME);
         Self { cluster, workload, random: Random(seed), name, begin: Instant::now() }
     }
 
-    /// Lets time pass: the clients work, the faults last.
+    /// Sleeps while the clients and faults continue.
     pub(crate) fn pass(&self, milliseconds: u64) {
-        // Time itself is what this is about: there is nothing to wait for.
+        // A plain sleep is intended: there is no condition to wait for.
         std::thread::sleep(Duration::from_millis(milliseconds));
     }
 
-    /// Waits until so many writes more were acknowledged, whatever goes on.
+    /// Waits until `more` further writes are acknowledged.
     pub(crate) fn await_writes(&self, more: u64) {
         self.workload.await_writes(more, WRITES_MAX_TIME);
     }
 
-    /// Kills a node; the sectors of its disk that were damaged by that.
+    /// Kills a node and returns the number of damaged sectors.
     pub(crate) fn kill9(&mut self, number: usize) -> u64 {
         let sectors = self.cluster.kill9(number);
         self.workload.is_reborn(&self.cluster, number);
         sectors
     }
 
-    /// Starts a node, wherever it listens now.
+    /// Starts a node and gives the clients its current address.
     pub(crate) fn spawn(&mut self, number: usize) {
         self.cluster.spawn(number);
         self.workload.is_reborn(&self.cluster, number);
     }
 
-    /// Ends all faults and starts what does not run.
+    /// Ends all faults and restarts stopped nodes.
     pub(crate) fn heal(&mut self) {
         for number in 1..=self.cluster.nodes.len() {
             let ended = self.cluster.node_mut(number).ended();
@@ -81,8 +80,8 @@ impl Story {
         self.cluster.heal();
     }
 
-    /// Ends all faults; the cluster works again, its nodes hold the same, and the clients were
-    /// told nothing but the truth. What is left of it: the cluster, and how much was acknowledged.
+    /// Ends all faults, waits for the nodes to recover and converge, and verifies the clients'
+    /// records. Returns the cluster and the number of acknowledged writes.
     pub(crate) fn end(mut self) -> (Cluster, u64) {
         self.heal();
         let healed = Instant::now();
@@ -103,7 +102,7 @@ impl Story {
         (self.cluster, written)
     }
 
-    /// Starts one node more, which asks `asked` to be taken in; its number.
+    /// Starts a new node that joins through node `asked`, and returns its number.
     pub(crate) fn add(&mut self, asked: usize, flags: &[&str]) -> usize {
         let number = self.cluster.add_node();
         let address = self.cluster.node(asked).advertised;

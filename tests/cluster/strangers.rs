@@ -1,5 +1,5 @@
-//! What does not belong: nonsense on the port for nodes, nodes of other clusters, files that are
-//! wrong, names that are taken. It is refused with a reason, and the cluster does not notice.
+//! Garbage on the Raft port, nodes of other clusters, invalid files and duplicate ids are rejected
+//! with a reason and do not disturb the cluster.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -11,15 +11,14 @@ use crate::cluster::{Cluster, Plan};
 use crate::story::{Story, seed};
 use crate::support::{Random, eventually};
 
-/// Longest time that a node takes to say that it cannot start.
+/// Timeout for a node that cannot start to exit.
 const ENDS_MAX: Duration = Duration::from_secs(30);
 
 fn start(nodes: usize) -> Cluster {
     Cluster::start(Plan { nodes, seed: seed(), ..Plan::default() }).expect("links need nothing")
 }
 
-/// Starts a node more with these join addresses and few attempts, which must end by itself; what
-/// it said.
+/// Starts a node whose join must fail. Waits for it to exit and returns its log.
 fn refused(cluster: &mut Cluster, number: usize, join: &str) -> String {
     let flags = ["-join-attempts", "2", "-join-interval", "100ms", "-join", join];
     let node = cluster.node_mut(number);
@@ -56,7 +55,7 @@ fn joining_nonsense_is_refused_with_a_reason() {
     assert!(cluster.try_write(1, "CREATE TABLE t (n)"), "the node it was tried with");
 }
 
-/// A second machine is given a name that is in use: the cluster must not be torn.
+/// A second node with an id that is in use must not split the cluster.
 #[test]
 fn a_name_that_is_taken_is_no_second_member() {
     let Some(mut story) = Story::begin("name taken", Plan::default()) else { return };
@@ -69,13 +68,13 @@ fn a_name_that_is_taken_is_no_second_member() {
     node.join = vec![address];
     node.recipe.flags = ["-node-id", &copied].map(str::to_owned).to_vec();
     story.spawn(number);
-    // Whether it is refused or takes the other's place: there are three members, not four.
+    // The new node may be rejected or replace the old one. Either way there are three members.
     story.pass(4_000);
     story.await_writes(50);
     let listed = story.cluster.node(leader).ask("/nodes?ver=2")["nodes"].clone();
     assert_eq!(listed.as_array().map(Vec::len), Some(3), "{listed}");
     story.cluster.node_mut(number).retire();
-    // The one that had the name before joins again.
+    // The original owner of the id rejoins.
     story.kill9(followers[0]);
     story.cluster.node_mut(followers[0]).join = vec![address];
     story.end();
@@ -96,7 +95,7 @@ fn a_node_with_data_does_not_join_another_cluster() {
     assert_eq!(one.node(1).rows("SELECT n FROM t"), json!([[1]]), "its own data");
 }
 
-/// All that one cluster's leader says to a follower arrives at a node of another cluster.
+/// Misroutes a leader's messages for a follower to a node of another cluster.
 #[test]
 fn messages_of_another_cluster_change_nothing() {
     let Some(story) = Story::begin("two clusters", Plan::default()) else { return };
@@ -187,7 +186,7 @@ fn a_bad_peers_file_stops_the_start_and_changes_nothing() {
     cluster.spawn(victim);
     cluster.converge(ENDS_MAX);
     assert_eq!(cluster.node(victim).rows("SELECT n FROM t"), json!([[1]]));
-    // It is one of three as before.
+    // The membership is unchanged.
     eventually("three voters", ENDS_MAX, || {
         let nodes = cluster.node(1).ask("/nodes");
         (nodes.as_object().map(serde_json::Map::len) == Some(3)).then_some(())

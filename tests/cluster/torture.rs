@@ -1,8 +1,8 @@
-//! Everything that can go wrong, at random, for as long as one likes.
+//! Injects random faults of all kinds.
 //!
-//! `CLUSTER_TORTURE_MINUTES` says how long (`scripts/torture MINUTES`), `CLUSTER_SEED` which run it
-//! is. Time goes in rounds: some faults, alone and together, then all end, and the nodes and the
-//! clients' records are compared.
+//! `CLUSTER_TORTURE_MINUTES` sets the duration (`scripts/torture MINUTES`) and `CLUSTER_SEED` the
+//! seed. Each round injects faults that may overlap, heals the cluster, and compares the nodes and
+//! the clients' records.
 
 use std::time::{Duration, Instant};
 
@@ -16,16 +16,16 @@ use crate::support::disk::Disk;
 use crate::support::environment_number;
 use crate::support::golden::say;
 
-/// Seconds of an ordinary test run.
+/// Default duration.
 const SECONDS: u64 = 40;
 
 /// Faults in one round.
 const FAULTS: u64 = 8;
 
-/// Size of each node's own disk, where it can have one.
+/// Size of each node's dedicated disk, if mounting is permitted.
 const MEGABYTES: u32 = 192;
 
-/// Longest wait for a cluster whose leader was asked to change.
+/// Timeout for the cluster to become ready again.
 const READY_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl Tally {
     }
 }
 
-/// A node by chance.
+/// Picks a random node.
 fn any(story: &mut Story) -> usize {
     let nodes = story.cluster.nodes.len() as u64;
     1 + usize::try_from(story.random.below(nodes)).expect("small")
@@ -89,7 +89,7 @@ fn disturb_a_link(story: &mut Story) {
     }
 }
 
-/// Kills one, two or all, and starts them again sooner or later.
+/// Kills one, two or all nodes and restarts them later.
 fn kill_some(story: &mut Story, tally: &mut Tally) {
     let nodes = story.cluster.nodes.len();
     let count = [1, 1, 1, 2, nodes][usize::try_from(story.random.below(5)).expect("small")];
@@ -116,7 +116,7 @@ fn disk_fault(story: &mut Story) {
     }
 }
 
-/// One node loses everything and joins again. Only when all is well: two would be a majority.
+/// Wipes a node and rejoins it. The cluster must be healthy, or a majority could lose data.
 fn lose_a_disk(story: &mut Story) {
     story.cluster.heal_network();
     let number = any(story);
@@ -156,7 +156,7 @@ fn one_fault(story: &mut Story, tally: &mut Tally) {
             let (asked, target) = (any(story), any(story));
             if story.cluster.node(asked).is_running() {
                 let body = json!({ "id": story.cluster.node(target).id() }).to_string();
-                // Whether it can be done now is not the question.
+                // The transfer is allowed to fail.
                 let _asked =
                     story.cluster.node(asked).try_request("POST", "/leader", body.as_bytes());
                 tally.transfers += 1;

@@ -1,9 +1,9 @@
-//! Clients that read and write all the time, through any node, while a test hurts the cluster.
+//! Clients that read and write continuously through any node while a test injects faults.
 //!
-//! Four kinds: registers (read, written and compared-and-swapped), a set that only grows,
-//! transfers between accounts that keep the sum, and readers at level none. Everything they do is
-//! recorded with its begin and end. A client that gets no answer goes to another node, but for
-//! some that ask the same one for ever.
+//! There are four kinds: register operations (read, write, compare-and-swap), inserts into a
+//! grow-only set, transfers that preserve the total balance, and reads at level none. Operations
+//! are recorded with their start and end times. A client that gets no response switches nodes,
+//! unless it is pinned to one.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,39 +21,37 @@ use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::{Random, eventually};
 
-/// Longest silence of a node before its client gives up and goes to another.
+/// Timeout after which a client switches to another node.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Registers in use at a time, and how long: short histories are quickly checked.
+/// Number of registers in use at a time. They rotate, because short histories are fast to check.
 const REGISTERS: u64 = 3;
 const REGISTERS_EVERY: Duration = Duration::from_secs(2);
 
 /// Longest wait until every node has the tables.
 const TABLES_MAX: Duration = Duration::from_secs(20);
 
-/// What one workload counts at most, and workloads so far.
+/// Size of the counter range reserved for each workload.
 const COUNTER_STEP: u64 = 1_000_000_000;
 static WORKLOADS: AtomicU64 = AtomicU64::new(0);
 
-/// Accounts, and what each has in the beginning.
 const ACCOUNTS: u64 = 8;
 const BALANCE: i64 = 100;
 
-/// Clients that ask one node only.
+/// Number of clients that are pinned to one node.
 const STAYING: u64 = 3;
 
-/// One row in so many has up to so many times its id for a text: half a megabyte and more, so that
-/// entries of all sizes are mixed.
+/// One row in this many repeats its id up to `LARGE_TIMES_MAX` times (over half a megabyte), so
+/// that entry sizes vary.
 const LARGE_ONE_IN: u64 = 80;
 const LARGE_TIMES_MAX: u64 = 60_000;
 
-/// Rest of a client after each operation: the load is there to be checked, not to be high.
+/// Pause after each operation. The workload tests correctness, not throughput.
 const REST: Duration = Duration::from_millis(2);
 
-/// Rest after an operation that was not done.
 const REST_AFTER_FAILURE: Duration = Duration::from_millis(20);
 
-/// Takes away what another workload has left.
+/// Drops the tables of an earlier workload.
 const CLEAR: [&str; 4] = [
     "DROP TABLE IF EXISTS register",
     "DROP TABLE IF EXISTS log",
@@ -63,14 +61,14 @@ const CLEAR: [&str; 4] = [
 
 const SCHEMA: [&str; 4] = [
     "CREATE TABLE register (k INTEGER PRIMARY KEY, v INTEGER)",
-    // Time and chance are the same on every node, or the digests differ.
+    // The digests match only if times and random values are the same on every node.
     "CREATE TABLE log (id INTEGER, n INTEGER DEFAULT 0, b TEXT DEFAULT '', at TEXT DEFAULT (strftime('%Y-%m-%d %H:%M:%f', 'now')),
         r INTEGER DEFAULT (random()))",
     "CREATE TABLE account (id INTEGER PRIMARY KEY, n INTEGER)",
     "CREATE TABLE counter (n INTEGER)",
 ];
 
-/// A node as clients know it: its address, and which life of the node that is.
+/// A node's HTTP address and its incarnation number, which increases on restart.
 type Target = (SocketAddr, u64);
 
 /// The running clients.
@@ -88,16 +86,17 @@ struct Shared {
 }
 
 impl Workload {
-    /// Makes the tables and sends the clients off.
+    /// Creates the tables and starts the clients.
     pub(crate) fn start(cluster: &Cluster, seed: u64) -> Self {
         let leader = cluster.node(cluster.leader());
         let accounts = (0..ACCOUNTS).map(|id| format!("({id}, {BALANCE})"));
         let accounts = accounts.collect::<Vec<_>>().join(", ");
         let accounts = format!("INSERT INTO account VALUES {accounts}");
-        // Above all that an earlier workload has counted: a node that starts shows that first.
+        // Start above all earlier workloads, because a restarted node may briefly show their
+        // counter.
         let base = COUNTER_STEP * WORKLOADS.fetch_add(1, Ordering::Relaxed);
         let counter = format!("INSERT INTO counter VALUES({base})");
-        // All in one: whoever looks sees all of it or nothing.
+        // One transaction, so that readers never see a partial setup.
         leader.execute(&[&CLEAR[..], &SCHEMA, &[&accounts, &counter]].concat());
         for node in cluster.nodes.iter().filter(|node| node.is_running()) {
             let body = json!([format!("SELECT n >= {base} FROM counter")]).to_string();
@@ -117,7 +116,7 @@ impl Workload {
             let shared = Arc::clone(&shared);
             let random = Random(seed.wrapping_mul(1_000).wrapping_add(number));
             let mut session = Session::new(shared, number, random);
-            // Each of those that stay has a node of its own.
+            // Each pinned client gets a different node.
             let is_staying = number > works.len() as u64 - STAYING;
             session.home = is_staying.then(|| usize::try_from(number % STAYING).expect("small"));
             spawn("client", move || session.run(work)).expect("there is a thread")
@@ -125,7 +124,7 @@ impl Workload {
         Self { clients: clients.collect(), shared }
     }
 
-    /// Tells the clients where nodes are, and that this one begins another life.
+    /// Updates the node addresses for the clients and starts a new incarnation of this node.
     pub(crate) fn is_reborn(&self, cluster: &Cluster, number: usize) {
         let mut targets = self.shared.targets();
         for (place, node) in cluster.nodes.iter().enumerate() {
@@ -137,18 +136,17 @@ impl Workload {
         targets[number - 1].1 += 1;
     }
 
-    /// Writes acknowledged so far.
     pub(crate) fn written(&self) -> u64 {
         self.shared.written.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more writes were acknowledged.
+    /// Waits until `more` further writes are acknowledged.
     pub(crate) fn await_writes(&self, more: u64, deadline: Duration) {
         let goal = self.written() + more;
         eventually("writes are acknowledged", deadline, || (self.written() >= goal).then_some(()));
     }
 
-    /// Sends the clients home; what they did.
+    /// Stops the clients and returns their merged record.
     pub(crate) fn stop(mut self) -> Record {
         self.shared.is_over.store(true, Ordering::Relaxed);
         let mut all = Record::default();
@@ -161,7 +159,7 @@ impl Workload {
 
 impl Drop for Workload {
     fn drop(&mut self) {
-        // Also where a test fails: clients of its must not disturb the next.
+        // The clients of a failed test must not disturb the next test.
         self.shared.is_over.store(true, Ordering::Relaxed);
     }
 }
@@ -185,11 +183,11 @@ struct Session {
     connection: Option<(Target, usize, Client)>,
     /// Unique numbers given out so far.
     given: u64,
-    /// The only node that it asks, if there is one.
+    /// The node that this client is pinned to, if any.
     home: Option<usize>,
-    /// What it last saw in a register.
+    /// The register key and value that this client saw last.
     seen: (u64, Option<u64>),
-    /// The counter as each life of each node showed it last.
+    /// The last counter value read, by node and incarnation.
     counters: std::collections::BTreeMap<(usize, u64), u64>,
 }
 
@@ -210,7 +208,7 @@ impl Session {
 
     fn run(mut self, work: fn(&mut Self) -> bool) -> Record {
         while !self.shared.is_over.load(Ordering::Relaxed) {
-            // Now and then through another node, so that all roads are used.
+            // Reconnect occasionally, so that all nodes get requests.
             if self.random.below(40) == 0 {
                 self.connection = None;
             }
@@ -225,7 +223,7 @@ impl Session {
         self.record
     }
 
-    /// A number that no other client and no later call gives.
+    /// Returns a number that is unique across all clients.
     fn unique(&mut self) -> u64 {
         self.given += 1;
         self.number << 32 | self.given
@@ -236,7 +234,7 @@ impl Session {
         u64::try_from(turn).expect("a test is short") * REGISTERS + self.random.below(REGISTERS)
     }
 
-    /// Connects somewhere unless connected; the node's place and life.
+    /// Connects to a node if necessary. Returns its index and incarnation.
     fn connect(&mut self) -> Option<(usize, u64)> {
         if self.connection.is_none() {
             let targets = self.shared.targets().clone();
@@ -250,7 +248,7 @@ impl Session {
         Some((*place, *life))
     }
 
-    /// Sends a request on the connection; `None` when there is none, so that it was never sent.
+    /// Sends a request. Returns `None` if it was not sent because connecting failed.
     fn send(&mut self, target: &str, body: &Value) -> Option<Outcome> {
         self.connect()?;
         let (_, _, client) = self.connection.as_mut().expect("just connected");
@@ -259,7 +257,7 @@ impl Session {
             Outcome::of(client.request("POST", target, &headers, body.to_string().as_bytes()));
         if let Outcome::Failed(why) | Outcome::Unknown(why) = &outcome {
             self.record.note(why);
-            // At level none a node may be behind the tables themselves.
+            // At level none, a lagging node may not have the tables yet.
             if why.contains("statement failed") && !target.contains("level=none") {
                 self.record.violations.push(format!("{body}: {why}"));
             }
@@ -267,7 +265,7 @@ impl Session {
         Some(outcome)
     }
 
-    /// A write, counted.
+    /// Sends a write and counts it if it is acknowledged.
     fn write(&mut self, target: &str, body: &Value) -> Option<Outcome> {
         let outcome = self.send(target, body)?;
         if matches!(outcome, Outcome::Done(_)) {
@@ -276,7 +274,7 @@ impl Session {
         Some(outcome)
     }
 
-    /// Notes what was asked of a register and answered just now.
+    /// Records a register operation that has just ended.
     fn note(&mut self, key: u64, call: Call, answer: Answer, begin: u64) {
         let (client, end) = (self.number, self.shared.now());
         self.record.operations.push(Operation { client, key, call, answer, begin, end });
@@ -338,7 +336,7 @@ fn write(session: &mut Session, key: u64) -> bool {
     answer == Answer::Done
 }
 
-/// Exchanges what it has seen for something else, and reads what is there then, at one moment.
+/// Runs a compare-and-swap on the value seen last, and reads the result atomically with it.
 fn swap(session: &mut Session, key: u64) -> bool {
     let (seen, Some(from)) = session.seen else { return read(session, key) };
     if seen != key {
@@ -374,8 +372,7 @@ fn swap(session: &mut Session, key: u64) -> bool {
     }
 }
 
-/// Reads what others write, and writes, through one node, also while that is cut off and has not
-/// noticed.
+/// Reads or writes through the pinned node, even if that node is unknowingly partitioned.
 fn stay(session: &mut Session) -> bool {
     if session.random.below(4) == 0 {
         return insert(session);
@@ -384,7 +381,7 @@ fn stay(session: &mut Session) -> bool {
     read(session, key)
 }
 
-/// One more row for the set that only grows.
+/// Inserts a row into the grow-only set.
 fn insert(session: &mut Session) -> bool {
     let id = session.unique();
     let times = match session.random.below(LARGE_ONE_IN) {
@@ -403,7 +400,7 @@ fn insert(session: &mut Session) -> bool {
     }
 }
 
-/// From one account to another, and one up with the counter, in one transaction.
+/// Moves one unit between accounts and increments the counter in one transaction.
 fn transfer(session: &mut Session) -> bool {
     let (from, to) = (session.random.below(ACCOUNTS), session.random.below(ACCOUNTS));
     let body = json!([
@@ -415,7 +412,7 @@ fn transfer(session: &mut Session) -> bool {
     matches!(session.write(&target, &body), Some(Outcome::Done(_)))
 }
 
-/// What one node has by itself: transactions whole, and nothing taken back.
+/// Checks with a local read that transactions are atomic and the counter never decreases.
 fn look(session: &mut Session) -> bool {
     let Some(place_and_life) = session.connect() else { return false };
     let sql = "SELECT (SELECT sum(n) FROM account), (SELECT n FROM counter)";
@@ -437,7 +434,7 @@ fn look(session: &mut Session) -> bool {
     true
 }
 
-/// Fails unless everything that was promised to the clients is so; prints what they did.
+/// Asserts every guarantee against the clients' record and prints a summary.
 pub(crate) fn verify(cluster: &Cluster, record: &Record, name: &str) {
     say(&format!(
         "{name}: {} operations done, {} rows acknowledged, {} unknown, {} on registers; else: {:?}",

@@ -1,4 +1,4 @@
-//! A batch of requests gives exactly what the same requests give one at a time.
+//! Batched requests give exactly the same results as requests applied one at a time.
 
 use quorlite::command::Batch;
 
@@ -78,7 +78,7 @@ fn random_request(dice: &mut Dice) -> Batch {
     Batch { statements, transaction, returns_rows, qualify_columns: false, instructions_max: 0 }
 }
 
-/// The same request, marked by a first statement that makes it run alone.
+/// Prepends a statement that keeps the request from being batched.
 fn marked(request: &Batch) -> Batch {
     let mut marked = request.clone();
     marked.statements.insert(0, statement("PRAGMA data_version"));
@@ -131,7 +131,7 @@ fn deferred_keys_are_checked_statement_by_statement() {
     assert_eq!(db.query("SELECT count(*) n FROM parent"), ["n: 1"]);
 }
 
-/// The numbers are there to be taken for the pragma's value.
+/// The numbers in the statements must not be mistaken for the pragma's value.
 #[test]
 fn a_transaction_obeys_foreign_keys_wherever_they_are_set() {
     for off in ["PRAGMA foreign_keys=OFF", "PRAGMA MAIN.foreign_keys=0", "pragma foreign_keys(no)"]

@@ -4,7 +4,7 @@ use quorlite::command::Batch;
 
 use crate::support::{Database, Dice, batch, show};
 
-/// Requests that lean on everything that could differ.
+/// Requests that use every source of nondeterminism.
 fn entries() -> Vec<Batch> {
     let mut entries: Vec<Batch> = [
         "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, r DEFAULT (random()), b DEFAULT (randomblob(6)),
@@ -59,7 +59,7 @@ fn run(entries: &[Batch], seed: u64, batch_max: usize) -> (Vec<Vec<String>>, Vec
     (shown, database.contents())
 }
 
-/// What a statement without rows tells is the connection's, which a restart makes anew.
+/// Blanks the outcomes that hold row ids. They depend on connection state, which a restart resets.
 fn without_ids(mut outcomes: Vec<String>) -> Vec<String> {
     outcomes.iter_mut().filter(|outcome| outcome.starts_with("id=")).for_each(String::clear);
     outcomes

@@ -1,4 +1,4 @@
-//! What runs SQL, through its public doors: outcomes, determinism, refusals, limits, reads.
+//! Tests the SQL layer through its public API: outcomes, determinism, refusals, limits and reads.
 
 mod batches;
 mod determinism;

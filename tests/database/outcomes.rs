@@ -1,4 +1,4 @@
-//! What a client is told: numbers, rows and SQLite's own words.
+//! Statement results: counts, rows and SQLite's error messages.
 
 use quorlite::command::{Parameters, Statement, Value};
 
@@ -133,7 +133,7 @@ fn a_change_is_said_to_be_made_only_where_it_was() {
     assert_eq!(db.query("SELECT count(*) n FROM t"), ["n: 0"]);
     let done = "error: the rows take more than 128 MiB: the change was made";
     assert_eq!(db.execute(&[insert]), [done]);
-    // What is run with others is told the same.
+    // The result is the same in a batch.
     let applied = db.apply(&[batch(&[insert]), batch(&["INSERT INTO t VALUES(2)"])]);
     assert_eq!(show(&applied[0].outcomes), [done]);
     assert_eq!(db.query("SELECT count(*) n FROM t"), ["n: 3"]);
@@ -225,13 +225,13 @@ fn a_table_whose_row_ids_are_used_up_does_not_stop_the_node() {
         "CREATE TABLE u(id INTEGER PRIMARY KEY, a)",
         "INSERT INTO u VALUES(9223372036854775807, 1)",
     ]);
-    // SQLite draws one that is free.
+    // SQLite picks a random unused row id.
     let outcomes = db.execute(&["INSERT INTO u(a) VALUES(2)", "INSERT INTO u VALUES(5, 3)"]);
     assert!(outcomes[0].ends_with("rows=1") && outcomes[1] == "id=5 rows=1", "{outcomes:?}");
     assert_eq!(db.query("SELECT count(*) n FROM u"), ["n: 3"]);
 }
 
-/// SQLite calls the database locked where a statement stands in its own way.
+/// SQLite reports a lock error when a statement conflicts with itself.
 #[test]
 fn a_statement_in_its_own_way_fails_alone() {
     let mut db = Database::new();

@@ -179,7 +179,7 @@ fn texts_are_told_apart() {
     let db = filled();
     let readers = db.readers();
     let reads = |sql: &str| readers.is_read_only(&statement(sql)).unwrap();
-    // A query has its settings passed over; that must not be remembered where writes may follow.
+    // Queries ignore setting pragmas. The pragma must not be cached as read-only because of that.
     query(&readers, &["PRAGMA foreign_keys=OFF"], &QueryOptions::default());
     for sql in [
         "SELECT 1",

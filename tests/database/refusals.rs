@@ -1,4 +1,4 @@
-//! What is refused, in many spellings, and that it changes nothing.
+//! Forbidden statements are rejected in any spelling and change nothing.
 
 use std::time::{Duration, Instant};
 
@@ -165,7 +165,7 @@ fn what_is_allowed_works() {
     );
 }
 
-/// What libraries set whenever they connect (Django, Laravel and many others).
+/// Ignored pragmas that libraries such as Django and Laravel set on every connection.
 const PASSED_OVER: &[&str] = &[
     "PRAGMA busy_timeout=5000",
     "PRAGMA busy_timeout(5000)",
@@ -177,7 +177,7 @@ const PASSED_OVER: &[&str] = &[
     "PRAGMA threads=4",
 ];
 
-/// What only a write obeys.
+/// Pragmas that take effect only in a write request.
 const OBEYED: &[&str] = &[
     "PRAGMA foreign_keys=ON",
     "PRAGMA defer_foreign_keys=ON",
@@ -219,7 +219,6 @@ fn a_write_obeys_its_settings_until_its_request_ends() {
     assert_eq!(db.request(&[like]), ["same: 1"]);
 }
 
-/// What one request makes for itself, the next does not find.
 #[test]
 fn temporary_tables_and_settings_last_as_long_as_their_request() {
     let mut db = prepared();

@@ -1,4 +1,4 @@
-//! Texts of any size, run as one write.
+//! SQL scripts of any size, run as one write.
 
 use std::io::{self, Read};
 

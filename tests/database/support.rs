@@ -1,4 +1,4 @@
-//! A database in a temporary folder, with the doors the tests go through.
+//! A test database in a temporary folder, with helpers to write and query it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quorlite::db::work::Interrupter;
 use quorlite::raft::EntryId;
 use tempfile::TempDir;
 
-/// One database and its next index.
+/// A database and the index of its last applied entry.
 pub(crate) struct Database {
     pub(crate) folder: TempDir,
     pub(crate) applier: Option<Applier>,
@@ -42,7 +42,7 @@ impl Database {
         self.applier = Some(applier.expect("the database opens"));
     }
 
-    /// Applies entries that follow each other; each is stamped by its index.
+    /// Applies consecutive entries, each with a stamp derived from its index.
     pub(crate) fn apply(&mut self, batches: &[Batch]) -> Vec<Applied> {
         let first = self.index + 1;
         let tasks: Vec<_> =
@@ -53,18 +53,18 @@ impl Database {
         applied
     }
 
-    /// Applies one request of `/db/execute` and shows what came of each statement.
+    /// Applies a `/db/execute` request and formats the outcome of each statement.
     pub(crate) fn execute(&mut self, statements: &[&str]) -> Vec<String> {
         show(&self.apply(&[batch(statements)])[0].outcomes)
     }
 
-    /// The same for a request with `transaction`.
+    /// Like `execute`, but in a transaction.
     pub(crate) fn transaction(&mut self, statements: &[&str]) -> Vec<String> {
         let batch = Batch { transaction: true, ..batch(statements) };
         show(&self.apply(&[batch])[0].outcomes)
     }
 
-    /// The same for `/db/request`.
+    /// Like `execute`, but for `/db/request`.
     pub(crate) fn request(&mut self, statements: &[&str]) -> Vec<String> {
         let batch = Batch { returns_rows: true, ..batch(statements) };
         show(&self.apply(&[batch])[0].outcomes)
@@ -78,7 +78,7 @@ impl Database {
         show(&query(&self.readers(), &[sql], &QueryOptions::default()))
     }
 
-    /// Everything in it, hidden tables and page numbers included.
+    /// Returns the full contents, including hidden tables and page numbers.
     pub(crate) fn contents(&self) -> Vec<String> {
         let readers = self.readers();
         let options = QueryOptions::default();
@@ -175,7 +175,7 @@ fn show_value(value: &Value) -> String {
     }
 }
 
-/// SplitMix64, for tests that try many things.
+/// A SplitMix64 generator for randomized tests.
 pub(crate) struct Dice(pub u64);
 
 impl Dice {

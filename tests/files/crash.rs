@@ -1,4 +1,4 @@
-//! Whatever a crash leaves, the database is at exactly the entry its mark names.
+//! After any crash, the database recovers to exactly the entry recorded in its mark file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -21,7 +21,7 @@ fn insert(node: &mut Node, count: u64) {
     }
 }
 
-/// Damages all that no sync has covered: what is in the WAL behind the frames that count.
+/// Corrupts the unsynced part of the WAL, after the frames that the mark covers.
 fn damage_unsynced(folder: &Path) {
     let mark = Mark::read(folder).expect("the test is right");
     let wal = folder.join(format!("{}-wal", mark.database));
@@ -43,7 +43,7 @@ fn damage_unsynced(folder: &Path) {
     }
 }
 
-/// The database after recovery: its mark's entry and what it holds must agree.
+/// Recovers the database, asserts that its content matches the mark, and returns the index.
 fn check(folder: &Path) -> u64 {
     let node = Node::start(folder);
     assert_sound(&node.writer);
@@ -94,7 +94,7 @@ fn a_crash_between_copying_and_marking_is_made_good() {
     insert(&mut node, 20);
     let before = photograph(home.path());
     node.checkpoint();
-    // As if the last step had not happened: the main file is new, the mark is the one before.
+    // Simulate a crash after the main file was updated but before the final mark was written.
     let mark = Mark::read(home.path()).unwrap();
     let wal = fs::read(file_ending(home.path(), "-wal")).unwrap();
     let salt = |at: usize| u32::from_be_bytes(wal[at..at + 4].try_into().unwrap());
@@ -203,7 +203,7 @@ fn a_main_file_that_another_program_wrote_is_refused() {
     insert(&mut node, 5);
     drop(node);
     let crashed = photograph(home.path());
-    // What the sqlite3 shell does on a stopped node's file: the last close copies the WAL.
+    // Simulate the sqlite3 shell on a stopped node's file: closing it checkpoints the WAL.
     let database = file_ending(crashed.path(), ".sqlite");
     std::thread::sleep(Duration::from_millis(20));
     rusqlite::Connection::open(&database)
@@ -213,7 +213,7 @@ fn a_main_file_that_another_program_wrote_is_refused() {
     let error = recovery::recover(crashed.path()).unwrap_err().to_string();
     assert!(error.contains("another program"), "{error}");
     assert!(error.contains("load the copy"), "{error}");
-    // Reading alone changes nothing, and is no reason to refuse.
+    // A file that was only read is still accepted.
     let crashed = photograph(home.path());
     let reader = open_writer(&file_ending(crashed.path(), ".sqlite"));
     query(&reader, "SELECT count(*) FROM t");

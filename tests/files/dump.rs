@@ -32,7 +32,7 @@ fn assert_equal(one: &Connection, other: &Connection) {
     assert_eq!(one.len(), other.len(), "elements and rows");
 }
 
-/// Dumps what `sql` makes, reloads it here and in the shell, and compares.
+/// Dumps the database that `sql` creates, reloads it in-process and in `sqlite3`, and compares.
 fn round_trip(sql: &str) -> Vec<u8> {
     let home = folder();
     let mut node = Node::start(home.path());

@@ -1,4 +1,4 @@
-//! A file that is not what it should be is refused with a sentence that says why.
+//! Loading an invalid file fails with an error that gives the reason.
 
 use std::fs;
 use std::io::{self, Read, Write as _};
@@ -78,7 +78,7 @@ fn all_that_sqlite_has_is_taken() {
         "PRAGMA auto_vacuum=FULL; CREATE TABLE t(a)",
         "CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES('x');
          CREATE VIRTUAL TABLE r USING rtree(i,a,b); INSERT INTO r VALUES(1,2,3)",
-        // With a view the pages are counted here, those of long values too.
+        // A view triggers our own page accounting, which must include overflow pages.
         "CREATE TABLE t(a); INSERT INTO t VALUES(zeroblob(100000)); CREATE VIEW v AS SELECT 1",
         "PRAGMA auto_vacuum=FULL; PRAGMA page_size=512; CREATE TABLE t(a PRIMARY KEY) WITHOUT ROWID;
          INSERT INTO t VALUES(zeroblob(100000)); CREATE VIEW v AS SELECT 1",
@@ -135,11 +135,10 @@ fn cut_and_changed_files_are_refused() {
     assert!(refuse(&schema).starts_with("the database is damaged"), "{}", refuse(&schema));
 }
 
-/// Does something wrong to a file, given where the first list of free pages is, and a table's root.
+/// Corrupts a file, given the offset of the first freelist trunk and a table's root page.
 type Spoil = fn(&mut [u8], usize, u32);
 
-/// A file with free pages, whose last element is a view: there SQLite's own check leaves out what
-/// is wrong here.
+/// SQLite's own check misses these page errors when the last schema element is a view.
 #[test]
 fn pages_that_belong_to_nothing_or_to_two_are_found_behind_a_view() {
     const FREE_COUNT: usize = 36;
@@ -152,7 +151,7 @@ fn pages_that_belong_to_nothing_or_to_two_are_found_behind_a_view() {
         change_number(bytes, trunk + 8, |_| root);
     };
     let make_leaf_of_root = |bytes: &mut [u8], _: usize, root: u32| {
-        // The map begins with the third page.
+        // The first pointer map entry describes page 3.
         bytes[4096 + 5 * (root as usize - 3)] = 5;
     };
     let cases: [(&str, Spoil, &str); 4] = [
@@ -200,7 +199,7 @@ fn what_is_neither_is_refused() {
     );
 }
 
-/// An upload whose client goes away.
+/// An upload whose client disconnects.
 struct Breaks<'a>(&'a [u8]);
 impl Read for Breaks<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -224,7 +223,7 @@ fn broken_gzip_is_told_from_a_broken_upload() {
     flipped[middle] ^= 0x10;
     flipped[middle + 1] ^= 0xff;
     let sentence = refuse(&flipped);
-    // What a flipped bit makes of the rest depends on where it falls.
+    // The error depends on which bit was flipped.
     let words = ["damaged", "too long", "cut short", "no end"];
     assert!(words.iter().any(|word| sentence.contains(word)), "{sentence}");
     assert!(refuse(&gzip(&good)).contains("neither a SQLite database"), "packed twice");
@@ -265,7 +264,7 @@ fn a_bomb_stops_at_the_room_there_is() {
     let mut upload = Upload::new(bomb.as_slice(), room).unwrap();
     let error = LoadError::from(io::copy(&mut upload, &mut io::sink()).unwrap_err());
     assert!(matches!(error, LoadError::NoSpace { .. }), "{error}");
-    // What lies behind the last page is room for more, and is left out, however much is packed there.
+    // Bytes after the last page are preallocated space. They are dropped, however many there are.
     let mut roomy = fs::read(make(home.path(), ROWS)).unwrap();
     let promised = roomy.len() as u64;
     roomy.resize(64 << 20, 0);

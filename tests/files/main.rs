@@ -1,8 +1,7 @@
-//! The database file as a file: crashes at every step, copies under load, files that are not
-//! what they seem.
+//! Tests of the database file: crashes at every step, snapshots under load, and invalid files.
 //!
-//! Crashes are simulated by copying the folder between two steps and damaging whatever was not
-//! synced by then. Everything is asserted by what SQLite reads afterwards.
+//! A crash is simulated by copying the folder between two steps and corrupting unsynced data. The
+//! tests then check what SQLite reads.
 
 mod crash;
 mod dump;

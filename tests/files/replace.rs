@@ -1,4 +1,4 @@
-//! The database is replaced whole or not at all.
+//! Replacing the database is atomic.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ fn the_new_database_is_there_and_the_old_one_is_kept_for_undo() {
     let mark = Mark::read(home.path()).unwrap();
     assert_eq!(mark.database, "database-4.sqlite");
     assert_eq!(mark.undo.as_deref(), Some("database-3.sqlite"));
-    // The first database was never written to, and the second's turn is over.
+    // The first database was never written to, and the second is no longer the undo point.
     assert_eq!(
         names(home.path()),
         ["database-3.sqlite", "database-4.sqlite", "database-4.sqlite-wal", "mark", "sums"]
@@ -73,7 +73,7 @@ fn a_crash_before_the_mark_leaves_the_old_and_after_it_the_new_one() {
     let old = node.checkpoint();
     let file = body(bodies.path(), 2);
     let before = photograph(home.path());
-    // Between the link and the mark: the new file is there, whole or half.
+    // Crash after linking the new file (complete or partial) but before writing the mark.
     for bytes in [fs::read(&file).unwrap(), vec![7; 5000]] {
         let crashed = photograph(home.path());
         fs::write(crashed.path().join("database-2.sqlite"), bytes).unwrap();
@@ -87,7 +87,7 @@ fn a_crash_before_the_mark_leaves_the_old_and_after_it_the_new_one() {
     replace::replace(&mut node.marked, Some(&old), &file, standing).unwrap();
     let crashed = photograph(home.path());
     assert_eq!(value(crashed.path()), ["Integer(2)"]);
-    // After the mark, before the old files were removed.
+    // Crash after writing the mark but before removing the old files.
     fs::copy(before.path().join("database-1.sqlite"), crashed.path().join("database-0.sqlite"))
         .unwrap();
     assert_eq!(value(crashed.path()), ["Integer(2)"]);
@@ -116,7 +116,7 @@ fn readers_finish_on_the_old_database() {
     reader.execute_batch("COMMIT").unwrap();
     assert_eq!(query(&reader, "SELECT a FROM t"), ["Integer(5)"]);
     drop(reader);
-    // The undo point is whole although its last checkpoint was not.
+    // The undo point is complete although its last checkpoint was partial.
     drop(node.snapshot(&generous()));
     let crashed = photograph(home.path());
     assert_eq!(value(crashed.path()), ["Integer(2)"]);

@@ -1,8 +1,8 @@
-//! Everything that a stopped node's disk has, as one file: entries of all kinds, and what cannot be
-//! applied.
+//! Rescues a stopped node's database and log into one file, with entries of all kinds, including
+//! some that cannot be applied.
 //!
-//! The logs are made here, so that they hold what only the first releases wrote, and entries that are
-//! not committed. Real nodes are rescued in the tests of the client.
+//! The logs are built by hand to include legacy and uncommitted entries. The client tests rescue
+//! real nodes.
 
 use std::fs;
 use std::io::Write as _;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use crate::support::folder;
 
-/// A data directory that is made entry by entry, of which nothing is applied.
+/// A hand-built data directory with no applied entries.
 struct Directory {
     home: TempDir,
     log: Log,
@@ -51,7 +51,7 @@ impl Directory {
         self.ask_by(work, "");
     }
 
-    /// The same for work that is in the request as it came.
+    /// Appends a command that carries the raw request text.
     fn ask_by(&mut self, work: Work, request: &str) {
         let stamp = Stamp { unix_milliseconds: 1, ..Stamp::default() };
         self.append(EntryKind::Command, &Command { stamp, work }.encode(request.as_bytes()));
@@ -63,7 +63,7 @@ impl Directory {
         self.ask_by(Work::Batch(batch), &serde_json::json!([sql]).to_string());
     }
 
-    /// Puts a file where the entry that names it expects it.
+    /// Stores a body file for a log entry and returns its SHA-256.
     fn body(&self, bytes: &[u8]) -> String {
         let bodies = Bodies::open(&self.path().join("bodies")).expect("it opens");
         let mut staging = bodies.stage().expect("a file can be made");
@@ -87,7 +87,7 @@ impl Directory {
         files(&self.path())
     }
 
-    /// What is beside the data directory.
+    /// Lists the folder that contains the data directory.
     fn names(&self) -> Vec<String> {
         let found = fs::read_dir(self.home.path()).expect("it is there");
         let name =

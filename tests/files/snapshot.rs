@@ -1,4 +1,4 @@
-//! A copy stands at one entry however much is written meanwhile, and fails rather than end short.
+//! A snapshot stays at one index despite concurrent writes, and fails instead of truncating.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -27,7 +27,7 @@ fn write(node: &mut Node, count: u64) {
     }
 }
 
-/// Opens a copy's bytes as a database and checks that it is whole and at `rows` rows.
+/// Asserts that the bytes are a valid database with `rows` rows.
 fn check(bytes: &[u8], rows: u64) {
     let home = folder();
     let path = home.path().join("copy");
@@ -190,7 +190,7 @@ fn the_oldest_copy_is_ended_at_each_limit() {
             assert_eq!(pins.enforce(1, 8999), None, "ending it would free nothing");
             assert_eq!(pins.enforce(WAL_BYTES_WORTH_FREEING + 1, 8999), Some(breach));
         }
-        // The client reads nothing, and still the WAL is free.
+        // The WAL is released even though the client is not reading.
         assert!(node.checkpoint().complete, "the pin is gone");
         let error = old.read_to_end(&mut Vec::new()).unwrap_err();
         assert!(error.to_string().contains(word), "{error}");
@@ -202,7 +202,7 @@ fn the_oldest_copy_is_ended_at_each_limit() {
     }
 }
 
-/// It may take hours on a slow link: begun anew at each limit, it would never arrive.
+/// A transfer over a slow link can take hours. It would never finish if each limit restarted it.
 #[test]
 fn a_copy_for_a_member_is_ended_by_a_full_disk_alone() {
     let home = folder();
@@ -243,7 +243,7 @@ fn an_ended_dump_fails_and_frees_the_wal() {
     let mut text = dump::dump(node.snapshot(&pins), Selection::All).unwrap();
     write(&mut node, 5);
     assert_eq!(pins.enforce(1, 0), Some(Breach::WalBytes));
-    // Its thread finds out while it waits for the reader.
+    // The dump thread notices the breach while it waits for the reader.
     let began = std::time::Instant::now();
     while !node.checkpoint().complete {
         assert!(began.elapsed() < Duration::from_secs(20), "the dump keeps its pin");

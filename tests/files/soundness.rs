@@ -1,4 +1,4 @@
-//! Sound files that SQLite's integrity check has something to say about.
+//! Valid files that SQLite's integrity check complains about.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use rusqlite::functions::FunctionFlags;
 
 use crate::support::folder;
 
-/// A database made by an application that adds to SQLite.
+/// Creates a database with a custom collation and function available.
 fn make(folder: &Path, sql: &str) -> PathBuf {
     let path = folder.join("app.db");
     let connection = Connection::open(&path).expect("the test is right");

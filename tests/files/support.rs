@@ -1,4 +1,4 @@
-//! What the modules share: a folder with a writer, and a digest of all that a database holds.
+//! Shared helpers: a database folder with a writer, and a comparable listing of its content.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -48,7 +48,7 @@ impl Node {
         Standing { applied: self.at(), changed: self.at(), ..Standing::default() }
     }
 
-    /// One entry: a transaction.
+    /// Applies `sql` in a transaction as the next entry.
     pub(crate) fn apply(&mut self, sql: &str) {
         self.index += 1;
         self.writer.execute_batch(&format!("BEGIN;{sql};COMMIT")).expect("good SQL");
@@ -86,14 +86,14 @@ pub(crate) fn photograph(from: &Path) -> TempDir {
     for entry in std::fs::read_dir(from).expect("the folder is there") {
         let path = entry.expect("it can be listed").path();
         let copy = to.path().join(path.file_name().expect("it has a name"));
-        // `cp -p` keeps the time of the last change, as a crash does.
+        // `cp -p` preserves the modification time, as a crash does.
         let status = Command::new("cp").arg("-p").arg(&path).arg(&copy).status();
         assert!(status.expect("cp runs").success(), "cannot copy {}", path.display());
     }
     to
 }
 
-/// The one file in a folder whose name ends so.
+/// Returns the only file in `folder` with this suffix.
 pub(crate) fn file_ending(folder: &Path, ending: &str) -> PathBuf {
     let mut found: Vec<_> = std::fs::read_dir(folder)
         .expect("the folder is there")

@@ -1,4 +1,4 @@
-//! What is done about a leader that cannot be reached, loses the answer, or does not lead.
+//! Forwarding when the leader is unreachable, loses the response, or is no longer the leader.
 
 use std::cell::Cell;
 use std::io::Read;
@@ -12,7 +12,7 @@ use quorlite::http::Method;
 
 use crate::support::{Fake, answered, execute, fate, leader_at, terms, why};
 
-/// An address where nobody listens.
+/// Returns an address with no listener.
 fn nobody() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("the test can go on");
     listener.local_addr().expect("the test can go on").to_string()
@@ -28,7 +28,7 @@ fn a_refused_connection_is_followed_by_a_look_for_another_leader() {
     let looks = Cell::new(0);
     let find = || {
         looks.set(looks.get() + 1);
-        // The old leader is believed for a while.
+        // The first lookups still return the old leader.
         Lookup::There(if looks.get() < 5 { leader_at(&dead) } else { fake.leader() })
     };
     let (status, _, body) = answered(execute(&Forwarder::default(), "[\"x\"]", &find));
@@ -123,7 +123,7 @@ fn a_node_that_does_not_lead_is_believed_and_the_next_one_is_asked() {
     assert_eq!(body, "done");
     assert_eq!((wrong.seen().len(), right.seen().len()), (1, 1));
 
-    // Believed to lead all the same, it is asked once more and no more.
+    // If the lookup keeps returning that node, the request is retried only once.
     let passed = execute(&Forwarder::default(), "[\"x\"]", &|| Lookup::There(wrong.leader()));
     assert_eq!(fate(&passed), Some(Fate::Unsent));
     assert_eq!(wrong.seen().len(), 3);
@@ -145,7 +145,7 @@ fn a_failed_connection_is_not_used_again_and_a_good_one_is() {
     let fake = Fake::start(|number, talk| {
         while let Some(seen) = talk.request() {
             if number == 0 && seen.body == b"stall" {
-                // Late bytes of this answer must never reach the next request.
+                // This late response must never be matched to the next request.
                 sleep(Duration::from_millis(400));
                 talk.answer("200 OK", "", "late");
                 return;
@@ -259,7 +259,7 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
     let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
     assert_eq!(answered(passed).2, "1000000");
 
-    // Refused only after some of it was taken: nothing was done, and nothing can be sent again.
+    // Rejected after part of the stream was consumed: it had no effect but cannot be retried.
     let late = Fake::start(|_, talk| {
         talk.head();
         talk.say("HTTP/1.1 100 Continue\r\n\r\n");
@@ -276,7 +276,7 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
 
 #[test]
 fn a_connection_that_breaks_within_a_request_has_done_nothing() {
-    // Larger than what the kernel takes for a leader that does not read.
+    // The body exceeds the socket buffers, and the leader does not read it.
     let body = "x".repeat(16 << 20);
     let broken = Fake::start(|_, talk| {
         talk.head();
@@ -293,7 +293,7 @@ fn a_connection_that_breaks_within_a_request_has_done_nothing() {
     let (_, _, length) = answered(execute(&Forwarder::default(), &body, &find));
     assert_eq!(length, body.len().to_string());
 
-    // The same with a body that is streamed, and so used up.
+    // Repeat with a streamed body, which cannot be sent again.
     let broken = Fake::start(|_, talk| {
         talk.head();
         talk.say("HTTP/1.1 100 Continue\r\n\r\n");

@@ -1,4 +1,4 @@
-//! The leader's end: forwarded requests on the Raft listener of a real node.
+//! The leader's side of forwarding, tested on the Raft listener of a real node.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,7 +13,7 @@ use quorlite::node::{self, Node};
 
 use crate::support::{answered, leader_at, terms};
 
-/// Stands for messages between nodes.
+/// A stub for the Raft message handler.
 struct Messages;
 
 impl Handler for Messages {
@@ -23,7 +23,7 @@ impl Handler for Messages {
     }
 }
 
-/// A node of one that leads, with its Raft listener.
+/// The leader of a single-node cluster, with its Raft listener.
 struct Leading {
     _server: Server,
     queue: QueueThread,
@@ -111,7 +111,7 @@ impl Leading {
     }
 }
 
-/// Forwards one request to the node and gives its answer's status, headers and body.
+/// Forwards a request to the node and returns the response's status, headers and body.
 fn forward(
     leading: &Leading,
     method: &Method,
@@ -169,7 +169,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
     assert_eq!(remove.0, 200);
     assert_eq!(post(("/leader", ""), b"").2, "stepdown: cannot find peer\n");
 
-    // Nothing else is let in, and nobody without the secret.
+    // Other paths are rejected, and so are requests without the secret.
     for path in ["/status", "/boot", "/snapshot", "/db/sql", "/nodes", "/forward/db/query", "/x"] {
         assert_eq!(get((path, "")).0, 404, "{path}");
     }

@@ -1,8 +1,7 @@
-//! Requests forwarded to a leader that answers, cuts, stalls and lies.
+//! Forwards requests to a leader that responds, disconnects, stalls or sends invalid responses.
 //!
-//! The leader is a script on a raw socket; what forwards is the library itself. The one claim
-//! behind all of it: what may have been done is never sent again, and a part is never taken for
-//! the whole.
+//! The real forwarder talks to a scripted leader on a raw socket. It must never retry a request
+//! that may have been executed, and never treat a truncated message as complete.
 
 #[path = "../support/mod.rs"]
 #[expect(dead_code, reason = "each test program uses its own part")]

@@ -1,4 +1,4 @@
-//! What passes in each direction when all is well.
+//! Forwarding of requests and responses without faults.
 
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ fn every_status_and_method_passes() {
     assert!(headers.contains(&("ETag".to_owned(), "\"a\"".to_owned())));
     assert_eq!(ask(&Method::Head, "/db/backup", b"").0, 200);
     assert_eq!(ask(&Method::Get, "/db/query", b"").0, 200);
-    // One connection did all of it.
+    // All requests used the same connection.
     assert_eq!(ask(&Method::Post, "/x", b"end").2, "end");
 }
 

@@ -9,14 +9,14 @@ use std::time::Duration;
 use quorlite::api::forward::{Fate, Forwarder, Leader, Lookup, Outgoing, Passed, Terms, Upload};
 use quorlite::http::{Content, Method};
 
-/// What a scripted leader has read of one request.
+/// A request as the scripted leader received it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
 
-/// A leader that does as its script says, and keeps what it was asked.
+/// A scripted leader that records its requests.
 pub(crate) struct Fake {
     pub(crate) address: SocketAddr,
     seen: Arc<Mutex<Vec<Seen>>>,
@@ -91,22 +91,22 @@ impl Talk {
     }
 
     pub(crate) fn say(&mut self, text: &str) {
-        // A script may talk to somebody who has gone.
+        // The peer may have disconnected.
         drop(self.stream.get_mut().write_all(text.as_bytes()));
     }
 
-    /// A whole answer.
+    /// Sends a complete response.
     pub(crate) fn answer(&mut self, status: &str, headers: &str, body: &str) {
         let length = body.len();
         self.say(&format!("HTTP/1.1 {status}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"));
     }
 
-    /// What a node says that does not lead.
+    /// Responds as a node that is not the leader.
     pub(crate) fn refuse(&mut self) {
         self.answer("421 Misdirected Request", "X-QUORLITE-NOT-LEADER: 1\r\n", "not leader\n");
     }
 
-    /// The next data of a chunked body; `None` after the last, an error when it is cut.
+    /// Reads a chunk and returns its size, or `None` at the end. A truncated body is an error.
     pub(crate) fn chunk(&mut self) -> io::Result<Option<u64>> {
         let mut line = String::new();
         if self.stream.read_line(&mut line)? == 0 {
@@ -121,7 +121,6 @@ impl Talk {
     }
 }
 
-/// The value of a header in a head's text.
 pub(crate) fn header<'h>(head: &'h str, name: &str) -> Option<&'h str> {
     head.lines().find_map(|line| {
         let (key, value) = line.split_once(':')?;
@@ -133,7 +132,7 @@ pub(crate) fn terms(timeout: Duration) -> Terms {
     Terms { timeout, retries: 0, is_transfer: false, watch: None }
 }
 
-/// Posts `body` to `/db/execute?timings` by way of `find`.
+/// Forwards `body` to `/db/execute?timings` on the leader that `find` returns.
 pub(crate) fn execute(forwarder: &Forwarder, body: &str, find: &dyn Fn() -> Lookup) -> Passed {
     let headers = [
         ("Authorization".to_owned(), "Basic Ym9iOnNlY3JldA==".to_owned()),
@@ -151,7 +150,7 @@ pub(crate) fn execute(forwarder: &Forwarder, body: &str, find: &dyn Fn() -> Look
     forwarder.pass_on(outgoing, upload, &terms(Duration::from_secs(5)), find)
 }
 
-/// The answer's status, headers and body; panics on anything else.
+/// Returns the response's status, headers and body. Panics if there is no response.
 pub(crate) fn answered(passed: Passed) -> (u16, Vec<(String, String)>, String) {
     let Passed::Answer(reply) = passed else { panic!("no answer: {}", why(passed)) };
     let headers = reply.headers.into_iter();
@@ -169,7 +168,6 @@ pub(crate) fn answered(passed: Passed) -> (u16, Vec<(String, String)>, String) {
     (reply.status, headers, body)
 }
 
-/// What is certain of a request without an answer.
 pub(crate) fn fate(passed: &Passed) -> Option<Fate> {
     match passed {
         Passed::Failed { fate, .. } => Some(*fate),

@@ -1,4 +1,4 @@
-//! Bodies: read to their end or not at all.
+//! Request bodies: truncated, stalled and unread ones.
 
 use std::io::Write;
 use std::sync::atomic::Ordering;
@@ -28,7 +28,7 @@ fn both_framings_give_the_same_body_also_byte_by_byte() {
     });
 }
 
-/// T14: a statement whose end is missing must not run.
+/// A statement whose end is missing must not run.
 #[test]
 fn a_body_cut_at_any_byte_is_never_taken_for_whole() {
     story(quick(), |node| {
@@ -79,7 +79,7 @@ fn malformed_chunks_are_an_error() {
     });
 }
 
-/// T2: clients that announce a body and send nothing hold nobody up.
+/// These clients announce a body and never send it.
 #[test]
 fn silent_bodies_do_not_delay_others() {
     story(quick(), |node| {
@@ -125,7 +125,7 @@ fn slow_bodies_are_cut_and_steady_ones_are_not() {
     });
 }
 
-/// T13: what the handler leaves unread is read for it, or the connection ends.
+/// The server drains a body that the handler did not read, or closes the connection.
 #[test]
 fn unread_bodies_never_become_requests() {
     story(quick(), |node| {
@@ -170,7 +170,7 @@ fn a_refusal_reaches_a_client_that_is_still_sending() {
     });
 }
 
-/// T15: an upgrade is not known here, and the body is what its length says.
+/// Upgrades are unsupported, so `Content-Length` still delimits the body.
 #[test]
 fn an_upgrade_is_ignored() {
     story(quick(), |node| {
@@ -185,7 +185,7 @@ fn an_upgrade_is_ignored() {
     });
 }
 
-/// T24: the client is invited when the body is wanted, and only then.
+/// `100 Continue` is sent only when the handler reads the body.
 #[test]
 fn continue_is_sent_by_the_first_read_of_the_body() {
     story(quick(), |node| {

@@ -1,4 +1,4 @@
-//! Many clients at once, and clients that ask for much.
+//! Many concurrent clients, and clients that send many requests.
 
 use std::io::Write;
 use std::sync::Barrier;
@@ -8,7 +8,7 @@ use quorlite::http::{Count, Limits};
 
 use super::support::{Node, Peer, SOON, quick, resident_bytes, story};
 
-/// T6: as many kept-alive connections at once as you like, each is answered.
+/// Every one of many simultaneous keep-alive connections gets a response.
 #[test]
 fn a_burst_of_connections_is_answered_whole() {
     story(Limits { idle_timeout: SOON * 6, ..quick() }, |node| {
@@ -21,13 +21,13 @@ fn a_burst_of_connections_is_answered_whole() {
             for peer in &mut peers {
                 assert_eq!(peer.read_reply().status, 200);
             }
-            // One that waits behind another would be answered when that one has been idle too long.
+            // A connection queued behind another would have to wait for that one's idle timeout.
             assert!(start.elapsed() < SOON, "took {:?}", start.elapsed());
         }
     });
 }
 
-/// T7: half-open connections by the thousand keep nobody out, and cost no more than the limit.
+/// Thousands of half-open connections neither block new clients nor exceed the limit.
 #[test]
 fn thousands_of_silent_connections_make_room_for_a_real_one() {
     let limits = Limits {
@@ -101,7 +101,7 @@ fn beyond_the_limits_with_all_at_work_the_answer_is_503() {
     }
 }
 
-/// T10: what is pipelined waits at the client, and other clients do not wait for it.
+/// Pipelined requests queue up at the client and do not delay other clients.
 #[test]
 fn pipelined_requests_have_back_pressure() {
     story(quick(), |node| {
@@ -140,7 +140,7 @@ fn count_replies(peer: &mut Peer, wanted: usize) {
     assert_eq!(found, wanted, "each request has its reply");
 }
 
-/// T30: clients that connect and reset at once.
+/// Clients that connect and reset at once.
 #[test]
 fn a_storm_of_resets_passes() {
     story(quick(), |node| {

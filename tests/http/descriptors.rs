@@ -1,7 +1,6 @@
-//! Descriptors and threads run out, in a child process with lowered limits.
+//! Exhausts descriptors and threads in a child process with lowered limits.
 //!
-//! A child is this test binary again, asked for the same test with `CHILD` set. It serves until its
-//! standard input ends.
+//! The child is this binary, running the same test with `CHILD` set. It serves until stdin closes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
@@ -16,7 +15,7 @@ use super::support::{Node, Peer, SOON, quick, take_turn};
 
 const CHILD: &str = "QUORLITE_TEST_CHILD";
 
-/// T3, T4: an even and an odd number, for clients that sit idle and for requests that take long.
+/// Tries an even and an odd limit, with idle clients and with slow requests.
 #[test]
 fn accepting_survives_running_out_of_descriptors() {
     if let Ok(limit) = std::env::var(CHILD) {
@@ -36,7 +35,7 @@ fn accepting_survives_running_out_of_descriptors() {
             let mut peer = Peer::connect(node.address);
             peer.send(b"GET /sleep?ms=800 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
             working.push(peer);
-            // It gets to work before the next one needs its place.
+            // Let the request start before the next connection can evict this one as idle.
             std::thread::sleep(Duration::from_millis(2));
         }
         let answers: Vec<_> = working.iter_mut().map(Peer::read_to_end).collect();
@@ -50,7 +49,7 @@ fn accepting_survives_running_out_of_descriptors() {
     }
 }
 
-/// T5: no thread left to give. (A process of root has no limit of threads, so the child is nobody.)
+/// Root has no thread limit, so the child runs as the user `nobody`.
 #[test]
 fn accepting_survives_running_out_of_threads() {
     if std::env::var(CHILD).is_ok() {
@@ -70,11 +69,11 @@ fn accepting_survives_running_out_of_threads() {
     node.assert_well("its thread is free again");
 }
 
-/// The child's side: a node with one thread, then the limit, then service.
+/// Runs in the child: starts a node with one thread, lowers the limit and serves.
 fn serve_as_child(limits: Limits, resource: Resource, limit: u64) {
     let node = Node::start(limits);
     node.assert_well();
-    // Its one thread goes back to the pool.
+    // Wait for the thread to return to the pool.
     std::thread::sleep(Duration::from_millis(200));
     setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) }).expect("lower");
     writeln!(std::io::stdout(), "\nlistening {}", node.address).expect("the parent reads it");
@@ -82,7 +81,7 @@ fn serve_as_child(limits: Limits, resource: Resource, limit: u64) {
     assert_eq!(ended.ok(), Some(0), "the parent says nothing, and goes");
 }
 
-/// The parent's side.
+/// The parent's handle to the child.
 struct Served {
     child: Child,
     address: SocketAddr,
@@ -109,7 +108,7 @@ impl Served {
     fn assert_well(&self, when: &str) {
         let start = Instant::now();
         loop {
-            // A thread or descriptor may be on its way back.
+            // Retry, because a thread or descriptor may not have been released yet.
             let mut peer = Peer::connect(self.address);
             peer.send(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
             if peer.read_to_end().bytes.starts_with(b"HTTP/1.1 200") {

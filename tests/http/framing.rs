@@ -1,4 +1,4 @@
-//! Heads: what is refused, with which status, and that nothing after it is ever executed.
+//! Invalid request heads get the right status, and nothing after them is executed.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ fn assert_refused(node: &Node, request: &str, statuses: &[u16]) {
     assert_eq!(node.routes.markers.load(Ordering::SeqCst), 0, "{request:?} smuggled");
 }
 
-/// T11, T12, T13: bodies whose length two parsers could see differently.
+/// Bodies whose length two parsers could see differently.
 #[test]
 fn nothing_is_smuggled_behind_doubtful_framing() {
     let framings = [
@@ -89,7 +89,7 @@ fn other_refusals_have_their_own_status() {
     });
 }
 
-/// T21, T22: one case for each laxness of parsers.
+/// One case for each mistake that lenient parsers accept.
 #[test]
 fn malformed_heads_are_refused() {
     let heads = [
@@ -145,7 +145,7 @@ fn what_the_standard_allows_is_taken() {
     });
 }
 
-/// T9: HTTP/2 without TLS, and versions that do not exist.
+/// HTTP/2 without TLS, and versions that do not exist.
 #[test]
 fn other_versions_are_told_so_and_leave_nothing_behind() {
     story(quick(), |node| {
@@ -159,7 +159,7 @@ fn other_versions_are_told_so_and_leave_nothing_behind() {
     });
 }
 
-/// T8: limits of the head, none of which a client can make us exceed.
+/// Size limits of the request head.
 #[test]
 fn heads_beyond_the_limits_are_refused() {
     story(quick(), |node| {
@@ -194,7 +194,7 @@ fn an_endless_line_is_cut() {
     });
 }
 
-/// T7, T23: heads that come byte by byte, or half, or not at all.
+/// Heads that come byte by byte, or half, or not at all.
 #[test]
 fn slow_heads_are_cut_at_the_deadline() {
     story(quick(), |node| {
@@ -208,7 +208,7 @@ fn slow_heads_are_cut_at_the_deadline() {
             std::thread::sleep(Duration::from_millis(25));
         }
         for peer in &mut peers {
-            // Its bytes after the 408 may have met a closed socket, and then a reset follows it.
+            // Bytes sent after the 408 may hit a closed socket and cause a reset.
             let answer = peer.read_to_end();
             if !answer.bytes.is_empty() {
                 assert_eq!(answer.only().status, 408);
@@ -240,7 +240,7 @@ fn an_idle_connection_is_closed_later_than_a_slow_head() {
     });
 }
 
-/// T1: lengths nobody has memory for, on a path that does not read the body.
+/// Lengths too large to allocate, on a path that does not read the body.
 #[test]
 fn announced_lengths_cost_nothing() {
     story(Limits { linger: Duration::from_millis(50), ..quick() }, |node| {

@@ -1,7 +1,7 @@
-//! The listener under attack, in one process: raw bytes over loopback against a small handler.
+//! Tests the HTTP listener in-process with hostile raw bytes over loopback.
 //!
-//! Every story ends the same way (`support::story`): a fresh request is answered within a second,
-//! and the process has not grown by more than 64 MB.
+//! After each test, `support::story` checks that a new request gets a timely response and that the
+//! process has grown by at most 64 MB.
 
 mod bodies;
 mod crowds;

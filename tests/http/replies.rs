@@ -1,4 +1,4 @@
-//! Replies: whole or visibly broken, at once, and with nothing in them that is not ours.
+//! Responses are complete or visibly broken, are sent without delay, and allow no injection.
 
 use std::io::Read;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use super::support::{quick, story};
 const OLD: &str = "HTTP/1.0\r\n\r\n";
 const NEW: &str = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
 
-/// T16: a backup that failed half way must not look like one that worked.
+/// A backup that failed half way must not look like one that worked.
 #[test]
 fn a_reply_whose_source_fails_never_looks_complete() {
     story(quick(), |node| {
@@ -58,7 +58,7 @@ fn whole_sources_arrive_whole_in_every_framing() {
     });
 }
 
-/// T17: a large body is never held in memory, whatever the client says it prefers.
+/// A large body is never held in memory, whatever the client says it prefers.
 #[test]
 fn streams_are_not_buffered() {
     story(quick(), |node| {
@@ -82,7 +82,7 @@ fn streams_are_not_buffered() {
     });
 }
 
-/// T18: no size of reply meets a delayed acknowledgement.
+/// No response size stalls on a TCP delayed ACK.
 #[test]
 fn replies_of_any_size_come_at_once() {
     story(quick(), |node| {
@@ -102,7 +102,7 @@ fn replies_of_any_size_come_at_once() {
     });
 }
 
-/// T19: a client that leaves is noticed; one that sends its next request, or waits, has not left.
+/// A disconnect is detected, and a pipelining or waiting client is not mistaken for one.
 #[test]
 fn a_client_that_left_is_seen_by_its_handler() {
     story(quick(), |node| {
@@ -136,7 +136,7 @@ fn a_client_that_only_stops_sending_gets_its_answer() {
     });
 }
 
-/// T20: clients that never read hold a thread until the write deadline, and a source no longer.
+/// A client that never reads holds its thread and body source only until the write timeout.
 #[test]
 fn clients_that_do_not_read_are_cut() {
     story(quick(), |node| {
@@ -154,7 +154,7 @@ fn clients_that_do_not_read_are_cut() {
     });
 }
 
-/// T21: what a handler puts into a header cannot become another one.
+/// A header value cannot inject another header.
 #[test]
 fn a_header_with_a_line_end_is_not_sent() {
     story(quick(), |node| {
@@ -166,7 +166,7 @@ fn a_header_with_a_line_end_is_not_sent() {
     });
 }
 
-/// T26: a panic costs its own request.
+/// A panic fails only its own request.
 #[test]
 fn a_panic_is_a_500_and_nothing_worse() {
     std::panic::set_hook(Box::new(|_| {}));
@@ -189,7 +189,7 @@ fn a_panic_is_a_500_and_nothing_worse() {
     drop(std::panic::take_hook());
 }
 
-/// T29: HEAD has the head of GET and no body, for every kind of content.
+/// HEAD has the head of GET and no body, for every kind of content.
 #[test]
 fn head_is_get_without_a_body() {
     story(quick(), |node| {
@@ -208,7 +208,7 @@ fn head_is_get_without_a_body() {
     });
 }
 
-/// T31: who we are, and nobody else.
+/// The `Server` header names only this product.
 #[test]
 fn replies_name_us_and_no_library() {
     story(quick(), |node| {

@@ -7,7 +7,7 @@ use quorlite::http::{Count, Limits, Listener};
 
 use super::support::{Node, SOON, quick, story, take_turn};
 
-/// T25: what is in flight is answered, what is idle is closed, what hangs is cut.
+/// Shutdown finishes active requests, closes idle connections and aborts hung ones.
 #[test]
 fn a_shutdown_answers_what_is_in_flight() {
     let _turn = take_turn();
@@ -82,7 +82,7 @@ fn a_shutdown_under_load_loses_no_request_that_was_taken_up() {
     });
 }
 
-/// Reads one reply: whether the connection goes on, or `None` when a reply was cut.
+/// Reads a response. Returns whether the connection stays open, or `None` if it is truncated.
 fn read_one(peer: &mut super::support::Peer) -> Option<bool> {
     use std::io::Read;
     let mut bytes = Vec::new();

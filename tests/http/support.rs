@@ -1,4 +1,4 @@
-//! A node with a small handler, a raw client, and the check that ends every story.
+//! A listener with a small handler, a raw client, and the health check that ends each test.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Content, Count, Handler, Limits, Listener, Reply, Request, Server};
 
-/// For what takes far longer, or never comes, if it is wrong.
+/// A generous limit for operations that would take far longer, or hang, if broken.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// Deadlines short enough for tests, long enough for a busy machine.
@@ -24,14 +24,14 @@ pub(crate) fn quick() -> Limits {
     }
 }
 
-/// Answers by path; see `answer`.
+/// The test handler, which routes by path.
 #[derive(Default)]
 pub(crate) struct Routes {
     /// Requests for `/marker`, which only a smuggled request asks for.
     pub(crate) markers: AtomicU64,
     /// Bodies that were read to their end.
     pub(crate) whole_bodies: AtomicU64,
-    /// Milliseconds after which `/watch` saw its client gone.
+    /// Milliseconds until `/watch` detected the disconnect.
     pub(crate) gone_after: AtomicU64,
     /// Sources that were dropped.
     pub(crate) dropped: Arc<AtomicU64>,
@@ -99,7 +99,8 @@ impl Routes {
         text(200, "stayed")
     }
 
-    /// `bytes=N` come; `fail=N` fails there; `panic=N` panics there; `length=N` is announced.
+    /// Streams `bytes=N` bytes and announces `length=N`. `fail=N` and `panic=N` trigger at offset
+    /// N.
     fn stream(&self, query: &str) -> Reply {
         let source = Source {
             left: parameter(query, "bytes").unwrap_or(0),
@@ -128,7 +129,7 @@ struct Source {
 impl Read for Source {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.panics_at == Some(self.sent) {
-            // As a panic does, but without a backtrace, whose memory would be taken for a leak.
+            // Unwind without a backtrace, whose memory would look like a leak.
             resume_unwind(Box::new("asked for"));
         }
         if self.fails_at == Some(self.sent) {
@@ -170,7 +171,7 @@ impl Node {
         Peer::connect(self.address)
     }
 
-    /// Sends `bytes` on a new connection and reads all there is to its end.
+    /// Sends `bytes` on a new connection and reads until it closes.
     pub(crate) fn exchange(&self, bytes: &[u8]) -> Answer {
         let mut peer = self.connect();
         peer.send(bytes);
@@ -181,12 +182,11 @@ impl Node {
         self.server.counters().get(count)
     }
 
-    /// Waits until a count is at most this.
     pub(crate) fn await_at_most(&self, count: Count, wanted: u64) {
         eventually(&format!("{count:?} <= {wanted}"), || self.count(count) <= wanted);
     }
 
-    /// A fresh request is answered.
+    /// Asserts that a new request gets a timely response.
     pub(crate) fn assert_well(&self) {
         let start = Instant::now();
         let answer = self.exchange(b"GET /ready HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
@@ -195,16 +195,15 @@ impl Node {
     }
 }
 
-/// One story at a time: deadlines and memory are looked at, and belong to the whole process.
+/// Serializes the tests, because they measure timing and process-wide memory.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Waits for this test's turn.
 pub(crate) fn take_turn() -> MutexGuard<'static, ()> {
-    // A story that failed before does not matter to this one.
+    // Ignore poisoning by an earlier failed test.
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs a story on a node, and checks that the node is well afterwards.
+/// Runs a test on a new node and checks the node's health afterwards.
 pub(crate) fn story(limits: Limits, tell: impl FnOnce(&Node)) {
     let _turn = take_turn();
     let node = Node::start(limits);
@@ -215,7 +214,6 @@ pub(crate) fn story(limits: Limits, tell: impl FnOnce(&Node)) {
     assert!(grown < 64 << 20, "grew by {grown} bytes");
 }
 
-/// Memory of this process.
 pub(crate) fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux has it");
     let pages = statm.split(' ').nth(1).expect("the second field is the resident set");
@@ -230,7 +228,7 @@ pub(crate) fn eventually(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-/// A client that sends what it is told to.
+/// A client that sends raw bytes.
 pub(crate) struct Peer(pub(crate) TcpStream);
 
 impl Peer {
@@ -242,7 +240,7 @@ impl Peer {
         Self(stream)
     }
 
-    /// Sends; a connection that the node has closed already is no failure of the test.
+    /// Sends bytes and ignores errors, because the node may have closed the connection.
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).ok();
     }
@@ -255,14 +253,13 @@ impl Peer {
         self.0.shutdown(Shutdown::Write).expect("it is open");
     }
 
-    /// Everything until the connection ends, and whether it ended cleanly.
     pub(crate) fn read_to_end(&mut self) -> Answer {
         let mut bytes = Vec::new();
         let ended = self.0.read_to_end(&mut bytes).map(|_| ());
         Answer { bytes, ended }
     }
 
-    /// The next whole reply of a connection that goes on.
+    /// Reads the next complete response on a keep-alive connection.
     pub(crate) fn read_reply(&mut self) -> Parsed {
         let mut bytes = Vec::new();
         let mut piece = [0; 64 * 1024];
@@ -278,7 +275,7 @@ impl Peer {
     }
 }
 
-/// What came on a connection until its end.
+/// All bytes received on a connection, and how it ended.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) bytes: Vec<u8>,
@@ -286,7 +283,7 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// The whole replies in it.
+    /// Parses all complete responses.
     pub(crate) fn replies(&self) -> Vec<Parsed> {
         let mut found = Vec::new();
         let mut at = 0;
@@ -298,14 +295,14 @@ impl Answer {
         found
     }
 
-    /// The one reply in it.
+    /// Asserts that there is exactly one response and returns it.
     pub(crate) fn only(&self) -> Parsed {
         let mut replies = self.replies();
         assert_eq!(replies.len(), 1, "{:?}", String::from_utf8_lossy(&self.bytes));
         replies.remove(0)
     }
 
-    /// Whether a client would take this for a whole reply to GET.
+    /// Whether a client would accept this as a complete response to a GET.
     pub(crate) fn looks_complete(&self) -> bool {
         self.ended.is_ok() && parse(&self.bytes, true).is_some()
     }
@@ -329,8 +326,8 @@ impl Parsed {
     }
 }
 
-/// The first reply in `bytes` and its length; `None` when it is not whole. Without any framing it
-/// lasts to the end, which counts as whole only for `is_ended`.
+/// Parses the first response and returns it with its length, or `None` if it is incomplete. A
+/// response without framing is complete only if `is_ended`.
 pub(crate) fn parse(bytes: &[u8], is_ended: bool) -> Option<(Parsed, usize)> {
     let head_end = bytes.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
     let head = String::from_utf8(bytes[..head_end].to_vec()).expect("heads are ASCII");

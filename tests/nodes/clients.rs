@@ -1,5 +1,4 @@
-//! Clients: they insert rows of any size, restore the same file again and again, and remember what
-//! they were told.
+//! Simulated clients that insert rows, restore one file repeatedly, and record the responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,44 +18,43 @@ use crate::node::proposals::{self, Proposal};
 use crate::node::requests::{Accept, Allowance, AnswerReceiver, ProposeError};
 use crate::raft::Index;
 
-/// Requests that wait for an answer at a time.
+/// Maximum number of pending requests.
 const WAITING_MAX: usize = 12;
 
 type Reply = AnswerReceiver;
 
-/// A request under way.
+/// A pending request.
 enum Request {
     Table(Reply),
     Insert {
         id: i64,
         reply: Reply,
     },
-    /// A file on its way to a majority,
+    /// A restore whose file is being replicated to a majority.
     Handing {
         at: usize,
         life: u64,
         staged: Arc<Staged>,
         held: Receiver<()>,
     },
-    /// and its entry.
+    /// A restore whose log entry has been proposed.
     Load {
         reply: Reply,
         _staged: Arc<Staged>,
     },
 }
 
-/// All clients together.
 pub(super) struct Clients {
     waiting: Vec<Request>,
     next: i64,
     has_table: bool,
-    /// Rows that were acknowledged, and by which entry, since the last restore.
+    /// The log index of each row acknowledged since the last restore.
     pub(super) acknowledged: BTreeMap<i64, Index>,
-    /// What was acknowledged up to here was replaced by a restore, or may have been.
+    /// A restore may have replaced the rows acknowledged up to this index.
     replaced: Index,
     /// The file that is restored.
     file: Vec<u8>,
-    /// In a thousand rows, those of some hundred kilobytes.
+    /// Rows per thousand that have several hundred kilobytes.
     pub(super) large: u64,
     pub(super) rows: u64,
     pub(super) loads: u64,
@@ -77,12 +75,11 @@ impl Clients {
         }
     }
 
-    /// Whether nobody waits for an answer.
     pub(super) fn is_quiet(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Who waits, in words.
+    /// Describes the pending requests.
     pub(super) fn describe(&self) -> String {
         let what = |request: &Request| match request {
             Request::Table(_) => "for a table".to_owned(),
@@ -94,7 +91,7 @@ impl Clients {
         format!("clients wait {waiting:?}")
     }
 
-    /// Whether a restore is under way: any row may be gone at any time.
+    /// Whether a restore is pending, which may remove any row at any time.
     pub(super) fn restores(&self) -> bool {
         self.waiting.iter().any(|request| matches!(request, Request::Load { .. }))
     }
@@ -103,7 +100,7 @@ impl Clients {
         self.has_table
     }
 
-    /// Asks a node that leads for something.
+    /// Sends a request to `node` if it is the leader.
     pub(super) fn ask(&mut self, node: &mut Node, random: &mut Random, loads: u64) {
         let (at, life) = (node.place, node.life);
         let Some(running) = &mut node.running else { return };
@@ -118,7 +115,7 @@ impl Clients {
         } else if random.chance(loads) {
             let upload = &mut self.file.as_slice();
             let staged = inner.loads.stage(upload, Accept::File);
-            // The same file may be on its way already.
+            // The same file may be staged already.
             let Ok(Some(staged)) = staged else { return };
             let (reply, held) = bounded(1);
             let sha256 = staged.sha256().to_owned();
@@ -138,7 +135,7 @@ impl Clients {
         }
     }
 
-    /// Hears the answers that have come. `last` is the end of the longest log there is.
+    /// Processes the responses that have arrived. `last` is the last index of the longest log.
     pub(super) fn listen(&mut self, nodes: &[Node], last: Index) {
         for request in std::mem::take(&mut self.waiting) {
             self.hear(request, nodes, last);
@@ -193,7 +190,7 @@ impl Clients {
                     self.loads += 1;
                     self.replace(answer.index);
                 }
-                // Said before it was placed, or written anywhere.
+                // These errors occur before the entry is written to any log.
                 Ok(Err(
                     ProposeError::NotLeader | ProposeError::Refused(_) | ProposeError::NoRoom(_),
                 )) => {}
@@ -219,7 +216,7 @@ fn propose(inner: &super::super::handle::Inner, payload: &str) -> Reply {
     let allowance = Allowance::Usual;
     let reply = proposals::Reply::One(reply);
     let proposal = Proposal { command, body, reply, staged: None, allowance };
-    // Who is refused hears it by the closed channel.
+    // The caller detects a rejection by the closed channel.
     drop(inner.submit(proposal));
     answer
 }

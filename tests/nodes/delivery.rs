@@ -1,4 +1,4 @@
-//! The way from one node to another, and what arrives.
+//! Message delivery between simulated nodes.
 
 use std::io::Write as _;
 
@@ -14,7 +14,7 @@ use crate::transport::{
     Events as _, Inbox as _, Known, ReceivedSnapshot, body_needed, heads, name_of,
 };
 
-/// Milliseconds after which an append without an answer is over, and a small message.
+/// Timeout in milliseconds for an unanswered append. `MESSAGE_MAX` applies to small messages.
 const APPEND_MAX: u64 = 8_000;
 const MESSAGE_MAX: u64 = 100;
 
@@ -39,7 +39,7 @@ impl World {
         self.reply_after(from, to, said, 0);
     }
 
-    /// Something that goes back to whoever asked, in the life in which it did.
+    /// Schedules a response to the incarnation of the node that sent the request.
     fn reply_after(&mut self, from: &Speaker, to: &Speaker, said: Said, after: u64) {
         let due = self.now + after + self.random.between(0, 10);
         let (from, to, back) = (from.clone(), to.id.clone(), Some(to.clone()));
@@ -64,7 +64,7 @@ impl World {
         self.hear(target, flight);
     }
 
-    /// Who hears it, if anybody does.
+    /// Returns the node that receives this message, if any.
     fn target_of(&mut self, flight: &Flight) -> Option<usize> {
         if let Some(back) = &flight.back {
             let node = &self.nodes[back.place];
@@ -141,7 +141,7 @@ impl World {
         }
     }
 
-    /// An append waits for a body that whoever sends it hands over first.
+    /// Transfers a body that an append needs before the append is delivered.
     fn hand_over(&mut self, from: &Speaker, to: NodeId, sha256: &str, before: Said) {
         let sender = &self.nodes[from.place];
         let is_there = sender.life == from.life;
@@ -160,7 +160,7 @@ impl World {
 }
 
 impl Running {
-    /// What comes back to whoever has said something.
+    /// Handles the response to a request of this node.
     fn hear_answer(&self, from: &Speaker, answer: Said) {
         let gate = &self.gate;
         match answer {
@@ -194,7 +194,7 @@ impl Running {
             }
             Said::CopyTaken(last) => gate.snapshot_ended(&from.id, Some(last)),
             Said::Removed(index) => gate.removed(&from.id, index),
-            // Who asks whether the process is there has been told.
+            // A liveness probe needs no further handling.
             _ => {}
         }
     }
@@ -222,7 +222,7 @@ impl Running {
     }
 }
 
-/// What the sender hears in place of an answer.
+/// Returns the failure that the sender sees instead of a response.
 fn lost(said: &Said, is_refused: bool) -> Said {
     if let Said::Body { sha256, before: None, .. } = said {
         return Said::BodyLost(sha256.clone());

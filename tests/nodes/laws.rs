@@ -1,8 +1,8 @@
-//! What must be true of all nodes together, after every turn of any writer.
+//! Cluster invariants, checked after every step of a writer.
 //!
-//! * Entries are applied one behind the other: the database itself refuses any but the next.
-//! * After the same entry, all nodes hold the same, in every life.
-//! * Whatever was acknowledged is on every node that has applied its entry.
+//! * Entries are applied in order. The database itself enforces this.
+//! * All nodes have the same state at the same index, also across restarts.
+//! * An acknowledged row is on every node that has applied its entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,35 +13,35 @@ use super::clients::Clients;
 use super::node::Node;
 use crate::raft::Index;
 
-/// Entries whose state is remembered.
+/// Number of indexes whose state is remembered.
 const REMEMBERED: usize = 20_000;
 
 /// Count of rows, their sizes, and a sum that depends on which row has which size.
 type State = (i64, i64, i64);
 
-/// What has been seen.
+/// The invariant checker and the states it has observed.
 #[derive(Default)]
 pub(super) struct Laws {
     states: BTreeMap<Index, (State, usize)>,
     open: BTreeMap<usize, (PathBuf, Connection)>,
-    /// States that were compared with another node's, or another life's.
+    /// Number of comparisons with the state of another node or incarnation.
     pub(super) compared: u64,
 }
 
 impl Laws {
-    /// A node has ended.
+    /// Closes the connection to a stopped node's database.
     pub(super) fn forget(&mut self, place: usize) {
         self.open.remove(&place);
     }
 
-    /// Looks at a node whose writer has had a turn.
+    /// Checks a node's state after a step of its writer.
     pub(super) fn check(&mut self, node: &Node) {
         let Some(running) = &node.running else { return };
         let applied = running.parts.writer.applied();
         let state = self.ask(node, |connection| {
             let sql =
                 "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";
-            // Before there is such a table, there is nothing.
+            // The table may not exist yet.
             connection
                 .query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
                 .unwrap_or((-1, 0, 0))
@@ -62,7 +62,7 @@ impl Laws {
         }
     }
 
-    /// Looks for every row that was acknowledged.
+    /// Asserts that the node has every acknowledged row up to its applied index.
     pub(super) fn audit(&mut self, node: &Node, clients: &Clients) {
         let Some(running) = node.running.as_ref().filter(|_| !clients.restores()) else { return };
         let applied = running.parts.writer.applied();

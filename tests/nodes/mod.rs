@@ -1,10 +1,10 @@
-//! Whole nodes in one thread: each with its real consensus, writer, log, checkpoints and SQLite files,
-//! on a clock, a network and machines of the test's own, from one seed.
+//! A seeded, single-threaded simulation of whole nodes. Consensus, writer, log, checkpoints and
+//! SQLite files are real. The clock, network and machines are simulated.
 //!
-//! Where a running node has threads, these take turns here, in an order that the seed draws. Nodes die
-//! between two turns or amid a write, and go on from the files as they were. Meanwhile clients insert
-//! rows of any size and restore the same file again and again. After every turn of a writer the laws
-//! are checked (`laws`). In the end all faults stop, and all nodes must come to hold the same.
+//! A node's threads take turns in random order. Nodes crash between turns or during a write and
+//! restart from their files. Meanwhile clients insert rows and restore one file repeatedly. `laws`
+//! checks the invariants after each writer turn. At the end all faults stop and the nodes must
+//! converge.
 
 mod clients;
 mod delivery;

@@ -1,4 +1,4 @@
-//! What nodes say to each other, on its way.
+//! Messages in the simulated network.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use crate::raft::{Append, EntryId, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 use crate::transport::{Outbound, PeerStatus};
 
-/// What a node wants said, as the threads of its links would take it up.
+/// An outgoing item, which a link thread would send in a real node.
 pub(super) enum Wish {
     Message(Message, Index),
     Append(Append, Vec<Entry>, Index),
@@ -18,14 +18,14 @@ pub(super) enum Wish {
     Probe,
 }
 
-/// All that one node wants said.
+/// A node's outbox.
 #[derive(Default)]
 pub(super) struct Wishes {
     pub(super) peers: Vec<(NodeId, String)>,
     pub(super) waiting: Vec<(NodeId, Wish)>,
-    /// To whom an append is on its way.
+    /// Peers with an append in flight.
     pub(super) appends_out: BTreeSet<NodeId>,
-    /// Bodies that are sent until they are held.
+    /// Bodies that are resent until the peer has stored them.
     pub(super) bodies: BTreeSet<(NodeId, String)>,
 }
 
@@ -114,7 +114,7 @@ impl Outbound for Wire {
     fn stop(&mut self) {}
 }
 
-/// Who says something: a node's name, its place in the test, and which of its lives it is.
+/// A sender: its node id, index in the simulation and incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Speaker {
     pub(super) id: NodeId,
@@ -132,7 +132,7 @@ pub(super) struct Copy {
     pub(super) bytes: Arc<[u8]>,
 }
 
-/// What is said.
+/// The payload of a message.
 #[derive(Clone)]
 pub(super) enum Said {
     Message(Message, Index),
@@ -147,7 +147,7 @@ pub(super) enum Said {
         bytes: Arc<[u8]>,
         before: Option<Box<Said>>,
     },
-    /// The answer to a message or an append, or none; the request is over.
+    /// Completes a message or append request, with or without a response.
     Answer {
         message: Option<Message>,
         is_append: bool,
@@ -164,14 +164,14 @@ pub(super) enum Said {
     },
 }
 
-/// Something on its way.
+/// A message in flight.
 pub(super) struct Flight {
     pub(super) due: u64,
     pub(super) from: Speaker,
     pub(super) to: NodeId,
-    /// Where it goes,
+    /// The destination address of a request.
     pub(super) address: Option<String>,
-    /// or to whom exactly.
+    /// The exact recipient of a response.
     pub(super) back: Option<Speaker>,
     pub(super) said: Said,
 }

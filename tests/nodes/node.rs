@@ -31,10 +31,10 @@ use crate::transport::{APPEND_BYTES_MAX, BodySource, gather};
 /// Milliseconds without a leader after which a node campaigns.
 pub(super) const ELECTION: u64 = 1_000;
 
-/// A snapshot that the writer is to give.
+/// A snapshot requested from the writer.
 type Pinning = Receiver<Result<Pinned, String>>;
 
-/// Somebody whose request waits for an answer here.
+/// A peer that is waiting for this node's response.
 pub(super) struct Asker {
     pub(super) who: Speaker,
     pub(super) answer: Receiver<Message>,
@@ -50,31 +50,29 @@ pub(super) struct Running {
     pub(super) claims: Arc<Claims>,
     pub(super) wishes: Arc<Mutex<Wishes>>,
     pub(super) askers: Vec<Asker>,
-    /// Copies of the database that the writer is to pin, and for whom.
+    /// Snapshots requested from the writer, with their recipients.
     copies: Vec<(NodeId, Term, Pinning)>,
     pub(super) next_tick: u64,
-    /// Until then the writer is within a statement, or waits for the disk.
+    /// The writer is running a statement or waiting for the disk until this time.
     pub(super) busy_until: u64,
-    /// It is within a statement.
     pub(super) is_amid_statement: bool,
-    /// Writes until the files are copied as they are.
+    /// Number of writes left before the files are copied to simulate a crash.
     copy_after: Rc<Cell<u64>>,
 }
 
-/// A node.
 pub(super) struct Node {
     pub(super) place: usize,
     pub(super) address: String,
     folder: PathBuf,
     home: TempDir,
-    /// Rises with each start.
+    /// The incarnation number, incremented at each start.
     pub(super) life: u64,
     pub(super) running: Option<Running>,
     /// Seconds by which its clock is off.
     pub(super) clock_offset: u64,
     pub(super) free_bytes: u64,
     pub(super) paused_until: u64,
-    /// Milliseconds that its disk takes for a sync at the most.
+    /// Maximum duration of a sync in milliseconds.
     pub(super) sync_time: u64,
 }
 
@@ -99,7 +97,7 @@ impl Node {
 
     fn settings(&self) -> Settings {
         let never = Duration::MAX;
-        // The first begins the cluster, and all others are let in.
+        // The first node bootstraps the cluster, and the others join it.
         let join = if self.place == 0 { Vec::new() } else { vec!["node-0:2".to_owned()] };
         Settings {
             directory: self.folder.clone(),
@@ -123,7 +121,7 @@ impl Node {
         }
     }
 
-    /// Starts it from what its files say.
+    /// Starts the node from its files.
     pub(super) fn start(&mut self, now: u64) {
         let settings = self.settings();
         let mut directory = Directory::open(&settings)
@@ -158,7 +156,7 @@ impl Node {
         self.running = Some(running);
     }
 
-    /// Who it is, while it runs.
+    /// Returns the node's identity as a sender, if it is running.
     pub(super) fn speaker(&self) -> Option<Speaker> {
         let id = self.running.as_ref()?.parts.own.id().clone();
         Some(Speaker { id, place: self.place, life: self.life })
@@ -168,7 +166,7 @@ impl Node {
         self.home.path().join((self.life + 1).to_string())
     }
 
-    /// The process ends as by SIGKILL. What its files hold then is what the next life finds.
+    /// Simulates SIGKILL. The next start sees the files as they are now.
     pub(super) fn kill(&mut self) {
         let Some(running) = self.running.take() else { return };
         let next = self.next_folder();
@@ -180,7 +178,7 @@ impl Node {
         self.folder = next;
     }
 
-    /// One turn of its writer; true: it was killed amid a write.
+    /// Runs one turn of the writer. Returns true if the node was killed during a write.
     pub(super) fn writer_turn(&mut self, kill_after: Option<u64>) -> bool {
         let (from, to) = (self.folder.clone(), self.next_folder());
         let running = self.running.as_mut().expect("it runs");
@@ -199,7 +197,7 @@ impl Node {
         kill_after.is_some() && left.get() == 0
     }
 
-    /// Takes up what it wants said, as the threads of its links would. `takes` draws which.
+    /// Sends the outbox items that `takes` selects, as the link threads would.
     pub(super) fn speak(&mut self, now: u64, mut takes: impl FnMut() -> bool) -> Vec<Flight> {
         let Some(from) = self.speaker() else { return Vec::new() };
         let Some(running) = &mut self.running else { return Vec::new() };
@@ -240,7 +238,6 @@ impl Node {
     }
 }
 
-/// What is in a body, if it is held.
 pub(super) fn read_body(source: &dyn BodySource, sha256: &str) -> Option<Arc<[u8]>> {
     let (_, mut file) = source.open(sha256).ok()?;
     let mut bytes = Vec::new();
@@ -297,7 +294,7 @@ fn copy_folder(from: &Path, to: &Path) {
             copy_folder(&path, &target);
         } else {
             fs::copy(&path, &target).expect("a file can be copied");
-            // By its time a database is known to be as it was left.
+            // Recovery uses the modification time to detect outside changes to the database.
             let time = fs::metadata(&path).and_then(|found| found.modified());
             let copy = fs::File::options().write(true).open(&target).expect("it is there");
             copy.set_modified(time.expect("it has a time")).expect("it can be set");

@@ -1,19 +1,19 @@
-//! What a seed draws before its run: which faults there are, and how often.
+//! The faults and fault rates of a run, derived from its seed.
 
 use super::random::{Random, place};
 
-/// What a seed draws before its run. Numbers are times in a million steps, where nothing else is said.
+/// The parameters of a run. Rates are per million steps unless stated otherwise.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) nodes: usize,
     /// Milliseconds until the faults stop.
     pub(super) length: u64,
     pub(super) kills: u64,
-    /// In a thousand kills, those amid a write.
+    /// Kills per thousand that happen during a write.
     pub(super) torn: u64,
     pub(super) pauses: u64,
     pub(super) partitions: u64,
-    /// In a thousand messages.
+    /// Per thousand messages.
     pub(super) drops: u64,
     pub(super) slow_disks: u64,
     pub(super) full_disks: u64,
@@ -21,7 +21,7 @@ pub(super) struct Plan {
     pub(super) checkpoints: u64,
     pub(super) transfers: u64,
     pub(super) removals: u64,
-    /// In a thousand requests.
+    /// Per thousand requests.
     pub(super) loads: u64,
     pub(super) large: u64,
 }

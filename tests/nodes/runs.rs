@@ -10,10 +10,10 @@ use super::world::World;
 /// How long `cargo test` runs seeds.
 const TEST_SECONDS: u64 = 30;
 
-/// Seeds that have to be run in that time, however slow the machine is.
+/// Minimum number of seeds, however slow the machine is.
 const TEST_SEEDS_MIN: u64 = 6;
 
-/// What came of a seed: simulated milliseconds and what happened, or what went wrong.
+/// Runs a seed. Returns the simulated milliseconds and event counts, or the failure.
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(seed);
@@ -46,10 +46,10 @@ fn run_many(first: u64, count: u64, time: Duration) {
     println!("{total:#?}");
 }
 
-/// Seeds that are tried for each mistake, from one on that finds it.
+/// Seeds tried per planted bug, starting at one that is known to find it.
 const SEEDS_MAX: u64 = 20;
 
-/// Without that, a quiet simulation would say nothing.
+/// Shows that the simulation can detect bugs at all.
 #[test]
 fn every_planted_mistake_is_found() {
     for (flaw, first) in [(Flaw::AnswersForVoid, 1), (Flaw::UsedFileStaysBody, 52)] {

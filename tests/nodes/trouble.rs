@@ -1,4 +1,4 @@
-//! What goes wrong, and what an operator asks for.
+//! Random faults and operator actions.
 
 use crossbeam_channel::bounded;
 
@@ -13,7 +13,7 @@ impl World {
         self.random.below(1_000_000) < in_a_million
     }
 
-    /// What goes wrong, or is asked for.
+    /// Injects faults and operator actions at the rates of the plan.
     pub(super) fn trouble(&mut self) {
         let at = place(self.random.below(self.nodes.len() as u64));
         if self.happens(self.plan.kills) && self.nodes[at].running.is_some() {

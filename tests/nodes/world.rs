@@ -1,4 +1,4 @@
-//! A cluster of whole nodes, what lies between them, and what goes wrong.
+//! The simulated cluster and its main loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ const HEAL_MAX: u64 = 180_000;
 /// Seconds since 1970 when a run begins.
 const EPOCH: u64 = 1_700_000_000;
 
-/// The whole of it.
+/// The full state of one simulation run.
 pub(super) struct World {
     pub(super) random: Random,
     pub(super) plan: Plan,
@@ -35,11 +35,11 @@ pub(super) struct World {
     /// When each node that is down starts again.
     starts: BTreeMap<usize, u64>,
     pub(super) flights: Vec<Flight>,
-    /// Pairs between which nothing passes.
+    /// Pairs of nodes whose link is cut.
     pub(super) cut: BTreeSet<(usize, usize)>,
     pub(super) heals_at: u64,
     clients: Clients,
-    /// The end of the longest log there ever was.
+    /// The highest log index seen so far.
     last: Index,
     laws: Laws,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -47,7 +47,7 @@ pub(super) struct World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        // Their files are closed while the machine is still theirs.
+        // Close the nodes' files while the simulated machine is still installed.
         self.nodes.clear();
         simulated::set(None);
     }
@@ -63,7 +63,7 @@ impl World {
         Self {
             random,
             now: 0,
-            // So that nothing real is later.
+            // Start in the future, so that no real `Instant` is later than simulated time.
             begin: Instant::now() + Duration::from_secs(3_600),
             nodes,
             starts: (0..plan.nodes).map(|place| (place, 0)).collect(),
@@ -82,7 +82,7 @@ impl World {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// Has this thread see the machine of one node.
+    /// Switches this thread to the simulated machine of one node.
     pub(super) fn enter(&self, at: usize) {
         let node = &self.nodes[at];
         simulated::set(Some(Machine {
@@ -118,7 +118,7 @@ impl World {
         *self.counts.entry("states compared").or_default() += self.laws.compared;
     }
 
-    /// All nodes are members, have applied the same, and somebody leads.
+    /// Whether there is a leader and all nodes are members with the same applied index.
     fn is_healed(&self) -> bool {
         let mut ends = BTreeSet::new();
         let mut leads = false;
@@ -190,7 +190,7 @@ impl World {
         self.let_in(asked);
     }
 
-    /// The consensus thread, the links, those who wait for answers, and the writer.
+    /// Steps a node's consensus thread, links, pending responses and writer.
     fn turn(&mut self, at: usize) {
         self.enter(at);
         let now = self.now;
@@ -280,7 +280,7 @@ impl World {
         self.starts.insert(at, self.now + pause);
     }
 
-    /// Whoever runs and is no member asks to be one.
+    /// Sends join requests for running nodes that are not members.
     fn let_in(&mut self, leader: usize) {
         if !self.random.chance(20) {
             return;

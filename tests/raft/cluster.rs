@@ -1,4 +1,4 @@
-//! Cores with a fake disk each and queues between them, moved by one command at a time.
+//! Raft cores with fake disks and message queues, driven one script command at a time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,10 +10,10 @@ use quorlite::raft::{
 use crate::show;
 use crate::words::{Words, entry};
 
-/// Ticks without a leader after which a node among others campaigns, at least.
+/// Minimum election timeout.
 const ELECTION_TICKS: u32 = 10;
 const HEARTBEAT_TICKS: u32 = 2;
-/// Messages after which nodes that talk for ever are taken to do so.
+/// Number of messages after which an exchange is considered endless.
 const TALK_MAX: usize = 500;
 
 #[derive(Default)]
@@ -30,7 +30,7 @@ struct Node {
     is_slow: bool,
     pending: VecDeque<Ready>,
     disk: Disk,
-    /// What the driver would read bodies from: the log as the core has it.
+    /// The driver's copy of the core's log, from which it would read entry bodies.
     log: BTreeMap<Index, Head>,
     told: String,
     commit: Index,
@@ -75,7 +75,7 @@ impl Cluster {
         }
     }
 
-    /// What one core is told or asked.
+    /// Runs a command that addresses a single core.
     fn ask(&mut self, words: &Words<'_>) {
         let id = words.at(1).split("->").next().expect("there is a first part").to_owned();
         let told = match words.at(0) {
@@ -194,7 +194,7 @@ impl Cluster {
         self.nodes.insert(id.to_owned(), node);
     }
 
-    /// The process ends: what the disk has not taken is lost.
+    /// Crashes a node, losing its pending writes.
     fn crash(&mut self, id: &str) {
         let node = self.node(id);
         node.core = None;
@@ -263,7 +263,7 @@ impl Cluster {
         let Some(node) = self.nodes.get_mut(to) else { return };
         let Some(core) = &mut node.core else { return };
         if let Payload::Append { prev, entries, .. } = &message.payload {
-            // As the driver does: the bodies beside the message are there when the core asks.
+            // Like the real driver, store the message's entries before the core asks for them.
             let is_known = |index: Index, head: &Head| core.term_at(index) == Some(head.term);
             let new =
                 (prev.index + 1..).zip(entries).filter(|(index, head)| !is_known(*index, head));
@@ -312,7 +312,7 @@ impl Cluster {
         format!("begins after {}", show::id(start))
     }
 
-    /// The driver has sent the state as of what is committed.
+    /// Sends a snapshot taken at the commit index.
     fn send_state(&mut self, (from, to): &(NodeId, NodeId)) {
         let core = self.core(from);
         let index = core.commit();
@@ -337,7 +337,7 @@ impl Cluster {
         self.trace.push(format!("{id}: {text}"));
     }
 
-    /// Does what the core wants done.
+    /// Processes the core's `Ready` output until none is left.
     fn settle(&mut self, id: &str) {
         loop {
             if let Some(role) = self.node(id).changed_role() {
@@ -381,7 +381,7 @@ impl Cluster {
         self.save(id, if is_slow { 0 } else { usize::MAX });
     }
 
-    /// The disk takes the oldest `count` of what waits for it, and all that needs no disk.
+    /// Completes the oldest `count` pending writes, and pending work that needs no write.
     fn save(&mut self, id: &str, mut count: usize) {
         while let Some(ready) = self.node(id).pending.front() {
             let has_to_be_saved = ready.number > 0;
@@ -459,7 +459,7 @@ impl Cluster {
         }
         for (at, _) in ready.entries {
             disk.log.split_off(&at.index);
-            // What has been replaced since is not there any more; a later ready brings the rest.
+            // The entry may have been replaced since. A later `Ready` writes its replacement.
             let head = node.log.get(&at.index).filter(|head| head.term == at.term);
             disk.log.insert(
                 at.index,
@@ -470,7 +470,7 @@ impl Cluster {
         self.commit(id, ready.commit_once_durable);
     }
 
-    /// The disk is full: nothing that waits will be written.
+    /// Fails all pending writes, as a full disk would.
     fn fail(&mut self, id: &str) -> String {
         let node = self.node(id);
         node.pending.clear();

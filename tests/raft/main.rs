@@ -1,24 +1,24 @@
-//! The consensus core by itself: every file in `scripts/` is one story, told in commands, `----`,
-//! and exactly what the cores of a fake cluster then save, send and say of themselves.
+//! Tests the Raft core alone. Each file in `scripts/` is a scenario. Its blocks hold commands,
+//! `----`, and exactly what the cores then save, send and report.
 //!
-//! An entry is written `index@term`. `# text` is a comment; the first is the claim.
-//! `UPDATE_GOLDEN=1` writes what came back into the files; read what has changed.
+//! An entry is written `index@term`. `#` starts a comment, and the first one describes the test.
+//! `UPDATE_GOLDEN=1` writes the actual output into the files; review the diff.
 //!
 //! ```text
-//! start a,b,c learners=d             nodes that know of each other, one entry in their logs
-//! node a term=2 vote=b log=1,2 start=0@0 commit=1 voters=a,b learners=c   one, as its disk has it
-//! elect a                            a campaigns, everything is delivered; only the end is told
-//! tick a 3 | campaign a              time passes on one node; until it asks for (pre-)votes
-//! disk a slow | saved a [1] | failed a   its disk waits; takes what waits, or the first; none of it
-//! deliver a->b | deliver all         the oldest message of a link; all, until nothing is said
-//! deliver a->b last                  the youngest before the others
-//! drop a->b | repeat a->b            the oldest is lost; the one delivered last comes again
-//! undelivered a->b                   a is told that its append got lost
-//! cut a | cut a->b | heal            what is sent gets lost; no longer
+//! start a,b,c learners=d             start a cluster with one entry in each log
+//! node a term=2 vote=b log=1,2 start=0@0 commit=1 voters=a,b learners=c   start from this state
+//! elect a                            campaign, deliver everything, print only the result
+//! tick a 3 | campaign a              tick a node | tick it until it asks for (pre-)votes
+//! disk a slow | saved a [1] | failed a   hold writes | complete all or the first | fail them
+//! deliver a->b | deliver all         deliver the oldest message | all, until none is left
+//! deliver a->b last                  deliver the newest message first
+//! drop a->b | repeat a->b            drop the oldest message | redeliver the last one
+//! undelivered a->b                   report to a that its append was lost
+//! cut a | cut a->b | heal            drop messages of a node | of a link | stop dropping
 //! propose a | read a 1 | transfer a b | reconfigure a voters=a,b learners=c | resign a
-//! compact a 3 | snapshot a->b        the log's beginning is dropped; the state is sent
-//! crash a | restart a | gone b a     b hears that a's process died
-//! status                             what all nodes say of themselves
+//! compact a 3 | snapshot a->b        compact the log | send a snapshot
+//! crash a | restart a | gone b a     gone: report to b that a's process died
+//! status                             print the status of all nodes
 //! ```
 
 mod cluster;
@@ -29,7 +29,7 @@ use std::path::Path;
 
 use cluster::Cluster;
 
-/// Scripts there are at least: none may get lost.
+/// Minimum number of scripts, to notice if some go missing.
 const SCRIPTS_MIN: usize = 55;
 
 fn run(script: &str) -> String {
@@ -39,7 +39,7 @@ fn run(script: &str) -> String {
     blocks.join("\n\n") + "\n"
 }
 
-/// Gives the block back as it would be if what the cores do were right.
+/// Runs a block and returns it with the actual output in place of the expected one.
 fn run_block(cluster: &mut Cluster, block: &str) -> String {
     let commands: Vec<&str> = block.lines().take_while(|line| *line != "----").collect();
     for line in commands.iter().filter(|line| !line.starts_with('#')) {

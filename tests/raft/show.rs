@@ -1,4 +1,4 @@
-//! How stories write what cores say.
+//! Formats the cores' output for the scripts.
 
 use quorlite::raft::{Configuration, Content, Core, EntryId, Head, Message, Payload, Role};
 

@@ -1,8 +1,7 @@
-//! The words of a story's commands.
+//! Parses the arguments of script commands.
 
 use quorlite::raft::{Configuration, EntryId, NodeId};
 
-/// The words of a command.
 pub(crate) struct Words<'a>(pub(crate) Vec<&'a str>);
 
 impl Words<'_> {

@@ -1,4 +1,4 @@
-//! SQL of people who may read or write, and mean to harm: it fails, and the node goes on.
+//! Malicious SQL from authorized users fails without harming the node.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn rows_that_a_logged_request_returns_are_bounded_together() {
         result["error"] == "the rows take more than 128 MiB: ask for less at a time"
     };
     assert_eq!((results.len(), results.iter().filter(failed).count()), (8, 6));
-    // What is in the log is applied again.
+    // The restart replays the log.
     server.kill9();
     server.start();
 }
@@ -50,7 +50,6 @@ fn a_search_for_a_long_text_in_a_longer_one_is_quick() {
     assert!(begin.elapsed() < Duration::from_secs(60), "SQLite's own takes hours");
 }
 
-/// A statement that needs more memory than there is fails, and nothing else does.
 #[test]
 fn a_statement_that_there_is_no_memory_for_fails_by_itself() {
     let mut server = Options::default().starter(&["prlimit", "--as=1000000000"]).start();

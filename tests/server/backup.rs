@@ -1,4 +1,4 @@
-//! Backups, dumps and loads: what comes out is one moment of the database, and goes in again whole.
+//! Backups and dumps are consistent snapshots and load back without loss.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -13,7 +13,7 @@ use crate::support::server::Server;
 /// Copies of each kind taken under load.
 const COPIES: usize = 100;
 
-/// Everything that an ordinary dump loses: virtual tables, odd names, values without a literal.
+/// Content that a naive dump loses: virtual tables, odd names, values without a literal.
 pub(crate) const ODD: &str = r#"
     PRAGMA user_version = 7; PRAGMA application_id = 1234;
     CREATE TABLE "it's" (id INTEGER PRIMARY KEY, "say ""hi""" TEXT, [in brackets] BLOB);
@@ -58,7 +58,7 @@ fn save(server: &Server, target: &str, name: &str) -> std::path::PathBuf {
     path
 }
 
-/// Fails unless both tables stand at the same number, in every row that is counted twice.
+/// Asserts that the tables that `under_load` updates together agree with each other.
 fn assert_consistent(path: &Path, what: &str) {
     let connection = database::open(path);
     let found: (i64, i64, i64) = connection
@@ -71,7 +71,7 @@ fn assert_consistent(path: &Path, what: &str) {
     assert!(found.0 == found.1 && found.1 == found.2, "{what} is torn: {found:?}");
 }
 
-/// Writes to both tables in one transaction, again and again, while `work` runs.
+/// Runs `work` while another thread keeps updating several tables per transaction.
 fn under_load(server: &Server, work: impl FnOnce()) {
     server.execute(&[
         "CREATE TABLE first (n INTEGER)",
@@ -102,7 +102,7 @@ fn under_load(server: &Server, work: impl FnOnce()) {
             }
             count
         });
-        // However the work ends, the writer must not run for ever.
+        // Stop the writer even if `work` panics.
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         is_over.store(true, Ordering::Relaxed);
         let count = writer.join().expect("the writer never fails");
@@ -191,7 +191,7 @@ fn dumps_lose_nothing_in_sqlite_and_here() {
     assert!(text.starts_with("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n"), "{text:.200}");
     assert!(text.trim_end().ends_with("COMMIT;"), "how the dump ends");
 
-    // With SQLite's own shell, as a user would.
+    // Load the dump with the sqlite3 shell, as a user would.
     let path = server.scratch().join("shell.db");
     let dump_path = server.scratch().join("dump.sql");
     std::fs::write(&dump_path, &dump.body).unwrap();
@@ -206,7 +206,7 @@ fn dumps_lose_nothing_in_sqlite_and_here() {
     database::assert_sound(&path);
     assert_eq!(database::contents(&path), expected, "loaded by sqlite3");
 
-    // And by a node.
+    // Load the dump into another node.
     let other = Server::fresh();
     let reply = other.request("POST", "/db/load", &[], &dump.body);
     assert!(reply.is_success(), "{}", reply.text());
@@ -243,7 +243,7 @@ fn dumps_of_some_tables_load() {
     let reply = other.request("POST", "/db/load", &[], text.as_bytes());
     assert!(reply.is_success(), "{}: {text}", reply.text());
     assert_eq!(other.value("SELECT x FROM a"), json!(1));
-    // Names are exact: neither case nor part is enough.
+    // Table names must match exactly, including case.
     let text = server.get("/db/backup?fmt=sql&tables=A").text();
     assert!(!text.contains("VALUES(1)"), "{text}");
 }
@@ -257,7 +257,7 @@ fn a_dump_that_cannot_be_loaded_changes_nothing() {
     assert!(reply.text().contains("table a already exists"), "{}", reply.text());
     server.execute(&["INSERT INTO a VALUES(2)"]);
     assert_eq!(server.value("SELECT count(*) FROM a"), json!(2));
-    // Nor does a load leave foreign keys switched off.
+    // A load must not leave foreign keys switched off.
     server.execute(&["PRAGMA foreign_keys=ON"]);
     let text = "PRAGMA foreign_keys=OFF; CREATE TABLE b (x);";
     assert!(server.request("POST", "/db/load", &[], text.as_bytes()).is_success());

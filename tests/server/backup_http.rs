@@ -1,4 +1,4 @@
-//! Backups as HTTP: lengths, tags, connections that are cut, slow readers, bounded memory.
+//! HTTP behaviour of backups: lengths, ETags, disconnects, slow readers, bounded memory.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ fn large(server: &Server) {
     }
 }
 
-/// Counts what it is given.
+/// A sink that counts bytes.
 struct Counter(u64);
 
 impl Write for Counter {
@@ -73,7 +73,7 @@ fn lengths_and_tags_and_indexes() {
         let head = server.request("HEAD", target, &[], b"");
         assert_eq!((head.status(), head.body.len()), (200, 0), "{target}");
         assert_eq!(head.header("ETag"), tag, "{target}");
-        // A copy that must be made first has no length before it is.
+        // HEAD has no length for formats that must be generated first.
         let length = head.header("Content-Length");
         assert!(
             length.is_empty() || length == reply.header("Content-Length"),
@@ -91,7 +91,7 @@ fn lengths_and_tags_and_indexes() {
         let other = server.request("GET", target, &[("If-None-Match", "\"other\"")], b"");
         assert_eq!(other.status(), 200, "{target}");
     }
-    // Each form has its own tag, and every change a new one.
+    // Each format has its own ETag, which changes with every write.
     let tags = |server: &Server| {
         ["", "?fmt=delete", "?fmt=sql", "?compress"]
             .map(|form| server.get(&format!("/db/backup{form}")).header("ETag").to_owned())
@@ -211,7 +211,7 @@ fn readers_that_leave_cost_nothing() {
     }
     crate::support::eventually("all backups have ended", Duration::from_secs(60), || {
         let status = server.get("/status").text();
-        // Whatever the count is called, a new backup and a snapshot must be possible.
+        // A new backup and a snapshot must be possible again.
         (server.get("/db/backup").status() == 200 && !status.is_empty()).then_some(())
     });
     server.execute(&["INSERT INTO big VALUES(1)"]);

@@ -1,4 +1,4 @@
-//! Request bodies that are wrong, huge or never end: each is answered, and nothing is executed.
+//! Invalid, huge or endless request bodies get a response and execute nothing.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::support::client::Client;
 use crate::support::server::Server;
 
-/// Memory that a refused request may have cost by the time it is answered.
+/// Maximum memory growth caused by a rejected request.
 const GROWTH_MAX: u64 = 64 << 20;
 
 fn server() -> Server {
@@ -18,7 +18,7 @@ fn server() -> Server {
     server
 }
 
-/// Fails unless the node is well and its data is what [`server`] put there, also after a restart.
+/// Asserts that the node is healthy and has the data from [`server`], before and after a restart.
 fn assert_untouched(server: &mut Server) {
     server.assert_well("bad bodies");
     assert_eq!(server.query("SELECT a FROM t"), json!([["kept"]]), "before a restart");
@@ -67,7 +67,7 @@ fn nested_ten_thousand_levels_deep() {
             assert_eq!(reply.status(), 400, "{endpoint} {open}: {}", reply.text());
         }
     }
-    // Deep SQL is the statement's own error.
+    // Deeply nested SQL fails as a statement error.
     let deep = format!("SELECT {}1{}", "(".repeat(10_000), ")".repeat(10_000));
     let reply = server.post("/db/query", &json!([deep]));
     assert!(reply.is_refusal(), "{}", reply.text());
@@ -100,7 +100,7 @@ fn a_string_of_100_megabytes() {
     let text = "x".repeat(100 << 20);
     let reply = server.post("/db/execute", &json!([["INSERT INTO t VALUES(length(?))", text]]));
     drop(text);
-    // Taken or refused, but said plainly.
+    // Both success and a clear error are acceptable.
     if reply.is_success() {
         assert_eq!(server.value("SELECT max(a) FROM t WHERE a <> 'kept'"), json!(100 << 20));
         server.execute(&["DELETE FROM t WHERE a <> 'kept'"]);
@@ -118,7 +118,7 @@ fn chunks_without_end() {
     let head = "POST /db/execute HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n";
     client.raw().write_all(head.as_bytes()).unwrap();
     let chunk = format!("10000\r\n{}\r\n", "[".repeat(0x10000));
-    // It may read on for a moment after its refusal, so that the refusal arrives.
+    // The server may keep reading briefly, so that its error response reaches the client.
     let (begin, mut sent, mut peak) = (Instant::now(), 0, before);
     while client.raw().write_all(chunk.as_bytes()).is_ok() {
         sent += chunk.len();
@@ -150,13 +150,13 @@ fn clients_that_leave_half_way() {
             client.raw().write_all(&body[..cut]).unwrap();
             client.raw().shutdown(Shutdown::Write).unwrap();
             let mut answer = Vec::new();
-            // A reset is an answer too.
+            // A connection reset is acceptable too.
             client.raw().read_to_end(&mut answer).ok();
             let answer = String::from_utf8_lossy(&answer);
             assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 4"), "{cut}: {answer}");
         }
     }
-    // Whole, but for the chunk that ends it.
+    // A complete body without the terminating chunk.
     let mut client = server.client();
     let head = "POST /db/execute HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n";
     let all = format!("{head}{:x}\r\n{}\r\n", body.len(), String::from_utf8_lossy(body));
@@ -195,7 +195,7 @@ fn a_million_statements_in_one_request() {
     }
     body.pop();
     body.push(']');
-    // Half a minute of work for a build without optimisation, and others work at the same time.
+    // This takes half a minute in a debug build, and other tests run in parallel.
     let client = Client::connect_within(server.http(), Duration::from_secs(300));
     let reply = client.unwrap().request("POST", "/db/execute?transaction", &[], body.as_bytes());
     let reply = reply.unwrap();

@@ -1,5 +1,5 @@
-//! Files to load that are damaged, cut, hostile or no database: each is refused by status with a
-//! reason, and the data stays as it was, also after a restart.
+//! Loading a corrupt, truncated, hostile or non-database file fails with an error status and a
+//! reason. The data stays unchanged, also after a restart.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -40,12 +40,11 @@ fn noise(length: usize) -> Vec<u8> {
     (0..length).map(|_| random.next().to_le_bytes()[0]).collect()
 }
 
-/// A good database of some pages.
+/// Creates a valid database of several pages.
 fn good(folder: &Path) -> Vec<u8> {
     database::create(&folder.join("good.db"), SCHEMA)
 }
 
-/// The same with bytes put somewhere.
 fn patched(good: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
     let mut file = good.to_vec();
     file[offset..offset + bytes.len()].copy_from_slice(bytes);
@@ -102,7 +101,7 @@ fn damaged_files_change_nothing() {
     assert_no_leftovers(&server);
 }
 
-/// Refused uploads take no room on disk.
+/// Asserts that rejected uploads use no disk space.
 fn assert_no_leftovers(server: &Server) {
     fn bytes(path: &Path) -> u64 {
         let entries = std::fs::read_dir(path).expect("the directory can be read");
@@ -141,7 +140,7 @@ fn flipped_bytes_are_never_half_loaded() {
     let mut refused = 0;
     for _ in 0..60 {
         let mut file = good.clone();
-        // In the header, in the schema's page, or anywhere.
+        // Flip bits in the header, in the schema page, or anywhere.
         let bound = [100, 4096, file.len()][usize::try_from(random.below(3)).unwrap()];
         for _ in 0..=random.below(4) {
             let at = usize::try_from(random.below(bound as u64)).unwrap();
@@ -149,7 +148,7 @@ fn flipped_bytes_are_never_half_loaded() {
         }
         let reply = server.request("POST", "/db/load", &[], &file);
         if reply.status() == 200 && reply.is_success() {
-            // Not every flip is damage: one in a text is another text.
+            // A flip inside a text value leaves the database valid.
             let found = server.query("PRAGMA quick_check");
             assert_eq!(found, json!([["ok"]]));
         } else {
@@ -254,14 +253,14 @@ fn hostile_schemas_are_refused_or_harmless() {
     let folder = server.scratch().to_owned();
     let victim = folder.join("victim");
     let hostile = [
-        // A trigger and a view that reach for files.
+        // A trigger and a view that try to access files.
         format!(
             "CREATE TABLE h (a); CREATE TRIGGER tr AFTER INSERT ON h BEGIN
                 SELECT load_extension('{0}'); END;
              CREATE VIEW v AS SELECT fts3_tokenizer('simple'), writefile('{0}', 'x');",
             victim.display()
         ),
-        // An index and a generated column with functions of the schema's choice.
+        // An expensive generated column and an endless view.
         "CREATE TABLE h (a, b AS (printf('%1000000s', a)));
          CREATE VIEW v AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n) SELECT i FROM n;"
             .to_owned(),
@@ -311,7 +310,7 @@ fn shadow_tables_and_schema_damage_are_refused() {
         drop(connection);
         let file = std::fs::read(&path).unwrap();
         let reply = server.request("POST", "/db/load", &[], &file);
-        // quick_check does not look into every shadow table; the node must live with it.
+        // quick_check skips some shadow tables, so the node must survive loading such damage.
         let is_refused = (400..500).contains(&reply.status());
         assert!(is_refused || damage.contains("ft_data"), "{damage}: {}", reply.text());
         server.assert_well(damage);

@@ -59,7 +59,7 @@ fn statements_that_reach_for_files_or_the_files_form() {
     for sql in &statements {
         for endpoint in ["/db/execute", "/db/request", "/db/query", "/db/query?level=strong"] {
             let reply = server.post(endpoint, &json!([sql]));
-            // `PRAGMA page_size` answers nothing and changes nothing: SQLite ignores it here.
+            // SQLite silently ignores `PRAGMA page_size` here.
             let is_ignored = reply.is_success() && sql.contains("page_size");
             assert!(reply.is_refusal() || is_ignored, "{endpoint} {sql}: {}", reply.text());
             server.post("/db/execute", &json!(["DELETE FROM t WHERE a = 'x'"]));
@@ -107,7 +107,7 @@ fn an_open_transaction_ends_with_its_request() {
         let reply = server.post("/db/execute", &json!([stray]));
         assert!(reply.is_refusal(), "{stray}: {}", reply.text());
     }
-    // One that is closed in its own request works.
+    // A transaction that ends within its request works.
     let reply =
         server.post("/db/execute", &json!(["BEGIN", "INSERT INTO t VALUES('x')", "ROLLBACK"]));
     assert_eq!(reply.status(), 200, "{}", reply.text());
@@ -132,7 +132,7 @@ fn rollbacks_inside_a_statement_touch_nobody_else() {
     );
     assert!(reply.is_refusal(), "{}", reply.text());
     assert_eq!(server.query("SELECT id FROM u"), json!([[1]]));
-    // Many at once: whatever one is batched with, the others are done.
+    // A failing request must not affect the concurrent requests batched with it.
     std::thread::scope(|scope| {
         for worker in 0..8 {
             let server = &server;
@@ -227,7 +227,7 @@ fn a_query_ends_when_its_client_leaves() {
     server.assert_well("eight endless queries");
     assert!(busy(), "other clients are served");
     drop(clients);
-    // Half a second of processor time after which less than a tenth was used.
+    // The queries have ended once the server uses fewer than 5 CPU ticks in 300 ms.
     eventually("the queries have ended", Duration::from_secs(10), || {
         let before = cpu();
         std::thread::sleep(Duration::from_millis(300));
@@ -235,7 +235,7 @@ fn a_query_ends_when_its_client_leaves() {
     });
 }
 
-/// The entry of a write that ended the process would end it again at every start.
+/// A logged write that crashed the process would crash it again on every replay.
 #[test]
 fn no_text_uses_up_the_stack() {
     let mut server = server();
@@ -278,7 +278,7 @@ fn long_statements_are_not_kept_in_memory() {
             assert!(!reply.is_refusal(), "{}", reply.status());
         }
     }
-    // Kept, the six would cost 90 MB each; the allocator may keep the room of two for the next.
+    // Each statement would cost 90 MB if retained. The allocator may cache the memory of two.
     eventually("memory is given back", Duration::from_secs(30), || {
         (server.resident() < before + (200 << 20)).then_some(())
     });

@@ -1,11 +1,11 @@
-//! Power cuts: SIGKILL at random moments under load, then what was not synced is damaged.
+//! Simulates power cuts: SIGKILL at random times under load, then damage to unsynced data.
 //!
-//! The moments: under writes with checkpoints, backups and slow readers, under loads, while it
-//! stops, while it recovers, in its first start.
-//! After each: every acknowledged write is there, nothing is there twice, two tables that change
-//! only together agree, and SQLite finds nothing wrong. `CRASH_LOOP_KILLS` says how often
-//! (`scripts/crash-loop N`), `CRASH_LOOP_SEED` which moments, `CRASH_LOOP_MEGABYTES` how large the
-//! database is besides.
+//! Kills hit writes (with checkpoints, backups and slow readers), loads, shutdown, recovery and the
+//! first start. After each, every acknowledged write must exist exactly once, two tables that
+//! change together must agree, and SQLite must find no corruption.
+//!
+//! `CRASH_LOOP_KILLS` sets the number of kills (`scripts/crash-loop N`), `CRASH_LOOP_SEED` the
+//! seed, and `CRASH_LOOP_MEGABYTES` the amount of extra data in the database.
 
 use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind};
@@ -22,13 +22,13 @@ use crate::support::server::{Options, Server};
 use crate::support::synced::PowerCut;
 use crate::support::{Random, environment_number};
 
-/// Kills in an ordinary test run: about a minute.
+/// Default number of kills, which takes about a minute.
 const KILLS: u64 = 160;
 
 /// Connections that write at once.
 const WRITERS: u64 = 4;
 
-/// Ids of one round and one writer begin at a multiple of this.
+/// Size of each round's id range, which is divided among the writers.
 const IDS: u64 = 1_000_000;
 
 /// Longest time between a start and its kill.
@@ -40,22 +40,22 @@ const RECOVERS_MILLISECONDS: u64 = 60;
 /// Longest time between a request to stop and the kill.
 const STOPS_MILLISECONDS: u64 = 30;
 
-/// Kills in first starts in an ordinary test run.
+/// Default number of kills during a first start.
 const FIRST_STARTS: u64 = 40;
 
-/// What writers sent in one round, and what of it was acknowledged.
+/// The acknowledged and unanswered writes of one round.
 #[derive(Default)]
 struct Sent {
     /// Ids in table `w` that must be there.
     done: BTreeSet<u64>,
     /// Ids in table `w` that may be there.
     maybe: BTreeSet<u64>,
-    /// The same for those in both `a` and `b`.
+    /// Ids that must be in both `a` and `b`.
     done_pairs: BTreeSet<u64>,
     maybe_pairs: BTreeSet<u64>,
 }
 
-/// What has been found to be in the database, so that each round looks at its own rows only.
+/// Totals verified in earlier rounds, so that each round checks only its own rows.
 #[derive(Default)]
 struct Known {
     rows: u64,
@@ -113,7 +113,7 @@ fn write_until_killed(address: SocketAddr, round: u64, writer: u64) -> Sent {
     sent
 }
 
-/// Checkpoints and backups of all kinds, until the server is gone.
+/// Requests checkpoints and all kinds of backups until the server dies.
 fn disturb_until_killed(address: SocketAddr, mut random: Random) {
     let Ok(mut client) = Client::connect(address) else { return };
     let mut one = |method: &str, target: &str, body: &[u8]| {
@@ -145,7 +145,7 @@ fn disturb_until_killed(address: SocketAddr, mut random: Random) {
     }
 }
 
-/// Reads that hold on to what they see, so that checkpoints cannot copy all of the WAL.
+/// Runs long reads that keep checkpoints from copying the whole WAL.
 fn hold_until_killed(address: SocketAddr) {
     let Ok(mut client) = Client::connect(address) else { return };
     let slow = "WITH RECURSIVE n(i) AS (SELECT count(*) FROM w UNION ALL SELECT i + 1 FROM n)
@@ -169,7 +169,7 @@ fn load_until_killed(address: SocketAddr, file: &[u8]) -> bool {
     is_done
 }
 
-/// The server's database with another epoch in it.
+/// Returns a backup of the database with the epoch changed.
 fn next_epoch(server: &Server, epoch: u64) -> Vec<u8> {
     let copy = server.get("/db/backup?fmt=delete");
     assert_eq!(copy.status(), 200, "{}", copy.text());
@@ -182,10 +182,10 @@ fn next_epoch(server: &Server, epoch: u64) -> Vec<u8> {
     std::fs::read(&path).expect("the file is there")
 }
 
-/// Kills it after at most that long; every fourth time while it stops.
+/// Kills the server after a random delay. One time in four, it starts a shutdown first.
 fn kill_within(server: &mut Server, milliseconds: u64, random: &mut Random) {
     let wait = |random: &mut Random, milliseconds| {
-        // The moment is the point here: nothing to wait for.
+        // The sleep picks the time of the kill. There is no condition to wait for.
         std::thread::sleep(Duration::from_micros(random.below(1_000 * milliseconds)));
     };
     wait(random, milliseconds);
@@ -206,7 +206,7 @@ fn number(server: &Server, sql: &str) -> u64 {
     numbers(server, sql)[0]
 }
 
-/// Fails unless the ids found are those acknowledged and perhaps some that were not answered.
+/// Asserts that `found` has no duplicates, all of `done`, and otherwise only ids in `maybe`.
 fn assert_ids(found: &[u64], done: &BTreeSet<u64>, maybe: &BTreeSet<u64>, what: &str) {
     let unique: BTreeSet<u64> = found.iter().copied().collect();
     assert_eq!(unique.len(), found.len(), "{what}: something is there twice");
@@ -241,7 +241,7 @@ fn check(server: &Server, round: u64, sent: &Sent, known: &mut Known) {
     assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]), "integrity");
 }
 
-/// One life under writes, checkpoints and backups.
+/// Runs writes, checkpoints and backups, then kills the server.
 fn round_of_writes(server: &mut Server, round: u64, random: &mut Random) -> Sent {
     let address = server.http();
     let seed = Random(random.next());
@@ -266,7 +266,7 @@ fn round_of_writes(server: &mut Server, round: u64, random: &mut Random) -> Sent
     })
 }
 
-/// One life under loads of the same data; the epoch it must show at least.
+/// Loads the next epoch repeatedly, then kills the server. Returns whether a load was acknowledged.
 fn round_of_loads(server: &mut Server, random: &mut Random, known: &mut Known) -> bool {
     let file = next_epoch(server, known.epoch + 1);
     let address = server.http();

@@ -1,5 +1,5 @@
-//! Bytes that change while the node is stopped: it starts with everything that was acknowledged,
-//! or not at all, and then says which file is wrong and what to do.
+//! Corrupts a stopped node's files. It must either start with all acknowledged data, or refuse to
+//! start and report which file is damaged and what to do.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -15,22 +15,22 @@ use crate::support::server::{Options, Server};
 /// Bytes flipped in an ordinary test run, one at a time.
 const FLIPS: u64 = 400;
 
-/// The log's last record may be torn, and is not told from one that was: nothing behind it says
-/// that it was synced. It is at most this long.
+/// Maximum size of the last log record. Damage there looks like a torn write, because no later
+/// record shows that it was synced.
 const LAST_RECORD_BYTES: usize = 160;
 
 const ROWS: i64 = 60;
 
-/// A stopped node's files, to be damaged again and again.
+/// A copy of a stopped node's files, restored before each corruption.
 struct Image {
     server: Server,
     files: BTreeMap<PathBuf, (Vec<u8>, SystemTime)>,
-    /// Of what was acknowledged.
+    /// Digest of the acknowledged data.
     digest: Value,
 }
 
 impl Image {
-    /// A node with a checkpoint in the middle of its rows.
+    /// Creates a node that checkpoints halfway through its writes.
     fn new(is_killed: bool) -> Self {
         let flags = ["-raft-snap", "100000", "-raft-snap-wal-size", "0"];
         let mut server = Options::default().flags(&flags).start();
@@ -41,7 +41,7 @@ impl Image {
                 server.post_bytes("/snapshot?trailing_logs=5", b"");
             }
         }
-        // A body that a start after a kill needs again.
+        // This load creates a body file that recovery needs after a kill.
         let text = "INSERT INTO t VALUES(60, 'by a script');";
         assert_eq!(server.post_bytes("/db/load", text.as_bytes()).status(), 200, "a load");
         for id in ROWS + 1..ROWS + 8 {
@@ -62,7 +62,7 @@ impl Image {
         Self { server, files, digest }
     }
 
-    /// Puts everything back but for what `change` makes of the file at `path`.
+    /// Restores all files, but replaces `path` with `change`, or omits it for `None`.
     fn damage(&self, path: &Path, change: Option<&[u8]>) {
         for other in all_files_in(self.server.directory()) {
             std::fs::remove_file(other).expect("it can be removed");
@@ -78,7 +78,7 @@ impl Image {
         }
     }
 
-    /// Starts it. Refused: the sentence; else fails unless all is there, and kills it.
+    /// Starts the node and returns its error if it refuses. Otherwise checks the data and kills it.
     fn start(&mut self, what: &str) -> Option<String> {
         let before = self.server.log().len();
         let is_up = self.server.start_or_stall();
@@ -93,7 +93,7 @@ impl Image {
     }
 }
 
-/// All files of a data directory but for the lock.
+/// Lists all files of a data directory except the lock.
 fn all_files_in(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).expect("the folder is there") {
@@ -126,14 +126,14 @@ fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
         let paths: Vec<PathBuf> = image.files.keys().cloned().collect();
         let names: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
         for needed in ["identity", "mark", ".log", "sums"] {
-            // Sums are written when a node stops.
+            // The checksum file is written only on a clean shutdown.
             let is_there = names.iter().any(|name| name.ends_with(needed));
             assert!(is_there || (is_killed && needed == "sums"), "no {needed} among {names:?}");
         }
         let mut refusals = 0;
         for turn in 0..FLIPS / 2 {
             let path = &paths[usize::try_from(turn).expect("small") % paths.len()];
-            // A page of the main file cannot be told: that is for a scrub.
+            // Startup does not detect damaged pages in the main file. A scrub does.
             let name = path.to_string_lossy();
             if name.ends_with(".sqlite") || name.ends_with("-shm") {
                 continue;
@@ -165,7 +165,7 @@ fn missing_files_are_missed() {
         let paths: Vec<PathBuf> = image.files.keys().cloned().collect();
         for path in paths {
             let name = path.to_string_lossy().into_owned();
-            // Sums are no promise, and a missing body is asked for again.
+            // The checksum file is optional, and a missing body is fetched again.
             let is_in_folder = name.contains("/db/") || name.contains("/raft/");
             let is_kept = name.ends_with("-shm") || name.ends_with("-wal");
             if !is_in_folder || is_kept || name.ends_with("sums") {
@@ -174,7 +174,7 @@ fn missing_files_are_missed() {
             image.damage(&path, None);
             let said = image.start(&name).unwrap_or_else(|| panic!("it starts without {name}"));
             assert_clear(&said, &path, &name);
-            // And a second time: the first must have changed nothing.
+            // Start again to check that the failed start changed nothing.
             assert!(image.start(&name).is_some(), "it starts without {name}");
         }
     }

@@ -1,5 +1,5 @@
-//! `/db/digest`: equal content gives equal digests whatever the file looks like, any change
-//! another one, and the answer stands at one index.
+//! `/db/digest` depends on the content and not the file layout, detects any change, and describes a
+//! single index.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::backup::ODD;
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
-/// Memory that a digest may take above what the server had, however large the database is.
+/// Extra memory allowed for a digest, regardless of database size.
 const MEMORY_MAX: u64 = 16 << 20;
 
 fn digest_of(server: &Server, target: &str) -> Value {
@@ -24,7 +24,7 @@ fn sha256(server: &Server) -> String {
     digest.as_str().expect("a digest is text").to_owned()
 }
 
-/// The index of the entry that these statements made.
+/// Executes statements and returns their Raft index.
 fn write(server: &Server, statements: &[&str]) -> u64 {
     let reply = server.post("/db/execute?raft_index", &json!(statements));
     assert!(reply.is_success(), "{statements:?}: {}", reply.text());
@@ -55,7 +55,7 @@ fn the_files_layout_does_not_matter() {
         assert_eq!(digest["digest"], json!(before), "{target}");
         assert_eq!(digest["bytes"], json!(text.len()), "{target}");
     }
-    // A VACUUM may number rows anew whose numbers nothing declares: that would be a change.
+    // VACUUM may renumber implicit row ids, which would change the digest.
     one.execute(&["DROP TABLE rowids"]);
     let before = sha256(&one);
     one.execute(&["VACUUM"]);
@@ -110,7 +110,7 @@ fn it_stands_at_one_index_and_waits_for_it() {
     assert_eq!((early.status(), early.text()), (503, expected));
     let later = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| digest_of(&server, &format!("/db/digest?index={next}")));
-        // Whether it waits already or not, the answer is the same.
+        // The response is the same whether or not the request is already waiting.
         std::thread::sleep(Duration::from_millis(20));
         assert_eq!(write(&server, &["INSERT INTO t VALUES(1)"]), next);
         waiting.join().expect("it is answered")

@@ -1,5 +1,5 @@
-//! A disk that fills up at every kind of write: a clear refusal, reads go on, writing resumes when
-//! there is room, and nothing acknowledged is lost. Needs root for a small tmpfs of its own.
+//! Fills the disk during each kind of write. Writes must fail clearly and resume once there is
+//! space, reads must continue, and no acknowledged data may be lost. Needs root to mount a tmpfs.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::support::disk::Disk;
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
-/// Without what keeps a disk from filling up: here it is to.
+/// Flags that disable the disk space guards, so that the disk can fill up.
 const UNGUARDED: [&str; 4] = ["-disk-free-min", "0", "-disk-reserve", "0"];
 
 fn start(disk: &Disk, flags: &[&str]) -> Server {
@@ -20,7 +20,7 @@ fn start(disk: &Disk, flags: &[&str]) -> Server {
     server
 }
 
-/// Writes until a write is refused; the ids that were acknowledged.
+/// Writes until one write fails. Returns the acknowledged ids and the error.
 fn write_until_refused(server: &Server, bytes: u32) -> (Vec<i64>, String) {
     let mut done = Vec::new();
     let mut client = server.client();
@@ -48,7 +48,7 @@ fn assert_all_there(server: &Server, done: &[i64]) {
     assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]), "integrity");
 }
 
-/// Reads work and say the truth, and the process lives, while the disk is full.
+/// Asserts that the process stays up and serves correct reads while the disk is full.
 fn assert_reads_go_on(server: &mut Server, done: &[i64]) {
     assert_all_there(server, done);
     for level in ["none", "weak", "linearizable"] {
@@ -76,7 +76,7 @@ fn fill_release_restart(server: &mut Server, disk: &Disk, bytes: u32, leave: u64
     disk.release();
     done.push(assert_writes_resume(server));
     assert_all_there(server, &done);
-    // And once more, killed while full.
+    // Repeat, and kill the server while the disk is full.
     disk.fill(leave);
     let (more, _) = write_until_refused(server, bytes);
     done.extend(more);
@@ -99,7 +99,7 @@ fn full_while_small_writes_go_to_the_log() {
 
 #[test]
 fn full_while_large_rows_are_applied() {
-    // The log holds a few bytes of SQL, SQLite's WAL a megabyte: applying is what fails.
+    // A few bytes of SQL write a megabyte to SQLite's WAL, so applying is the step that fails.
     let Some(disk) = Disk::mount(64) else { return };
     let mut server = start(&disk, &[]);
     fill_release_restart(&mut server, &disk, 1_000_000, 5 << 20);
@@ -115,8 +115,8 @@ fn full_during_checkpoints() {
     server.assert_well("a checkpoint after a full disk");
 }
 
-/// What adds rows without end fails before the disk is full, as a result: nothing has to wait for
-/// room that may never come, and no restart begins it again.
+/// An endless insert gets a statement error before the disk is full. The node therefore neither
+/// waits for space nor reruns the insert after a restart.
 #[test]
 fn a_statement_that_would_fill_any_disk_only_fails() {
     let Some(disk) = Disk::mount(160) else { return };
@@ -151,7 +151,7 @@ fn full_with_not_a_byte_left() {
     let mut server = start(&disk, &[]);
     server.execute(&["INSERT INTO t(b) VALUES(1)"]);
     disk.fill(0);
-    // A start needs little; whatever it says, it must work again with room.
+    // The checkpoint may fail, but the node must start once there is space again.
     server.post_bytes("/snapshot", b"");
     server.kill9();
     disk.release();
@@ -174,7 +174,7 @@ fn full_while_a_file_is_loaded() {
     for target in ["/db/load", "/boot"] {
         let mut client = server.client();
         client.send("POST", target, &[("Content-Length", &file.len().to_string())], None).unwrap();
-        // It may refuse and close before all is sent.
+        // The server may reject the upload and close the connection early.
         std::io::Write::write_all(client.raw(), &file).ok();
         if let Ok(reply) = client.reply("POST") {
             assert!(reply.status() >= 400, "{target}: {} {}", reply.status(), reply.text());
@@ -202,7 +202,7 @@ fn full_while_a_vacuumed_backup_is_made() {
     disk.fill(3 << 20);
     let mut client = server.client();
     let reply = client.request("GET", "/db/backup?vacuum", &[], b"");
-    // Refused before the first byte, or cut so that it cannot be taken for whole.
+    // A failed backup must return an error status or be visibly truncated.
     if let Ok(reply) = reply {
         let is_whole = reply.status() == 200 && reply.body.len() > 10_000_000;
         assert!(
@@ -212,7 +212,7 @@ fn full_while_a_vacuumed_backup_is_made() {
             reply.body.len()
         );
     }
-    // The plain one needs no room at all.
+    // A plain backup needs no disk space.
     let plain = server.get("/db/backup");
     assert!(plain.status() == 200 && plain.body.len() > 10_000_000, "{}", plain.status());
     server.assert_well("a backup on a full disk");
@@ -227,7 +227,7 @@ fn an_update_too_large_for_the_disk_is_refused_and_changes_nothing() {
         INSERT INTO t(b) SELECT zeroblob(1000000) FROM n";
     server.execute(&[rows, "INSERT INTO t(b) VALUES('before')"]);
     disk.fill(8 << 20);
-    // It makes nothing larger, so no limit of growth refuses it; what it changes finds no room.
+    // The update passes the growth limit because it adds no pages, but its changes do not fit.
     let change = "UPDATE t SET b = randomblob(1000000) WHERE id <= 20";
     let reply = server.post("/db/execute?timeout=1s", &json!([change]));
     assert!(reply.is_refusal() && reply.text().contains("full"), "{}", reply.text());

@@ -1,6 +1,5 @@
-//! A disk that fills up, with what guards against it in force: writes are refused before it is
-//! full, reads go on, room can be made from within, and writing goes on by itself. Needs root for
-//! a small tmpfs of its own.
+//! Fills the disk with the space guards enabled. Writes are rejected before it is full, reads
+//! continue, SQL can free space, and writes resume automatically. Needs root to mount a tmpfs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,10 +16,10 @@ use crate::support::server::{Options, Server};
 /// Size of the disk.
 const MEGABYTES: u32 = 96;
 
-/// Longest wait for a node to notice that there is room again.
+/// Timeout for a node to notice free disk space.
 const RESUME_MAX: Duration = Duration::from_secs(30);
 
-/// The reserve that a node has by default.
+/// The default `-disk-reserve`.
 const RESERVE: u64 = 16 << 20;
 
 fn start(disk: &Disk) -> Server {
@@ -34,7 +33,7 @@ fn insert(server: &Server, id: i64, bytes: usize) -> Reply {
     server.post("/db/execute", &json!([["INSERT INTO t VALUES(?, ?)", id, blob]]))
 }
 
-/// Writes until a write is refused; how many were not, and the refusal.
+/// Writes until one write fails. Returns the number of successes and the error response.
 fn fill(server: &Server, from: i64, bytes: usize) -> (i64, Reply) {
     for id in from..from + 20_000 {
         let reply = insert(server, id, bytes);
@@ -64,7 +63,7 @@ fn writes_are_refused_with_507_before_the_disk_is_full() {
     let (done, refusal) = fill(&server, 0, 10_000);
     assert!(done > 0, "there was room for some");
     assert_eq!(refusal.status(), 507, "{}", refusal.text());
-    // Where clients look for an error, too.
+    // The error is also in the JSON field that clients check.
     assert_eq!(refusal.json()["results"], json!([]), "{}", refusal.text());
     let why = refusal.json()["error"].as_str().unwrap_or("").to_owned();
     assert!(why.contains("-disk-free-min") && why.contains("use_reserve"), "{why}");
@@ -89,7 +88,7 @@ fn writes_are_refused_with_507_before_the_disk_is_full() {
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(done + 1), "after a restart");
 }
 
-/// The way out when nothing else on the disk can be removed: delete, and write on.
+/// Deleting rows is the only remedy when no other file can be removed.
 #[test]
 fn a_database_that_fills_the_disk_makes_room_from_within() {
     let Some(disk) = Disk::mount(MEGABYTES) else { return };
@@ -99,7 +98,7 @@ fn a_database_that_fills_the_disk_makes_room_from_within() {
     let half = json!([["DELETE FROM t WHERE id < ?", done / 2]]);
     eventually("rows are deleted", RESUME_MAX, || {
         let refused = server.post("/db/execute", &half);
-        // Making a checkpoint may have made room by itself.
+        // A checkpoint may have freed space already.
         let reply = if refused.is_success() {
             refused
         } else {
@@ -108,13 +107,13 @@ fn a_database_that_fills_the_disk_makes_room_from_within() {
         };
         reply.is_success().then_some(())
     });
-    // What comes next goes to the pages of what was deleted.
+    // New rows reuse the freed pages.
     eventually("writing goes on", RESUME_MAX, || {
         insert(&server, 1_000_000, 100_000).is_success().then_some(())
     });
     let rows = done - done / 2 + 1;
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(rows), "rows");
-    // And with next to nothing left, the file itself becomes small.
+    // With almost all rows deleted, VACUUM shrinks the file.
     let before = disk.free();
     server.post("/db/execute?use_reserve", &json!(["DELETE FROM t WHERE id < 1000000"]));
     server.post("/db/execute?use_reserve", &json!(["VACUUM"]));
@@ -126,8 +125,8 @@ fn a_database_that_fills_the_disk_makes_room_from_within() {
     assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]), "integrity");
 }
 
-/// A server whose disk somebody else has filled up, its reserve aside, and how many rows it has.
-/// `None` if it was just making a checkpoint, which has given up the reserve.
+/// Starts a server and fills its disk from outside. Returns the server and its row count, or `None`
+/// if a concurrent checkpoint released the reserve.
 fn filled_by_others(disk: &Disk) -> Option<(Server, i64)> {
     let server = start(disk);
     disk.fill(30 << 20);
@@ -158,7 +157,7 @@ fn the_reserve_is_given_up_when_needed_and_taken_up_again() {
     assert_eq!(disk_status(&server)["reserve_held"], json!(false), "{}", disk_status(&server));
     assert!(!server.directory().join("reserve").exists(), "the file");
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(1), "deleted");
-    // A start with nothing but the reserve's room, and one with room.
+    // Restart once with only the reserve available, and once with free space.
     server.kill9();
     server.spawn();
     eventually("it reads", RESUME_MAX, || {
@@ -175,17 +174,17 @@ fn the_reserve_is_given_up_when_needed_and_taken_up_again() {
     });
 }
 
-/// What a load has seen.
+/// The results of one writer thread.
 #[derive(Default)]
 struct Seen {
-    /// Acknowledged, with what was written.
+    /// The value written for each acknowledged id.
     done: BTreeMap<i64, i64>,
     refused: u64,
     refused_with: BTreeMap<u16, u64>,
     longest: Duration,
 }
 
-/// Writes until told to stop; each row says what it must hold.
+/// Writes rows with verifiable content until `stop` is set.
 fn load(server: &Server, writer: i64, stop: &AtomicBool) -> Seen {
     let mut seen = Seen::default();
     let mut client = server.client();
@@ -210,7 +209,7 @@ fn load(server: &Server, writer: i64, stop: &AtomicBool) -> Seen {
     seen
 }
 
-/// Reads until told to stop; every one must be answered.
+/// Reads until `stop` is set and returns the highest latency. Every read must succeed.
 fn read(server: &Server, stop: &AtomicBool, reads: &AtomicU64) -> Duration {
     let mut longest = Duration::ZERO;
     let mut client = server.client();
@@ -226,7 +225,7 @@ fn read(server: &Server, stop: &AtomicBool, reads: &AtomicU64) -> Duration {
     longest
 }
 
-/// Every acknowledged row must be there, as it was written. Gives the number of rows.
+/// Asserts that every acknowledged row is intact. Returns the number of rows.
 fn check(server: &Server, seen: &[Seen], when: &str) -> usize {
     let rows = server.query("SELECT id, CAST(rtrim(b, 'x') AS INTEGER) FROM t");
     let rows: BTreeMap<i64, i64> = rows
@@ -242,8 +241,7 @@ fn check(server: &Server, seen: &[Seen], when: &str) -> usize {
     rows.len()
 }
 
-/// The whole story, under load all the while: filled up, held full, freed; three times, the last
-/// time to the last byte and by somebody else.
+/// Fills, holds and frees the disk three times. The last time, an outside file takes every byte.
 #[test]
 fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
     let Some(disk) = Disk::mount(2 * MEGABYTES) else { return };
@@ -263,7 +261,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
             disk.fill(leave);
             await_short(&server, true);
             let full_after = began.elapsed();
-            // It makes some room by itself, until nothing is left that could be given back.
+            // The node frees some space itself, so continue until it stays short of space.
             let is_short = |_| {
                 std::thread::sleep(Duration::from_millis(500));
                 disk_status(&server)["is_short"] == json!(true)
@@ -272,7 +270,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
                 disk.release();
                 disk.fill(leave);
             }
-            // It stays so for a while: reads go on, writes are refused.
+            // Keep the disk full for a while: reads continue and writes are rejected.
             std::thread::sleep(Duration::from_secs(2));
             let free = disk.free();
             disk.release();
@@ -312,7 +310,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
     ));
 }
 
-/// Each is larger than the one before, and the last fit no more.
+/// Each row is larger than the previous one, until they no longer fit.
 #[test]
 fn large_rows_come_and_go_on_a_small_disk() {
     let Some(disk) = Disk::mount(100) else { return };

@@ -1,5 +1,5 @@
-//! Framing that is wrong or ambiguous: one refusal, then the end of the connection, and what
-//! follows is never taken for another request (RFC 9112, sections 2.2, 3.2, 5.1, 6.1 and 6.3).
+//! Invalid or ambiguous framing gets one error response and closes the connection. The remaining
+//! bytes are never parsed as a request (RFC 9112, sections 2.2, 3.2, 5.1, 6.1 and 6.3).
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::support::client::exchange;
 use crate::support::eventually;
 use crate::support::server::Server;
 
-/// A request that must not be executed when it stands behind a bad one.
+/// A request that must not be executed when it follows an invalid one.
 const SMUGGLED: &str = "POST /db/execute HTTP/1.1\r\nHost: x\r\nContent-Length: 32\r\nConnection: close\r\n\r\n[\"INSERT INTO t VALUES('evil')\"]";
 
 fn heads() -> Vec<String> {
@@ -120,7 +120,7 @@ fn heads_have_limits() {
         (format!("GET / HTTP/1.1\r\nHost: x\r\n{}\r\n", "X: a\r\n".repeat(1_000)), [431; 3]),
     ];
     for (head, allowed) in cases {
-        // It may stop reading, and reset, before all is sent.
+        // The server may reset the connection before everything is sent.
         let Ok(answer) = exchange(server.http(), head.as_bytes()) else { continue };
         let answer = String::from_utf8_lossy(&answer);
         let status = answer.split(' ').nth(1).and_then(|status| status.parse::<u16>().ok());
@@ -153,7 +153,7 @@ fn kept_alive_pipelined_and_closed() {
     let answer = String::from_utf8_lossy(&answer);
     assert_eq!(answer.matches("HTTP/1.1 200").count(), 21, "{answer}");
     assert!(answer.contains("Connection: close"), "{answer}");
-    // HTTP/1.0 closes by itself.
+    // HTTP/1.0 connections close by default.
     let answer = exchange(server.http(), b"GET /readyz?noleader HTTP/1.0\r\n\r\n").unwrap();
     assert!(String::from_utf8_lossy(&answer).contains(" 200 "), "an HTTP/1.0 client");
 }

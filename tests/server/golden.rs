@@ -1,4 +1,4 @@
-//! Every file in `scripts/` is one claim about the HTTP API, with the exchanges that show it.
+//! Runs the golden files in `scripts/`. Each tests one behaviour of the HTTP API.
 
 use std::path::Path;
 use std::sync::Mutex;

@@ -1,11 +1,11 @@
-//! Pages whose name points to this machine (DNS rebinding), and those of neighbouring machines.
+//! Browser requests from DNS-rebinding pages and from pages on neighbouring hosts.
 
 use std::net::SocketAddr;
 
 use crate::support::client::exchange;
 use crate::support::server::{Options, Server};
 
-/// The status of an answer to one request, whose body creates a table.
+/// Sends a request and returns the status. A POST tries to create a table.
 fn status(address: SocketAddr, line: &str, headers: &str) -> u16 {
     let body = if line.starts_with("POST") { "[\"CREATE TABLE IF NOT EXISTS t (a)\"]" } else { "" };
     let request = format!(

@@ -1,5 +1,5 @@
-//! System calls that fail: the process ends or refuses, and says why; what was acknowledged is
-//! there after the next start, once. Needs strace, which makes the calls fail.
+//! Makes system calls fail, using strace. The process must exit or reject the request and report
+//! why. After a restart, each acknowledged write must exist exactly once.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -12,24 +12,24 @@ use crate::support::golden::say;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, environment_number, eventually};
 
-/// Writes in one life: more than a segment of the log.
+/// Writes per run, enough to exceed one log segment.
 const WRITES: i64 = 40;
 
 /// One kind of failure.
 struct Failure {
-    /// What strace is to do.
+    /// The strace injection expression.
     inject: &'static str,
-    /// The file or folder, in the data directory, that it happens to.
+    /// The affected path, relative to the data directory.
     path: &'static str,
     /// Bytes of each row that is written.
     bytes: u32,
-    /// What the server's log or an answer says.
+    /// Text expected in the server's log or in a response.
     says: &'static str,
-    /// Whether the process ends by itself, with the exit code of a disk that failed.
+    /// Whether the process must exit with `DIED_OF_DISK`.
     ends: bool,
 }
 
-/// That exit code.
+/// The exit code for a disk failure.
 const DIED_OF_DISK: i32 = 74;
 
 const FAILURES: [Failure; 9] = [
@@ -40,7 +40,7 @@ const FAILURES: [Failure; 9] = [
         says: ".log: Input/output error",
         ends: true,
     },
-    // The folder's sync when the third segment has its name.
+    // The directory sync after the third segment gets its name.
     Failure {
         inject: "fsync:error=ENOSPC:when=2+",
         path: "raft",
@@ -62,7 +62,7 @@ const FAILURES: [Failure; 9] = [
         says: "database or disk is full",
         ends: false,
     },
-    // A checkpoint. After a failed sync the next one may find nothing left to do.
+    // A checkpoint's sync. A retry could succeed without writing the lost pages.
     Failure {
         inject: "fsync:error=EIO:when=2",
         path: "db/database-1.sqlite",
@@ -77,7 +77,7 @@ const FAILURES: [Failure; 9] = [
         says: "mark.tmp: Input/output error",
         ends: false,
     },
-    // Remounted read-only, as a file system is that has found errors.
+    // A file system that was remounted read-only after errors.
     Failure {
         inject: "pwrite64:error=EROFS:when=5+",
         path: "raft/0000000001-00000000000000000001.log",
@@ -107,12 +107,12 @@ fn has_strace() -> bool {
     probe.status().is_ok_and(|status| status.success())
 }
 
-/// Writes until the first that is not acknowledged.
+/// Writes until one write fails. Returns the acknowledged ids and the error.
 fn write_until_refused(server: &Server, bytes: u32) -> (BTreeSet<i64>, String) {
     let mut done = BTreeSet::new();
     let mut refusal = String::new();
     for id in 0..WRITES {
-        // The value is made here: SQL's randomblob() would leave the log short.
+        // Send the value as a parameter, because randomblob() would keep the log short.
         let blob = "ab".repeat(usize::try_from(bytes / 2).expect("small"));
         let body = json!([["INSERT INTO t VALUES(?, ?)", id, blob]]).to_string();
         let reply = Client::connect(server.http()).and_then(|mut client| {
@@ -137,7 +137,7 @@ fn write_until_refused(server: &Server, bytes: u32) -> (BTreeSet<i64>, String) {
     (done, refusal)
 }
 
-/// The exit code of a process that ends by itself, though a checkpoint may have to be asked for.
+/// Requests checkpoints until the process exits, and returns its exit code.
 fn await_end(server: &mut Server) -> Option<i32> {
     eventually("the server ends by itself", Duration::from_secs(30), || {
         if let Some(status) = server.ended() {
@@ -198,8 +198,7 @@ fn no_failure_is_taken_for_a_result() {
     }
 }
 
-/// One page that cannot be read fails those who need it. The others are answered, and whoever looks
-/// after the node can see it.
+/// Other queries still succeed, and the status endpoints show the fault.
 #[test]
 fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
     if !has_strace() {
@@ -222,7 +221,7 @@ fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
     server.trace(&trace("pread64:error=EIO:when=60+"));
     server.start();
     let whole = server.get("/db/query?level=none&q=SELECT%20sum(length(b))%20FROM%20t");
-    // SQLite takes a page that the disk cannot give for one that is damaged.
+    // SQLite reports an unreadable page as corruption.
     assert!(whole.is_refusal() && whole.text().contains("unreadable"), "{}", whole.text());
     let faults = server.get("/status?key=store.quorlite.read_faults").json();
     assert!(faults["count"].as_u64() >= Some(1), "{faults}");
@@ -230,7 +229,7 @@ fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
         faults["last"]["error"].as_str().is_some_and(|it| it.contains("unreadable")),
         "{faults}"
     );
-    // What is in no bad page is still answered.
+    // Queries that avoid the bad pages still succeed.
     let small =
         server.get("/db/query?level=none&q=SELECT%20name%20FROM%20sqlite_schema%20LIMIT%201");
     assert!(small.is_success(), "{}", small.text());
@@ -244,8 +243,8 @@ fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
     assert!(server.is_ready(), "it is ready");
 }
 
-/// Every kind of call that changes a file fails, from any of its first times on or just once, while
-/// a node starts, writes, makes checkpoints, loads and backs up.
+/// Fails each kind of file-modifying call, once or permanently, at one of its first invocations.
+/// Meanwhile the node starts, writes, checkpoints, loads and backs up.
 #[test]
 fn any_call_may_fail_at_any_time() {
     if !has_strace() {
@@ -274,8 +273,8 @@ fn any_call_may_fail_at_any_time() {
     say(&format!("{runs} runs: {ended} ended the process, in {refused} something was refused"));
 }
 
-/// One life under a fault, and the next without: nothing that was acknowledged is lost, nothing is
-/// there twice. Whether the process ended, and whether anything was refused.
+/// Runs the server with a fault, restarts it without, and checks for lost or duplicate writes.
+/// Returns whether the process exited and whether any request failed.
 fn survive(what: &str, inject: &str) -> (bool, bool) {
     let mut server =
         Options::default().flags(&["-raft-snap", "5", "-raft-snap-int", "50ms"]).start();
@@ -332,7 +331,7 @@ fn survive(what: &str, inject: &str) -> (bool, bool) {
     (ended.is_some(), has_refused)
 }
 
-/// An answer, if there is one in a few seconds.
+/// Sends a request. Returns `None` on an I/O error or timeout.
 fn ask(server: &Server, method: &str, target: &str, body: &[u8]) -> Option<Reply> {
     let mut client = Client::connect(server.http()).ok()?;
     client.raw().set_read_timeout(Some(Duration::from_secs(2))).ok()?;

@@ -1,4 +1,4 @@
-//! The scripts that install and uninstall, in folders of a test's own; the unit; the init script.
+//! Tests the install, uninstall and init scripts in temporary folders, and the systemd unit.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support::server::{PROGRAM, free_port};
 
-/// Above this, systemd's own judgement of a unit is "medium".
+/// Limit for the unit's `systemd-analyze security` exposure score.
 const EXPOSURE_MAX: f64 = 2.0;
 
 fn script(name: &str) -> PathBuf {
@@ -24,14 +24,14 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
 
-/// Runs a script that must succeed; what it says.
+/// Runs a script, asserts success and returns its output.
 fn succeed(program: &Path, arguments: &[&str]) -> String {
     let output = run(program, arguments);
     assert!(output.status.success(), "{program:?} {arguments:?}: {}", text(&output));
     text(&output)
 }
 
-/// Every file below a folder, from there.
+/// Lists all files under `folder` as relative paths.
 fn files(folder: &Path) -> Vec<String> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -93,13 +93,13 @@ fn a_package_is_whole_and_goes_away_whole() {
     let unit = fs::read_to_string(root.join(expected[3])).unwrap();
     assert!(unit.contains("\nExecStart=/usr/bin/quorlited "), "{unit}");
     assert!(fs::read_to_string(root.join(expected[6])).unwrap().contains(".TH quorlite"));
-    // Again: what the administrator wrote stays, a program that runs is replaced.
+    // A reinstall keeps the administrator's settings.
     fs::write(root.join(expected[0]), "QUORLITED_ARGS=\"-fk\"\n").unwrap();
     let said = succeed(&script("install"), &given);
     assert!(said.contains("stays as it is"), "{said}");
     assert_eq!(files(root), expected);
     assert_eq!(fs::read_to_string(root.join(expected[0])).unwrap(), "QUORLITED_ARGS=\"-fk\"\n");
-    // The data is nobody's to remove, unless asked to.
+    // Uninstalling keeps the data unless `--purge` is given.
     fs::write(data.join("lock"), "").unwrap();
     fs::write(data.join("precious"), "").unwrap();
     let away = ["--destdir", destdir, "--prefix", "/usr"];
@@ -108,7 +108,7 @@ fn a_package_is_whole_and_goes_away_whole() {
         ["etc/quorlite/quorlited.conf", "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
     assert_eq!(files(root), kept);
     succeed(&script("install"), &given);
-    // Backups below the data directory are no data of the node.
+    // A purge must not delete foreign files, such as backups, in the data directory.
     let purge = [&away[..], &["--purge"]].concat();
     let output = run(&script("uninstall"), &purge);
     let said = text(&output);
@@ -121,7 +121,7 @@ fn a_package_is_whole_and_goes_away_whole() {
     assert!(!output.status.success() && text(&output).contains("is not there"));
 }
 
-/// A user that was there before the installation runs other things too.
+/// A pre-existing user may also run other services.
 #[test]
 fn a_purge_leaves_a_user_that_the_installation_has_not_made() {
     let scratch = tempfile::tempdir().unwrap();
@@ -173,7 +173,7 @@ fn the_unit_is_confined() {
     let line = said.lines().find(|line| line.contains("Overall exposure level")).unwrap();
     let level = line.split_whitespace().find_map(|word| word.parse::<f64>().ok()).unwrap();
     assert!(level < EXPOSURE_MAX, "{line}");
-    // Of what it finds wrong with the unit, only that the program is not installed here.
+    // The only acceptable complaint is that the program is not installed here.
     let output = text(&run(analyze, &["verify", "--man=no", unit]));
     for line in output.lines() {
         assert!(line.contains("is not executable"), "{line}");
@@ -216,11 +216,11 @@ fn the_init_script_starts_and_stops() {
     let said = succeed(&init, &["stop"]);
     assert!(said.contains("has stopped"), "{said}");
     assert!(!is_up() && run(&init, &["status"]).status.code() == Some(3));
-    // A number that was left behind is another process's by now: ours, here.
+    // A stale pid file may name another process, in this case the test itself.
     fs::write(root.join("pid"), std::process::id().to_string()).unwrap();
     assert_eq!(run(&init, &["status"]).status.code(), Some(1));
     succeed(&init, &["stop"]);
-    // What keeps it from starting is said.
+    // The init script reports why the server failed to start.
     let taken = std::net::TcpListener::bind(("127.0.0.1", http)).unwrap();
     let output = run(&init, &["start"]);
     assert!(!output.status.success() && text(&output).contains("failed to listen"), "{output:?}");

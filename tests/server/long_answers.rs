@@ -1,4 +1,4 @@
-//! Answers that are longer than what is kept of one: sent while SQLite finds the rows.
+//! Responses that exceed the buffer are streamed while SQLite produces the rows.
 
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use crate::support::client::{Client, Framing, Reply, exchange};
 use crate::support::server::{Options, Server};
 
-/// Rows whose answer is some 4 MB: well above what is kept, and quick to make in a debug build.
+/// Rows for a response of about 4 MB: well above the buffer, yet fast in a debug build.
 const ROWS: u64 = 40_000;
 
-/// So many rows of 100 bytes or so.
+/// Builds a query for `count` rows of about 100 bytes.
 fn rows(count: u64) -> String {
     format!(
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n LIMIT {count}) \
@@ -99,7 +99,7 @@ fn requests_that_only_read_are_long_too() {
     assert_eq!(reply.json()["results"][0]["values"].as_array().map(Vec::len), Some(40_000));
 }
 
-/// A row in the middle overflows.
+/// Builds a query that fails with an integer overflow at row `at`.
 fn failing(at: u64, count: u64) -> String {
     rows(count).replace(
         "SELECT i AS number",
@@ -159,7 +159,7 @@ fn old_clients_get_it_up_to_the_end_of_the_connection() {
     assert_eq!(json["results"][0]["values"].as_array().map(Vec::len), Some(40_000));
 }
 
-/// Asks for more than the kernel takes, and reads none of it.
+/// Requests more than the socket buffers hold and does not read the body.
 fn stalled(server: &Server) -> Client {
     let mut client = server.client();
     let body = json!([rows(100_000_000)]).to_string();
@@ -190,6 +190,6 @@ fn a_stopping_server_ends_long_answers_in_time() {
     let mut stalled = stalled(&server);
     let status = server.terminate(rustix::process::Signal::TERM);
     assert!(status.success(), "{status}");
-    // Whether it can still be written to is the kernel's business.
+    // Whether this write succeeds depends on the kernel.
     stalled.raw().write_all(b"x").ok();
 }

@@ -1,5 +1,4 @@
-//! Who a data directory is, and to which cluster it belongs: what a start refuses, and members
-//! that a person sets by hand.
+//! Startup checks of a data directory's node and cluster identity, and manual membership changes.
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -7,7 +6,7 @@ use serde_json::json;
 use crate::support::client::Client;
 use crate::support::server::{Options, Server};
 
-/// Ends it, and says what its next start says before it ends too.
+/// Asserts that the server fails to start and returns its new log output.
 fn refusal(server: &mut Server) -> String {
     let before = server.log().len();
     assert!(!server.start_or_end(), "it started");
@@ -53,7 +52,7 @@ fn a_node_that_waits_for_a_cluster_answers_and_says_so() {
     });
     let reply = server.request("POST", "/db/execute", &[], b"[\"CREATE TABLE t (a)\"]");
     assert_eq!(reply.status(), 503, "{}", reply.text());
-    // Killed while it waits, it is the same node as before.
+    // A node that is killed while waiting keeps its identity.
     let identity = std::fs::read(server.directory().join("identity")).expect("it is written");
     server.kill9();
     server.spawn();

@@ -1,4 +1,4 @@
-//! A machine with little memory: what is too large is refused, and the node lives.
+//! With little memory, the node rejects oversized requests and stays up.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::support::golden::say;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, eventually};
 
-/// Address space of the servers here: a few times what they take when idle.
+/// An address space limit of a few times an idle server's usage.
 const ADDRESS_SPACE: &str = "--as=400000000";
 
 fn small(flags: &[&str]) -> Server {
@@ -48,7 +48,7 @@ fn a_crowd_of_large_requests_ends_no_node() {
                         [usize::try_from(random.below(3)).expect("it is small")];
                     let bytes = usize::try_from(random.below(12_000_000)).expect("it fits");
                     let body = insert(bytes).to_string();
-                    // One that is refused while it is sent may find the connection closed.
+                    // The server may reject the request and close the connection early.
                     let reply = server.client().request("POST", target, &[], body.as_bytes());
                     let status = reply.map_or(0, |reply| reply.status());
                     *seen.entry(status).or_default() += 1;

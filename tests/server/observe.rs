@@ -1,5 +1,4 @@
-//! What a node tells of itself: status, counters, nodes, licences. The keys are rqlite's, and
-//! programs read them by name.
+//! The status, counter, node and licence endpoints. Programs rely on rqlite's key names.
 
 use serde_json::{Value, json};
 
@@ -54,7 +53,7 @@ const STATUS_KEYS: [&str; 45] = [
     "store.sqlite3.compile_options",
 ];
 
-/// Counters in `/debug/vars` of what a single node does, with the request that raises each.
+/// Single-node counters in `/debug/vars`, each with a request that increments it.
 const COUNTERS: [(&str, &str, &str, &str, &str); 10] = [
     ("http", "executions", "POST", "/db/execute", "[\"CREATE TABLE IF NOT EXISTS t (a)\"]"),
     ("http", "queries", "GET", "/db/query?q=SELECT%201", ""),
@@ -208,7 +207,7 @@ fn sequence_numbers_go_up() {
     };
     let numbers: Vec<u64> = (0..10).map(|_| next()).collect();
     assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
-    // What is queued when it ends is done before it does.
+    // A shutdown flushes the queue.
     server.restart();
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(10));
     let later = server.post("/db/execute?queue&wait", &json!(["INSERT INTO t VALUES(1)"]));

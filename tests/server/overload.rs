@@ -1,4 +1,4 @@
-//! Too many connections, slow ones, silent ones: whoever behaves is served all the while.
+//! Well-behaved clients are served despite excessive, slow or silent connections.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -11,7 +11,7 @@ use crate::support::server::{Options, SOON, Server};
 
 const GROWTH_MAX: u64 = 64 << 20;
 
-/// Files this process may have open: a thousand connections and more.
+/// Raises this process's open file limit, to allow over a thousand connections.
 fn raise_file_limit() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -55,7 +55,7 @@ fn half_open_connections_by_the_thousand() {
         let mut held = Vec::new();
         for number in 0..1_000 {
             let Some(mut stream) = connect(&server) else { continue };
-            // A server that has closed it already is right too.
+            // The server may have closed the connection already.
             stream.write_all(starts[number % starts.len()]).ok();
             held.push(stream);
         }
@@ -165,7 +165,7 @@ fn pipelined_requests_wait_in_the_kernel() {
 
 #[test]
 fn files_run_out_and_come_back() {
-    // Its own limit, so that accepting fails before the system's does.
+    // Lower the server's file limit, so that `accept` fails before the system runs out.
     let server = Options::default().start();
     let pid = rustix::process::Pid::from_raw(i32::try_from(server.pid()).unwrap());
     let few = rustix::process::Rlimit { current: Some(48), maximum: Some(48) };
@@ -187,14 +187,14 @@ fn connections_that_are_reset_by_the_thousand() {
         if number % 2 == 0 {
             stream.write_all(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n").ok();
         }
-        // Unread bytes or not: closing with an answer on its way resets.
+        // Closing with a response in flight causes a reset.
         drop(stream);
     }
     server.assert_well("resets");
     let begin = Instant::now();
     loop {
-        // SQLite keeps the descriptors of closed read connections, to use them again, as long as
-        // anybody holds a lock on the file: as many as were ever open at once, 256 at most.
+        // While the file is locked, SQLite keeps the descriptors of closed read connections for
+        // reuse. It keeps as many as were ever open at once, at most 256.
         let (tasks, open) = (server.count("task"), server.count("fd"));
         if tasks <= threads + 20 && open <= files + 300 {
             return;
@@ -225,7 +225,7 @@ fn a_backup_in_the_way_of_the_wal_is_cut() {
     let wal = server.directory().join("db/database-1.sqlite-wal");
     for _ in 0..40 {
         server.execute(&["INSERT INTO t VALUES(randomblob(1000000))"]);
-        // As a busy node does: limits are looked at ten times a second.
+        // Pace the writes, because limits are checked only ten times a second.
         std::thread::sleep(Duration::from_millis(30));
     }
     for (target, client, head) in &mut slow {

@@ -1,5 +1,5 @@
-//! Tries the power cuts themselves, on SQLite's shell: what was synced survives all of them, and
-//! what was not is really lost at times. Without this the crash loop could pass for want of damage.
+//! Tests the power cut simulator on the sqlite3 shell: synced data always survives, and unsynced
+//! data is sometimes lost. Otherwise the crash loop could pass because nothing was damaged.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -10,8 +10,8 @@ use rusqlite::Connection;
 use crate::support::Random;
 use crate::support::synced::PowerCut;
 
-/// Inserts rows with SQLite's shell, kills it, and damages what was not synced. The number of
-/// rows that were reported as committed, and of those found afterwards (none if unreadable).
+/// Inserts rows with the sqlite3 shell, kills it and damages unsynced data. Returns the number of
+/// rows committed and the number found afterwards (`None` if unreadable).
 fn cut(power: &PowerCut, synchronous: &str, random: &mut Random) -> (u32, Option<u32>) {
     let folder = tempfile::tempdir().expect("a temporary directory can be made");
     let path = folder.path().join("data.db");

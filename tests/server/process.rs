@@ -15,7 +15,7 @@ fn addresses() -> [String; 4] {
     ["-http-addr".into(), address(), "-raft-addr".into(), address()]
 }
 
-/// Runs it with free addresses, these flags and a fresh directory; it must end by itself.
+/// Runs the server with free ports, these flags and a fresh directory. It must exit by itself.
 fn run_with(flags: &[&str]) -> (Option<i32>, String, String) {
     let scratch = tempfile::tempdir().expect("a temporary directory can be made");
     let directory = scratch.path().join("node");
@@ -230,7 +230,7 @@ fn directories_that_cannot_be_used() {
     let (code, _, err) = run(&arguments);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(file.to_str().unwrap()), "{err}");
-    // One that is not there yet is made, with its parents.
+    // A missing data directory is created with its parents.
     let server = Options::default().directory(&scratch.path().join("a/b/c")).start();
     assert!(server.directory().is_dir());
 }

@@ -1,5 +1,4 @@
-//! Queued writes that add up to more than one request may hold, that would go on for ever, or that
-//! others would notice in theirs.
+//! Queued writes that together exceed the request size limit, never end, or affect other writes.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +7,9 @@ use serde_json::json;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Longest wait for what takes a moment.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Requests that a batch would hold, had it no limit but time.
+/// Number of requests that would share a batch if only time limited it.
 const REQUESTS: usize = 12;
 
 const LIMITS: [&str; 8] = [
@@ -61,10 +59,10 @@ fn a_queued_statement_of_unbounded_work_ends_as_others_do() {
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(0));
 }
 
-/// A batch ends with its second statement, however slow the machine is.
+/// Flags that make a batch exactly two statements, however slow the machine is.
 const TWO_A_BATCH: [&str; 4] = ["-write-queue-batch-size", "2", "-write-queue-timeout", "1m"];
 
-/// Queues and waits; what is answered beside the sequence number.
+/// Queues statements and waits. Returns the response without its sequence number.
 fn queue_and_wait(server: &Server, statements: &serde_json::Value) -> serde_json::Value {
     let reply = server.post("/db/execute?queue&wait&timeout=30s", statements);
     assert_eq!(reply.status(), 200, "{}", reply.text());

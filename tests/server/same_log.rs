@@ -1,5 +1,5 @@
-//! One node's log, run by another process at another time, in other batches and with restarts in
-//! between, gives the same database: row by row, and page by page.
+//! Replaying a node's log elsewhere gives the same rows and pages, despite a different time,
+//! different batches and restarts.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::support::client::Client;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database};
 
-/// Connections that write at once, and requests of each.
+/// Number of concurrent connections. Each sends `REQUESTS` writes.
 const WRITERS: u64 = 8;
 const REQUESTS: u64 = 60;
 
@@ -19,8 +19,8 @@ const KILLS: u64 = 6;
 
 const PAGE: usize = 4096;
 
-/// What SQLite counts for itself in the header: file change counter, schema cookie and the
-/// counter's value when the version number was written (SQLite: fileformat2.html, section 1.3).
+/// Header fields that may differ: the file change counter, schema cookie and version-valid-for
+/// number (SQLite: fileformat2.html, section 1.3).
 const COUNTERS: [std::ops::Range<usize>; 3] = [24..28, 40..44, 92..96];
 
 fn schema(server: &Server) {
@@ -95,11 +95,11 @@ fn rows(server: &Server) -> Vec<Value> {
     all
 }
 
-/// One page: its number, what it is, and the bytes of it that mean something.
+/// A page's number, type and significant bytes.
 type Page = (u32, String, Vec<u8>);
 
-/// The pages in use after a proper end, without SQLite's own counters. What lies between and
-/// behind the cells is what happened to be there: it depends on what was cached when.
+/// Stops the server and returns its used pages without `COUNTERS`. Unused bytes around the cells
+/// are ignored, because they depend on caching.
 fn pages(server: &mut Server) -> Vec<Page> {
     let status = server.terminate(rustix::process::Signal::TERM);
     assert!(status.success(), "{status}");
@@ -169,7 +169,7 @@ fn a_log_gives_the_same_database_anywhere() {
     let mut random = Random(3);
     for _ in 0..KILLS {
         two.spawn();
-        // The moment is the point here: nothing to wait for.
+        // The sleep picks the time of the kill. There is no condition to wait for.
         std::thread::sleep(Duration::from_millis(random.below(80)));
         two.kill9();
     }

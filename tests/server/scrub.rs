@@ -1,5 +1,5 @@
-//! A node that reads its whole database finds the bit that has flipped, says so until the database
-//! is another one, and is never wrong about one that is good.
+//! A scrub finds flipped bits, reports them until the database is replaced, and never flags a
+//! healthy database.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::rot;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// As fast as it can, so that tests need not wait.
+/// Disables the scrub rate limit.
 const FAST: [&str; 2] = ["-scrub-rate", "0"];
 
 const NEEDLE: &str = "a row that nobody will ever write again";
@@ -39,7 +39,7 @@ fn rot_needle(server: &Server) {
     assert_eq!(rot::count_text(&path, NEEDLE), 0, "it is another one now");
 }
 
-/// What a node says and does that knows of damage to its database.
+/// Asserts that the node treats and reports its database as damaged.
 fn assert_known(server: &Server) {
     let ready = server.get("/readyz");
     assert_eq!(ready.status(), 503, "{}", ready.text());
@@ -75,7 +75,7 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
     assert_known(&server);
     let log = server.log();
     assert_eq!(log.matches("the database of this node is damaged").count(), 1, "{log}");
-    // Reads go on: what is left can be saved.
+    // Reads continue, so that the remaining data can be saved.
     assert_eq!(server.value("SELECT count(*) FROM quiet"), json!(2001));
 
     let alone = server.post_bytes("/repair", b"");
@@ -102,7 +102,7 @@ fn a_page_that_has_changed_by_itself_gets_into_no_copy() {
     let server = with_rows(&FAST);
     let whole = server.get("/db/backup").body.len();
     rot_needle(&server);
-    // Nobody has scrubbed: the copy itself finds it, before the page or in the middle of the body.
+    // Without a scrub, the backup itself detects the damage, before or during the response.
     for target in ["/db/backup", "/db/backup?fmt=delete", "/db/backup?vacuum"] {
         let mut client = server.client();
         let copied = client.request("GET", target, &[], b"");
@@ -137,7 +137,7 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
     let bytes = std::fs::read(&path).expect("it can be read");
     let page = bytes.chunks(4096).position(|page| page.windows(9).any(|text| text == b"1000 and "));
     let at = page.expect("the row is there") * 4096;
-    // The number of cells: then one that is no cell is taken for one.
+    // Corrupt the cell count, so that SQLite reads garbage as a cell.
     rot::flip(&path, at + 3);
     server.start();
     let found = scrub(&server);
@@ -193,7 +193,7 @@ fn a_scrub_of_an_idle_node_writes_nothing() {
     for _ in 0..3 {
         scrub(&server);
     }
-    // Lines of the log on stderr, which is a file here, are all there is.
+    // The only writes are log lines on stderr, which is a file here.
     assert!(bytes_written(&server) - before <= 3 * 4096, "a scrub writes to the disk");
 }
 

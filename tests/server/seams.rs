@@ -1,5 +1,5 @@
-//! What only shows where the parts meet: another start on the same directory, loads and scripts
-//! that a kill comes between, and a stop amid a statement that never ends.
+//! Interactions between components: restarts on the same directory, kills during loads and scripts,
+//! and a shutdown during an endless statement.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::support::client::Client;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database, eventually};
 
-/// No checkpoint but the last one, so that a kill leaves everything to be applied again.
+/// Checkpoints only at shutdown, so that the whole log is replayed after a kill.
 const NO_CHECKPOINT: [&str; 2] = ["-raft-snap-int", "1h"];
 
 /// Checkpoints all the time.
@@ -22,7 +22,7 @@ const CHECKPOINTS: [&str; 4] = ["-raft-snap", "1", "-raft-snap-int", "10ms"];
 const ENDLESS: &str = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) \
     INSERT INTO t SELECT x FROM c WHERE x < 0";
 
-/// Waits until the log is `count` entries longer than what is applied, while a statement runs.
+/// Waits until the log has at least `count` unapplied entries.
 fn await_waiting_entries(server: &Server, count: u64) {
     eventually("entries wait to be applied", Duration::from_secs(60), || {
         let raft = server.get("/status").json()["store"]["raft"].clone();
@@ -39,7 +39,6 @@ fn await_write(server: &Server) {
     });
 }
 
-/// Longest wait for what takes a moment.
 const SOON: Duration = Duration::from_secs(30);
 
 fn bodies(server: &Server) -> usize {
@@ -103,7 +102,7 @@ fn post(address: SocketAddr, target: &str, body: &[u8]) {
     assert_eq!(reply.status(), 200, "{target}: {}", reply.text());
 }
 
-/// Both uploads are there before the first load is applied.
+/// Both uploads finish before the first load is applied.
 #[test]
 fn a_load_of_what_is_being_loaded_loads_the_file_too() {
     let server = Server::fresh();
@@ -122,9 +121,8 @@ fn a_load_of_what_is_being_loaded_loads_the_file_too() {
     assert_eq!(server.value("SELECT count(*) FROM w"), json!(1), "not what the file holds");
 }
 
-/// Loads the same file from several clients while another one writes. What is there at the end
-/// is what was written after the last load: a load that brings back earlier rows loaded
-/// something else than its file.
+/// Several clients load one file while another writes. Only rows written after the last load may
+/// remain. Earlier rows would mean that a load used a modified file.
 #[test]
 fn identical_loads_at_the_same_time_each_load_the_file() {
     let mut server = Options::default().flags(&CHECKPOINTS).start();
@@ -189,7 +187,7 @@ fn a_script_that_no_checkpoint_covers_is_there_after_a_crash() {
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(2002), "after a proper stop");
 }
 
-/// A write that was run on one file is run again on the next.
+/// A write that ran against a replaced database is rerun against the new one.
 #[test]
 fn writes_among_loads_of_other_files_are_done_on_what_they_find() {
     let server = Server::fresh();
@@ -224,7 +222,7 @@ fn large_file(folder: &Path, epoch: u64) -> Vec<u8> {
     database::create(&folder.join("large.db"), &sql)
 }
 
-/// A load is there whole or not at all, whenever the kill comes, and leaves nothing behind.
+/// The killed load must also leave no files behind.
 #[test]
 fn a_large_load_that_is_killed_is_there_whole_or_not_at_all() {
     let mut server = Server::fresh();
@@ -242,12 +240,12 @@ fn a_large_load_that_is_killed_is_there_whole_or_not_at_all() {
                 let reply = client.request("POST", "/db/load", &[], &file);
                 reply.is_ok_and(|reply| reply.is_success())
             });
-            // The moment is the point here: nothing to wait for.
+            // The sleep picks the time of the kill. There is no condition to wait for.
             std::thread::sleep(wait);
             server.kill9();
             load.join().expect("the client lives")
         });
-        // So that about half of the kills come before a load is done.
+        // Adapt the delay so that about half of the kills interrupt a load.
         span = if is_done { span * 2 / 3 } else { span + 300 };
         server.start();
         let found = server.value("SELECT n FROM epoch").as_u64().expect("a number");
@@ -262,7 +260,7 @@ fn a_large_load_that_is_killed_is_there_whole_or_not_at_all() {
     assert!(done + torn == 8 && torn > 0, "{done} came through, {torn} did not");
 }
 
-/// Stops the server while `statements` run, and starts it again: none of them was done.
+/// Restarts the server while `statements` run, and asserts that none took effect.
 fn stop_amid(statements: &Value) {
     let flags = ["-auto-vacuum-int", "200ms", "-raft-snap-int", "50ms", "-raft-snap", "1"];
     let mut server = Options::default().flags(&flags).start();

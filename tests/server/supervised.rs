@@ -1,4 +1,4 @@
-//! What the server tells whoever supervises it, over a real socket: ready, alive, stopping.
+//! The ready, watchdog and stopping notifications to a supervisor, over a real socket.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::support::eventually;
 use crate::support::server::{Options, Server, run};
 
-/// Time after which the supervisor would end a server that says nothing.
+/// The supervisor's watchdog timeout.
 const DEADLINE: Duration = Duration::from_secs(8);
 
-/// A socket on which a supervisor listens, and a server that has been told of it.
+/// A server and the supervisor socket that it notifies.
 struct Supervised {
     server: Server,
     socket: UnixDatagram,
@@ -43,7 +43,7 @@ impl Supervised {
         Some(String::from_utf8(bytes[..length].to_vec()).expect("messages are text"))
     }
 
-    /// Waits for a message with this line; what comes before it is passed over.
+    /// Waits for a message with this line and skips earlier messages.
     fn await_line(&self, line: &str) -> String {
         eventually(line, Duration::from_secs(60), || {
             self.said().filter(|text| text.lines().any(|one| one.starts_with(line)))
@@ -55,7 +55,7 @@ impl Supervised {
 fn ready_once_it_serves_and_stopping_before_it_stops() {
     let mut supervised = Supervised::start();
     let text = supervised.await_line("READY=1");
-    // No waiting: it must serve by now.
+    // Do not retry: the server must be serving once it reports readiness.
     let reply = supervised.server.get("/readyz");
     assert_eq!(reply.status(), 200, "{}", reply.text());
     let http = supervised.server.http();
@@ -77,13 +77,13 @@ fn a_long_statement_counts_as_life() {
     let client = std::thread::Builder::new().spawn(move || {
         let client = crate::support::client::Client::connect(address);
         let body = json!([endless]).to_string();
-        // It ends with the server.
+        // This request ends only when the server stops.
         drop(
             client
                 .and_then(|mut client| client.request("POST", "/db/execute", &[], body.as_bytes())),
         );
     });
-    // While one write is under way, the next does not come to its end.
+    // The endless write blocks all later writes.
     let log = format!("http://{address}");
     assert!(supervised.server.log().contains(&log));
     let begin = Instant::now();
@@ -100,7 +100,7 @@ fn a_long_statement_counts_as_life() {
     }
     assert!(count >= 2, "{count}");
     assert!(!supervised.server.log().contains("does not answer"), "{}", supervised.server.log());
-    // The statement was under way all the time: the writer would have made a checkpoint else.
+    // Confirm that the statement was running the whole time.
     let under_way = supervised.server.get("/status?key=store.raft.bytes_in_flight").json();
     assert_ne!(under_way, json!(0), "the statement has come to an end");
     let status = supervised.server.terminate(Signal::TERM);
@@ -125,7 +125,7 @@ fn mode(path: &Path) -> u32 {
         & 0o777
 }
 
-/// Every file and folder below one.
+/// Collects all files and folders under `folder`.
 fn walk(folder: &Path, found: &mut Vec<std::path::PathBuf>) {
     for entry in std::fs::read_dir(folder).expect("the folder can be read") {
         let path = entry.expect("the folder can be read").path();
@@ -152,13 +152,13 @@ fn nobody_else_reads_the_data() {
     }
     assert!(!server.log().contains("chmod"), "{}", server.log());
     drop(server);
-    // One that others can read is used, with a word of warning; also by way of a link.
+    // A directory that others can read is accepted with a warning, also through a symlink.
     std::fs::set_permissions(&real, PermissionsExt::from_mode(0o755)).unwrap();
     let link = scratch.path().join("link");
     std::os::unix::fs::symlink(&real, &link).unwrap();
     let server = Options::default().directory(&link).start();
     assert!(server.log().contains(&format!("chmod 700 {}", link.display())), "{}", server.log());
-    // By whatever name, a directory is one node's.
+    // The directory lock holds under any path.
     let (code, _, err) = run(&["-http-addr", "127.0.0.1:0", real.to_str().unwrap()]);
     assert_eq!(code, Some(1), "{err}");
 }

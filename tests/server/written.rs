@@ -1,4 +1,4 @@
-//! What is written to the disk: nothing while nothing happens, and otherwise what `/status` says.
+//! An idle node writes nothing to disk, and `/status` accounts for the writes of a busy one.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::writes::{Writes, given};
 /// How long an idle node is watched.
 const IDLE: Duration = Duration::from_secs(12);
 
-/// A node on a real disk: the system does not count what goes to memory.
+/// Starts a node on a real disk, because the kernel does not count writes to tmpfs.
 fn start(folder: &tempfile::TempDir, flags: &[&str]) -> Server {
     Options::default().directory(&folder.path().join("node")).flags(flags).start()
 }
@@ -47,7 +47,7 @@ fn assert_idle(folder: &tempfile::TempDir, flags: &[&str]) {
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
     server.query("SELECT * FROM t");
     let mut before = look(&server);
-    // What follows the last write (memory given back, the log's zeros) has a moment to end.
+    // Wait for the background work after the last write (freeing memory, preallocating the log).
     eventually("it comes to rest", Duration::from_secs(30), || {
         std::thread::sleep(Duration::from_secs(1));
         let now = look(&server);
@@ -55,7 +55,7 @@ fn assert_idle(folder: &tempfile::TempDir, flags: &[&str]) {
     });
     std::thread::sleep(IDLE);
     assert_eq!(look(&server), before, "an idle node has written");
-    // Nor do reads and probes write.
+    // Reads and probes do not write either.
     for target in ["/readyz", "/status", "/metrics", "/db/query?level=none&q=SELECT%20a%20FROM%20t"]
     {
         server.get(target);
@@ -74,8 +74,7 @@ fn sum(written: &Value) -> u64 {
     written.as_object().expect("causes").values().filter_map(Value::as_u64).sum()
 }
 
-/// The figures by cause, taken together: no less than what the files were given, and no more than
-/// what the system made dirty for that.
+/// The reported total must lie between the bytes written to files and the bytes dirtied.
 #[test]
 fn what_is_written_is_told_by_cause() {
     let folder = folder();
@@ -94,7 +93,7 @@ fn what_is_written_is_told_by_cause() {
     server.post_bytes("/snapshot", b"");
     let (told, given, dirtied) = now();
     let (told, dirtied) = (told - before.0, dirtied - before.2);
-    // What SQLite itself wrote for the vacuumed copy was given by it; what was sent is no file's.
+    // Count SQLite's writes for the vacuumed backup, but not the bytes sent to the socket.
     let sent = u64::try_from(plain.len() + vacuumed.len()).expect("small");
     let given = given - before.1 - sent;
     let causes = written(&server);

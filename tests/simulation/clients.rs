@@ -1,4 +1,4 @@
-//! Clients: one call at a time each, and what they were told.
+//! Simulated clients. Each makes one call at a time and records the result.
 
 use super::super::message::Content;
 use super::super::types::NodeId;
@@ -9,12 +9,12 @@ use super::world::{Event, World};
 #[derive(Clone, Debug)]
 pub(super) struct Client {
     id: u64,
-    /// Whom it takes for the leader.
+    /// The presumed leader.
     leader: Option<NodeId>,
-    /// The call it waits for, and what the cluster had acknowledged when it began.
+    /// The pending call, and the highest acknowledged index when it began.
     waits_for: Option<(u64, Operation, u64)>,
     calls: u64,
-    /// What it has read last, by key.
+    /// The key and value of the last read.
     seen: Option<(u64, u64)>,
 }
 
@@ -23,7 +23,7 @@ impl Client {
         Self { id, leader: None, waits_for: None, calls: 0, seen: None }
     }
 
-    /// What this call is about, if the client waits for it.
+    /// Returns the key of call `name` if it is this client's pending call.
     pub(super) fn key_of(&self, name: u64) -> Option<u64> {
         let (_, operation, _) = self.waits_for.as_ref().filter(|(waits, ..)| *waits == name)?;
         Some(operation.key)
@@ -45,7 +45,7 @@ impl World {
         let name = client.calls * 100 + client.id;
         let key = self.random.below(self.plan.keys);
         let drawn = self.random.below(5);
-        // A healed cluster is asked for both in turn.
+        // After the faults end, alternate writes and reads.
         let drawn = if self.is_healing { 4 * (self.clients[number].calls % 2) } else { drawn };
         let call = match drawn {
             0 | 1 => Call::Write(name),
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// Nothing has happened, and nothing will.
+    /// Records that a call was rejected and will never take effect.
     pub(super) fn refused(&mut self, name: u64) {
         self.laws.refused(name);
         self.finish(name, None, None);
@@ -159,7 +159,8 @@ impl World {
         self.at(pause, Event::Client(number));
     }
 
-    /// What all were told fits one register a key, and the healed cluster has served everybody.
+    /// Asserts that the history is linearizable and that the healed cluster served reads and
+    /// writes.
     pub(super) fn check_clients(&mut self, since: u64) {
         let is_fresh =
             |operation: &&Operation| operation.begin > since && operation.answer != Answer::Unknown;

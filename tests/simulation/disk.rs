@@ -1,4 +1,4 @@
-//! A node's disk: what is on it, and what a crash leaves of what was being written.
+//! A simulated disk, written in steps that a crash can interrupt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use super::super::message::Content;
 use super::super::types::{EntryId, HardState, Index, Term};
 use super::machine::{Entry, Machine};
 
-/// One step of a write, in the order in which they reach the disk.
+/// One step of a write. Steps reach the disk in order.
 #[derive(Clone, Debug)]
 pub(super) enum Write {
     Install(EntryId, Configuration, Box<Machine>),
@@ -15,11 +15,11 @@ pub(super) enum Write {
     Append(Index, Entry),
 }
 
-/// What is synced.
+/// A node's durable state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     pub(super) hard_state: HardState,
-    /// The last entry that is no longer in the log, and who belonged to the cluster then.
+    /// The last compacted entry. `base` is the configuration at that entry.
     pub(super) start: EntryId,
     pub(super) base: Configuration,
     pub(super) log: BTreeMap<Index, Entry>,
@@ -56,12 +56,12 @@ impl Disk {
         }
     }
 
-    /// Whether this entry, or a state that covers it, would survive a crash now.
+    /// Whether this entry, or a snapshot that covers it, would survive a crash now.
     pub(super) fn keeps(&self, id: EntryId) -> bool {
         self.start.index >= id.index || self.term_at(id.index) == Some(id.term)
     }
 
-    /// Drops what lies behind the checkpoint, but for a tail; gives the new start if it moved.
+    /// Compacts the log up to `applied` minus `trailing`. Returns the new start if it moved.
     pub(super) fn compact(&mut self, applied: Index, trailing: u64) -> Option<EntryId> {
         let index = applied.saturating_sub(trailing);
         if index <= self.start.index {
@@ -78,7 +78,7 @@ impl Disk {
         Some(start)
     }
 
-    /// Where each configuration stands, as a core wants to know it when it starts.
+    /// Returns each configuration with its index, as a starting core needs them.
     pub(super) fn configurations(&self) -> Vec<(Index, Configuration)> {
         let mut all = vec![(self.start.index, self.base.clone())];
         for (index, entry) in &self.log {

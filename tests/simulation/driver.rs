@@ -1,4 +1,4 @@
-//! The driver of one node: it does what its core wants done, in the order that is safe.
+//! The simulated driver, which carries out a core's output in a safe order.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ impl World {
             Packet::Message { message, entries, state } => (message, entries, state),
         };
         if let Payload::Append { prev, entries: heads, .. } = &mut message.payload {
-            // An entry that names a body is taken only when the body is there.
+            // Accept an entry that refers to a detached body only if the node has that body.
             let is_held = |entry: &Entry| {
                 let body = entry.command.as_ref().and_then(|command| command.body);
                 body.is_none_or(|body| node.disk.bodies.contains(&body))
@@ -61,7 +61,7 @@ impl World {
         self.settle(&to);
     }
 
-    /// Does what the core wants done.
+    /// Processes the core's `Ready` output until none is left.
     pub(super) fn settle(&mut self, id: &NodeId) {
         loop {
             if !self.nodes[id].is_up() {
@@ -91,7 +91,7 @@ impl World {
         if node.promised.as_ref().is_none_or(|(index, _)| *index < once_durable) {
             node.promised = Some((once_durable, pending.configuration.clone()));
         }
-        // What was asked for before the core knew of a failure is not written.
+        // Discard writes that the core requested before it learned of a write failure.
         if is_known {
             node.queue.push_back(pending);
         }
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// What of the ready reaches the disk, with bodies; the log in memory follows.
+    /// Converts a `Ready` into disk writes and updates the in-memory log.
     fn writes(&mut self, id: &NodeId, ready: &mut Ready) -> Vec<Write> {
         let mut writes = Vec::new();
         let node = self.node(id);
@@ -139,7 +139,7 @@ impl World {
         }
         if let Some((first, _)) = ready.entries.first() {
             drop(node.log.split_off(&first.index));
-            // Those whose places are taken: nobody knows what becomes of them.
+            // Calls whose entries were replaced have an unknown outcome.
             let lost = node.waiting.split_off(&first.index);
             let (kept, lost): (Vec<_>, Vec<_>) =
                 lost.into_iter().partition(|(index, (term, _))| {
@@ -155,7 +155,7 @@ impl World {
         writes
     }
 
-    /// Gives the disk whatever waits, as one write.
+    /// Starts one disk write for all queued work.
     fn start_write(&mut self, id: &NodeId) {
         let now = self.now;
         while self.nodes[id].writing == 0 {
@@ -221,7 +221,7 @@ impl World {
         node.disk.write(write);
     }
 
-    /// The disk holds what this ready and those before it ask for.
+    /// Handles a `Ready` once it and all earlier ones are durable.
     fn written(&mut self, id: &NodeId, pending: &Pending) {
         if pending.number > 0 {
             let life = self.nodes[id].life;
@@ -234,7 +234,7 @@ impl World {
         self.apply(id);
     }
 
-    /// Applies what is committed, and answers for it.
+    /// Applies committed entries and responds to their clients.
     fn apply(&mut self, id: &NodeId) {
         loop {
             let node = self.node(id);
@@ -271,7 +271,7 @@ impl World {
         }
     }
 
-    /// From time to time what is applied becomes durable, and the log is cut behind it.
+    /// Occasionally makes the applied state durable and compacts the log.
     fn checkpoint(&mut self, id: &NodeId) {
         if !self.random.chance(self.plan.checkpoints) {
             return;
@@ -291,7 +291,7 @@ impl World {
         self.settle(id);
     }
 
-    /// The core hears of it once it knows that what is dropped was committed.
+    /// Reports a compaction to the core once its commit index covers the dropped entries.
     pub(super) fn tell_compacted(&mut self, id: &NodeId) {
         let node = self.node(id);
         let commit = node.core().commit();
@@ -300,7 +300,7 @@ impl World {
         }
     }
 
-    /// The core learns that nothing was written.
+    /// Reports a failed write to the core.
     pub(super) fn write_failed(&mut self, id: &NodeId) {
         let node = self.node(id);
         node.log = node.disk.log.clone();
@@ -321,7 +321,7 @@ impl World {
         }
         let node = self.node(id);
         node.core().append_failed(last);
-        // The disk may still hold what the core has replaced; the next append takes its place.
+        // The disk may still hold entries that the core replaced. The next append overwrites them.
         let end = node.core().last().index;
         drop(node.log.split_off(&(end + 1)));
         self.settle(id);
@@ -359,7 +359,7 @@ impl World {
             self.check_promise(id, &to, &message);
             is_sent &= self.send(id, &to, Packet::Message { message, entries, state: None });
         }
-        // Whoever sends says how it ended, if it knows; sometimes it says so of what did arrive.
+        // Report known delivery failures, and occasionally a false one.
         let is_told = !is_sent || self.random.chance(50);
         if is_told && self.node(id).reporting.insert(to.clone()) {
             let delay = self.random.between(1, self.plan.timeout());

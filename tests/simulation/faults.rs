@@ -1,4 +1,4 @@
-//! What goes wrong: crashes, pauses, stalled and full disks, clocks that jump, disks that are lost.
+//! Fault injection: crashes, pauses, clock jumps, and stalled, full or lost disks.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +87,7 @@ impl World {
         self.plan_next(interval, Event::Fault(kind));
     }
 
-    /// One process ends, or several at once, or all.
+    /// Crashes one, several or all nodes.
     fn crash_some(&mut self, machine: usize) {
         let share = [0, 0, 0, 500, 1000][super::random::place(self.random.below(5))];
         for other in 0..self.machines.len() {
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// Time goes on at once, as after a sleep of the machine.
+    /// Delivers many ticks at once, as after a machine wakes from sleep.
     fn jump(&mut self, id: &NodeId) {
         let ticks = self.random.between(1, 3 * self.plan.timeout() / TICK);
         for _ in 0..ticks {
@@ -142,8 +142,8 @@ impl World {
         }
     }
 
-    /// The disk of a machine is lost, and it comes back under another name. One voter may be lost
-    /// at a time, or nothing could be promised.
+    /// Wipes a machine's disk and restarts it under a new id. Only one voter may be lost at a time,
+    /// or the guarantees would not hold.
     fn wipe(&mut self, machine: usize) {
         let id = self.machines[machine].clone();
         let others = self.nodes.values().filter(|node| !node.is_dead);

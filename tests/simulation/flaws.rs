@@ -1,4 +1,4 @@
-//! Mistakes planted one at a time: the simulation has to find each.
+//! Plants bugs one at a time and checks that the simulation finds each.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use super::super::flaw::{Flaw, plant};
 use super::runs::run;
 
-/// Seeds that each mistake has to be found in.
+/// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 2500;
 
-/// Time after which the rest is left to the next run, which begins elsewhere.
+/// Time after which no further bugs are tried.
 const TIME_MAX: Duration = Duration::from_secs(300);
 
 const FLAWS: &[Flaw] = &[
@@ -53,7 +53,7 @@ const FLAWS: &[Flaw] = &[
     Flaw::AcknowledgesProposed,
 ];
 
-/// In how many seeds the mistake is found, and how.
+/// Returns the first seed that finds the bug, and the failure message.
 fn find(flaw: Flaw) -> Option<(u64, String)> {
     plant(Some(flaw));
     let found = (1..=SEEDS_MAX).find_map(|seed| Some((seed, run(seed, None).err()?)));

@@ -1,5 +1,5 @@
-//! What must hold after every step, whatever goes wrong (Raft paper, figure 3; thesis, chapters 3
-//! to 6). A broken law is a panic.
+//! Invariants checked after every step (Raft paper, figure 3; thesis, chapters 3 to 6). A violation
+//! panics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,25 +12,25 @@ use super::machine::Entry;
 use super::node::Pending;
 use super::world::World;
 
-/// What is known of the whole history of a run.
+/// The global history of a run, against which invariants are checked.
 #[derive(Debug, Default)]
 pub(super) struct Laws {
     leaders: BTreeMap<Term, NodeId>,
-    /// The hash of each entry and all before it, by its name.
+    /// The hash of the log up to and including each entry.
     chains: BTreeMap<EntryId, u64>,
-    /// What was ever committed, from index 1.
+    /// All committed entries, from index 1.
     committed: Vec<EntryId>,
     /// The state after each index.
     digests: BTreeMap<Index, u64>,
-    /// Where each call was applied.
+    /// The index at which each call was applied.
     placed: BTreeMap<u64, Index>,
     refused: BTreeSet<u64>,
     acknowledged: Index,
-    /// What each node has ever made durable.
+    /// The last durable hard state of each node.
     hard_states: BTreeMap<NodeId, HardState>,
 }
 
-/// What a node was before a message.
+/// A node's state before it handled a message.
 pub(super) struct Before {
     term: Term,
     vote: Option<NodeId>,
@@ -58,7 +58,7 @@ impl Laws {
         self.refused.insert(name);
     }
 
-    /// A node that is all by itself has lost what nobody else has ever seen.
+    /// Forgets entries that a lone node lost before any other node saw them.
     pub(super) fn forget(&mut self, term: Term, last: Index) {
         self.chains.retain(|id, _| id.term != term || id.index <= last);
     }
@@ -68,7 +68,7 @@ impl Laws {
         self.committed.get(place).copied()
     }
 
-    /// Logs that agree on an entry agree on all before it.
+    /// Checks log matching: logs that agree on an entry agree on all earlier ones.
     fn appended(&mut self, node: &NodeId, prev: EntryId, id: EntryId, entry: &Entry) {
         let before = match prev.index {
             0 => Some(0),
@@ -80,7 +80,8 @@ impl Laws {
         assert!(known == hash, "{node} has another entry {id:?} than others had");
     }
 
-    /// One change at a time, after an entry of the own term, and majorities that overlap.
+    /// Checks a membership change: one at a time, after a commit in this term, with overlapping
+    /// quorums.
     pub(super) fn check_change(
         &self,
         leader: &NodeId,
@@ -98,7 +99,7 @@ impl Laws {
 }
 
 impl World {
-    /// What holds of a core at any time.
+    /// Checks the invariants of a single core.
     pub(super) fn check_core(&mut self, id: &NodeId) {
         let node = self.nodes.get_mut(id).expect("it was asked");
         let core = node.core.as_ref().expect("it is up");
@@ -121,18 +122,19 @@ impl World {
         if commit > committed {
             let node = &self.nodes[id];
             let core = node.core.as_ref().expect("it is up");
-            // One that leads no more by now has counted when it did.
+            // The node may have stepped down since it advanced the commit index.
             let (led, top) = (node.led, core.term_at(commit));
             assert!(top == Some(led), "{id} commits {commit} of {top:?}, which no leader has");
             let mut majorities = vec![core.configuration().clone()];
-            // What was said to be committed once durable may have been so by other members.
+            // A commit that waited for the disk may rest on an earlier configuration's quorum.
             let promised = node.promised.iter().filter(|(index, _)| *index >= commit);
             majorities.extend(promised.map(|(_, configuration)| configuration.clone()));
             self.extend(id, commit, &majorities, led);
         }
     }
 
-    /// One leader a term, with everything that is committed, and one of the voters.
+    /// Checks that a new leader is the only one in its term and has all committed entries. It must
+    /// be a voter unless a membership change is pending.
     fn check_leadership(&mut self, id: &NodeId, term: Term) {
         self.note(|| format!("{id} leads term {term}"));
         self.count("elections won");
@@ -140,7 +142,7 @@ impl World {
         assert!(leader == id, "two leaders in term {term}: {leader} and {id}");
         let core = self.nodes[id].core.as_ref().expect("it leads");
         let from = core.log_start().index;
-        // One of an older term than has led already need not know what was committed since.
+        // A leader of an outdated term may lack entries committed in later terms.
         let is_latest = self.laws.leaders.last_key_value().is_some_and(|(last, _)| *last == term);
         let to = if is_latest { self.laws.committed.len() as Index } else { 0 };
         for index in from.max(1)..=to {
@@ -153,10 +155,10 @@ impl World {
         assert!(is_voter || is_pending, "{id} leads, and does not count");
     }
 
-    /// What a leader knows of the others is true.
+    /// Checks a leader's match indexes against the followers' logs.
     fn check_progress(&mut self, id: &NodeId) {
         let core = self.nodes[id].core.as_ref().expect("it is up");
-        // What an older leader was told may have been replaced since.
+        // Entries acknowledged to an older leader may have been replaced since.
         let is_latest = self.laws.leaders.last_key_value().is_some_and(|(t, _)| *t == core.term());
         if !core.is_leader() || !is_latest {
             return;
@@ -175,7 +177,7 @@ impl World {
         }
         let members = core.configuration().clone();
         let node = self.nodes.get_mut(id).expect("it leads");
-        // Who was removed and comes back is a stranger.
+        // A removed member that rejoins starts without recorded progress.
         node.matched.retain(|(member, _), _| members.contains(member));
         node.heard.retain(|member, _| members.contains(member));
         for (member, matched, term) in news {
@@ -185,7 +187,7 @@ impl World {
         }
     }
 
-    /// What is committed is so for ever, by an entry of the term, on a majority's disks.
+    /// Records a commit. It must end in an entry of `term` and be durable on a majority.
     fn extend(&mut self, id: &NodeId, commit: Index, majorities: &[Configuration], term: Term) {
         let core = self.nodes[id].core.as_ref().expect("it is up");
         let known = self.laws.committed.len() as Index;
@@ -207,7 +209,7 @@ impl World {
         }
     }
 
-    /// Before a disk's news let entries be applied.
+    /// Checks the commit index before a completed write allows entries to be applied.
     pub(super) fn check_commit(&mut self, id: &NodeId, pending: &Pending) {
         let commit = pending.commit.max(pending.once_durable);
         if commit > self.laws.committed.len() as Index {
@@ -245,7 +247,7 @@ impl World {
         }
     }
 
-    /// What a message says is durable by then.
+    /// Checks that the state a message vouches for is durable when it is sent.
     pub(super) fn check_promise(&mut self, id: &NodeId, to: &NodeId, message: &Message) {
         let node = &self.nodes[id];
         let durable = &node.disk.hard_state;
@@ -280,7 +282,7 @@ impl World {
         }
     }
 
-    /// A disk never goes back, and what is on it agrees with all others.
+    /// Checks that a disk's state never regresses and that its log matches the others.
     pub(super) fn check_disk(&mut self, id: &NodeId) {
         let node = &self.nodes[id];
         let disk = &node.disk;
@@ -309,7 +311,7 @@ impl World {
         self.check_disk(id);
     }
 
-    /// Once, in order, to the same end everywhere, with its body at hand.
+    /// Checks that an entry is applied once, in order, with its body, and identically on all nodes.
     pub(super) fn check_applied(&mut self, id: &NodeId, at: EntryId) {
         let node = &self.nodes[id];
         let committed = self.laws.committed_at(at.index);
@@ -356,7 +358,7 @@ impl World {
         }
     }
 
-    /// Pre-votes change nothing, and nobody who hears a leader is moved to vote.
+    /// Checks that pre-votes change no state, and that a node with a live leader does not vote.
     pub(super) fn check_message(&mut self, id: &NodeId, message: &Message, before: &Before) {
         let core = self.nodes[id].core.as_ref().expect("it was told");
         let is_same = core.term() == before.term && core.hard_state.vote == before.vote;
@@ -373,7 +375,7 @@ impl World {
         }
     }
 
-    /// A leader that has heard no majority for an election timeout, by its own clock, is none.
+    /// Checks that a leader steps down after an election timeout (by its clock) without a majority.
     pub(super) fn check_contact(&mut self, id: &NodeId) {
         let ticks = u64::from(self.plan.election_ticks);
         let node = self.nodes.get_mut(id).expect("it ticks");

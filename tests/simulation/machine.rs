@@ -1,4 +1,4 @@
-//! What the entries are applied to: registers, with a digest of all that was applied.
+//! The state machine: registers, and a digest of all applied entries.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use super::random::chain;
 /// A client's write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Command {
-    /// The client's call.
+    /// The id of the client's call.
     pub(super) name: u64,
     pub(super) key: u64,
     pub(super) call: Call,
-    /// The detached body it names.
+    /// The detached body that the command refers to, if any.
     pub(super) body: Option<u64>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Machine {
     pub(super) registers: BTreeMap<u64, u64>,
     pub(super) applied: EntryId,
     pub(super) digest: u64,
-    /// Who belonged to the cluster by then.
+    /// The configuration at the applied index.
     pub(super) configuration: Configuration,
 }
 

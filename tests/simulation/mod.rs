@@ -1,10 +1,10 @@
-//! Whole clusters in one thread, each run from one seed: cores with simulated disks, a network, clocks,
-//! clients and an operator, and all that can go wrong with them.
+//! A seeded, single-threaded simulation of Raft clusters: real cores with simulated disks, network,
+//! clocks, clients, operator and faults.
 //!
-//! After every step the laws of Raft are checked; in the end all faults stop, and the cluster must
-//! heal: one leader, equal logs and states, writes and reads that succeed. What clients saw has to
-//! be linearizable. A run that fails prints its seed and its last events. Nothing here looks at a
-//! clock but to stop in time, and no run depends on another.
+//! Raft's invariants are checked after every step. At the end all faults stop, and the cluster must
+//! reach one leader, equal logs and states, and successful reads and writes. The client history
+//! must be linearizable. A failed run prints its seed and last events. Runs are independent, and
+//! the real clock only limits the total time.
 
 mod clients;
 mod disk;

@@ -1,4 +1,4 @@
-//! Packets on their way: lost, doubled, delayed, overtaken, cut off.
+//! The simulated network, which drops, duplicates, delays and reorders packets and cuts links.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub(super) enum Packet {
 pub(super) struct Cuts(pub(super) BTreeSet<(usize, usize)>);
 
 impl World {
-    /// Sends, or loses; gives whether it may get there.
+    /// Sends or drops a packet. Returns whether it may arrive.
     #[expect(clippy::needless_pass_by_value, reason = "what is sent is gone; there may be copies")]
     pub(super) fn send(&mut self, from: &NodeId, to: &NodeId, packet: Packet) -> bool {
         let (Some(sender), Some(receiver)) = (self.nodes.get(from), self.nodes.get(to)) else {
@@ -55,7 +55,7 @@ impl World {
         true
     }
 
-    /// Cuts links by one of the shapes that are known to hurt.
+    /// Cuts links in one of several patterns that are known to expose bugs.
     pub(super) fn partition(&mut self) {
         let machines = self.machines.len();
         let one = self.any_machine();
@@ -64,13 +64,13 @@ impl World {
         for from in 0..machines {
             for to in (0..machines).filter(|to| *to != from) {
                 let is_cut = match shape {
-                    // One alone; deaf; dumb.
+                    // One machine is isolated, cannot receive, or cannot send.
                     0 => from == one || to == one,
                     1 => to == one,
                     2 => from == one,
                     // Two halves.
                     3 => (from <= one) != (to <= one),
-                    // All hear one only.
+                    // A star around one machine.
                     4 => from != one && to != one,
                     // A chain.
                     5 => from.abs_diff(to) > 1,
@@ -86,7 +86,7 @@ impl World {
                 [super::random::place(shape)],
         );
         if self.random.chance(300) {
-            // Link after link, and back in another order.
+            // Cut the links one by one and restore them in a different order.
             self.count("swizzled");
             let timeout = self.plan.timeout();
             for cut in cuts {

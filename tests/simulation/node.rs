@@ -1,4 +1,4 @@
-//! One simulated node: a core, what its driver remembers, and its disk.
+//! One simulated node: a core, its driver's state and its disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,14 +10,14 @@ use super::disk::{Disk, Write};
 use super::machine::{Entry, Machine};
 use super::plan::Plan;
 
-/// A ready on its way to the disk.
+/// A `Ready` that is waiting for the disk.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     pub(super) number: u64,
     pub(super) writes: Vec<Write>,
     pub(super) commit: Index,
     pub(super) once_durable: Index,
-    /// Whose majority that was, and in which term.
+    /// The configuration whose quorum justified the commit.
     pub(super) configuration: Configuration,
     pub(super) term: Term,
 }
@@ -26,34 +26,34 @@ pub(super) struct Pending {
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) machine: usize,
-    /// Rises with each start: what was under way before is not this life's.
+    /// Incremented at each start, so that events from before a restart can be ignored.
     pub(super) life: u64,
-    /// Nothing while it is down.
+    /// `None` while the node is down.
     pub(super) core: Option<Core>,
     pub(super) disk: Disk,
-    /// The disk is gone, and the name with it.
+    /// Whether the disk was wiped, which retires this node id.
     pub(super) is_dead: bool,
     /// The log as the core has it, with bodies.
     pub(super) log: BTreeMap<Index, Entry>,
-    /// What came with the last message.
+    /// The entries of the last message.
     pub(super) stash: BTreeMap<EntryId, Entry>,
-    /// States that came, by the last entry they cover.
+    /// Received snapshots, by their last entry.
     pub(super) received: BTreeMap<EntryId, Box<Machine>>,
     pub(super) queue: VecDeque<Pending>,
-    /// How many of them the write under way takes.
+    /// Number of queue items in the current disk write.
     pub(super) writing: usize,
     pub(super) failures: u64,
     pub(super) state: Machine,
-    /// What may be applied.
+    /// The highest index that may be applied.
     pub(super) commit: Index,
     pub(super) waiting: BTreeMap<Index, (Term, u64)>,
-    /// Reads that have their index.
+    /// Reads that have received their read index.
     pub(super) readable: Vec<(u64, Index)>,
-    /// Dropped from the log, and not told to the core yet.
+    /// A compaction not yet reported to the core.
     pub(super) compacted: Option<EntryId>,
-    /// To whom an append was lost, which the core will hear.
+    /// Peers for which a delivery failure is about to be reported to the core.
     pub(super) reporting: BTreeSet<NodeId>,
-    /// The last that was said to be committed once durable, and by whose majority.
+    /// The last index declared committed once durable, with the configuration of its quorum.
     pub(super) promised: Option<(Index, Configuration)>,
     pub(super) paused_until: u64,
     pub(super) stalled_until: u64,
@@ -61,12 +61,12 @@ pub(super) struct Node {
     /// Units of time between two ticks.
     pub(super) interval: u64,
     pub(super) ticks: u64,
-    /// By its own ticks, when each other was heard to follow it.
+    /// The tick at which this leader last heard from each follower.
     pub(super) heard: BTreeMap<NodeId, u64>,
-    /// Which leadership the laws have seen it begin.
+    /// The last term in which the invariant checker saw this node become leader.
     pub(super) led: Term,
     pub(super) last_hard_state: HardState,
-    /// What the laws have seen it know of others, by their names and its terms.
+    /// The match indexes that the invariant checker has seen, by follower and term.
     pub(super) matched: BTreeMap<(NodeId, Term), Index>,
 }
 
@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Starts with what the disk has.
+    /// Starts the node from its disk.
     pub(super) fn boot(&mut self, plan: &Plan, seed: u64) {
         self.life += 1;
         if planted(Flaw::ForgetsVote) {
@@ -133,7 +133,7 @@ impl Node {
         }));
     }
 
-    /// The process ends; what `kept` writes of the one under way have done stays.
+    /// Crashes the node. Only the first `kept` steps of the current write reach the disk.
     pub(super) fn crash(&mut self, kept: usize) {
         self.core = None;
         let under_way = self.queue.drain(..).take(self.writing).flat_map(|pending| pending.writes);

@@ -1,4 +1,4 @@
-//! Whoever runs the cluster: adds, promotes and removes members, and hands leadership over.
+//! The simulated operator, who adds, promotes and removes members and transfers leadership.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,8 @@ impl World {
         }
     }
 
-    /// Members without the dead; else, before the healing, one change or a forbidden one.
+    /// Picks the next configuration. Removing dead members comes first. Otherwise, until healing
+    /// starts, it makes a random change that may be invalid.
     fn wanted(&mut self, leader: &NodeId) -> Option<Configuration> {
         let now = self.nodes[leader].core.as_ref()?.configuration().clone();
         let mut voters: BTreeSet<NodeId> = now.voters().clone();
@@ -41,7 +42,7 @@ impl World {
         let id = self.machines[machine].clone();
         let any: Vec<NodeId> = now.members().cloned().collect();
         match self.random.below(5) {
-            // Somebody new, to learn, or one who has learnt enough.
+            // Promote a learner or add a new one.
             0 | 1 => {
                 if learners.remove(&id) {
                     voters.insert(id);
@@ -49,7 +50,7 @@ impl World {
                     learners.insert(id);
                 }
             }
-            // One goes, perhaps the leader.
+            // Remove a member, possibly the leader.
             2 => {
                 let gone = self.random.pick(&any)?;
                 voters.remove(gone);
@@ -61,7 +62,7 @@ impl World {
                     learners.insert(gone.clone());
                 }
             }
-            // Two at once: it has to be refused.
+            // Change several voters at once, which the core must reject.
             _ => {
                 for gone in any.iter().take(2) {
                     voters.remove(gone);
@@ -111,7 +112,7 @@ impl World {
                 self.node(&leader).core().step_down();
                 self.settle(&leader);
             }
-            // News of a death, true or not.
+            // Report, perhaps falsely, that the leader's process died.
             1 if to != leader && self.nodes[&to].is_up() => {
                 self.count("leaders said to be gone");
                 self.node(&to).core().leader_is_gone(&leader);

@@ -1,5 +1,5 @@
-//! What a seed draws before its run: how many nodes, which faults there are, and how often
-//! (swarm testing: runs that lack most faults reach states that runs with all of them never do).
+//! Derives a run's cluster size, faults and fault rates from its seed. This is swarm testing: runs
+//! that omit most faults reach states that runs with all of them never do.
 
 use super::random::Random;
 
@@ -9,7 +9,7 @@ pub(super) const TICK: u64 = 100;
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) voters: u64,
-    /// Nodes beside them that may become members.
+    /// Additional nodes that may become members.
     pub(super) spares: u64,
     pub(super) election_ticks: u32,
     pub(super) heartbeat_ticks: u32,
@@ -19,11 +19,11 @@ pub(super) struct Plan {
     pub(super) keys: u64,
     /// Entries an append carries at most.
     pub(super) batch: u64,
-    /// In a thousand messages:
+    /// This rate and the next two are per thousand messages.
     pub(super) drops: u64,
     pub(super) duplicates: u64,
     pub(super) delays: u64,
-    /// Units of time between two of each of these faults on average; 0 is never.
+    /// This and the following fields give the mean time between faults. 0 disables the fault.
     pub(super) partitions: u64,
     pub(super) crashes: u64,
     pub(super) pauses: u64,
@@ -39,10 +39,10 @@ pub(super) struct Plan {
     /// Units of time between two requests of the operator; 0 is never.
     pub(super) changes: u64,
     pub(super) transfers: u64,
-    /// Entries kept behind a checkpoint, and how many in a thousand writes make one.
+    /// Entries kept in the log after a checkpoint. `checkpoints` is a rate per thousand writes.
     pub(super) trailing: u64,
     pub(super) checkpoints: u64,
-    /// In a thousand commands, those that name a body.
+    /// Commands per thousand that have a detached body.
     pub(super) bodies: u64,
 }
 

@@ -1,4 +1,4 @@
-//! One source of chance for a whole run, from its seed.
+//! The seeded random number generator of a run.
 
 /// A splitmix64 generator (Steele, Lea and Flood, 2014).
 #[derive(Clone, Debug)]
@@ -42,12 +42,11 @@ pub(super) fn mix(mut number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-/// Numbers in the order in which they come, as one.
+/// Adds a number to an order-dependent hash.
 pub(super) fn chain(before: u64, number: u64) -> u64 {
     mix(before.rotate_left(5) ^ mix(number.wrapping_add(0x9e37_79b9_7f4a_7c15)))
 }
 
-/// A small number as a place in a list.
 pub(super) fn place(number: u64) -> usize {
     usize::try_from(number).expect("it is small")
 }

@@ -13,16 +13,16 @@ use super::world::{Memory, World};
 /// How long `cargo test` runs seeds.
 const TEST_SECONDS: u64 = 100;
 
-/// Seeds that have to be run in that time, however slow the machine is.
+/// Minimum number of seeds, however slow the machine is.
 const TEST_SEEDS_MIN: u64 = 40;
 
-/// Threads that run seeds: no more than small machines have.
+/// Worker threads, few enough for small machines.
 const THREADS: u64 = 2;
 
 /// One in this many seeds is run twice.
 const TWICE: u64 = 50;
 
-/// Faults that a run of many seeds must have had.
+/// Events that must each occur at least once across the seeds.
 const FAULTS: [&str; 30] = [
     "bodies missing",
     "bodies sent",
@@ -56,7 +56,7 @@ const FAULTS: [&str; 30] = [
     "writes refused",
 ];
 
-/// What came of a seed: its trace and its counts, or what went wrong.
+/// Runs a seed. Returns its trace hash and event counts, or the failure.
 pub(super) fn run(
     seed: u64,
     memory: Option<Memory>,
@@ -73,7 +73,7 @@ pub(super) fn run(
     })
 }
 
-/// A failed seed once more, for its last events.
+/// Reruns a failed seed to report its last events.
 fn report(seed: u64, text: &str) -> String {
     let memory: Memory = Rc::new(RefCell::new(VecDeque::new()));
     drop(run(seed, Some(Rc::clone(&memory))));
@@ -81,7 +81,7 @@ fn report(seed: u64, text: &str) -> String {
     format!("{}\nseed {seed}: {text}\nagain: scripts/simulate --seed {seed}", events.join("\n"))
 }
 
-/// Runs seeds from `first` on, until the time is over and there were enough; gives how many.
+/// Runs seeds from `first` until `time` has passed and `count` have run. Returns how many ran.
 fn run_many(first: u64, count: u64, time: Duration) -> u64 {
     let begin = Instant::now();
     let next = AtomicU64::new(first);
@@ -138,7 +138,7 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
-/// The same seeds each time: what fails here can be repeated by its number.
+/// Always starts at seed 1, so that failures are reproducible.
 #[test]
 fn clusters_keep_the_laws_and_heal() {
     run_many(1, TEST_SEEDS_MIN, Duration::from_secs(TEST_SECONDS));

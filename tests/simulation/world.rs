@@ -1,4 +1,4 @@
-//! The world: what happens when, in one thread, from one seed.
+//! The event loop of the simulation.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,13 +21,13 @@ use super::random::{Random, chain};
 /// Events remembered for the report of a failure.
 const REMEMBERED: usize = 200;
 
-/// Election timeouts after the faults have stopped: until there is a leader, until clients ask
-/// nothing new, and until everybody has to agree.
+/// Deadlines in election timeouts after the faults stop: a leader exists, clients stop sending, and
+/// all nodes agree.
 const HEALED_LEADER: u64 = 15;
 const HEALED_QUIET: u64 = 22;
 const HEALED_END: u64 = 30;
 
-/// Events after which a run is taken to have lost itself.
+/// Number of events after which a run is considered endless.
 const EVENTS_MAX: u64 = 1_000_000;
 
 /// Terms that a healed cluster may take to settle.
@@ -84,7 +84,7 @@ pub(super) enum Event {
     MendAll,
     Heal,
     HasLeader,
-    /// A node starts anew after the last write: it has to catch up without another.
+    /// Restarts a node after the last write. It must catch up without a further write.
     LastRestart,
 }
 
@@ -105,7 +105,7 @@ pub(super) struct World {
     pub(super) clients: Vec<Client>,
     pub(super) history: Vec<Operation>,
     pub(super) counts: BTreeMap<&'static str, u64>,
-    /// All that happened, as one number.
+    /// A hash of all events so far.
     pub(super) trace: u64,
     memory: Option<Memory>,
     healed_at: u64,
@@ -139,7 +139,7 @@ impl World {
         world
     }
 
-    /// The first voters know of each other; the others know nothing.
+    /// Bootstraps the initial voters. The spare nodes start empty.
     fn found(&mut self) {
         let names: Vec<NodeId> = (0..self.plan.voters).map(|n| format!("{n}.0")).collect();
         let members = Configuration::new(names, []);
@@ -182,7 +182,7 @@ impl World {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// Remembers what happens, if somebody will read it.
+    /// Records an event for the failure report, if recording is on.
     pub(super) fn note(&self, text: impl FnOnce() -> String) {
         if let Some(memory) = &self.memory {
             let mut memory = memory.borrow_mut();
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// Runs to the end; a broken law is a panic.
+    /// Runs the simulation. Panics if an invariant is violated.
     pub(super) fn run(&mut self) {
         while let Some(((time, sequence), event)) = self.events.pop_first() {
             if self.healed_at > 0 && time > self.healed_at + HEALED_END * self.plan.timeout() {
@@ -309,7 +309,7 @@ impl World {
         self.at(interval, Event::Tick { node: id.clone(), life });
     }
 
-    /// All faults stop, and all that is down starts.
+    /// Ends all faults and restarts stopped nodes.
     fn heal(&mut self) {
         self.is_healing = true;
         self.healed_at = self.now;
@@ -347,7 +347,7 @@ impl World {
         self.nodes.values().filter_map(|node| node.core.as_ref()).map(Core::term).max().unwrap_or(0)
     }
 
-    /// Leaders, the latest term's first.
+    /// Returns all leaders, highest term first.
     pub(super) fn leaders(&self) -> Vec<NodeId> {
         let mut leaders: Vec<(u64, NodeId)> = Vec::new();
         for node in self.nodes.values().filter(|node| node.leads()) {
@@ -364,7 +364,7 @@ impl World {
         assert!(leaders.len() == 1, "leaders after all faults have stopped: {leaders:?}");
     }
 
-    /// Everybody that belongs to the cluster has the same log, has applied it, and to the same end.
+    /// Asserts that all members have applied the same log and reached the same state.
     fn check_convergence(&mut self) {
         self.check_leader();
         let id = self.leaders()[0].clone();

@@ -1,10 +1,10 @@
-//! A file cut at every byte, and every byte of it flipped.
+//! Truncates a log segment at every byte, and corrupts every byte.
 
 use quorlite::storage::{Entry, Flaw, Log, OpenError};
 
 use crate::support::*;
 
-/// Three synced batches of some entries, and the length of the file after each.
+/// Writes three synced batches. Returns the entries and the file length after each batch.
 fn three_batches(folder: &std::path::Path) -> (Vec<Entry>, Vec<usize>) {
     let (mut log, _) = open(folder, exact());
     let mut written = Vec::new();
@@ -31,7 +31,7 @@ fn a_file_cut_anywhere_holds_a_prefix() {
     for cut in 0..bytes.len() {
         restore(folder.path(), &[(name.clone(), bytes[..cut].to_vec())].into());
         let opened = Log::open(folder.path(), exact());
-        // A segment gets its name when its head and the hard state are synced.
+        // A segment is named only after its head and hard state are synced, so this is corruption.
         if cut < 112 {
             assert!(is_damaged(&opened), "cut at {cut}");
             continue;
@@ -40,7 +40,7 @@ fn a_file_cut_anywhere_holds_a_prefix() {
         let held = entries(&log);
         assert_eq!(held, written[..held.len()], "cut at {cut}");
         assert_eq!(recovered.last.index, held.len() as u64);
-        // What is written next is found again, and nothing of the old.
+        // A new entry survives a reopen, and the truncated data does not reappear.
         let next = entry(9, held.len() as u64 + 1);
         log.append(&next);
         log.sync().unwrap();
@@ -65,7 +65,7 @@ fn a_flipped_bit_is_refused_or_cut_off_with_its_batch() {
             flipped[at] ^= 1 << bit;
             restore(folder.path(), &[(name.clone(), flipped.clone())].into());
             let opened = Log::open(folder.path(), exact());
-            // A later batch says that all before it was synced.
+            // A later batch proves that these bytes were synced, so this is not a torn write.
             if at < ends[1] {
                 assert!(is_damaged(&opened), "bit {bit} of byte {at}");
                 assert_eq!(only_file(&image(folder.path())).1, flipped, "a refusal changed it");
@@ -155,7 +155,7 @@ fn a_segment_that_never_got_its_name_is_removed() {
 
 #[test]
 fn a_record_inside_a_body_is_not_taken_for_one() {
-    // A record that says that far more was synced than the log below holds.
+    // Build a record that claims a synced length far beyond that of the log under test.
     let elsewhere = tempfile::tempdir().unwrap();
     let (mut log, _) = open(elsewhere.path(), exact());
     log.append(&sized(1, 1, 9000));
@@ -165,8 +165,8 @@ fn a_record_inside_a_body_is_not_taken_for_one() {
     log.sync().unwrap();
     let record = only_file(&image(elsewhere.path())).1[synced..].to_vec();
 
-    // A client that knows the format sends it as a body, and the power goes before that is
-    // synced. Behind the entry's header of 44 bytes, 4 more make it begin at a multiple of 8.
+    // A client sends that record as an entry body, and the power fails before the sync. The 44-byte
+    // entry header plus 4 bytes of padding align it to a multiple of 8.
     let folder = tempfile::tempdir().unwrap();
     let (written, ends) = three_batches(folder.path());
     let (mut log, _) = open(folder.path(), exact());

@@ -1,4 +1,4 @@
-//! Format 1, byte by byte: a change of it must be on purpose, with a new version.
+//! Pins log format 1 byte by byte. Any change requires a new format version.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::support::*;
 const NAME: &str = "0000000003-00000000000000000007.log";
 const SALT: u32 = 0x0bad_cafe;
 
-/// Writes records as the table in the format's description says, knowing nothing of the code.
+/// An independent record encoder, written from the format's documentation.
 struct Golden {
     bytes: Vec<u8>,
     chain: u32,
@@ -31,7 +31,7 @@ impl Golden {
         header.extend(synced.to_le_bytes());
         header.extend(self.chain.to_le_bytes());
         header.extend(crc32c(0, &body_padded).to_le_bytes());
-        // The salt is in the head, so the head is made without.
+        // The head record contains the salt, so its own checksum is unsalted.
         self.chain = crc32c(if kind == 1 { 0 } else { self.salt }, &header);
         header.extend(self.chain.to_le_bytes());
         self.bytes.extend(header);
@@ -94,7 +94,7 @@ fn a_segment_of_format_1_is_read_and_written_alike() {
     assert_eq!(recovered.memberships, std::slice::from_ref(&members));
     assert_eq!(entries(&log), [command(3, 8, "{\"a\":1}"), members]);
 
-    // What is added is what the table says, too.
+    // Newly appended records must match the documented format too.
     let synced = golden.bytes.len() as u64;
     let mut longer = golden;
     longer.record(2, (6, 0), synced, b"n2");

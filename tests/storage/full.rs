@@ -1,4 +1,4 @@
-//! No room: a limit on the length of files stands for a full disk, in a process of its own.
+//! Simulates a full disk with a file size limit in a child process.
 
 use std::process::Command;
 
@@ -20,7 +20,7 @@ fn is_full(result: &Result<(), LogError>) -> bool {
 
 #[test]
 fn a_full_disk_drops_the_batch_and_no_more() {
-    // The limit is for the whole process, so this test runs again in one of its own.
+    // The limit is process-wide, so the test reruns itself in a child process.
     if std::env::var_os(CHILD).is_none() {
         let status = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "full::a_full_disk_drops_the_batch_and_no_more"])
@@ -30,7 +30,7 @@ fn a_full_disk_drops_the_batch_and_no_more() {
         assert!(status.success());
         return;
     }
-    // Without a handler, the signal that comes with the limit would end the process.
+    // Without a handler, SIGXFSZ would kill the process.
     let flag = std::sync::Arc::default();
     signal_hook::flag::register(25, flag).unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -43,7 +43,7 @@ fn a_full_disk_drops_the_batch_and_no_more() {
     let before = image(folder.path());
     let length = only_file(&before).1.len() as u64;
 
-    // Room for the batch's first record, and for nothing more.
+    // Leave space for only the first record of the batch.
     limit(Some(length + 100));
     for _ in 0..2 {
         log.truncate_from(5);

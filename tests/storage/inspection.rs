@@ -1,4 +1,4 @@
-//! Looking at a log changes nothing and tells good, torn and damaged apart.
+//! Inspecting a log changes nothing and distinguishes intact, torn and corrupt logs.
 
 use quorlite::raft::EntryKind;
 use quorlite::storage::inspect::{Condition, Piece, inspect};

@@ -1,4 +1,4 @@
-//! The log against what disks do to it: cut, flipped, torn, full, and written at random.
+//! Tests the log under truncation, bit flips, torn writes, full disks and random operations.
 
 mod damage;
 mod format;

@@ -1,4 +1,4 @@
-//! Random work on a log and on a plain list, which must always agree.
+//! Applies random operations to a log and to an in-memory model, which must always agree.
 
 use quorlite::raft::{EntryId, HardState};
 use quorlite::storage::{Entry, Log, Options, ReadError};
@@ -35,7 +35,7 @@ impl Model {
     }
 }
 
-/// One random step; whether it left the model synced.
+/// Runs one random operation. Returns whether the log is synced afterwards.
 fn step(log: &mut Log, model: &mut Model, term: &mut u64, random: &mut Random) -> bool {
     match random.below(20) {
         0..=9 => {
@@ -98,10 +98,10 @@ fn the_log_is_a_list() {
                 model.check(&log, &what);
             }
             if random.is_chance(3) {
-                // What was not synced is dropped; a start that was, may be older.
+                // Reopening drops unsynced changes, so the log's start may move back.
                 drop(log);
                 (log, _) = open(folder.path(), options.clone());
-                // Of a compaction that was not synced, only whole segments stay gone.
+                // An unsynced compaction persists only for whole deleted segments.
                 assert!(log.start().index <= model.start.index.max(synced.start.index), "{what}");
                 log.compact(synced.start.max(log.start())).unwrap();
                 synced.entries.retain(|entry| entry.id.index > log.start().index);

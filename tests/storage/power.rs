@@ -1,4 +1,4 @@
-//! Power cuts: of the batch that was being synced, any sectors are on disk and any are not.
+//! Power cuts: any subset of the sectors of the batch being synced may reach the disk.
 
 use crate::support::*;
 use quorlite::raft::HardState;
@@ -6,13 +6,13 @@ use quorlite::storage::{Entry, Log, Options};
 
 const SECTOR: usize = 512;
 
-/// What the log must hold after the cut at the least, and may hold at the most.
+/// A synced state of the log. The states before and after a batch bound the result of a cut.
 struct Promise {
     synced: Vec<Entry>,
     hard_state: HardState,
 }
 
-/// Reads the file as it may be after a cut between two states of it.
+/// Returns a possible file content after a power cut between `before` and `after`.
 fn torn(before: &[u8], after: &[u8], random: &mut Random) -> Vec<u8> {
     let mut bytes = after.to_vec();
     let kept_percent = [5, 50, 95][random.below_size(3)];
@@ -54,7 +54,7 @@ fn check(folder: &std::path::Path, promise: &Promise, after: &Promise, seed: u64
     let options = Options { ahead_bytes: 1000, ..Options::default() };
     let (mut log, recovered) = open(folder, options.clone());
     let held = entries(&log);
-    // Either the batch's truncation came through, or all that was synced is there.
+    // All synced entries survive, unless the batch's truncation reached the disk.
     let is_old = held.starts_with(&promise.synced);
     let common = promise.synced.iter().zip(&after.synced).take_while(|(a, b)| a == b).count();
     let is_new = held.len() >= common && after.synced.starts_with(&held);
@@ -64,7 +64,7 @@ fn check(folder: &std::path::Path, promise: &Promise, after: &Promise, seed: u64
     }
     let state = &recovered.hard_state;
     assert!(*state == promise.hard_state || *state == after.hard_state, "seed {seed}: {state:?}");
-    // Going on and starting again finds the new records and nothing of the cut batch.
+    // After another write and a reopen, the lost part of the batch must not reappear.
     let next = sized(99, held.len() as u64 + 1, 700);
     log.append(&next);
     log.sync().expect("there is room");
@@ -121,7 +121,7 @@ fn a_lost_sector_before_the_last_batch_is_refused() {
         lost[from..to].fill(0);
         restore(folder.path(), &[(name.clone(), lost)].into());
         let opened = Log::open(folder.path(), exact());
-        // The last batch's first header is what tells; with it goes the knowledge.
+        // Only the last batch's first header proves the earlier sync, so detection needs it intact.
         assert_eq!(is_damaged(&opened), to <= ends[1], "sector at {from}");
     }
 }

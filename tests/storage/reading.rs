@@ -1,4 +1,4 @@
-//! Readers beside the owner, memory, and what stays on disk.
+//! Concurrent log readers, memory use and disk use.
 
 use quorlite::storage::{Options, ReadError};
 
@@ -22,7 +22,7 @@ fn a_reader_sees_what_is_buffered_and_what_is_old() {
         assert_eq!(reader.read(index).unwrap(), sized(1, index, 300));
     }
     assert_eq!(reader.read(2001).unwrap(), sized(2, 2001, 10));
-    // Across the border between file and memory, in pieces.
+    // Read in small batches across the boundary between file and memory.
     let mut next = 1900;
     while next <= 2001 {
         let some = reader.entries(next, 3000).unwrap();

@@ -10,7 +10,7 @@ use quorlite::storage::{Entry, Log, OpenError, Options, Recovered};
 /// The files of a log by name.
 pub(crate) type Image = BTreeMap<String, Vec<u8>>;
 
-/// No zeros ahead, so that a file holds records only.
+/// Options without preallocation, so that a file holds only records.
 pub(crate) fn exact() -> Options {
     Options { ahead_bytes: 0, ..Options::default() }
 }
@@ -24,7 +24,7 @@ pub(crate) fn id(term: Term, index: Index) -> EntryId {
     EntryId { term, index }
 }
 
-/// An entry whose body is told by its id, so that a changed one is noticed.
+/// Builds an entry whose body is derived from its id, so that changes are detectable.
 pub(crate) fn entry(term: Term, index: Index) -> Entry {
     let length = usize::try_from(index * 7 % 60).expect("a small number");
     sized(term, index, length)
@@ -61,7 +61,7 @@ pub(crate) fn entries(log: &Log) -> Vec<Entry> {
     }
 }
 
-/// What the folder holds now.
+/// Reads all files in the folder.
 pub(crate) fn image(folder: &Path) -> Image {
     let mut files = Image::new();
     for found in fs::read_dir(folder).expect("the folder is there") {
@@ -95,7 +95,7 @@ pub(crate) fn is_damaged(opened: &Result<(Log, Recovered), OpenError>) -> bool {
     matches!(opened, Err(OpenError::Damaged { .. }))
 }
 
-/// Xorshift: the same numbers for the same seed, for ever.
+/// A xorshift generator, whose output for a seed never changes.
 pub(crate) struct Random(u64);
 
 impl Random {

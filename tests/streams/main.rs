@@ -1,6 +1,6 @@
-//! Large bodies forwarded in both directions: whole or visibly cut, and never held in memory.
+//! Large forwarded bodies are streamed in both directions, and truncation is always visible.
 //!
-//! A program of its own, because its memory is measured; see the tests of forwarding for the rest.
+//! This is separate from the other forwarding tests because it measures process memory.
 
 #[path = "../forwarding/support.rs"]
 #[expect(dead_code, reason = "each test program uses its own part")]
@@ -18,10 +18,10 @@ use support::{Fake, header, terms, why};
 
 /// More than any buffer on the way.
 const LARGE: u64 = 200 << 20;
-/// Resident memory of this whole process, tests and scripts included.
+/// Limit on the resident memory of the whole test process.
 const RESIDENT_MAX_KB: u64 = 40 << 10;
 
-/// A follower's listener: everything goes to one leader, uploads and downloads as transfers.
+/// A follower's handler that streams every request to one leader.
 struct Front {
     forwarder: Forwarder,
     leader: Leader,
@@ -69,7 +69,7 @@ fn assert_bounded(began: Instant) {
     assert!(peak < RESIDENT_MAX_KB, "{peak} KB after {:?}", began.elapsed());
 }
 
-/// Reads a head, byte by byte, so that nothing of the body is taken with it.
+/// Reads a head one byte at a time, to avoid consuming any of the body.
 fn read_head(stream: &mut TcpStream) -> String {
     let mut head = Vec::new();
     let mut byte = [0];
@@ -153,7 +153,7 @@ fn an_answer_that_is_cut_is_cut_for_the_client_too() {
         assert!(head.starts_with("HTTP/1.1 200"), "{head}");
         let mut received = Vec::new();
         let end = client.read_to_end(&mut received);
-        // A reset, or an end; in no case the ending of a whole body.
+        // A reset or EOF is fine, but the body must not look complete.
         assert!(received.len() < 900_000 && !received.ends_with(b"0\r\n\r\n"), "{framing}");
         assert!(end.is_err() || !received.ends_with(b"\r\n\r\n"), "{framing}: {end:?}");
     }
@@ -166,7 +166,7 @@ fn an_answer_before_the_end_of_an_upload_stops_the_upload() {
         talk.say("HTTP/1.1 100 Continue\r\n\r\n");
         assert!(matches!(talk.chunk(), Ok(Some(_))));
         talk.answer("400 Bad Request", "Connection: close\r\n", "no SQLite file");
-        // What comes is dropped for a while, as our listener does.
+        // Discard input for a while, as the real listener does.
         for _ in 0..200 {
             if !matches!(talk.chunk(), Ok(Some(_))) {
                 return;
@@ -179,7 +179,7 @@ fn an_answer_before_the_end_of_an_upload_stops_the_upload() {
     client.write_all(head.as_bytes()).unwrap();
     let piece = vec![b'u'; 64 << 10];
     let mut sent = 0;
-    // The front stops reading, so sending fails or stands still long before the end.
+    // The follower stops reading, so sending fails or stalls long before the end.
     client.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
     while sent < LARGE && client.write_all(&piece).is_ok() {
         sent += piece.len() as u64;

@@ -1,8 +1,8 @@
-//! A minimal HTTP/1.1 client over one kept-alive connection.
+//! A minimal HTTP/1.1 client over one keep-alive connection.
 //!
-//! It is its own file, and not a crate, because the tests need to see what real clients hide:
-//! whether an answer ended as its framing says, and what came before a connection was cut. It
-//! never retries and never follows a redirect. An answer that is cut short is an error.
+//! It exposes details that HTTP libraries hide: whether a response matched its framing, and which
+//! bytes arrived before a disconnect. It never retries or follows redirects. A truncated response
+//! is an error.
 
 use std::io::{self, BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,55 +10,47 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Longest silence of a server before a test gives up on it.
+/// Default read and write timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Longest wait for a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// How the end of a body is known.
+/// How a response body is delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Framing {
-    /// There is none.
+    /// The response has no body.
     None,
-    /// By `Content-Length`.
     Length(u64),
-    /// By the last chunk.
     Chunked,
-    /// By the end of the connection: cannot be told from one that was cut.
+    /// The body ends with the connection, so truncation is undetectable.
     Close,
 }
 
-/// What comes before a body.
+/// The status and headers of a response.
 #[derive(Clone, Debug)]
 pub(crate) struct Head {
-    /// The status code.
     pub(crate) status: u16,
     /// As sent, in order.
     pub(crate) headers: Vec<(String, String)>,
-    /// How the body ends.
     pub(crate) framing: Framing,
 }
 
 impl Head {
-    /// The first header of this name, compared without case.
+    /// Returns the first header with this name, ignoring case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let found = self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_str())
     }
 }
 
-/// A whole answer.
+/// A complete response.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
-    /// What came before the body.
     pub(crate) head: Head,
-    /// The body, complete.
     pub(crate) body: Vec<u8>,
 }
 
 impl Reply {
-    /// The status code.
     pub(crate) fn status(&self) -> u16 {
         self.head.status
     }
@@ -68,12 +60,11 @@ impl Reply {
         self.head.header(name).unwrap_or("")
     }
 
-    /// The body as text.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON; null when it is not.
+    /// Parses the body as JSON. Returns null if it is invalid.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
@@ -87,7 +78,7 @@ impl Reply {
             && !json["results"].as_array().is_none_or(|results| results.iter().any(failed))
     }
 
-    /// Whether it says that something is wrong: by status, for the request, or for a statement.
+    /// Whether the response has an error status, a request error or a statement error.
     pub(crate) fn is_refusal(&self) -> bool {
         self.status() >= 400
             || (self.status() == 200 && !self.is_success() && self.text().contains("\"error\""))
@@ -101,18 +92,18 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects, with a generous limit on every later silence.
+    /// Connects with the default timeout.
     pub(crate) fn connect(address: SocketAddr) -> io::Result<Self> {
         Self::connect_within(address, SILENCE_MAX)
     }
 
-    /// Connects, with this limit on every silence.
+    /// Connects with this read and write timeout.
     pub(crate) fn connect_within(address: SocketAddr, silence_max: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, silence_max.min(CONNECT_MAX))?;
         Self::over(stream, address, silence_max)
     }
 
-    /// Over a connection that was made to this address.
+    /// Wraps an existing connection to `address`.
     pub(crate) fn of(stream: TcpStream, address: SocketAddr) -> io::Result<Self> {
         Self::over(stream, address, SILENCE_MAX)
     }
@@ -124,12 +115,12 @@ impl Client {
         Ok(Self { stream: BufReader::new(stream), host: address.to_string() })
     }
 
-    /// The connection itself, to send what is no request or to leave in the middle.
+    /// Returns the socket, for sending raw bytes or disconnecting early.
     pub(crate) fn raw(&mut self) -> &mut TcpStream {
         self.stream.get_mut()
     }
 
-    /// Sends a request and reads the whole answer.
+    /// Sends a request and reads the whole response.
     pub(crate) fn request(
         &mut self,
         method: &str,
@@ -141,7 +132,7 @@ impl Client {
         self.reply(method)
     }
 
-    /// Reads a whole answer to a request with this method.
+    /// Reads the whole response to a request with this method.
     pub(crate) fn reply(&mut self, method: &str) -> io::Result<Reply> {
         let head = self.head(method)?;
         let mut body = Vec::new();
@@ -149,7 +140,7 @@ impl Client {
         Ok(Reply { head, body })
     }
 
-    /// Sends a request's head, and the body with its length unless it comes later.
+    /// Sends a request. Without `body`, the caller supplies the framing header and any body.
     pub(crate) fn send(
         &mut self,
         method: &str,
@@ -172,7 +163,7 @@ impl Client {
         self.raw().write_all(&bytes)
     }
 
-    /// Reads the head of the answer to a request with this method; skips interim answers.
+    /// Reads the response head for a request with this method, skipping `100 Continue`.
     pub(crate) fn head(&mut self, method: &str) -> io::Result<Head> {
         loop {
             let mut head = self.one_head()?;
@@ -198,7 +189,7 @@ impl Client {
         }
     }
 
-    /// Copies a body to `sink` as it comes; fails when it is cut short.
+    /// Streams the body to `sink`. Fails if it is truncated.
     pub(crate) fn body(&mut self, head: &Head, sink: &mut dyn Write) -> io::Result<u64> {
         match head.framing {
             Framing::None => Ok(0),
@@ -257,8 +248,8 @@ fn invalid(what: &str) -> Error {
     Error::new(ErrorKind::InvalidData, format!("not HTTP: {what:?}"))
 }
 
-/// Sends these bytes on a connection of their own, and gives all that comes until it is closed.
-/// An answer after which the server resets the connection still counts as an answer.
+/// Sends raw bytes on a new connection and reads until it closes. A reset after a response is not
+/// an error.
 pub(crate) fn exchange(address: SocketAddr, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(SILENCE_MAX))?;

@@ -1,11 +1,11 @@
-//! SQLite files as a test makes and checks them, with SQLite itself and no server.
+//! Creates and checks database files directly with SQLite.
 
 use std::path::Path;
 
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags};
 
-/// A database in a file, from SQL.
+/// Creates a database file from `sql` and returns its bytes.
 pub(crate) fn create(path: &Path, sql: &str) -> Vec<u8> {
     if path.exists() {
         std::fs::remove_file(path).expect("an old file can be removed");
@@ -23,7 +23,7 @@ pub(crate) fn open(path: &Path) -> Connection {
     Connection::open_with_flags(path, flags).expect("the file can be opened")
 }
 
-/// Fails unless SQLite finds nothing wrong in the file.
+/// Asserts that the file passes `PRAGMA integrity_check`.
 pub(crate) fn assert_sound(path: &Path) {
     let connection = open(path);
     let found: String = connection
@@ -32,7 +32,7 @@ pub(crate) fn assert_sound(path: &Path) {
     assert_eq!(found, "ok", "integrity_check of {path:?}");
 }
 
-/// All rows of a query, each value in a form that tells all values apart.
+/// Returns the rows of a query, formatted so that distinct values never look equal.
 pub(crate) fn rows(connection: &Connection, sql: &str) -> Vec<String> {
     let mut statement = connection.prepare(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
     let columns = statement.column_count();
@@ -47,7 +47,7 @@ pub(crate) fn rows(connection: &Connection, sql: &str) -> Vec<String> {
     found
 }
 
-/// Everything in a database that a user could miss, as lines that two equal databases share.
+/// Returns all user-visible content of a database as lines for comparison.
 pub(crate) fn contents(path: &Path) -> Vec<String> {
     let connection = open(path);
     let mut lines = Vec::new();

@@ -1,4 +1,4 @@
-//! A small disk of a test's own, which can be filled up. Needs root.
+//! A small private tmpfs that a test can fill. Needs root.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -6,13 +6,13 @@ use std::process::Command;
 
 use super::golden::say;
 
-/// A file system of a few megabytes, gone when the value is dropped.
+/// A mounted tmpfs, unmounted on drop.
 pub(crate) struct Disk {
     folder: tempfile::TempDir,
 }
 
 impl Disk {
-    /// `None`, with the reason printed, where it cannot be mounted.
+    /// Mounts a tmpfs. Prints the reason and returns `None` if that fails.
     pub(crate) fn mount(megabytes: u32) -> Option<Self> {
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         let status = Command::new("mount")
@@ -27,7 +27,6 @@ impl Disk {
         Some(Self { folder })
     }
 
-    /// Where it is.
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
     }
@@ -42,17 +41,17 @@ impl Disk {
         self.path().join("balloon")
     }
 
-    /// Takes all the room but this much.
+    /// Fills the disk until only `leave` bytes are free.
     pub(crate) fn fill(&self, leave: u64) {
         let bytes = self.free().saturating_sub(leave);
         let length = usize::try_from(bytes).expect("a small disk");
         let written = std::fs::write(self.balloon(), vec![1; length]);
-        // Somebody else may write to it at the same time.
+        // A concurrent writer may fill the disk first.
         let is_full = written.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
         assert!(is_full || written.is_ok(), "a balloon: {written:?}");
     }
 
-    /// Gives the room back.
+    /// Frees the space that `fill` took.
     pub(crate) fn release(&self) {
         std::fs::remove_file(self.balloon()).expect("the disk was filled");
     }
@@ -60,7 +59,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily: a server of a failed test may still be in it.
+        // Unmount lazily, because the server of a failed test may still have files open.
         Command::new("umount").arg("-l").arg(self.path()).status().ok();
     }
 }

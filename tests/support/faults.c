@@ -1,13 +1,13 @@
-/* A disk that stalls or fails, and a clock that was set, as a test says while a server runs.
+/* Injects disk and clock faults into a running server that preloads this library.
  *
- * Preloaded into a server. FAULTS_FOLDER names a folder; a file in it is a fault:
+ * Each file in the folder FAULTS_FOLDER enables a fault:
  *
- *   stall       fsync and fdatasync wait until the file is gone
- *   slow        they take as many milliseconds longer as the file says
- *   fail        they fail with EIO
- *   clock       the wall clock is as many seconds off as the file says
+ *   stall       fsync and fdatasync block until the file is removed
+ *   slow        syncs are delayed by the number of milliseconds in the file
+ *   fail        syncs fail with EIO
+ *   clock       the wall clock is shifted by the number of seconds in the file
  *
- * The monotonic clock is never touched: nothing that sets a machine's clock does that.
+ * The monotonic clock is unchanged, as it is when a real clock is set.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -21,7 +21,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* The number in a fault's file, 0 when it holds none; -1 when there is no such file. */
+/* Returns the number in a fault file, or 0. Sets *is_there to whether the file exists. */
 static long fault(const char *name, int *is_there)
 {
     char path[4096], text[32];
@@ -49,7 +49,7 @@ static void pause_for(long milliseconds)
     nanosleep(&time, NULL);
 }
 
-/* 0, or -1 with errno set. */
+/* Applies the active sync faults. Returns 0, or -1 with errno set. */
 static int disturb(void)
 {
     int is_there;

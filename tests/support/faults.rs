@@ -1,7 +1,6 @@
-//! A disk that stalls or fails and a clock that is set, while a server runs and without root.
+//! Injects disk and clock faults into a running server, without root.
 //!
-//! A library (`faults.c`), preloaded into the server, looks before each sync and after each look
-//! at the wall clock whether a file in a folder of the test's says that something is wrong.
+//! The server preloads `faults.c`, which checks for fault files on each sync and wall clock read.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,16 +13,16 @@ pub(crate) struct Faults {
     folder: tempfile::TempDir,
 }
 
-/// What may be wrong with one server.
+/// A fault to inject into one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// No sync ends.
+    /// Every sync blocks.
     Stall,
-    /// Each sync takes so many milliseconds longer.
+    /// Each sync takes this many milliseconds longer.
     Slow(u32),
     /// Each sync fails with an I/O error.
     Fail,
-    /// The wall clock is so many seconds off.
+    /// The wall clock is off by this many seconds.
     Clock(i32),
 }
 
@@ -62,7 +61,7 @@ impl Faults {
         Self { folder }
     }
 
-    /// What a server that may get faults has in its environment; `name` is the server's own.
+    /// Returns the environment variables that enable faults for the server `name`.
     pub(crate) fn environment(&self, name: &str) -> [(String, String); 2] {
         let folder = self.of(name);
         fs::create_dir_all(&folder).expect("a folder can be made");
@@ -73,7 +72,7 @@ impl Faults {
         ]
     }
 
-    /// From now on this is wrong with that server.
+    /// Starts a fault on the server `name`.
     pub(crate) fn begin(&self, name: &str, fault: Fault) {
         let path = self.of(name).join(fault.name());
         let new = path.with_extension("new");
@@ -81,7 +80,7 @@ impl Faults {
         fs::rename(&new, &path).expect("a file can be renamed");
     }
 
-    /// Nothing is wrong with it any more.
+    /// Ends all faults on the server `name`.
     pub(crate) fn end(&self, name: &str) {
         for entry in fs::read_dir(self.of(name)).into_iter().flatten().flatten() {
             fs::remove_file(entry.path()).expect("one's own file can be removed");

@@ -1,10 +1,10 @@
-//! Runs golden files of HTTP exchanges: request, `----`, what must come back, blank line.
+//! Runs golden files of HTTP exchanges. Blank lines separate the blocks.
 //!
-//! A block is a request line, headers, a body; then the status, those headers that matter, and
-//! the body. `~` stands for an empty line, so that a body that ends in a newline ends in `~`.
-//! `# text` is a comment; the first is the claim. `restart` alone is a verb. `@flags -fk` before
-//! the first block gives flags. What differs from run to run is replaced by name (see
-//! `normalise`) on both ways. `UPDATE_GOLDEN=1` writes what came back into the files.
+//! A block has a request line, headers and body, then `----`, then the expected status, relevant
+//! headers and body. `~` stands for an empty line, so a body with a final newline ends in `~`. `#`
+//! starts a comment, and the first one describes the test. `restart` restarts the server. `@flags
+//! -fk` before the first block sets flags. Placeholders stand for varying values in both requests
+//! and responses (see `normalise`). `UPDATE_GOLDEN=1` writes the actual responses into the files.
 
 use std::fs;
 use std::io::Write;
@@ -13,7 +13,7 @@ use std::path::Path;
 use super::client::Reply;
 use super::server::{Options, Server};
 
-/// Numbers that differ from run to run: what stands before them, and the name they get.
+/// The prefix and placeholder of each number that varies between runs.
 const VOLATILE: [(&str, &str); 6] = [
     ("\"time\":", "T"),
     ("\"time\": ", "T"),
@@ -26,13 +26,13 @@ const VOLATILE: [(&str, &str); 6] = [
 /// Headers whose presence matters and whose value does not.
 const VOLATILE_HEADERS: [&str; 4] = ["x-rqlite-version", "date", "etag", "content-length"];
 
-/// Prints where a test's own output goes, also from outside a test function.
+/// Prints a line to standard error, also from outside a test function.
 pub(crate) fn say(text: &str) {
     let written = writeln!(std::io::stderr(), "{text}");
     written.expect("standard error can be written");
 }
 
-/// Runs one file on a server of its own; what differs, or nothing.
+/// Runs a transcript on a fresh server. Returns the difference, if any.
 pub(crate) fn check(path: &Path) -> Option<String> {
     let text = fs::read_to_string(path).expect("the script can be read");
     let flags = text.lines().find_map(|line| line.strip_prefix("@flags ")).unwrap_or_default();
@@ -65,7 +65,7 @@ fn difference(path: &Path, expected: &str, found: &str) -> String {
     format!("{}: longer or shorter than expected, found:\n{found}", path.display())
 }
 
-/// Gives the block back as it would be written if what came back were right.
+/// Runs a block and returns it with the actual response in place of the expected one.
 fn run(server: &mut Server, block: &str) -> String {
     let begin = block.lines().take_while(|line| line.starts_with(['#', '@'])).count();
     let lines: Vec<&str> = block.lines().collect();
@@ -92,7 +92,7 @@ fn run(server: &mut Server, block: &str) -> String {
     written.join("\n")
 }
 
-/// `Name: value`, where the name has no character that JSON, SQL or a message would have.
+/// Whether a line looks like `Name: value` and not like JSON, SQL or a message.
 fn is_header(line: &str) -> bool {
     let name = line.split_once(": ").map_or(line.trim_end_matches(':'), |(name, _)| name);
     line.contains(':')

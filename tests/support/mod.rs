@@ -1,7 +1,6 @@
-//! What the test programs share: a server in a process, a client, golden files, broken disks.
+//! Shared test helpers: a server process, an HTTP client, golden files and disk faults.
 //!
-//! Nothing here knows what a particular test claims. A helper that fails panics with a message
-//! that says what it was doing: a test is not the place to handle errors.
+//! Helpers are not specific to any test. On failure they panic with a descriptive message.
 
 pub(crate) mod client;
 pub(crate) mod database;
@@ -13,10 +12,10 @@ pub(crate) mod synced;
 
 use std::time::{Duration, Instant};
 
-/// Time between two looks; short against everything that is waited for.
+/// Polling interval of `eventually`.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Waits until `look` gives something, and fails naming `what` when it does not within `deadline`.
+/// Polls `look` until it returns `Some`. Panics with `what` after `deadline`.
 pub(crate) fn eventually<T>(
     what: &str,
     deadline: Duration,
@@ -32,11 +31,10 @@ pub(crate) fn eventually<T>(
     }
 }
 
-/// A small generator of random numbers, the same on every run for the same seed (SplitMix64).
+/// A seeded SplitMix64 random number generator.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    /// The next 64 bits.
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;

@@ -1,8 +1,7 @@
-//! Names that a power cut takes back: files and folders made, renamed and removed without a sync
-//! of the folder they are in.
+//! Undoes file and folder creations, renames and removals whose parent folder was not synced.
 //!
-//! What was done to one folder is undone from its end, as file systems keep that order; how far
-//! is chance, and another chance in each folder.
+//! File systems preserve the order of changes within a folder, so each folder loses a random number
+//! of its latest changes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::Random;
 
-/// What was done to a name.
+/// A kind of change to a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Deed {
     Made,
@@ -19,7 +18,7 @@ pub(super) enum Deed {
 }
 
 impl Deed {
-    /// What the journal's kind of a record stands for.
+    /// Converts the kind field of a journal record.
     pub(super) fn of(kind: u64) -> Option<Self> {
         match kind {
             10 => Some(Self::Made),
@@ -30,18 +29,18 @@ impl Deed {
     }
 }
 
-/// One change of a name that is not known to be synced.
+/// An unsynced change to a directory entry.
 pub(super) struct Change {
     pub(super) sequence: u64,
     pub(super) deed: Deed,
     pub(super) path: PathBuf,
     /// Where a renamed file was before.
     pub(super) before: PathBuf,
-    /// The file that had the name before is kept under this number; 0: there was none.
+    /// The number under which the replaced or removed file is preserved, or 0 for none.
     pub(super) kept: u64,
 }
 
-/// How much of what was not synced is lost.
+/// How many of the unsynced changes are lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loss {
     Nothing,
@@ -49,7 +48,7 @@ pub(super) enum Loss {
     Some,
 }
 
-/// Takes back what each folder may lose; the number of changes taken back.
+/// Undoes unsynced changes according to `loss`. Returns how many were undone.
 pub(super) fn take_back<Folder>(
     folders: BTreeMap<Folder, Vec<Change>>,
     kept: &Path,
@@ -76,7 +75,7 @@ pub(super) fn take_back<Folder>(
 fn undo(change: &Change, kept: &Path) {
     let path = &change.path;
     if change.deed == Deed::Made {
-        // It may be gone with the folder it was in.
+        // The parent folder may have been removed already.
         if path.is_dir() {
             fs::remove_dir_all(path).ok()
         } else {

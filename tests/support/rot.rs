@@ -1,5 +1,4 @@
-//! Bits that flip in a database file, as on a disk that rots: nobody is told, and neither length
-//! nor time of the file change.
+//! Simulates bit rot: flips bits in a file without changing its length or modification time.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -27,7 +26,7 @@ fn places_of(path: &Path, text: &str) -> Vec<usize> {
     places.filter(|(_, found)| *found == text.as_bytes()).map(|(at, _)| at).collect()
 }
 
-/// Flips a bit in the last letter of this text, wherever the file holds it; how often it does.
+/// Flips a bit in the last byte of each occurrence of `text`. Returns the number of occurrences.
 pub(crate) fn flip_text(path: &Path, text: &str) -> usize {
     let places = places_of(path, text);
     for at in &places {

@@ -1,8 +1,7 @@
-//! A real `quorlited` process on loopback, with a directory of its own.
+//! Runs a real `quorlited` process on loopback.
 //!
-//! Every test starts its own servers: no fixed port, no shared directory, no order. A server is
-//! killed when its value is dropped, and when that happens in a failing test what the server
-//! logged is printed. This file never kills a process that it did not start.
+//! Each server has its own ports and directory, so tests are independent. Dropping a server kills
+//! it and, if the test is failing, prints its log. Only processes started here are killed.
 
 use std::fs::{self, File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -23,16 +22,16 @@ use super::eventually;
 /// The server under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorlited");
 
-/// Longest wait for a start; generous, for a machine that runs many tests at once.
+/// Startup timeout. It is generous because many tests run in parallel.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// For what comes at once when it is right: half the time after which a server ends slow requests.
+/// Limit for responses that should be immediate: half the server's timeout for slow requests.
 pub(crate) const SOON: Duration = Duration::from_secs(5);
 
 /// Lines of the log shown when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
 
-/// Ports below those the system hands out by itself, so that no client's port is in the way.
+/// Counter for test ports, which lie below the ephemeral range to avoid client ports.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
 /// A port on loopback that was free a moment ago.
@@ -47,36 +46,36 @@ pub(crate) fn free_port() -> u16 {
     }
 }
 
-/// Whether the server at this address is ready.
+/// A readiness probe for the server at an address.
 pub(crate) type Ready = Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>;
 
-/// How a server is to be started.
+/// A builder for a test server.
 #[derive(Default)]
 pub(crate) struct Options {
     directory: Option<PathBuf>,
     flags: Vec<String>,
     environment: Vec<(String, String)>,
-    /// A command that becomes the server's program in the end, with its arguments.
+    /// A wrapper command that execs the server.
     starter: Vec<String>,
     ready: Option<Ready>,
-    /// The header by which requests name a user, if they do.
+    /// The default `Authorization` header.
     login: Option<String>,
 }
 
 impl Options {
-    /// In this directory rather than a temporary one.
+    /// Uses this data directory instead of a temporary one.
     pub(crate) fn directory(mut self, path: &Path) -> Self {
         self.directory = Some(path.to_owned());
         self
     }
 
-    /// With these flags too, before the data directory.
+    /// Adds command-line flags.
     pub(crate) fn flags(mut self, flags: &[&str]) -> Self {
         self.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
         self
     }
 
-    /// With these variables in its environment.
+    /// Adds environment variables.
     pub(crate) fn environment(
         mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -85,32 +84,32 @@ impl Options {
         self
     }
 
-    /// Started by a command that becomes the program that its last arguments name.
+    /// Sets a wrapper command, such as `prlimit`, that execs the server.
     pub(crate) fn starter(mut self, command: &[&str]) -> Self {
         self.starter = command.iter().map(|&word| word.to_owned()).collect();
         self
     }
 
-    /// Asked instead of `/readyz` in plain HTTP whether it is ready.
+    /// Replaces the default readiness probe, a plain HTTP request for `/readyz`.
     pub(crate) fn ready(mut self, ready: Ready) -> Self {
         self.ready = Some(ready);
         self
     }
 
-    /// Asked by this user.
+    /// Sends requests as this user by default.
     pub(crate) fn login(mut self, name: &str, password: &str) -> Self {
         self.login = Some(basic(name, password));
         self
     }
 
-    /// Starts it and waits until it is ready.
+    /// Starts the server and waits until it is ready.
     pub(crate) fn start(self) -> Server {
         let mut server = self.build();
         server.start();
         server
     }
 
-    /// One that is not started yet.
+    /// Builds the server without starting it.
     pub(crate) fn build(self) -> Server {
         let scratch = tempfile::tempdir().expect("a temporary directory can be made");
         let directory = self.directory.clone().unwrap_or_else(|| scratch.path().join("node"));
@@ -133,38 +132,35 @@ pub(crate) struct Server {
     http: SocketAddr,
     raft: SocketAddr,
     process: Option<Child>,
-    /// What strace does to it, if anything.
+    /// Options for strace. Empty means no tracing.
     tracing: Vec<String>,
     scratch: TempDir,
 }
 
 impl Server {
-    /// One with nothing special about it.
+    /// Starts a server with default options.
     pub(crate) fn fresh() -> Self {
         Options::default().start()
     }
 
-    /// Where its HTTP API listens.
     pub(crate) fn http(&self) -> SocketAddr {
         self.http
     }
 
-    /// Where it listens for other nodes.
     pub(crate) fn raft(&self) -> SocketAddr {
         self.raft
     }
 
-    /// Its data directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// A directory that lives as long as this value, for files of the test's.
+    /// Returns a directory for test files, which is removed on drop.
     pub(crate) fn scratch(&self) -> &Path {
         self.scratch.path()
     }
 
-    /// Everything it has logged since its first start.
+    /// Returns the server's log output since its first start.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
@@ -173,13 +169,13 @@ impl Server {
         self.scratch.path().join("server.log")
     }
 
-    /// Starts it, again if it was stopped, and waits until it is ready.
+    /// Starts the server and waits until it is ready.
     pub(crate) fn start(&mut self) {
         self.spawn();
         self.await_ready();
     }
 
-    /// Starts it and waits until it is ready, or has ended by itself: false.
+    /// Starts the server. Returns true once it is ready, or false if it exits.
     pub(crate) fn start_or_end(&mut self) -> bool {
         self.spawn();
         let is_ready = eventually("the server starts or ends", START_MAX, || {
@@ -192,7 +188,8 @@ impl Server {
         is_ready
     }
 
-    /// The same; false too when it says that it cannot apply what is in its log.
+    /// Like `start_or_end`, but also returns false if the server reports that it cannot apply its
+    /// log.
     pub(crate) fn start_or_stall(&mut self) -> bool {
         self.spawn();
         eventually("the server starts, ends or says why not", START_MAX, || {
@@ -209,7 +206,6 @@ impl Server {
         })
     }
 
-    /// Waits until it is ready.
     pub(crate) fn await_ready(&mut self) {
         eventually("the server answers /readyz", START_MAX, || {
             let status = self.child().try_wait().expect("a child can be waited for");
@@ -218,12 +214,12 @@ impl Server {
         });
     }
 
-    /// Has the next starts run under strace with these options; with none, as usual.
+    /// Sets the strace options for later starts. An empty list disables tracing.
     pub(crate) fn trace(&mut self, options: &[String]) {
         self.tracing = options.to_vec();
     }
 
-    /// Starts it without waiting.
+    /// Starts the process without waiting for readiness.
     pub(crate) fn spawn(&mut self) {
         assert!(self.process.is_none(), "the server runs already");
         let log = OpenOptions::new().create(true).append(true).open(self.log_path());
@@ -258,12 +254,10 @@ impl Server {
         self.process.as_mut().expect("the server was started")
     }
 
-    /// Its process.
     pub(crate) fn pid(&self) -> u32 {
         self.process.as_ref().expect("the server was started").id()
     }
 
-    /// Ends it as a power cut would.
     pub(crate) fn kill9(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().expect("one's own child can be killed");
@@ -271,28 +265,26 @@ impl Server {
         }
     }
 
-    /// Has the next start use these flags and no others.
+    /// Replaces the flags for later starts.
     pub(crate) fn change_flags(&mut self, flags: &[&str]) {
         self.options.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
-    /// Has this be asked from now on whether it is ready.
     pub(crate) fn change_ready(&mut self, ready: Ready) {
         self.options.ready = Some(ready);
     }
 
-    /// Has the next start listen elsewhere.
+    /// Picks a new HTTP port for the next start.
     pub(crate) fn change_http(&mut self) {
         self.http = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     }
 
-    /// Sends it a signal.
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
         kill_process(pid.expect("a process has an id"), signal).expect("a child can be signalled");
     }
 
-    /// Asks it to end, and waits for that.
+    /// Signals the process to stop and waits for it to exit.
     pub(crate) fn terminate(&mut self, signal: Signal) -> ExitStatus {
         self.signal(signal);
         let status = self.wait(Duration::from_secs(30));
@@ -300,26 +292,25 @@ impl Server {
         status
     }
 
-    /// How it has ended by itself, if it has.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         self.process.as_mut()?.try_wait().expect("a child can be waited for")
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit.
     pub(crate) fn wait(&mut self, deadline: Duration) -> ExitStatus {
         eventually("the server ends", deadline, || {
             self.child().try_wait().expect("a child can be waited for")
         })
     }
 
-    /// Ends it properly and starts it again.
+    /// Shuts the server down cleanly and starts it again.
     pub(crate) fn restart(&mut self) {
         let status = self.terminate(Signal::TERM);
         assert!(status.success(), "the server ended with {status}");
         self.start();
     }
 
-    /// Whether it is up and says so.
     pub(crate) fn is_ready(&self) -> bool {
         if let Some(ready) = &self.options.ready {
             return ready(self.http);
@@ -329,7 +320,7 @@ impl Server {
         reply.is_ok_and(|reply| reply.status() == 200)
     }
 
-    /// Fails unless it answers that it is ready within [`SOON`].
+    /// Asserts that the server reports readiness within [`SOON`].
     pub(crate) fn assert_well(&self, after: &str) {
         let begin = Instant::now();
         assert!(self.is_ready(), "not ready after {after}");
@@ -337,12 +328,12 @@ impl Server {
         assert!(took < SOON, "ready only in {took:?} after {after}");
     }
 
-    /// A new connection to it.
+    /// Opens a new connection.
     pub(crate) fn client(&self) -> Client {
         Client::connect(self.http).expect("the server takes connections")
     }
 
-    /// One request on a connection of its own.
+    /// Sends a request on a new connection.
     pub(crate) fn request(
         &self,
         method: &str,
@@ -354,30 +345,27 @@ impl Server {
         reply.unwrap_or_else(|error| panic!("{method} {target}: {error}"))
     }
 
-    /// These headers and who asks, if nobody is named among them.
+    /// Adds the default login unless `headers` has an `Authorization` header.
     fn with_login<'h>(&'h self, headers: &[(&'h str, &'h str)]) -> Vec<(&'h str, &'h str)> {
         let is_named = headers.iter().any(|(name, _)| *name == "Authorization");
         let login = self.options.login.as_deref().filter(|_| !is_named);
         headers.iter().copied().chain(login.map(|login| ("Authorization", login))).collect()
     }
 
-    /// A GET.
     pub(crate) fn get(&self, target: &str) -> Reply {
         self.request("GET", target, &[], b"")
     }
 
-    /// The text of a GET, if it answers.
+    /// Sends a GET and returns the body, or `None` if there is no response.
     pub(crate) fn try_get(&self, target: &str) -> Option<String> {
         let mut client = Client::connect(self.http).ok()?;
         client.request("GET", target, &[], b"").ok().map(|reply| reply.text())
     }
 
-    /// A POST of JSON.
     pub(crate) fn post(&self, target: &str, body: &Value) -> Reply {
         self.post_bytes(target, body.to_string().as_bytes())
     }
 
-    /// A POST of these bytes.
     pub(crate) fn post_bytes(&self, target: &str, body: &[u8]) -> Reply {
         self.request("POST", target, &[("Content-Type", "application/json")], body)
     }
@@ -400,12 +388,12 @@ impl Server {
         self.query(sql)[0][0].clone()
     }
 
-    /// Its resident memory now, in bytes.
+    /// Returns the current resident memory in bytes.
     pub(crate) fn resident(&self) -> u64 {
         self.memory("VmRSS:")
     }
 
-    /// Its largest resident memory so far, in bytes.
+    /// Returns the peak resident memory in bytes.
     pub(crate) fn resident_peak(&self) -> u64 {
         self.memory("VmHWM:")
     }
@@ -418,7 +406,7 @@ impl Server {
         1024 * number.and_then(|text| text.parse::<u64>().ok()).expect("the kernel prints kB")
     }
 
-    /// The number of its threads, or of its open files.
+    /// Counts the server's threads (`task`) or open files (`fd`).
     pub(crate) fn count(&self, what: &str) -> usize {
         let path = format!("/proc/{}/{what}", self.pid());
         fs::read_dir(path).expect("the process runs").count()
@@ -438,14 +426,14 @@ impl Drop for Server {
     }
 }
 
-/// The value of `Authorization` that names a user.
+/// Builds a Basic `Authorization` header value.
 pub(crate) fn basic(name: &str, password: &str) -> String {
     use base64::Engine as _;
     let encoded = base64::engine::general_purpose::STANDARD.encode(format!("{name}:{password}"));
     format!("Basic {encoded}")
 }
 
-/// Runs the program to its end with these arguments; its exit code, output and errors.
+/// Runs the server until it exits. Returns its exit code, stdout and stderr.
 pub(crate) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
     let scratch = tempfile::tempdir().expect("a temporary directory can be made");
     let (out, err) = (scratch.path().join("out"), scratch.path().join("err"));
@@ -473,8 +461,8 @@ pub(crate) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
     (status, text(&out), text(&err))
 }
 
-/// Has servers hear SIGHUP even where the tests were told to ignore it, as `nohup` does: what is
-/// ignored stays so in a new program, what is handled does not.
+/// Lets servers receive SIGHUP even if the tests run under `nohup`. A child inherits an ignored
+/// signal, but a handled one is reset to its default.
 fn hear_hangups() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,20 +1,18 @@
-/* Writes down what a process has written and not yet synced, so that a test can take it back.
+/* Journals a process's unsynced writes, so that a test can undo them.
  *
- * Preloaded into a server. Before each write to a regular file it appends to the journal (the
- * file that SYNCED_JOURNAL names) where the write goes and what was there before; after each
- * successful sync, which of these are safe. The journal itself survives SIGKILL: the kernel
- * has it. Names are written down as well: each file or folder that was made, renamed, linked or
- * removed, until the folder is synced. A file that loses its last name so keeps one more, in the
- * folder beside the journal. Not covered: memory maps, and system calls made around the C
- * library. sync_file_range is no promise and counts for nothing.
+ * A server preloads this library. Before each write to a regular file, it appends the position
+ * and the old bytes to the file SYNCED_JOURNAL. After each successful sync, it records which
+ * writes are durable. The journal survives SIGKILL in the page cache. Creations, renames, links
+ * and removals are journaled too, and are unsynced until their folder is synced. A removed or
+ * replaced file is preserved by a hard link in a folder next to the journal. Memory maps and raw
+ * system calls are not covered. sync_file_range is ignored, because it guarantees nothing.
  *
- * One record: kind (8 bytes; 1 write, 2 truncate, 3 synced), inode, birth time in ns, offset
- * (for a sync: the sequence number below which this file is safe), length, old size, number of
- * old bytes, old bytes. All numbers are 64 bits, of this machine's byte order.
+ * File record: kind (1 write, 2 truncate, 3 sync), inode, birth time in ns, offset (for a sync:
+ * the sequence number below which this file's records are durable), length, old size, number of
+ * old bytes, old bytes. All numbers have 64 bits in native byte order.
  *
- * For a name: kind (10 made, 11 removed, 12 renamed), inode and birth time of its folder, number
- * under which the file that had the name is kept or 0, length of the first path, 0, number of
- * bytes of both paths, the paths.
+ * Directory record: kind (10 created, 11 removed, 12 renamed), the folder's inode and birth time,
+ * number of the preserved file or 0, length of the first path, 0, length of both paths, the paths.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -78,7 +76,7 @@ static void record(uint64_t kind, const struct statx *file, uint64_t offset, uin
     sequence++;
 }
 
-/* Before `length` bytes are written at `offset`, or the file is cut there. */
+/* Journals the old bytes before a write or truncation at `offset`. */
 static void before(int fd, const struct statx *file, uint64_t kind, uint64_t offset,
                    uint64_t length)
 {
@@ -90,7 +88,7 @@ static void before(int fd, const struct statx *file, uint64_t kind, uint64_t off
     char *old = old_length ? malloc(old_length) : NULL;
     if (old_length) {
         ssize_t got = syscall(SYS_pread64, fd, old, old_length, offset);
-        if (got < 0) { /* Open for writing only: look at it through another descriptor. */
+        if (got < 0) { /* The descriptor is write-only, so read through a new one. */
             char path[64] = "/proc/self/fd/";
             char digits[16];
             int at = 15, number = fd;
@@ -189,7 +187,7 @@ PWRITEV(pwritev64)
 TRUNCATE(ftruncate)
 TRUNCATE(ftruncate64)
 
-/* The kernel copies by itself: what std::io::copy does between files. */
+/* std::io::copy uses this call between files, bypassing write(). */
 ssize_t copy_file_range(int from, off64_t *from_offset, int to, off64_t *to_offset, size_t length,
                         unsigned int flags)
 {
@@ -223,7 +221,7 @@ ssize_t copy_file_range(int from, off64_t *from_offset, int to, off64_t *to_offs
 SYNC(fsync)
 SYNC(fdatasync)
 
-/* Names, below. Only absolute paths: the programs that are watched use no others. */
+/* Directory changes. Only absolute paths are tracked: the tested programs use no others. */
 
 static int is_named(const char *path)
 {
@@ -237,7 +235,7 @@ static int exists(const char *path)
     return look(AT_FDCWD, path, AT_SYMLINK_NOFOLLOW, &found);
 }
 
-/* Gives the file at `path`, if there is one, another name; its number, or 0. */
+/* Preserves the file at `path` with a numbered hard link. Returns the number, or 0 if none. */
 static uint64_t keep(const char *path)
 {
     static uint64_t last;
@@ -254,7 +252,7 @@ static uint64_t keep(const char *path)
     return number;
 }
 
-/* After a name was changed: `other` is where it was before, or NULL. */
+/* Journals a directory change. `other` is the old path of a rename, or NULL. */
 static void named(uint64_t kind, const char *path, const char *other, uint64_t kept)
 {
     struct statx folder;

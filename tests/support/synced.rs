@@ -1,10 +1,9 @@
-//! What a power cut would leave: takes back, tears or garbles what a killed server had not synced.
+//! Simulates a power cut by reverting, tearing or garbling a killed server's unsynced writes.
 //!
-//! A library (`synced.c`), preloaded into the server, keeps a journal of every write with what it
-//! overwrote, and of every sync. After SIGKILL each sector that was written and not synced gets
-//! at random its old bytes, the new ones, ones in between, zeros or garbage; the file's size is
-//! one between the synced and the last. Files made, renamed or removed without a sync of their
-//! folder may be as before (`names`). Bytes that were synced are never touched.
+//! The server preloads `synced.c`, which journals every sync and every write with its old bytes.
+//! After SIGKILL, each unsynced sector randomly gets old, new or intermediate bytes, zeros or
+//! garbage. The file size ends up between the synced and the latest size. `names` may undo unsynced
+//! directory changes. Synced bytes are never touched.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -18,7 +17,7 @@ use std::time::UNIX_EPOCH;
 use super::Random;
 use super::names::{self, Change, Deed, Loss};
 
-/// What a disk writes wholly or not at all.
+/// Sector size in bytes.
 const SECTOR: u64 = 512;
 
 /// Bytes of a record's head: seven numbers.
@@ -70,32 +69,32 @@ impl Unsynced {
 }
 
 impl Pending {
-    /// The sectors in which it has changed something.
+    /// Returns the sectors that this operation changed.
     fn sectors(&self) -> std::ops::Range<u64> {
         let end = if self.is_cut { self.old_size } else { self.offset + self.length };
         self.offset / SECTOR..end.div_ceil(SECTOR)
     }
 }
 
-/// What was done by one power cut.
+/// Statistics of one power cut.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
-    /// Files that had something not synced.
+    /// Files with unsynced writes.
     pub(crate) files: u64,
-    /// Sectors that lost it, wholly or in part.
+    /// Sectors that lost some or all of their new data.
     pub(crate) sectors: u64,
-    /// Names that are as before.
+    /// Directory changes that were undone.
     pub(crate) names: u64,
 }
 
-/// What a journal says of things that are not known to be synced, in the order done.
+/// The unsynced operations in a journal, in order.
 #[derive(Default)]
 struct Unsynced {
     writes: BTreeMap<Identity, Vec<Pending>>,
     names: BTreeMap<Identity, Vec<Change>>,
 }
 
-/// How much of what was not synced is lost.
+/// How many of the unsynced changes are lost.
 #[derive(Clone, Copy)]
 enum Mode {
     Nothing,
@@ -121,7 +120,7 @@ impl PowerCut {
         Self { folder }
     }
 
-    /// What must be in the environment of a process for its journal to be kept.
+    /// Returns the environment variables that enable journaling in a process.
     pub(crate) fn environment(&self) -> [(String, String); 2] {
         let text = |path: PathBuf| path.into_os_string().into_string();
         let library = text(self.folder.path().join("synced.so")).expect("paths are text");
@@ -133,7 +132,7 @@ impl PowerCut {
         self.folder.path().join("journal")
     }
 
-    /// Where the library keeps files that have lost their name.
+    /// Returns the folder in which the library preserves unlinked files.
     fn kept(&self) -> PathBuf {
         self.folder.path().join("journal.kept")
     }
@@ -181,7 +180,7 @@ fn read_journal(journal: &[u8]) -> Unsynced {
     while at + HEAD <= journal.len() {
         let head = &journal[at..at + HEAD];
         let old_length = usize::try_from(number(head, 6)).expect("it is in memory");
-        // The last record may be cut short: then its write was never begun.
+        // If the last record is truncated, its write never started.
         let Some(old) = journal.get(at + HEAD..at + HEAD + old_length) else { break };
         at += HEAD + old_length;
         unsynced.take(sequence, head, old);
@@ -225,12 +224,12 @@ fn read(file: &File, offset: u64, size: u64) -> Vec<u8> {
     bytes
 }
 
-/// Gives the file back what it may lose; the number of sectors that lost something.
+/// Damages a file's unsynced sectors. Returns how many lost data.
 fn revert(path: &Path, writes: &[Pending], mode: Mode, random: &mut Random) -> u64 {
     let file = OpenOptions::new().read(true).write(true).open(path).expect("the file opens");
     let last_size = file.metadata().expect("the file has a size").len();
     let synced_size = writes[0].old_size;
-    // Every sector that was written and not synced, as it is now and as it was in between.
+    // Collect the current and intermediate versions of each unsynced sector.
     let mut new: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
     for write in writes.iter().rev() {
         for sector in write.sectors() {
@@ -275,8 +274,7 @@ fn revert(path: &Path, writes: &[Pending], mode: Mode, random: &mut Random) -> u
     lost
 }
 
-/// A sector that was not written properly: as before, torn in the middle, zeros or garbage in
-/// those bytes that were being changed.
+/// Returns a sector whose changed bytes are reverted, torn, zeroed or garbled.
 fn damaged(before: &[u8], now: &[u8], mode: Mode, random: &mut Random) -> Vec<u8> {
     let kind = if matches!(mode, Mode::Everything) { 0 } else { random.below(4) };
     let tear = usize::try_from(random.below(SECTOR)).expect("small");

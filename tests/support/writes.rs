@@ -1,23 +1,22 @@
-//! What a process has written to files, as the system counts it, and what its files look like.
+//! Observes a process's disk writes through kernel counters and file metadata.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// A file: its length, when its content changed, when anything of it changed (nanoseconds).
+/// A file's length, mtime and ctime (in nanoseconds).
 type File = (u64, i128, i128);
 
-/// A process and the files of its data directory at one moment.
+/// A snapshot of a process's write counter and its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Writes {
-    /// Bytes for which the process made pages of files dirty (proc(5), `write_bytes`). Where pages
-    /// are kept in larger pieces, all of a piece is counted.
+    /// Bytes of page cache dirtied (`write_bytes` in proc(5)). Large folios count in full.
     pub(crate) dirtied: u64,
     files: BTreeMap<PathBuf, File>,
 }
 
-/// Bytes that a process has given to write(2) and its like, to whatever they went.
+/// Returns the bytes passed to write(2) and similar calls, for any kind of descriptor.
 pub(crate) fn given(pid: u32) -> u64 {
     number(pid, "wchar:")
 }
@@ -29,7 +28,6 @@ fn number(pid: u32, name: &str) -> u64 {
 }
 
 impl Writes {
-    /// Looks at a process and its directory.
     pub(crate) fn of(pid: u32, directory: &Path) -> Self {
         let mut files = BTreeMap::new();
         look(directory, &mut files);

@@ -1,4 +1,4 @@
-//! Clients with certificates: the right one, none, and each way to be wrong.
+//! Client certificates: valid, missing, and each kind of invalid one.
 
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
 

@@ -10,10 +10,10 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-/// Names of authorities differ.
+/// A counter that gives each authority a unique name.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// Who vouches for certificates, and the folder they are in.
+/// A certificate authority and the folder for its files.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: rcgen::Certificate,
@@ -41,7 +41,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), certificate, folder }
     }
 
-    /// A certificate for 127.0.0.1, fit for servers and for clients.
+    /// Issues a server and client certificate for 127.0.0.1.
     pub(crate) fn vouch(
         &self,
         name: &str,
@@ -75,7 +75,7 @@ impl Authority {
         self.folder.path()
     }
 
-    /// The file with its own certificate.
+    /// Returns the path of the CA certificate.
     pub(crate) fn path(&self) -> PathBuf {
         self.folder.path().join("ca.pem")
     }
@@ -86,7 +86,7 @@ impl Authority {
 }
 
 impl Identity {
-    /// The flags by which a server shows it: `-http-cert ... -http-key ...`, or `-node-...`.
+    /// Returns the certificate and key flags for `listener`, which is `http` or `node`.
     pub(crate) fn flags(&self, listener: &str) -> Vec<String> {
         vec![
             format!("-{listener}-cert"),

@@ -1,4 +1,4 @@
-//! What comes to a TLS port and is no good client, and replies that break.
+//! Misbehaving clients on a TLS port, and responses that fail midway.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -19,8 +19,7 @@ fn server() -> (Server, Visitor) {
     (visitor.start(&authority.vouch("server", |_| {}).flags("http")), visitor)
 }
 
-/// Sends bytes and reads what comes until the connection ends; whether it ended by a reset does
-/// not matter.
+/// Sends bytes and reads until the connection is closed or reset.
 fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("it takes connections");
     stream.set_read_timeout(Some(SOON)).expect("a timeout can be set");
@@ -33,7 +32,7 @@ fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// The beginning of a client's side: a record of this version with a hello of that one.
+/// Builds a `ClientHello` with these record and handshake versions.
 fn hello(record: [u8; 2], version: [u8; 2]) -> Vec<u8> {
     let mut body = version.to_vec();
     body.extend([7; 32]); // random
@@ -70,7 +69,7 @@ fn old_versions_and_garbage_are_refused() {
     let (server, visitor) = server();
     for version in [[3, 0], [3, 1], [3, 2]] {
         let answer = exchange(server.http(), &hello([3, 1], version));
-        // A fatal alert: the version, or a handshake failure.
+        // Expect a fatal alert, either protocol_version or handshake_failure.
         assert_eq!(
             (answer.first(), answer.get(5)),
             (Some(&21), Some(&2)),
@@ -112,7 +111,7 @@ fn stalled_handshakes_hold_nobody_up_and_are_cut() {
         slowest = slowest.max(asked.elapsed());
     }
     assert!(slowest < Duration::from_secs(5), "{slowest:?}");
-    // Each is ended by the server, in the time for a handshake and some more.
+    // The server closes each connection soon after the handshake timeout.
     for stream in &mut stalled {
         stream.set_read_timeout(Some(SOON)).unwrap();
         let ended = stream.read(&mut [0; 64]);

@@ -1,4 +1,4 @@
-//! The API over HTTPS, with curl, with the client, and with what only a test would do.
+//! The API over HTTPS, with curl, the `quorlite` client and raw TLS connections.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Output, Stdio};
@@ -103,7 +103,7 @@ fn requests_follow_each_other_on_one_connection() {
     let (server, visitor) = server(&authority);
     let mut line = visitor.connect(server.http()).unwrap();
     let one = "GET /readyz?noleader HTTP/1.1\r\nHost: x\r\n\r\n";
-    // Three in one record, then one byte a record.
+    // Send three requests in one TLS record, then one request at one byte per record.
     line.write_all(one.repeat(3).as_bytes()).unwrap();
     for byte in one.as_bytes() {
         line.write_all(&[*byte]).unwrap();

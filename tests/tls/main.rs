@@ -1,4 +1,4 @@
-//! Encrypted servers, alone and in clusters: real processes, certificates made for each test.
+//! Tests TLS on real servers and clusters, with certificates generated for each test.
 
 #[path = "../client/program.rs"]
 #[expect(dead_code, reason = "each test program uses its own part")]

@@ -1,4 +1,4 @@
-//! Clusters whose nodes call each other through TLS, and who does not get into one.
+//! TLS between nodes, including nodes that must be rejected.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -16,7 +16,7 @@ use crate::visitor::{Answer, Visitor};
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// Flags of a node that shows `identity` at both listeners.
+/// Returns the flags for a node that presents `identity` on both listeners.
 fn flags(authority: &Authority, identity: &Identity, more: &[&str]) -> Vec<String> {
     let mut flags = identity.flags("http");
     flags.extend(identity.flags("node"));
@@ -25,7 +25,7 @@ fn flags(authority: &Authority, identity: &Identity, more: &[&str]) -> Vec<Strin
     flags
 }
 
-/// The same, joining this node.
+/// Adds the flags to join `server`.
 fn joining(server: &Server, mut flags: Vec<String>) -> Vec<String> {
     flags.extend(["-join".to_owned(), server.raft().to_string()]);
     flags.extend(["-join-interval", "200ms", "-join-attempts", "50"].map(str::to_owned));
@@ -82,13 +82,13 @@ fn a_cluster_does_through_tls_all_that_one_does_in_clear() {
     let authority = Authority::new();
     let visitor = Visitor::new(&authority, None);
     let [first, second, third] = cluster(&authority, &visitor, &MUTUAL);
-    // Writes through a follower, and what they leave on each node.
+    // Write through a follower and check every node.
     assert!(is_done(&visitor.post(&second, "/db/execute?timeout=60s", &fill(10))));
     let whole = json!("160 10485760");
     for node in [&first, &second, &third] {
         visitor.await_value(node, SUM, &whole);
     }
-    // A copy through a follower, and back through the other one.
+    // Back up through one follower and restore through the other.
     let copy = visitor.get(&second, "/db/backup");
     assert!(copy.status == 200 && copy.body.starts_with(b"SQLite format 3\0"), "{}", copy.head);
     let served = copy.head.to_ascii_lowercase();
@@ -99,7 +99,7 @@ fn a_cluster_does_through_tls_all_that_one_does_in_clear() {
     for node in [&first, &second, &third] {
         visitor.await_value(node, SUM, &whole);
     }
-    // Each knows that the others serve HTTPS, and sends clients there.
+    // Each node lists the others with https URLs and redirects clients to them.
     for node in [&first, &second, &third] {
         let nodes = visitor.get(node, "/nodes").json();
         for found in nodes.as_object().unwrap().values() {
@@ -111,8 +111,7 @@ fn a_cluster_does_through_tls_all_that_one_does_in_clear() {
     let location = format!("https://{}/db/execute?redirect", first.http());
     assert_eq!(sent.status, 301);
     assert!(sent.head.contains(&location), "{}", sent.head);
-    // A node that comes late gets the state as a snapshot.
-    // 204: the load has left nothing to do.
+    // A late joiner gets a snapshot. 204 means that the load left nothing to checkpoint.
     assert!(matches!(visitor.post(&first, "/snapshot", &json!({})).status, 200 | 204));
     let identity = authority.vouch("n4", |_| {});
     let late = visitor.start(&joining(&second, flags(&authority, &identity, &MUTUAL)));
@@ -149,7 +148,7 @@ fn nodes_tell_the_scheme_of_their_own_api_only() {
     let (one, two) = (authority.vouch("n1", |_| {}), authority.vouch("n2", |_| {}));
     let ca = ["-node-ca-cert".to_owned(), text(&authority.path())];
     let first = visitor.start(&flags(&authority, &one, &[]));
-    // The API of the second one is plain.
+    // The second node serves its API over plain HTTP.
     let plain: Vec<String> = joining(&first, [two.flags("node"), ca.to_vec()].concat());
     let plain: Vec<&str> = plain.iter().map(String::as_str).collect();
     let second = crate::support::server::Options::default().flags(&plain).start();
@@ -164,7 +163,7 @@ fn nodes_tell_the_scheme_of_their_own_api_only() {
     assert_eq!((sent.status(), sent.head.header("Location")), (301, Some(location.as_str())));
 }
 
-/// What a node says that is to join this one and cannot.
+/// Runs a node that must fail to join `server`, and returns its log.
 fn fails_to_join(server: &Server, flags: &[String]) -> String {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let [http, raft] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
@@ -193,7 +192,7 @@ fn who_has_no_good_certificate_does_not_get_in() {
         "{none}"
     );
     let strange = other.vouch("member", |_| {});
-    // It trusts nobody's certificate but its own authority's, and then anybody's.
+    // The joiner first trusts only its own CA, then skips verification.
     let log = fails_to_join(&first, &flags(&other, &strange, &more));
     assert!(log.contains("its certificate is of an unknown authority"), "{log}");
     let blind = [&more[..], &["-node-no-verify"]].concat();
@@ -208,7 +207,7 @@ fn who_has_no_good_certificate_does_not_get_in() {
     let wrong = authority.vouch("guest", |_| {});
     let log = fails_to_join(&first, &flags(&authority, &wrong, &more));
     assert!(log.contains("it refuses the certificate of this end"), "{log}");
-    // The node itself tells of it too, and goes on.
+    // The existing node logs the rejection and keeps running.
     assert!(first.log().contains("was not let in by TLS: "), "{}", first.log());
     assert_eq!(visitor.get(&first, "/nodes").json().as_object().unwrap().len(), 1);
 }
@@ -262,7 +261,7 @@ fn all_certificates_are_exchanged_while_the_cluster_runs() {
     let visitor = Visitor::new(&old, None);
     let nodes = cluster(&old, &visitor, &MUTUAL);
     assert!(is_done(&visitor.post(&nodes[1], "/db/execute", &json!(["CREATE TABLE t (x)"]))));
-    // First all trust both authorities, then all show a certificate of the new one.
+    // First make all nodes trust both CAs, then switch them to certificates of the new CA.
     let both = [&old, &new].map(|one| fs::read_to_string(one.path()).unwrap()).concat();
     fs::write(old.path(), both).unwrap();
     nodes.iter().for_each(|node| node.signal(Signal::HUP));
@@ -282,7 +281,7 @@ fn all_certificates_are_exchanged_while_the_cluster_runs() {
     nodes.iter().for_each(|node| node.signal(Signal::HUP));
     await_lines(6);
     fs::copy(new.path(), old.path()).unwrap();
-    // One that starts now trusts only the new authority, as do all in the end.
+    // A restarted node now trusts only the new CA, as all nodes eventually will.
     let [first, second, mut third] = nodes;
     third.kill9();
     let visitor = Visitor::new(&new, None);
@@ -320,6 +319,6 @@ fn noise_at_the_port_for_nodes_does_no_harm() {
     let mut answer = String::new();
     plain.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
-    // A client without a certificate is no node.
+    // The Raft port rejects a client without a certificate.
     visitor.ask(first.raft(), "POST", "/node/info", b"{}").expect_err("it shows no certificate");
 }

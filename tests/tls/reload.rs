@@ -11,16 +11,16 @@ use crate::certificates::{Authority, Identity, text};
 use crate::support::eventually;
 use crate::visitor::Visitor;
 
-/// Longest wait for a file to be looked at.
+/// Timeout for the server to notice a changed file.
 const SOON: Duration = Duration::from_secs(30);
 
-/// The certificate that is shown there.
+/// Returns the certificate that the server at `address` presents.
 fn shown(visitor: &Visitor, address: SocketAddr) -> Vec<u8> {
     let line = visitor.connect(address).expect("it is trusted");
     line.conn.peer_certificates().expect("servers show one")[0].to_vec()
 }
 
-/// Puts one identity in the place of another, the certificate first.
+/// Overwrites the files of `old` with those of `new`, the certificate first.
 fn replace(old: &Identity, new: &Identity) {
     fs::copy(&new.certificate, &old.certificate).expect("it can be copied");
     fs::copy(&new.key, &old.key).expect("it can be copied");
@@ -40,7 +40,7 @@ fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
     eventually("the second certificate is shown", SOON, || {
         (shown(&visitor, server.http()) == second.chain).then_some(())
     });
-    // A key without its certificate, nothing, and no file at all.
+    // Try a mismatched key, an empty file and a missing file.
     fs::copy(&third.key, &identity.key).unwrap();
     eventually("the bad pair is refused", SOON, || {
         assert_eq!(shown(&visitor, server.http()), second.chain);
@@ -57,7 +57,7 @@ fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
     eventually("the third certificate is shown", SOON, || {
         (shown(&visitor, server.http()) == third.chain).then_some(())
     });
-    // The connection of the beginning goes on.
+    // The connection opened before the reloads still works.
     line.write_all(b"GET /readyz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
     line.read_to_string(&mut answer).unwrap();

@@ -1,4 +1,4 @@
-//! A client that sees what real ones hide: how a connection ended, and which certificate was shown.
+//! A TLS client that exposes the server's certificate and how the connection ended.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -14,17 +14,17 @@ use crate::certificates::{Authority, Identity};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Longest silence of a server before a test gives up on it.
+/// Default read and write timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// A connection.
+/// A TLS connection.
 pub(crate) type Line = StreamOwned<ClientConnection, TcpStream>;
 
-/// Trusts one authority, and may have a certificate of its own.
+/// A client that trusts one CA and may present a certificate.
 #[derive(Clone)]
 pub(crate) struct Visitor(pub(crate) Arc<ClientConfig>);
 
-/// What a server answers.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -56,7 +56,7 @@ impl Visitor {
         }))
     }
 
-    /// With other protocols offered.
+    /// Returns a client that offers these ALPN protocols.
     pub(crate) fn offering(&self, protocols: &[&str]) -> Visitor {
         let mut config = (*self.0).clone();
         config.alpn_protocols =
@@ -64,7 +64,7 @@ impl Visitor {
         Visitor(Arc::new(config))
     }
 
-    /// Connects and shakes hands.
+    /// Connects and completes the handshake.
     pub(crate) fn connect(&self, address: SocketAddr) -> io::Result<Line> {
         let socket = TcpStream::connect(address)?;
         socket.set_read_timeout(Some(SILENCE_MAX))?;
@@ -77,7 +77,7 @@ impl Visitor {
         Ok(line)
     }
 
-    /// Asks on a connection of its own. An end without a word for it is an error.
+    /// Sends a request on a new connection. A close without `close_notify` is an error.
     pub(crate) fn ask(
         &self,
         address: SocketAddr,
@@ -108,19 +108,19 @@ impl Visitor {
         asked.unwrap_or_else(|error| panic!("POST {target}: {error}"))
     }
 
-    /// The first value of a query, at this level.
+    /// Returns the first value of a query at level none.
     pub(crate) fn value(&self, server: &Server, sql: &str) -> Value {
         let answer = self.post(server, "/db/query?level=none", &serde_json::json!([sql]));
         answer.json()["results"][0]["values"][0][0].clone()
     }
 
-    /// Starts a server and waits until it answers this visitor that it is ready.
+    /// Starts a server and waits until it reports readiness over TLS.
     pub(crate) fn start(&self, flags: &[String]) -> Server {
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         Options::default().flags(&flags).ready(self.looks()).start()
     }
 
-    /// Looks whether a server is ready.
+    /// Returns a readiness probe that uses this client.
     pub(crate) fn looks(&self) -> crate::support::server::Ready {
         let visitor = self.clone();
         Arc::new(move |address| {
@@ -128,7 +128,7 @@ impl Visitor {
         })
     }
 
-    /// Waits until a query gives this.
+    /// Waits until a query returns `wanted`.
     pub(crate) fn await_value(&self, server: &Server, sql: &str, wanted: &Value) {
         eventually(&format!("{sql} gives {wanted}"), SILENCE_MAX, || {
             (self.value(server, sql) == *wanted).then_some(())
@@ -136,7 +136,7 @@ impl Visitor {
     }
 }
 
-/// An answer that ends with its connection, as our request wants it.
+/// Parses the response to a `Connection: close` request.
 fn parse(bytes: &[u8]) -> io::Result<Answer> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n");
     let end = end.ok_or_else(|| io::Error::other("the answer has no head"))?;

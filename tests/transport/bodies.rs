@@ -1,4 +1,4 @@
-//! Detached bodies: handed over ahead of their entry, or because an append cannot do without.
+//! Transfers of detached bodies, either ahead of their entry or when an append needs them.
 
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -39,7 +39,7 @@ fn a_body_is_handed_over_and_told_once_it_is_there() {
         let came = b.wait_for(|told| matches!(told, Told::BodyCame(..)));
         assert_eq!(came, Told::BodyCame(sha256.clone(), bytes as u64));
         assert!(is_same(&b.ears.bodies.path_of(&sha256).unwrap(), &noise(bytes)));
-        // Again it costs only the question.
+        // A second transfer only asks whether the peer has the body.
         let before = a.links.status()[0].bytes_sent;
         assert!(a.links.hand_body(&b.id, &sha256));
         a.wait_for(|told| *told == held(&b, &sha256));

@@ -1,5 +1,4 @@
-//! Nodes that speak to each other over loopback: real listeners and connections, and an inbox that
-//! only writes down what it was told.
+//! Tests the node transport over real loopback connections, with an inbox that only records events.
 
 mod bodies;
 mod messages;

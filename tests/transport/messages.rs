@@ -1,4 +1,4 @@
-//! Messages and appends between two nodes, and what others feel of a peer that is slow or gone.
+//! Messages and appends between two nodes, and the effect of a slow or dead peer on the others.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ fn messages_go_both_ways_and_answers_come_back_with_them() {
     assert_eq!(a.message().1, vote);
     assert_eq!(b.answer().payload, Payload::VoteReply { granted: true });
 
-    // What has no answer holds nothing up.
+    // Messages that have no response do not block later ones.
     let began = Instant::now();
     let campaign = Message { term: 4, payload: Payload::TimeoutNow };
     for _ in 0..200 {
@@ -96,7 +96,7 @@ fn an_append_carries_what_is_in_memory_and_reads_the_rest() {
     assert_eq!(a.answer().payload, Payload::Appended { matched: 6, round: 5 });
     assert_eq!(a.wait_for(|told| matches!(told, Told::AppendEnded(_))), ended(&b));
 
-    // Only as far as was asked, and with nothing when there is only something to ask.
+    // An append carries entries only up to `last`, and none if it is just a probe.
     assert!(a.links.append(Append { last: 2, ..append.clone() }, entries[1..].to_vec(), 0));
     assert_eq!(b.message().2, entries[1..2]);
     a.wait_for(|told| matches!(told, Told::AppendEnded(_)));
@@ -118,7 +118,7 @@ fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
     a.wait_for(|told| *told == ended(&b));
     b.message();
 
-    // The log holds entries of a later term than the append's: another leader has been there.
+    // The log has entries of a later term than the append's, written by another leader.
     let append = |last, recent: Vec<Entry>| {
         let (to, prev) = (b.id.clone(), EntryId { term: 0, index: 0 });
         let append = Append { to, term: 2, prev, last, commit: 0, round: 0 };
@@ -183,7 +183,7 @@ fn failing_appends_end_after_a_pause_that_the_return_of_the_peer_cuts_short() {
             assert!(a.append(&b, 0, 1));
             a.wait_for(|told| *told == ended(&b));
         }
-        // 100, 200, 400 and 800 milliseconds.
+        // The retry delays are 100, 200, 400 and 800 milliseconds.
         assert!(began.elapsed() >= Duration::from_millis(1400), "{:?}", began.elapsed());
         assert!(a.append(&b, 0, 1));
         std::thread::sleep(Duration::from_millis(50));
@@ -193,7 +193,7 @@ fn failing_appends_end_after_a_pause_that_the_return_of_the_peer_cuts_short() {
         a.wait_for(|told| *told == ended(&b));
         began.elapsed()
     };
-    // The whole pause is a second. A busy machine may take as long for a return, but not always.
+    // The full backoff is one second. Try several times, because a busy machine can be as slow.
     assert!((0..10).any(|_| time_to_return() < Duration::from_millis(600)), "it waits the pause");
     assert!(a.append(&b, 0, 1));
     assert_eq!(
@@ -237,7 +237,7 @@ fn peers_come_and_go_and_move_and_threads_end_promptly() {
     a.links.send(&b.id, heartbeat(1), 0);
     a.answer();
     assert!(proxy.passed() > 0, "it goes by the new address");
-    // An exchange that hangs ends with its peer.
+    // Removing a peer aborts its hanging requests.
     b.ears.delay_millis.store(60_000, Ordering::Relaxed);
     let began = Instant::now();
     a.links.send(&b.id, heartbeat(2), 0);

@@ -1,4 +1,4 @@
-//! A network that cuts and alters: a small proxy between two nodes.
+//! A proxy between two nodes that cuts connections and corrupts bytes.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// Passes bytes on to one address. Ends with the test's process.
+/// Forwards bytes to one address until the test process exits.
 pub(crate) struct Proxy {
     pub(crate) address: String,
     faults: Arc<Faults>,
@@ -17,11 +17,11 @@ pub(crate) struct Proxy {
 struct Faults {
     /// Bytes that have come from callers.
     passed: AtomicU64,
-    /// Where the connection is cut, once.
+    /// Byte offset at which the connection is cut once.
     cut_at: AtomicU64,
-    /// Where one bit is turned, once.
+    /// Byte offset at which a bit is flipped once.
     turn_at: AtomicU64,
-    /// Each read waits so long.
+    /// Delay added to each read.
     delay_millis: AtomicU64,
     cuts: AtomicU64,
 }

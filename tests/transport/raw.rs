@@ -1,5 +1,4 @@
-//! Frames made by hand from the table in the documentation, and posted without the sender: what a
-//! faulty or hostile node would do.
+//! Builds frames from the documented format and posts them as a faulty or hostile node would.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -60,7 +59,7 @@ impl Posted {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The kind of the frame that was answered, and its last eight bytes as a number.
+    /// Returns the response frame's kind and the last eight bytes of its payload as a number.
     pub(crate) fn frame(&self) -> (u8, u64) {
         assert_eq!(self.status, 200, "{}", self.text());
         let end = self.body.len() - 4;
@@ -77,7 +76,7 @@ pub(crate) fn post(node: &Node, path: &str, body: &[u8]) -> Posted {
     post_with(node, path, "", body)
 }
 
-/// Posts with more header lines.
+/// Posts with extra header lines.
 pub(crate) fn post_with(node: &Node, path: &str, headers: &str, body: &[u8]) -> Posted {
     let mut stream = TcpStream::connect(&node.address).expect("it works on this machine");
     stream.set_read_timeout(Some(Duration::from_secs(15))).expect("it works on this machine");
@@ -86,7 +85,7 @@ pub(crate) fn post_with(node: &Node, path: &str, headers: &str, body: &[u8]) -> 
         "POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\
          {headers}\r\n"
     );
-    // It may be answered, and the connection closed, before all is sent.
+    // The node may respond and close the connection before everything is sent.
     drop(stream.write_all(&[head.as_bytes(), body].concat()));
     let mut answer = Vec::new();
     drop(stream.read_to_end(&mut answer));

@@ -1,5 +1,5 @@
-//! Strangers, wrong clusters, wrong secrets, wrong versions, and bytes that are nothing: each costs
-//! a sentence, and nothing is told to the node.
+//! Unknown senders, wrong clusters, secrets or versions, and garbage get an error message and never
+//! reach the node's inbox.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -169,7 +169,7 @@ fn large_messages_are_read_one_at_a_time_and_small_ones_meanwhile() {
     assert_eq!(raw::post(&node, PATHS[0], &beat(&node).bytes()).status, 200);
     slow.write_all(&large[5000..]).unwrap();
     node.wait_for(|told| matches!(told, Told::Message(_, _, entries) if entries.len() == 1));
-    // The place is free once the first one has been answered.
+    // The slot is free again once the first request has been answered.
     node.wait_until(|| raw::post(&node, PATHS[0], &large).status == 200);
 }
 
@@ -179,7 +179,7 @@ fn entry(bytes: usize) -> Vec<u8> {
     [&u64s(&[1])[..], &[17], &length, &vec![b'x'; bytes]].concat()
 }
 
-/// A web server that is no node.
+/// A web server that is not a Quorlite node.
 struct Web;
 
 impl Handler for Web {
@@ -216,7 +216,7 @@ fn a_call_tells_apart_why_there_is_no_answer() {
     let text = "there is somebody of that name".to_owned();
     assert_eq!(ask(&address, "no"), Err(CallError::Refused { status: 409, text }));
     assert!(matches!(ask(&address, "long"), Err(CallError::NoAnswer { .. })));
-    // What is large may take longer, for it may have a slow way.
+    // A large request gets a longer timeout, because the link may be slow.
     let (way, large) = (quorlite::transport::Way::default(), json!({"a": "x".repeat(40 << 10)}));
     let answer = call(&address, "long", &large, way, Duration::from_millis(700));
     assert_eq!(answer, Ok(json!({})));

@@ -1,4 +1,4 @@
-//! The state of a node on its way to another.
+//! Snapshot transfers between nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

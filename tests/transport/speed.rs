@@ -1,4 +1,4 @@
-//! How fast it is. Run one of these alone, in release, with `--ignored --nocapture`.
+//! Transport benchmarks. Run one at a time in release mode with `--ignored --nocapture`.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -23,12 +23,12 @@ use tempfile::TempDir;
 /// Long enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// For what takes far longer if it is wrong.
+/// A generous limit for operations that would take far longer if broken.
 pub(crate) const SOON: Duration = Duration::from_secs(5);
 
 pub(crate) const CLUSTER: &str = "c1";
 
-/// What a node was told, by its own links or by others.
+/// An event from the node's own links or from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     Answer(NodeId, Message),
@@ -43,22 +43,22 @@ pub(crate) enum Told {
     SnapshotCame(NodeId, Term, ReceivedSnapshot),
 }
 
-/// Both ends of what the transport asks and tells.
+/// A fake node behind the transport, which supplies data and records events.
 pub(crate) struct Ears {
     told: Sender<Told>,
     pub(crate) known: Mutex<Known>,
     pub(crate) is_silent: AtomicBool,
     pub(crate) delay_millis: AtomicU64,
     pub(crate) bodies: Bodies,
-    /// What is sent as the state.
+    /// The bytes sent as a snapshot.
     pub(crate) state: Mutex<Arc<[u8]>>,
-    /// Instead of as many bytes as are announced.
+    /// Offset at which the snapshot ends prematurely.
     pub(crate) state_breaks_at: AtomicU64,
-    /// One more than the states that are open.
+    /// The reference count is the number of open snapshots plus one.
     pub(crate) open_states: Arc<()>,
-    /// Whether large entries are taken in pieces, as nodes of the first release do not.
+    /// Whether large entries are accepted in pieces. Older nodes do not accept them.
     pub(crate) takes_pieces: AtomicBool,
-    /// Whether anything is written down but answers; speed is measured without.
+    /// Whether to record only responses, for benchmarks.
     pub(crate) is_forgetful: AtomicBool,
 }
 
@@ -124,7 +124,7 @@ impl Inbox for Ears {
         self.answer(&reply, &message);
         self.tell(Told::Message(from, message, entries));
         if self.is_silent.load(Ordering::Relaxed) {
-            // Kept, as by a node that is still writing.
+            // Keep the reply channel open, like a node that is still writing.
             std::mem::forget(reply);
         }
     }
@@ -156,7 +156,7 @@ impl Inbox for Ears {
     }
 }
 
-/// A state being read; the second part counts those that are open.
+/// A snapshot being read. The `Arc` counts the open snapshots.
 struct Source(
     io::Take<io::Cursor<Arc<[u8]>>>,
     #[expect(dead_code, reason = "counted by others")] Arc<()>,
@@ -252,7 +252,7 @@ impl Node {
         self.links.set_peers(&peers);
     }
 
-    /// As when its process is killed: nobody listens any more.
+    /// Closes the listener, as if the process had been killed.
     pub(crate) fn die(&mut self) {
         drop(self.server.take());
     }
@@ -262,7 +262,7 @@ impl Node {
         self.server = Some(served.expect("it works on this machine").0);
     }
 
-    /// Appends entries of this term, from the log's end on.
+    /// Appends entries of this term to the log.
     pub(crate) fn write(&mut self, term: Term, kind: EntryKind, bodies: &[&[u8]]) {
         for body in bodies {
             let index = self.log.last().index + 1;
@@ -272,7 +272,7 @@ impl Node {
         self.log.sync().expect("it works on this machine");
     }
 
-    /// Sends entries behind `prev` of the log, from nothing in memory.
+    /// Sends the entries after `prev`, making the transport read them from the log.
     pub(crate) fn append(&self, to: &Node, prev: Index, last: Index) -> bool {
         let term = self.log.last().term;
         let prev = EntryId { term: self.log.term_at(prev).unwrap_or(0), index: prev };
@@ -280,7 +280,7 @@ impl Node {
         self.links.append(append, Vec::new(), 0)
     }
 
-    /// The next thing that was told of which `is_wanted` holds; others are skipped.
+    /// Waits for the next event that matches `is_wanted` and skips the others.
     pub(crate) fn wait_for(&self, is_wanted: impl Fn(&Told) -> bool) -> Told {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -292,7 +292,7 @@ impl Node {
         }
     }
 
-    /// All that was told up to now.
+    /// Drains the events recorded so far.
     pub(crate) fn heard(&self) -> Vec<Told> {
         self.told.try_iter().collect()
     }
@@ -311,7 +311,7 @@ impl Node {
         }
     }
 
-    /// Connections that were made to it.
+    /// Returns the number of accepted connections.
     pub(crate) fn connections(&self) -> u64 {
         self.server.as_ref().map_or(0, |server| server.counters().get(Count::Accepted))
     }
@@ -324,7 +324,7 @@ impl Node {
         }
     }
 
-    /// Files that are there in place of bodies, whole or not.
+    /// Counts the complete and partial files in the bodies folder.
     pub(crate) fn files(&self) -> usize {
         std::fs::read_dir(self.bodies_folder()).expect("it works on this machine").count()
     }
@@ -357,14 +357,14 @@ pub(crate) fn heartbeat(round: u64) -> Message {
     Message { term: 3, payload: Payload::Heartbeat { commit: 0, round } }
 }
 
-/// A body of this length in the node's folder, and its name.
+/// Stores a body of this length on the node and returns its SHA-256.
 pub(crate) fn body(node: &Node, bytes: usize) -> String {
     let mut staging = node.ears.bodies.stage().expect("it works on this machine");
     io::Write::write_all(&mut staging, &noise(bytes)).expect("it works on this machine");
     staging.finish().expect("it works on this machine").sha256
 }
 
-/// Bytes that no two pieces have in common.
+/// Returns pseudo-random bytes, so that no two pieces are equal.
 pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     let mut state = 7_u64;
     let mut noise = Vec::with_capacity(bytes + 8);

@@ -1,4 +1,4 @@
-//! Disks that copies go to, and what goes wrong with them.
+//! Simulated backup disks and their faults.
 
 use std::cell::RefCell;
 use std::fs;
@@ -11,31 +11,31 @@ use tempfile::TempDir;
 use crate::backup::target::{Copy, Found, Target};
 use crate::os;
 
-/// How the disk is today.
+/// The disk's current fault mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Mood {
     #[default]
     Good,
     /// Nothing can be written.
     ReadOnly,
-    /// It is full after so many bytes of a copy.
+    /// The disk is full after this many bytes of a backup.
     Full(u64),
 }
 
-/// What the machine and the test both see of it.
+/// Fault settings shared between the test and the backup target.
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) mood: Mood,
-    /// Operations until the machine loses its power; nothing works afterwards.
+    /// Operations left until the power fails. All later operations fail.
     pub(super) power: Option<u32>,
 }
 
 thread_local! {
-    /// What the other node does in that moment.
+    /// An action of the other node, run during the next upload.
     pub(super) static MEANWHILE: RefCell<Option<Box<dyn FnOnce()>>> = const { RefCell::new(None) };
 }
 
-/// A target with moods.
+/// A backup target that injects faults.
 pub(super) struct Moody {
     pub(super) target: Box<dyn Target>,
     pub(super) shared: Arc<Mutex<Shared>>,
@@ -165,10 +165,10 @@ impl Read for Limited<'_> {
     }
 }
 
-/// The mount point, and the disks that stand there in turn.
+/// The mount point and the disks that are mounted on it in turn.
 pub(super) struct Disks {
     home: TempDir,
-    /// On another file system than the data, where there is one: so a missing disk shows.
+    /// Holds the disks, if possible on another file system, so that a missing mount is detectable.
     apart: TempDir,
     pub(super) count: usize,
     pub(super) mounted: Option<usize>,
@@ -189,29 +189,29 @@ impl Disks {
         disks
     }
 
-    /// Whether the disks are known from the one below.
+    /// Whether the backup disks are on a different device than the data.
     pub(super) fn are_apart(&self) -> bool {
         use std::os::unix::fs::MetadataExt as _;
         let device = |folder: &TempDir| fs::metadata(folder.path()).expect("it is there").dev();
         device(&self.home) != device(&self.apart)
     }
 
-    /// What a disk holds.
+    /// Returns the folder that holds a disk's content.
     pub(super) fn folder(&self, disk: usize) -> PathBuf {
         self.apart.path().join(format!("disk-{disk}"))
     }
 
-    /// Where the configuration has copies go.
+    /// Returns the mount point, which is the configured backup folder.
     pub(super) fn place(&self) -> PathBuf {
         self.home.path().join("mnt")
     }
 
-    /// A folder for data, on the disk below.
+    /// Returns a path on the data disk.
     pub(super) fn data(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
-    /// Has this disk, or none, stand at the place.
+    /// Mounts this disk, or unmounts for `None`.
     pub(super) fn mount(&mut self, disk: Option<usize>) {
         let to = disk.map_or_else(|| self.home.path().join("below"), |disk| self.folder(disk));
         fs::remove_file(self.place()).ok();
@@ -219,7 +219,7 @@ impl Disks {
         self.mounted = disk;
     }
 
-    /// Whether anything went to the disk below.
+    /// Whether anything was written to the mount point while no disk was mounted.
     pub(super) fn is_below_used(&self) -> bool {
         let mut below = fs::read_dir(self.home.path().join("below")).expect("it is there");
         below.next().is_some()

@@ -1,12 +1,12 @@
-//! Years of backups: nights without power, clocks that jump, disks that are swapped, full or gone,
-//! leaders that change amid an upload, clusters that are lost and founded anew, files changed by hand.
+//! Simulates years of backups with power cuts, clock jumps, swapped, full or missing disks, leader
+//! changes during uploads, lost and recreated clusters, and manually altered files.
 //!
-//! The code that takes and restores copies is the real one, on real files. Time, the nodes and the
-//! application's writes are simulated, in one thread. After each day:
+//! The real backup and restore code runs on real files. Time, nodes and application writes are
+//! simulated in one thread. After each day:
 //!
-//! * the newest sound copy of every cluster is still on each disk that had it,
-//! * no copy is said to be younger than it is,
-//! * an empty machine restores the newest sound copy of the disk.
+//! * the newest valid backup of every cluster is still on each disk that had it,
+//! * no backup is reported as newer than it is,
+//! * an empty machine restores the newest valid backup on the disk.
 
 mod disks;
 mod site;
@@ -14,7 +14,7 @@ mod world;
 
 use world::World;
 
-/// A year with a fixed name of the copies and two disks, of which `cargo test` runs so many days.
+/// The seed for `cargo test`. It selects a fixed backup name and two disks.
 const TEST_SEED: u64 = 6;
 const TEST_DAYS: u32 = 240;
 

@@ -1,4 +1,4 @@
-//! A cluster with an application that writes, as the thread for backups sees it.
+//! A simulated cluster and application, as seen by the backup thread.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,21 +13,20 @@ use crate::node::Content;
 use crate::os;
 use crate::raft::EntryId;
 
-/// The state that all its nodes share.
+/// The state shared by all nodes of the cluster.
 pub(super) struct Site {
     pub(super) cluster: String,
-    /// Its database.
+    /// The database file.
     pub(super) path: PathBuf,
-    /// The node that leads.
     pub(super) leader: usize,
     pub(super) term: u64,
     index: u64,
     seed: u64,
-    /// What the application wrote last, a number that never comes again.
+    /// The unique number that the application wrote last.
     pub(super) version: u64,
 }
 
-/// What a copy of the data directory holds.
+/// A saved copy of the data directory.
 pub(super) struct Saved {
     cluster: String,
     bytes: Vec<u8>,
@@ -35,7 +34,7 @@ pub(super) struct Saved {
 }
 
 impl Site {
-    /// A new cluster whose application has made its table, and nothing more.
+    /// Creates a cluster with one empty table.
     pub(super) fn found(cluster: String, path: PathBuf, seed: u64) -> Self {
         fs::remove_file(&path).ok();
         let mut site = Self { cluster, path, leader: 0, term: 2, index: 3, seed, version: 0 };
@@ -43,7 +42,6 @@ impl Site {
         site
     }
 
-    /// The application writes something.
     pub(super) fn write(&mut self, version: u64, bytes: u64) {
         self.version = version;
         self.run(&format!("DELETE FROM t; INSERT INTO t VALUES({version}, randomblob({bytes}))"));
@@ -62,12 +60,12 @@ impl Site {
         Saved { cluster: self.cluster.clone(), bytes, at }
     }
 
-    /// The data directory is put back from a copy. Entries get the same numbers again, but other seeds.
+    /// Rolls the data directory back to a copy. Later entries reuse indexes but get new seeds.
     pub(super) fn put_back(&mut self, saved: &Saved, seed: u64) {
         fs::write(&self.path, &saved.bytes).expect("it can be written");
         saved.cluster.clone_into(&mut self.cluster);
         (self.term, self.index, self.seed, self.version) = saved.at;
-        // What comes next has seeds of a process that has just begun.
+        // Later entries use the seeds of a newly started process.
         self.run("SELECT 1");
         self.seed = seed;
         self.index -= 1;
@@ -83,7 +81,7 @@ impl Site {
     }
 }
 
-/// What the application wrote last into a database; 0: nothing yet.
+/// Returns the last version written to a database, or 0 if there is none.
 pub(super) fn version_in(path: &Path) -> u64 {
     let connection = Connection::open(path).expect("the database opens");
     let sql = "SELECT ifnull(max(version), 0) FROM t";
@@ -91,7 +89,7 @@ pub(super) fn version_in(path: &Path) -> u64 {
     u64::try_from(found).expect("versions count up")
 }
 
-/// One of its nodes.
+/// One node of the cluster.
 pub(super) struct Machine {
     pub(super) number: usize,
     pub(super) site: Arc<Mutex<Site>>,

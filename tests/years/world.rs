@@ -1,4 +1,4 @@
-//! Days of one machine and its backups, and what must be true after each.
+//! Simulates one machine's backups day by day and checks the invariants after each day.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +21,7 @@ use crate::chance::Random;
 use crate::os;
 use crate::os::simulated::{self, Machine as Clocks};
 
-/// What happened how often.
+/// Event counts by name.
 pub(super) type Counts = BTreeMap<&'static str, u64>;
 
 const MINUTE: u64 = 60_000;
@@ -31,20 +31,20 @@ const DAY: u64 = 24 * HOUR;
 /// 2026-12-01, when the first year begins.
 const BEGIN: u64 = 1_796_083_200_000;
 
-/// The name of the copies.
+/// The configured backup name.
 const NAME: &str = "app.db";
 
-/// Days without any trouble after which there must be a new copy.
+/// Number of fault-free days after which a new backup must exist.
 const CALM_DAYS: u32 = 3;
 
-/// A copy that was taken.
+/// A backup that was taken.
 struct Record {
     cluster: String,
     sha256: String,
     version: u64,
-    /// Somebody has changed the file.
+    /// Whether the test has corrupted the file.
     is_spoiled: bool,
-    /// The catalogue knows it.
+    /// Whether the catalogue lists the backup.
     is_listed: bool,
 }
 
@@ -55,14 +55,14 @@ pub(super) struct World {
     shared: Arc<Mutex<Shared>>,
     /// The configuration, as text.
     plan: String,
-    /// Milliseconds since 1970, in truth.
+    /// The true time in milliseconds since 1970.
     now: u64,
     zero: Instant,
-    /// What the wall clock is off by.
+    /// The error of the wall clock.
     offset: i64,
     founded: u64,
     versions: u64,
-    /// Which version the database has held since when. It may come back to one from a copy.
+    /// Each database version with its start time. A restore can bring back an earlier version.
     history: Arc<Mutex<Vec<(u64, u64)>>>,
     records: Vec<Vec<Record>>,
     saved: Option<(u64, Saved)>,
@@ -122,7 +122,7 @@ impl World {
         self.disks.data(&format!("data-{}", self.founded))
     }
 
-    /// The thread for backups of this node, as it begins.
+    /// Creates the initial state of this node's backup thread.
     fn start(&self, node: usize) -> (Timed, Board) {
         let context = Context { folder: self.data(), stop: Stop::default() };
         let (plan, target) =
@@ -189,7 +189,7 @@ impl World {
         simulated::set(None);
     }
 
-    /// What happens over night; false: backups may not work today.
+    /// Injects overnight faults. Returns false if they may prevent today's backups.
     fn begin_day(&mut self) -> bool {
         let mut is_calm = true;
         if self.random.chance(100) {
@@ -209,7 +209,7 @@ impl World {
             self.count("disk full or read-only");
             is_calm = false;
         }
-        // What was known of the place is lost with the data.
+        // Losing the data also loses the node's record of the backup target.
         if self.random.chance(20) && self.disks.mounted.is_some() {
             self.lose_data();
             is_calm = false;
@@ -246,7 +246,7 @@ impl World {
         os::lock(&self.history).push((self.versions, self.now));
     }
 
-    /// The data directory is gone. The next cluster begins with a copy, or with an empty table.
+    /// Loses the data directory. The next cluster starts from a backup or with an empty table.
     fn lose_data(&mut self) {
         let restored = if self.random.chance(500) { self.restore().ok() } else { None };
         self.founded += 1;
@@ -263,7 +263,7 @@ impl World {
         *os::lock(&self.site) = site;
     }
 
-    /// Somebody changes the newest copy of the disk, or cuts it short.
+    /// Alters or truncates the newest backup on the disk.
     fn spoil(&mut self) {
         let Some(disk) = self.disks.mounted else { return };
         let Some(record) = self.records[disk].last_mut() else { return };
@@ -280,7 +280,7 @@ impl World {
         self.count("copy changed by hand");
     }
 
-    /// While the next copy is sent, another node leads, writes, and takes one itself.
+    /// Makes another node take over, write and back up during the next upload.
     fn move_leadership(&mut self) {
         self.write();
         self.tell_time();
@@ -297,7 +297,7 @@ impl World {
                 let now = u64::try_from(os::since(zero).as_millis()).expect("it is small");
                 os::lock(&history).push((version, BEGIN + now));
             }
-            // Its first look learns what there is; a copy is due then, or a little later.
+            // The first check discovers the existing backups. A new one is due then or soon after.
             other.look();
             let mut site = os::lock(&site);
             if comes_back {
@@ -318,7 +318,7 @@ impl World {
         self.count("power cut");
     }
 
-    /// Writes down which copies there are on the disk.
+    /// Records the backups on the mounted disk.
     fn note_copies(&mut self) {
         let Some(disk) = self.disks.mounted else { return };
         let folder = self.disks.folder(disk);
@@ -336,7 +336,7 @@ impl World {
         if self.records[disk].last().is_some_and(|last| is_it(last) && !last.is_spoiled) {
             return;
         }
-        // A database that was put back from a copy may be as it was before.
+        // A restored database may produce a backup identical to an earlier one.
         self.records[disk].retain(|record| !is_it(record));
         let Some(version) = version_of(&path, &self.disks.data("looked-at")) else { return };
         self.records[disk].push(Record {
@@ -349,7 +349,7 @@ impl World {
         self.count("copies");
     }
 
-    /// The newest copy of each cluster that nobody has changed is still there.
+    /// Asserts that each cluster's newest unaltered backup still exists.
     fn check_copies(&mut self) {
         self.note_copies();
         assert!(!self.disks.is_below_used(), "a copy went to the disk below");
@@ -363,7 +363,7 @@ impl World {
         }
     }
 
-    /// No copy is said to be younger than it is. A clock that is behind hides as much as that.
+    /// Asserts that the reported backup age is not too low, allowing for a clock that is behind.
     fn check_age(&mut self, board: &Board) {
         let (Some(age), Some(disk)) = (board.verified_age(), self.disks.mounted) else { return };
         let cluster = os::lock(&self.site).cluster.clone();
@@ -375,14 +375,14 @@ impl World {
         assert!(age + Duration::from_secs(1) >= truth, "said to be {age:?} old, and is {truth:?}");
     }
 
-    /// When the database was last as this version; `None` if it is so now.
+    /// Returns when the database last held this version, or `None` if it still does.
     fn left(&self, version: u64) -> Option<u64> {
         let history = os::lock(&self.history);
         let at = history.iter().rposition(|(held, _)| *held == version)?;
         history.get(at + 1).map(|(_, left)| *left)
     }
 
-    /// Backups do not stay away without a reason.
+    /// Asserts that a recent backup exists after `CALM_DAYS` without faults.
     fn check_calm(&self) {
         if self.calm < CALM_DAYS {
             return;
@@ -396,7 +396,7 @@ impl World {
         assert!(!is_old, "the newest copy is {missing:?} ms old after calm days");
     }
 
-    /// What an empty machine gets from the disk.
+    /// Restores from the mounted disk as an empty machine would.
     fn restore(&self) -> Result<PathBuf, String> {
         self.tell_time();
         let sub = json!({ "dir": self.disks.place(), "name": NAME });
@@ -420,7 +420,7 @@ impl World {
         let found = version_in(&restored);
         let history = os::lock(&self.history);
         let place = |version| history.iter().rposition(|(held, _)| *held == version);
-        // A whole copy may be there that a crash has kept from being noted.
+        // A crash may have left a newer complete backup that was never recorded.
         assert!(place(found) >= place(expected), "{found} is restored, and {expected} is newer");
         drop(history);
         self.count("restores");
@@ -431,14 +431,14 @@ fn digest(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The file with this content.
+/// Finds the file with this SHA-256.
 fn file_of(folder: &Path, sha256: &str) -> Option<PathBuf> {
     let entries = fs::read_dir(folder).expect("it can be listed");
     let mut paths = entries.map(|entry| entry.expect("it can be listed").path());
     paths.find(|path| fs::read(path).is_ok_and(|bytes| digest(&bytes) == sha256))
 }
 
-/// What is in a packed copy; `None` when it is not whole.
+/// Returns the version in a compressed backup, or `None` if the backup is incomplete.
 fn version_of(copy: &Path, unpacked: &Path) -> Option<u64> {
     let mut bytes = Vec::new();
     let file = fs::File::open(copy).expect("it is there");

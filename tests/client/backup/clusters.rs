@@ -1,4 +1,4 @@
-//! Copies of other clusters, and files of others: none is lost to a new copy.
+//! A new backup never destroys a backup of another cluster or an unrelated database.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use crate::program::{PROGRAM, Ran, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 
-/// What an application does at each start.
+/// The statement that the simulated application runs at each start.
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS t (v)";
 
-/// Runs after the data was lost.
+/// Number of backup runs after the data loss.
 const NIGHTS: usize = 10;
 
 fn with_rows() -> Server {
@@ -25,7 +25,7 @@ fn with_rows() -> Server {
     server
 }
 
-/// Loses the data directory, and has the application start again.
+/// Wipes the data directory, restarts the server and recreates the schema.
 fn lose(server: &mut Server) {
     server.kill9();
     fs::remove_dir_all(server.directory()).expect("it is there");
@@ -46,7 +46,7 @@ fn rows(path: &Path) -> Vec<String> {
     database::rows(&database::open(path), "SELECT v FROM t")
 }
 
-/// The paths of what is kept under other names.
+/// Lists the old backups that were kept under other names.
 fn kept(folder: &Path) -> Vec<PathBuf> {
     let of_backups = |name: &String| name.starts_with("app.db.") && !name.ends_with(".json");
     names(folder).into_iter().filter(of_backups).map(|name| folder.join(name)).collect()
@@ -60,7 +60,7 @@ fn the_last_copy_of_a_lost_cluster_is_kept_beside_the_new_one() {
     assert_eq!(backup_as_json(&server, &path, &[])["kept_aside"], json!(null));
     let (old, old_sidecar) = (fs::read(&path).unwrap(), sidecar(&path));
     lose(&mut server);
-    // Nothing is unchanged, and nobody is too quiet for this.
+    // `--if-changed` must not skip this backup, and `-q` must not hide the warning.
     let options = ["--if-changed", "--exit-unchanged", "--json", "-q"];
     let ran = backup(&server, &path, &options);
     let [kept] = &kept(&folder)[..] else { panic!("{:?}", names(&folder)) };
@@ -86,7 +86,7 @@ fn the_last_copy_of_a_lost_cluster_is_kept_beside_the_new_one() {
     assert_eq!(rows(&path).len(), NIGHTS);
     quorlite(&server, &["restore", text(kept)]).run().expect();
     assert_eq!(server.query("SELECT v FROM t"), json!([["precious"]]));
-    // It is lost once more on the same day.
+    // Lose the data a second time on the same day.
     lose(&mut server);
     backup(&server, &path, &[]).expect();
     assert_eq!(names(&folder).len(), 6, "{:?}", names(&folder));
@@ -98,7 +98,7 @@ fn keep_counts_and_removes_copies_of_its_own_cluster_only() {
     let mut server = with_rows();
     let folder = folder(&server, "keep");
     let pattern = folder.join("app-%Y%m%d-%H%M%S.db");
-    // Runs of one second would replace each other.
+    // Rename each backup, because runs within one second would get the same name.
     let night = |server: &Server, year: usize| {
         let ran = backup(server, &pattern, &["--keep", "3", "--json"]);
         let said = ran.stderr.clone();
@@ -142,7 +142,7 @@ fn a_database_that_is_no_copy_of_this_cluster_is_kept() {
         assert!(fs::read(kept).unwrap() == *bytes && sidecar(kept).is_none(), "{name}");
         assert_eq!(backup_as_json(&server, &path, &[])["kept_aside"], json!(null), "{name}");
     }
-    // Somebody puts another database in the place of a copy, beside its sidecar.
+    // Replace a backup with another database and leave its sidecar in place.
     let path = folder.join("plain.db");
     fs::write(&path, &own).unwrap();
     let ran = backup(&server, &path, &[]);
@@ -159,7 +159,7 @@ fn what_holds_no_database_is_replaced() {
     let server = with_rows();
     let folder = folder(&server, "notes");
     let path = folder.join("app.db");
-    // Scripts make an empty file first, to have its name.
+    // Scripts often create an empty file first to reserve the name.
     for bytes in ["", "notes"] {
         fs::write(&path, bytes).unwrap();
         fs::remove_file(folder.join("app.db.json")).ok();
@@ -180,7 +180,7 @@ fn copies_of_a_server_without_tags_replace_each_other() {
         quorlite_alone(&folder, &["-p", &port, "backup", "-o", "app.db"]).run().expect();
     }
     assert_eq!(names(&folder), ["app.db", "app.db.json"]);
-    // Whoever moves from there to a quorlited keeps the last copy.
+    // After a migration to quorlited, the last backup of the old server is kept.
     let path = folder.join("app.db");
     for _ in 0..3 {
         backup(&server, &path, &[]).expect();
@@ -192,7 +192,7 @@ fn copies_of_a_server_without_tags_replace_each_other() {
 fn a_copy_that_cannot_be_kept_is_not_replaced() {
     let mut server = with_rows();
     let folder = folder(&server, "refused");
-    // There is room for the endings of what is unfinished, and for no other.
+    // The name is short enough for the temporary suffixes, but too long to be renamed aside.
     let path = folder.join("a".repeat(235));
     backup(&server, &path, &[]).expect();
     let (before, old, old_sidecar) = (names(&folder), fs::read(&path).unwrap(), sidecar(&path));
@@ -239,7 +239,8 @@ fn a_kill_or_failure_at_each_step_never_loses_the_old_copy() {
             if status == Some(8) && is_old(&path) {
                 assert_eq!(names(&folder), ["app.db", "app.db.json"], "{inject}: {said}");
             }
-            // Of a copy that could not be described nothing is known. After a kill it can be still.
+            // If writing the sidecar failed, the backup's origin is unknown. A kill does not lose
+            // it.
             let is_undescribed = status == Some(8) && sidecar(&path).is_none();
             backup(&server, &path, &[]).expect();
             backup(&server, &path, &[]).expect();

@@ -1,4 +1,4 @@
-//! Ends and failures at every point: the target is the old backup or the new one, and whole.
+//! Kills and I/O errors at every step leave either the complete old backup or the new one.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,10 +15,10 @@ use crate::support::disk::Disk;
 use crate::support::golden::say;
 use crate::support::server::Server;
 
-/// Kills spread over one run.
+/// Number of kill times, spread over the duration of one run.
 const KILLS: u32 = 40;
 
-/// A server with a database, an old backup of it in a folder, and what the new one must be.
+/// A server, an old backup of its database, and the expected bytes of the new backup.
 struct Scene {
     server: Server,
     folder: PathBuf,
@@ -54,7 +54,7 @@ impl Scene {
         ["-p", &port, "backup", "-o", text(&self.path)].map(str::to_owned)
     }
 
-    /// Insists on the old backup or the new one; whether it is the new one.
+    /// Asserts that the file is the old or the new backup. Returns true for the new one.
     fn assert_whole(&self, context: &str) -> bool {
         let found = fs::read(&self.path).expect("one of them is there");
         assert!(found == self.old || found == self.new, "{context}: {} bytes", found.len());
@@ -62,7 +62,7 @@ impl Scene {
         found == self.new
     }
 
-    /// The next run succeeds and leaves nothing of those before.
+    /// Asserts that the next run succeeds and cleans up after earlier runs.
     fn assert_goes_on(&self, context: &str) {
         quorlite(&self.server, &["backup", "-o", text(&self.path)]).run().expect();
         assert!(self.assert_whole(context), "{context}");
@@ -119,10 +119,10 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
             let mut child = spawn(&scene.folder, &arguments);
             std::thread::sleep(whole * moment / 15);
             let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).unwrap();
-            // It may have ended.
+            // The client may have exited already.
             kill_process(pid, Signal::INT).ok();
             let status = child.wait().unwrap().code();
-            // Before it waits for signals one just ends it.
+            // A signal that arrives before the handler is installed kills the client.
             assert!(matches!(status, Some(0 | 9) | None), "{form:?} {moment}: {status:?}");
             interrupted += u32::from(status == Some(9));
             let left = names(&scene.folder);
@@ -136,7 +136,7 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
     }
 }
 
-/// Runs the client while strace does this to it; its exit status, none when it was killed.
+/// Runs the client with an strace injection. Returns the exit status (`None` if killed) and stderr.
 fn traced(scene: &Scene, inject: &str) -> (Option<i32>, String) {
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("inject={inject}")]);
@@ -164,8 +164,8 @@ fn a_kill_at_each_step_of_publishing_leaves_the_old_backup_or_the_new_one() {
     }
     let scene = Scene::new(100);
     let mut outcomes = Vec::new();
-    // Copy and sidecar are synced, the folder thrice; a scratch folder and the old sidecar go, and
-    // three names are given.
+    // A run syncs the backup and the sidecar once each and the folder three times. It removes a
+    // scratch folder and the old sidecar, and renames three times.
     for (call, times) in
         [("fsync", 5), ("unlink", 2), ("rename", 3), ("ftruncate", 1), ("flock", 2)]
     {
@@ -175,7 +175,7 @@ fn a_kill_at_each_step_of_publishing_leaves_the_old_backup_or_the_new_one() {
             let (status, said) = traced(&scene, &inject);
             assert_eq!((status, said.as_str()), (None, ""), "{inject}");
             outcomes.push(scene.assert_whole(&inject));
-            // The next run knows what it finds, and keeps none of it under another name.
+            // The next run recognizes the leftovers and does not rename them aside.
             scene.assert_goes_on(&inject);
         }
     }
@@ -201,7 +201,7 @@ fn a_failure_at_each_step_is_told_and_cleaned_up() {
         ("rename:error=EIO:when=2", "cannot replace"),
         ("rename:error=EIO:when=3", "app.db is replaced, but not described"),
         ("ftruncate:error=EIO:when=1", ".app.db.part: Input/output error"),
-        // Those of the old backup are kept.
+        // `fchmod` copies the permissions of the old backup.
         ("fchmod:error=EPERM:when=1", ".app.db.part: Operation not permitted"),
         ("flock:error=ENOLCK:when=1", ".app.db.part: No locks available"),
         ("fstatfs,statfs:error=EIO", "free space"),
@@ -225,7 +225,7 @@ fn a_folder_that_cannot_be_synced_has_its_backups_all_the_same() {
         return;
     }
     let scene = Scene::new(100);
-    // The first two are of the files.
+    // The first two syncs are for files, the rest for the folder.
     let (status, said) = traced(&scene, "fsync:error=EINVAL:when=3+");
     assert_eq!(status, Some(0), "{said}");
     assert_eq!(said.matches("cannot sync folders").count(), 1, "{said}");
@@ -238,7 +238,7 @@ fn a_signal_while_it_is_published_says_so() {
         return;
     }
     let scene = Scene::new(100);
-    // The one that gives the copy its name.
+    // The second rename gives the backup its final name.
     let (status, said) = traced(&scene, "rename:signal=INT:when=2");
     assert!(scene.assert_whole("interrupted while it is published"));
     let is_done = status == Some(0) && said.contains("verified");
@@ -297,7 +297,7 @@ fn a_full_disk_leaves_the_old_backup_and_its_room() {
     refuse("not announced, packed", &["--compress"], "No space left");
     refuse("packed, some must stay free", &["--compress", "--min-free", "5G"], "must stay free");
     disk.release();
-    // The copy fits, but not what it is unpacked into.
+    // The compressed backup fits, but there is no space to decompress it for verification.
     disk.fill(18 << 20);
     refuse("no room to look into it", &["--compress"], "no room");
     quorlite(&server, &["backup", "--compress", "--no-verify", "-o", text(&path)]).run().expect();
@@ -313,7 +313,7 @@ fn what_must_stay_free_stays_so_while_the_copy_is_looked_into() {
     fill(&server, 12_000);
     let path = disk.path().join("app.db");
     for (options, fits) in [
-        // 12 MB packed and unpacked, and 24 MB of text for 12 MB.
+        // Both need 24 MB: 12 MB compressed plus 12 MB decompressed, or 24 MB of SQL text.
         (["--compress", "--min-free", "45M"], "30M"),
         (["--fmt=sql", "--min-free", "33M"], "15M"),
     ] {
@@ -327,7 +327,6 @@ fn what_must_stay_free_stays_so_while_the_copy_is_looked_into() {
     }
 }
 
-/// The time in which everything above must be far from over, were it waiting for something.
 #[test]
 fn an_unfinished_copy_in_the_way_costs_no_time() {
     let scene = Scene::new(10);

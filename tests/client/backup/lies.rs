@@ -1,4 +1,4 @@
-//! Servers that cut, lie or send something else: the old backup stays, byte for byte.
+//! Truncated or invalid server responses leave the old backup unchanged.
 
 use std::fs;
 use std::path::Path;
@@ -15,12 +15,11 @@ use crate::fake::{Fake, reply};
 use crate::program::quorlite_alone;
 use crate::support::database;
 
-/// What is known of the old backup.
 const OLD_SIDECAR: &str = r#"{"sequence": 1, "sha256": ""}"#;
 
 const TEXT: &[u8] = b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t(a);\nCOMMIT;\n";
 
-/// What a server answers, and how the client must end.
+/// A bad response and the expected outcome for the client.
 struct Lie {
     name: &'static str,
     options: &'static [&'static str],
@@ -35,7 +34,7 @@ fn sized(body: &[u8], announced: usize, more: &[(&str, &str)]) -> Vec<u8> {
     reply("200 OK", &headers, body)
 }
 
-/// A chunk, and the last one if the body is to end properly.
+/// Builds a chunked response, with the terminating chunk only if `is_whole`.
 fn chunked(body: &[u8], is_whole: bool) -> Vec<u8> {
     let mut bytes = format!("{:x}\r\n", body.len()).into_bytes();
     bytes.extend_from_slice(body);
@@ -49,14 +48,14 @@ fn packed(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().expect("memory takes it")
 }
 
-/// A database of some pages.
+/// Creates a valid database of several pages.
 fn good(folder: &Path) -> Vec<u8> {
     let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200)
         INSERT INTO t SELECT hex(randomblob(200)) FROM n";
     database::create(&folder.join("good"), &format!("CREATE TABLE t(a); {rows}"))
 }
 
-/// Asks a server that tells this lie; gives how many requests it took.
+/// Runs a backup against a server that sends this response. Returns the number of requests.
 fn tell(lie: &Lie) -> usize {
     let folder = tempfile::tempdir().expect("a temporary directory can be made");
     let (path, described) = (folder.path().join("app.db"), folder.path().join("app.db.json"));

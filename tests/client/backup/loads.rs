@@ -14,10 +14,10 @@ use crate::support::database;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Memory that a backup of any size may take.
+/// Memory limit for a backup of any size.
 const MEMORY_MAX: u64 = 24 << 20;
 
-/// The largest resident memory of a child, looked at until it ends.
+/// Polls a child until it exits and returns its peak resident memory.
 fn peak(child: &mut Child) -> u64 {
     let path = format!("/proc/{}/status", child.id());
     let mut peak = 0;
@@ -148,7 +148,7 @@ fn a_node_that_dies_in_the_middle_is_replaced_by_another() {
         if said.contains("ended the copy early") || attempts == 5 {
             break said;
         }
-        // It came too late.
+        // The kill came too late, so try again.
         leader.start();
     };
     assert!(said.contains("once more") && said.contains("verified"), "{said}");

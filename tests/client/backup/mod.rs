@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 use crate::program::command;
 use crate::support::server::Server;
 
-/// Statements that make a table of so many rows of 1000 bytes.
+/// Inserts `rows` rows of 1000 bytes each into table `big`.
 fn fill(server: &Server, rows: u32) {
     server.execute(&[
         "CREATE TABLE IF NOT EXISTS big (id INTEGER PRIMARY KEY, b BLOB)",
@@ -35,7 +35,7 @@ fn fill(server: &Server, rows: u32) {
     ]);
 }
 
-/// Everything in a folder, hidden files too, in order.
+/// Lists a folder in sorted order, including hidden files.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("the folder is there");
     let mut names: Vec<String> = entries
@@ -45,7 +45,6 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// A folder of its own in the server's scratch folder.
 fn folder(server: &Server, name: &str) -> std::path::PathBuf {
     let folder = server.scratch().join(name);
     fs::create_dir(&folder).expect("a folder can be made");
@@ -65,7 +64,7 @@ fn sha256(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Fails if a sidecar stands beside a file that it does not describe.
+/// Asserts that the sidecar, if there is one, matches the backup's checksum.
 fn assert_described(backup: &Path, context: &str) {
     if let Some(sidecar) = sidecar(backup) {
         let bytes = fs::read(backup).expect("what is described is there");
@@ -73,14 +72,13 @@ fn assert_described(backup: &Path, context: &str) {
     }
 }
 
-/// The client with these arguments, running.
 fn spawn(home: &Path, arguments: &[&str]) -> Child {
     let mut command = command(home);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().expect("the client starts")
 }
 
-/// What a child said on standard error, once it has ended.
+/// Reads the child's standard error to the end.
 fn said(child: &mut Child) -> String {
     let mut text = String::new();
     let stderr = child.stderr.as_mut().expect("it was piped");
@@ -88,7 +86,7 @@ fn said(child: &mut Child) -> String {
     text
 }
 
-/// A server that announces a copy, sends its beginning and then nothing until it is dropped.
+/// A server that sends the start of a backup and then stalls until it is dropped.
 struct Stalled {
     address: SocketAddr,
     is_over: Arc<AtomicBool>,
@@ -108,7 +106,7 @@ impl Stalled {
                     let mut start = b"SQLite format 3\0".to_vec();
                     start.resize(1 << 20, 0);
                     let head = "HTTP/1.1 200 OK\r\nContent-Length: 104857600\r\n\r\n";
-                    // The client may have gone.
+                    // The client may have disconnected.
                     stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(&start)).ok();
                     open.push(stream);
                 }

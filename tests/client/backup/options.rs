@@ -1,4 +1,4 @@
-//! What each option does, against a real server.
+//! Tests each backup option against a real server.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -23,7 +23,7 @@ fn a_backup_is_what_the_server_gives_in_every_form() {
     server.execute(&["CREATE TABLE a (x)", "INSERT INTO a VALUES('it''s')"]);
     let folder = folder(&server, "forms");
     let path = folder.join("app.db");
-    // An older, larger file leaves nothing of itself.
+    // A larger existing file must be replaced completely.
     fs::write(&path, vec![7; 8 << 20]).unwrap();
     for (options, target) in [
         (&[][..], "/db/backup"),
@@ -57,7 +57,7 @@ fn a_backup_is_what_the_server_gives_in_every_form() {
         assert_eq!(known["etag"], json!(reply.header("ETag")), "{options:?}");
         let index = reply.header("X-QUORLITE-RAFT-INDEX").parse::<u64>().unwrap();
         assert_eq!(known["raft_index"], json!(index), "{options:?}");
-        // Standard output gets the same and nothing else.
+        // With `-o -`, standard output gets exactly the same bytes.
         if !options.contains(&"--min-free") {
             let arguments = [&["backup", "-o", "-"][..], options].concat();
             let mut command = crate::program::command(&folder);
@@ -193,7 +193,7 @@ fn permissions_are_private_or_as_they_were() {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
     backup();
     assert_eq!(mode(&path), 0o640);
-    // Also those by which it cannot be opened again.
+    // Permissions are preserved even if they make the file unreadable.
     for strange in [0o200, 0o000] {
         fs::set_permissions(&path, fs::Permissions::from_mode(strange)).unwrap();
         backup();
@@ -250,7 +250,7 @@ fn a_database_is_not_put_beside_the_wal_of_another() {
         assert_eq!(fs::read(&path).unwrap(), b"old");
         fs::remove_file(&beside).unwrap();
     }
-    // What holds no pages is in nobody's way, such as the journal that journal_mode=PERSIST leaves.
+    // A WAL or journal without pages, as journal_mode=PERSIST leaves, does not block the backup.
     fs::write(folder.join("app.db-wal"), [1; 32]).unwrap();
     fs::write(folder.join("app.db-journal"), [0; 4096]).unwrap();
     quorlite(&server, &["backup", "-o", text(&path)]).run().expect();

@@ -1,4 +1,4 @@
-//! `--keep` and `--if-changed`: what is kept, and when nothing is done.
+//! Tests `--keep` and `--if-changed`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,7 +19,7 @@ fn backup(server: &Server, folder: &Path, options: &[&str]) -> Ran {
     quorlite(server, &[&["backup", "-o", text(&pattern), "--json"][..], options].concat()).run()
 }
 
-/// Takes a backup and gives it a name of that year, with its sidecar and a time of that year.
+/// Takes a backup, then changes its name and time to `year`. The sidecar moves with it.
 fn aged(server: &Server, folder: &Path, year: u64, options: &[&str]) -> PathBuf {
     let printed = backup(server, folder, options).expect();
     let printed: Value = serde_json::from_str(&printed).expect("it is JSON");
@@ -68,7 +68,7 @@ fn the_newest_verified_one_is_never_removed() {
     backup(&server, &folder, &["--keep", "1", "--no-verify"]).expect();
     assert!(verified.exists() && !old.exists() && !unverified.exists(), "{:?}", names(&folder));
     assert_eq!(backups(&folder).len(), 2);
-    // Once there is a newer one that is verified, it may go.
+    // The verified backup may be deleted once a newer verified one exists.
     backup(&server, &folder, &["--keep", "1"]).expect();
     assert!(!verified.exists());
     assert_eq!(backups(&folder).len(), 1);
@@ -92,7 +92,7 @@ fn what_is_not_of_the_pattern_is_not_touched() {
     }
     fs::create_dir(folder.join("app-20020101-000000.db")).unwrap();
     std::os::unix::fs::symlink("notes.txt.json", folder.join("app-20030101-000000.db")).unwrap();
-    // Of the pattern: without a sidecar, with one of another file, and a sidecar alone.
+    // Files that match the pattern: one without a sidecar, one with a wrong one, a lone sidecar.
     let stranger = folder.join("app-20900101-000000.db");
     fs::write(&stranger, "SQLite format 3\0").unwrap();
     let (dump, notes) =

@@ -1,4 +1,4 @@
-//! Runs that meet, are interrupted, or find the leftovers of another.
+//! Backup runs that overlap, are interrupted, or find leftovers of an earlier run.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
@@ -15,7 +15,7 @@ use crate::support::eventually;
 use crate::support::golden::say;
 use crate::support::server::Server;
 
-/// Waits until the unfinished copy has some bytes.
+/// Waits until the partial file is not empty.
 fn await_part(path: &Path) {
     eventually("a copy is under way", Duration::from_secs(60), || {
         fs::metadata(path).is_ok_and(|part| part.len() > 0).then_some(())
@@ -74,10 +74,10 @@ fn two_runs_for_one_place_do_not_meet() {
         second.fails(8, &format!("another backup to {output} is running"));
         assert!(began.elapsed() < Duration::from_secs(5), "it waited");
         assert!(fs::metadata(&part).unwrap().len() >= begun, "it touched the other's copy");
-        // Another name is no concern of theirs.
+        // A backup to a different name is not blocked.
         let other = quorlite_alone(folder.path(), &["-p", &port, "backup", "-o", "other.db"]).run();
         other.expect();
-        // What a killed run leaves is taken over by the next.
+        // The next run reuses the partial file of a killed run.
         first.kill().unwrap();
         first.wait().unwrap();
         assert!(part.exists());
@@ -127,7 +127,7 @@ fn leftovers_that_are_no_files_are_not_written_into() {
     assert_eq!(names(&folder), [".app.db.part", "app.db", "app.db.json", "victim"]);
 }
 
-/// Another user of this machine; only root can do something in his name.
+/// The id of another user. Only root can create files owned by it.
 const OTHER: u32 = 12_345;
 
 #[test]
@@ -161,7 +161,7 @@ fn what_another_user_planted_is_neither_followed_nor_taken_over() {
     let ran = quorlite(&server, &["backup", "-o", text(&link)]).run();
     ran.fails(8, "link.db is another user's link");
     assert_eq!(fs::read(&precious).unwrap(), b"precious");
-    // One's own is followed.
+    // A symlink owned by the current user is followed.
     lchown(&link, Some(0), None).unwrap();
     quorlite(&server, &["backup", "-o", text(&link)]).run().expect();
     assert!(fs::read(&precious).unwrap().starts_with(b"SQLite"));

@@ -10,16 +10,16 @@ use crate::program::quorlite;
 use crate::support::server::{Options, PROGRAM, Server};
 use crate::support::{database, eventually};
 
-/// Longest wait for anything here; generous, for a machine that runs many tests at once.
+/// Timeout for all waits. It is generous because many tests run in parallel.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Rows that are acknowledged.
+/// Number of acknowledged inserts.
 const ROWS: u64 = 30;
 
-/// What a node answers by itself.
+/// A query that reads only the node's local database.
 const OWN: &str = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t";
 
-/// Three nodes that make no checkpoint in the time of a test.
+/// Starts three nodes that do not checkpoint during the test.
 fn cluster() -> [Server; 3] {
     let rare = ["-raft-snap-int", "1h"];
     let first = Options::default().flags(&rare).start();
@@ -54,7 +54,7 @@ fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 fn a_lone_survivor_makes_no_empty_copy_and_everything_can_be_rescued() {
     let mut nodes = cluster();
     nodes[0].execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY, v)"]);
-    // Too large for the log: it is in a file beside it.
+    // This write is too large for the log, so it is stored in a separate file.
     nodes[0].execute(&["CREATE TABLE large(b)", "INSERT INTO large VALUES(randomblob(6000000))"]);
     for _ in 0..ROWS {
         nodes[0].execute(&["INSERT INTO t(v) VALUES(random())"]);

@@ -1,4 +1,4 @@
-//! Nodes that are down, slow or lost: where a request goes next, and with which status it ends.
+//! Failover and exit statuses when nodes are down, slow or drop the connection.
 
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use crate::program;
 use crate::support::eventually;
 use crate::support::server::free_port;
 
-/// A server that takes requests and ends the connection.
+/// Starts a server that closes each connection without responding.
 fn closing() -> Fake {
     Fake::start(|_| Vec::new())
 }
@@ -129,7 +129,7 @@ fn a_signal_that_was_ignored_stays_so() {
         std::thread::sleep(Duration::from_secs(30));
         Vec::new()
     });
-    // As nohup does, and a shell for what it runs in the background.
+    // Ignore the signals, as nohup does and as a shell does for background jobs.
     let mut command = std::process::Command::new("sh");
     let script = "trap '' HUP INT; exec \"$0\" -p \"$1\" leader";
     command.args(["-c", script, program::PROGRAM, &port(&slow)]).current_dir(home.path());
@@ -159,7 +159,7 @@ fn a_signal_while_a_write_is_in_doubt_says_so() {
         command.args(["-p", &port(&slow)]).args(arguments).stdin(Stdio::null());
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         eventually("it asks", Duration::from_secs(30), || slow.heads().pop());
-        // The body follows the head at once.
+        // Give the client time to send the body after the head.
         std::thread::sleep(Duration::from_millis(200));
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();
@@ -203,7 +203,7 @@ fn a_node_with_too_many_callers_is_asked_again() {
     assert_eq!(ran.status, Some(0), "{}", ran.stderr);
     assert!(ran.stderr.contains("has too many callers; asking again in 1s"), "{}", ran.stderr);
     assert_eq!(node.heads().len(), 3);
-    // Nobody waits for an hour, but it is no refusal either.
+    // The client does not wait an hour to retry, but still reports a temporary failure.
     stepdown().fails(4, "wait");
     assert_eq!(node.heads().len(), 4);
 }

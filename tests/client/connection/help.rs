@@ -8,7 +8,6 @@ use crate::support::server::{Server, free_port};
 
 use super::run;
 
-/// Every command there is.
 const COMMANDS: [&str; 24] = [
     "query",
     "execute",
@@ -103,13 +102,13 @@ fn what_cannot_be_printed_is_a_failure() {
     }
 }
 
-/// What `bash` completes the last of these words to.
+/// Returns bash's completions for the last of `words`.
 fn complete(words: &[&str], files: &[&str]) -> Vec<String> {
     let home = tempfile::tempdir().expect("a folder can be made");
     for name in files {
         std::fs::write(home.path().join(name), "").expect("the file is written");
     }
-    // Only a completion under way may use `compopt`.
+    // `compopt` fails outside a real completion, so it is stubbed.
     let script = "compopt() { :; }; source <(\"$1\" completions bash); shift\n\
          COMP_WORDS=(\"$@\"); COMP_CWORD=$(($# - 1)); COMPREPLY=()\n\
          _quorlite quorlite \"${COMP_WORDS[COMP_CWORD]}\" \"${COMP_WORDS[COMP_CWORD-1]}\"\n\

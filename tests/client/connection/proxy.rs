@@ -1,4 +1,4 @@
-//! Proxies by the variables of the environment.
+//! Proxies configured through environment variables.
 
 use super::{named, port, run};
 use crate::fake::{Fake, reply};
@@ -6,14 +6,14 @@ use crate::fake::{Fake, reply};
 #[test]
 fn a_proxy_leads_to_other_machines_and_never_to_this_one() {
     let home = tempfile::tempdir().unwrap();
-    // One that is the server, too.
+    // This fake acts as both the proxy and the server.
     let proxy = named("far");
     let url = format!("http://{}", proxy.address);
     for name in ["HTTP_PROXY", "http_proxy"] {
         let ran = run(home.path(), &["-H", "db.example", "leader"], &[(name, &url)]);
         assert_eq!(ran.expect(), "far x\n");
     }
-    // Most proxies CONNECT to port 443 only.
+    // Plain http does not use CONNECT, which most proxies allow only to port 443.
     let one = "GET http://db.example:4001/leader HTTP/1.1\r\n";
     let heads = proxy.heads();
     assert!(heads.len() == 2 && heads.iter().all(|head| head.starts_with(one)), "{heads:?}");
@@ -46,7 +46,7 @@ fn a_proxy_that_does_not_connect_has_sent_nothing_on() {
         ran.fails(3, "cannot reach https://db.example:4001: ");
         assert!(!ran.stderr.contains("sesame"), "{}", ran.stderr);
         assert!(proxy.heads()[0].starts_with("CONNECT db.example:4001 "), "{:?}", proxy.heads());
-        // What was sent by http may have gone on, unless the proxy says something else.
+        // The proxy may have forwarded a plain http request, unless its response rules that out.
         let ran = run(home.path(), &["-H", "db.example", "stepdown"], &[("HTTP_PROXY", &*url)]);
         assert!(matches!(ran.status, Some(5 | 6)), "{ran:?}");
         assert!(!ran.stderr.contains("sesame"), "{}", ran.stderr);

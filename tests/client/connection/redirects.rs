@@ -1,9 +1,8 @@
-//! Redirects: the same request, to where the answer says.
+//! The client repeats the same request at the target of a redirect.
 
 use super::{leader, named, port, run};
 use crate::fake::{Fake, reply};
 
-/// A server that sends everybody on to this place.
 fn redirecting(status: &'static str, location: String) -> Fake {
     Fake::start(move |_| reply(status, &[("Location", &location)], b""))
 }
@@ -60,7 +59,7 @@ fn redirects_end() {
     run(home.path(), &["-p", &port(&aimless), "leader"], &[]).fails(1, "answered 301");
     let odd = redirecting("301 M", "ftp://a/b".to_owned());
     run(home.path(), &["-p", &port(&odd), "leader"], &[]).fails(3, "neither http nor https");
-    // Nothing was done, so another node may be asked, also by what changes something.
+    // A redirected request was not executed, so even a write may be retried on another node.
     let next = named("next");
     let list = next.address.to_string();
     let ran = run(home.path(), &["-p", &port(&looping), "-a", &list, "stepdown"], &[]);

@@ -1,4 +1,4 @@
-//! Options, variables and the file of options: which of them counts.
+//! Precedence of options, environment variables and the configuration file.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -85,7 +85,7 @@ fn the_command_line_counts_before_the_environment_before_the_file() {
         let ran = run(home.path(), &arguments, environment);
         assert_eq!(ran.expect(), format!("{expected} x\n"), "{arguments:?} {environment:?}");
     }
-    // A variable gives the whole address: the file's port is not that host's.
+    // The variable sets the whole address, so the port in the file is ignored.
     let ran = run(home.path(), &["leader"], &[(our, "127.0.0.1"), (option, path)]);
     ran.fails(3, "127.0.0.1:4001");
 }
@@ -163,7 +163,7 @@ fn the_user_of_a_file_is_for_the_hosts_it_names() {
             write(home.path(), ".config/quorlite/config", &format!("{user}{hosts}\n"));
             write(home.path(), ".config/quorlite/secret", "sesame\n");
             let arguments = [arguments, &["-p", &node, "leader"]].concat();
-            // With a port on the line, the variable's address would not count.
+            // A port on the command line would override the address in the variable.
             let arguments = if environment.is_empty() { &arguments[..] } else { &["leader"] };
             run(home.path(), arguments, environment).expect();
             let head = fake.heads().pop().unwrap();
@@ -261,7 +261,7 @@ fn what_cannot_be_a_connection_is_a_usage_error_without_the_password() {
         assert!(!ran.stderr.contains("sesame"), "{}", ran.stderr);
     }
     run(home.path(), &["-u", "me", "--password-file", "none", "leader"], &[]).fails(8, "none");
-    // What needs no server asks nobody and reads no file.
+    // A command that needs no server neither prompts for a password nor reads the file.
     let manual = run(home.path(), &["man", "-u", "me"], &[(config, &*bad)]);
     assert!(manual.expect().contains("QUORLITE_CONFIG"));
 }

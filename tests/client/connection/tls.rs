@@ -1,4 +1,4 @@
-//! https: certificates that are good, and each way in which they are not.
+//! https with valid certificates and with each kind of invalid one.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -19,13 +19,12 @@ use super::{leader, named, run};
 use crate::fake::{Fake, reply};
 use crate::program::quorlite_alone;
 
-/// Who vouches for certificates.
+/// A certificate authority.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: rcgen::Certificate,
 }
 
-/// A certificate with its key.
 struct Identity {
     certificate: rcgen::Certificate,
     key: KeyPair,
@@ -49,7 +48,7 @@ impl Authority {
         Identity { certificate, key }
     }
 
-    /// Its certificate in a file.
+    /// Writes the CA certificate to a PEM file.
     fn file(&self, home: &Path, name: &str) -> PathBuf {
         write(home, name, &self.certificate.pem())
     }
@@ -61,14 +60,14 @@ fn write(home: &Path, name: &str, text: &str) -> PathBuf {
     path
 }
 
-/// A server that gives every request the same answer, encrypted.
+/// A TLS server that sends the same response to every request.
 struct Secure {
     address: SocketAddr,
     heads: Arc<Mutex<Vec<String>>>,
 }
 
 impl Secure {
-    /// Only clients with a certificate of `clients` may ask, if that is given.
+    /// Starts the server. If `clients` is given, it requires a client certificate from that CA.
     fn start(identity: &Identity, clients: Option<&Authority>, answer: Vec<u8>) -> Secure {
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -102,7 +101,7 @@ impl Secure {
                 if !head.is_empty() {
                     let head = String::from_utf8_lossy(&head).into_owned();
                     seen.lock().expect("nobody panics with it").push(head);
-                    // The client may have gone.
+                    // The client may have disconnected.
                     stream.write_all(&answer).ok();
                 }
                 stream.conn.send_close_notify();
@@ -117,7 +116,7 @@ impl Secure {
         Secure::start(identity, None, reply("200 OK", &[], &leader("safe")))
     }
 
-    /// The options that lead to it, and these.
+    /// Returns the client options to reach this server, followed by `more`.
     fn options<'a>(&'a self, port: &'a mut String, more: &[&'a str]) -> Vec<&'a str> {
         *port = self.address.port().to_string();
         [&["-s", "https", "-p", port.as_str()], more].concat()
@@ -140,7 +139,7 @@ fn a_server_is_trusted_by_its_authority_or_blindly() {
     assert_eq!(ran.expect(), "safe x\n");
     let ran = run(home.path(), &server.options(&mut port, &["-c", path, "stepdown", "two"]), &[]);
     assert_eq!(ran.expect(), "");
-    // A certificate that its owner signed, as in rqlite's documentation: it is its own authority.
+    // A self-signed certificate that is its own CA, as in rqlite's documentation.
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
@@ -211,7 +210,7 @@ fn clients_show_a_certificate_where_it_is_wanted() {
         run(home.path(), &server.options(&mut port, &[&["-c", ca], more].concat()), &[])
     };
     assert_eq!(run(&["-d", &mine, "-k", &key, "leader"]).expect(), "safe x\n");
-    // Nothing was done, so that is known of what changes something too.
+    // A failed handshake executes nothing, so the outcome is known even for a write.
     for command in ["leader", "stepdown"] {
         run(&[command]).fails(3, "wants a certificate of this client (-d and -k)");
         run(&["-d", &strange, "-k", &other, command]).fails(3, "refuses this client");
@@ -274,7 +273,7 @@ fn what_was_asked_by_https_is_not_repeated_in_clear() {
     let options = server.options(&mut port, &["-i", "-u", "me:sesame", "leader"]);
     run(home.path(), &options, &[]).fails(3, "is not repeated in clear");
     assert!(target.heads().is_empty());
-    // The other way is an improvement.
+    // A redirect from http to https is allowed.
     let safe = Secure::plain(&authority.vouch(|_| {}));
     let location = format!("https://{}/leader", safe.address);
     let fake = Fake::start(move |_| reply("301 M", &[("Location", &location)], b""));

@@ -1,4 +1,4 @@
-//! A person at a terminal is asked before anything is replaced; a script is not.
+//! `restore` asks for confirmation on a terminal, but not in a script.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -11,12 +11,12 @@ use crate::program::command;
 use crate::pseudo::Pseudo;
 use crate::support::server::Server;
 
-/// Runs the client at a terminal where somebody types this; its status and what the person sees.
+/// Runs the client on a terminal and types `typed`. Returns the exit status and the output.
 fn at_a_terminal(server: &Server, arguments: &[&str], typed: &str) -> (Option<i32>, String) {
     with_errors_to(None, server, arguments, typed)
 }
 
-/// The same, with standard error somewhere else.
+/// Like `at_a_terminal`, but can redirect standard error.
 fn with_errors_to(
     errors: Option<File>,
     server: &Server,
@@ -33,7 +33,7 @@ fn with_errors_to(
     let command = command.stdin(theirs()).stdout(theirs());
     let command = command.stderr(errors.map_or_else(theirs, Stdio::from));
     let mut child = command.spawn().expect("the client starts");
-    // Only the client has the other end from here on, so that reading ends with it.
+    // Drop our copies of the client's end, so that reading stops when the client exits.
     *command = std::process::Command::new("true");
     let mut ours = File::from(ours);
     ours.write_all(typed.as_bytes()).expect("the terminal takes it");
@@ -90,7 +90,7 @@ fn a_pipe_is_asked_about_too() {
     assert!(made.expect("there is a mkfifo").success());
     let writer = |bytes: Vec<u8>| {
         let pipe = pipe.clone();
-        // Whoever says no reads nothing of it.
+        // The write may fail, because a declined restore does not read the pipe.
         quorlite::os::spawn("pipe", move || std::fs::write(pipe, bytes).ok())
             .expect("threads are there")
     };

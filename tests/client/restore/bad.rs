@@ -1,5 +1,4 @@
-//! Files that are no good: each is refused with what is wrong with it, here and by the server,
-//! and the data stays as it was.
+//! Both client and server reject invalid files with a reason and leave the data unchanged.
 
 use super::{SCHEMA, digest, gzip, leave_open, names, put, put_database, restore, server};
 use crate::fake::{Fake, reply};
@@ -11,7 +10,6 @@ fn noise(length: usize) -> Vec<u8> {
     (0..length).map(|_| random.next().to_le_bytes()[0]).collect()
 }
 
-/// The same with bytes put somewhere.
 fn patched(good: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
     let mut file = good.to_vec();
     file[offset..offset + bytes.len()].copy_from_slice(bytes);
@@ -23,7 +21,7 @@ fn utf16(text: &str) -> Vec<u8> {
     [0xff, 0xfe].into_iter().chain(units).collect()
 }
 
-/// Name, content, and what the client and the server say of it.
+/// Returns the name, content and expected error message of each invalid file.
 fn bad_files(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let half = &good[..good.len() / 2];
     let packed = gzip(good);
@@ -113,7 +111,7 @@ fn text_that_cannot_be_run_names_the_statement() {
     restore(&server, &["text"]).fails(7, "text: the file is empty");
     restore(&server, &["--no-verify", "text"]).fails(7, "text: it is empty, nothing was changed");
     assert_eq!(digest(&server), before);
-    // Unseen, the second of them is right: it is about what is live.
+    // Without verification this script succeeds, because its table exists in the live database.
     put(&server, "text", b"INSERT INTO t VALUES(1);");
     restore(&server, &["--no-verify", "text"]).expect();
     assert_ne!(digest(&server), before);
@@ -131,7 +129,7 @@ fn what_cannot_be_read_is_a_local_failure() {
     ] {
         quorlite_alone(home.path(), &arguments).run().fails(8, words);
     }
-    // A text that has to be run, and no place for it.
+    // Verifying SQL text needs a temporary folder, which cannot be created here.
     std::fs::write(home.path().join("text"), b"CREATE TABLE a(b);").unwrap();
     let call = quorlite_alone(home.path(), &["restore", "--dry-run", "--offline", "text"]);
     let ran = call.environment("TMPDIR", "/proc").run();
@@ -165,7 +163,7 @@ fn a_backup_that_has_changed_is_told_by_its_sidecar() {
     }
     assert_eq!(digest(&server), before);
     restore(&server, &["--no-verify", "file"]).expect();
-    // What is no sidecar says nothing.
+    // A file that is not a valid sidecar is ignored.
     for other in ["[1]", "{}", "{\"bytes\": 1}", "not JSON"] {
         put(&server, "file.json", other.as_bytes());
         restore(&server, &["file"]).expect();
@@ -175,7 +173,7 @@ fn a_backup_that_has_changed_is_told_by_its_sidecar() {
 #[test]
 fn a_refusal_comes_before_the_upload() {
     let home = tempfile::tempdir().unwrap();
-    // Far more than could be on its way when the refusal comes.
+    // The file is far larger than the data in flight when the server rejects it.
     std::fs::File::create(home.path().join("large")).unwrap().set_len(1 << 30).unwrap();
     for (line, status, words) in [
         ("401 Unauthorized", 5, "the server says no"),

@@ -1,5 +1,5 @@
-//! Restores that do not come to their end: signals, servers that die or answer early. What is
-//! said of the outcome is true, and nothing is left behind.
+//! Restores cut short by signals, server crashes or early responses. The client must report the
+//! true outcome and leave no files behind.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -28,7 +28,7 @@ fn start(server: &Server, arguments: &[&str]) -> Child {
     piped.spawn().expect("the client starts")
 }
 
-/// Its status and what it says.
+/// Closes the client's input, waits, and returns its exit status and standard error.
 fn end(mut child: Child) -> (Option<i32>, String) {
     drop(child.stdin.take());
     let status =
@@ -46,7 +46,7 @@ fn incoming(server: &Server) -> usize {
     names(&server.directory().join("bodies")).len()
 }
 
-/// A copy half of which has reached the server.
+/// Starts a restore and sends half of `file`.
 fn half_sent(server: &Server, file: &[u8]) -> Child {
     let mut child = start(server, &["restore", "-"]);
     let stdin = child.stdin.as_mut().expect("it was piped");
@@ -63,7 +63,7 @@ fn an_interrupted_upload_changes_nothing() {
     let before = digest(&server);
     let mut child = half_sent(&server, &file);
     interrupt(&child);
-    // Its input does not end before it does: that would be all of the copy.
+    // Keep stdin open until the client exits, because EOF would complete the upload.
     eventually("the client ends", PATIENCE, || child.try_wait().unwrap());
     assert_eq!(end(child), (Some(9), String::new()));
     eventually("the upload is given up", PATIENCE, || (incoming(&server) == 0).then_some(()));
@@ -103,7 +103,7 @@ fn a_server_that_dies_in_the_middle_has_taken_nothing() {
     let before = digest(&server);
     let mut child = half_sent(&server, &file);
     server.kill9();
-    // The client may find it out before it has read all.
+    // The client may exit before it has read all its input.
     child.stdin.as_mut().expect("it was piped").write_all(&file[file.len() / 2..]).ok();
     let (status, stderr) = end(child);
     assert_eq!(status, Some(3), "{stderr}");
@@ -242,7 +242,7 @@ fn a_full_disk_is_said_whosever_it_is() {
     assert_eq!(digest(&full), before);
 }
 
-/// The client's largest resident memory in bytes, looked at until it ends.
+/// Polls the client until it exits and returns its peak resident memory in bytes.
 fn resident_peak(child: &mut Child) -> u64 {
     let mut peak = 0;
     let path = format!("/proc/{}/status", child.id());

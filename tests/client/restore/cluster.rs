@@ -20,7 +20,7 @@ fn cluster() -> [Server; 3] {
     [first, second, third]
 }
 
-/// Waits until all nodes hold the same, and gives its digest.
+/// Waits until all nodes have the same database digest and returns it.
 fn agreed(nodes: &[Server]) -> serde_json::Value {
     eventually("the nodes agree", PATIENCE, || {
         let wanted = digest(&nodes[0]);

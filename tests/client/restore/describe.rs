@@ -1,4 +1,4 @@
-//! `restore --dry-run`: what it prints, to the byte, and that it changes nothing.
+//! `restore --dry-run` prints exactly the expected output and changes nothing.
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -23,7 +23,7 @@ const LIVE: [&str; 6] = [
     "PRAGMA user_version=4",
 ];
 
-/// A sidecar as `backup` writes them.
+/// Writes a sidecar in the format that `backup` uses.
 fn put_sidecar(server: &Server, name: &str, bytes: &[u8]) {
     let sha256: String = Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect();
     let sidecar = json!({

@@ -1,4 +1,4 @@
-//! Restoring files: those that are whole replace everything, all others change nothing.
+//! Tests of `restore`: a valid file replaces the database, and an invalid one changes nothing.
 
 mod asking;
 mod bad;
@@ -20,7 +20,7 @@ use crate::program::{Ran, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 
-/// A database of some pages.
+/// SQL for a database of several pages.
 const SCHEMA: &str = "
     PRAGMA user_version = 3;
     CREATE TABLE new (id INTEGER PRIMARY KEY, text TEXT);
@@ -28,7 +28,7 @@ const SCHEMA: &str = "
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000)
         INSERT INTO new SELECT i, hex(i * 7919) FROM n;";
 
-/// What makes dumps hard: virtual tables, odd names, triggers, values without a literal.
+/// Hard cases for dumps: virtual tables, odd names, triggers, values without a literal.
 const ODD: &str = r#"
     PRAGMA user_version = 7; PRAGMA application_id = 1234;
     CREATE TABLE "it's" (id INTEGER PRIMARY KEY, "say ""hi""" TEXT, [in brackets] BLOB);
@@ -49,14 +49,13 @@ break', NULL), (3, '', x'');
     CREATE VIEW "odd view" AS SELECT * FROM "it's";
 "#;
 
-/// A server that holds something.
+/// Starts a server with one table and one row.
 fn server() -> Server {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('kept')"]);
     server
 }
 
-/// One number for all that the server holds.
 fn digest(server: &Server) -> Value {
     let reply = server.get("/db/digest");
     assert_eq!(reply.status(), 200, "{}", reply.text());
@@ -76,7 +75,7 @@ fn put(server: &Server, name: &str, bytes: &[u8]) -> PathBuf {
     path
 }
 
-/// Puts a database there that this SQL makes.
+/// Creates a database from `sql` in the server's scratch folder.
 fn put_database(server: &Server, name: &str, sql: &str) -> Vec<u8> {
     database::create(&server.scratch().join(name), sql)
 }
@@ -86,7 +85,7 @@ fn restore(server: &Server, arguments: &[&str]) -> Ran {
     quorlite(server, &all).run()
 }
 
-/// What is in a folder, but for the server's own.
+/// Lists a folder without the server's own files.
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).expect("the folder can be read");
     let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
@@ -168,7 +167,7 @@ fn a_dump_is_run_as_a_whole() {
         for ending in ["-wal", "-shm"] {
             fs::remove_file(server.scratch().join(format!("again{ending}"))).ok();
         }
-        // A second time its tables are there already: nothing of it counts.
+        // A second restore fails because the tables exist, and is rolled back.
         let before = digest(&fresh);
         let again = quorlite(&fresh, &["restore", path.to_str().expect("it is UTF-8")]).run();
         again.fails(1, "already exists (statement ");
@@ -236,7 +235,7 @@ fn a_node_boots_from_a_file() {
     }
 }
 
-/// A database that another program has not closed.
+/// Creates a WAL-mode database and keeps it open, as a running application would.
 fn leave_open(path: &Path) -> Connection {
     let connection = Connection::open(path).expect("a database can be made");
     let sql = "PRAGMA journal_mode=WAL; CREATE TABLE a(b); INSERT INTO a VALUES(1);";

@@ -1,4 +1,4 @@
-//! The shell in batches: statements over lines, real exit statuses.
+//! The shell in batch mode: multi-line statements and exit statuses.
 
 use std::fs;
 
@@ -126,7 +126,7 @@ fn nodes_that_cannot_be_reached_or_say_no_have_their_statuses() {
     let leaderless =
         Fake::start(|_| reply("503 Service Unavailable", &[("Content-Length", "17")], text));
     run(leaderless.address.port(), "SELECT 1;").fails(4, "leader not found");
-    // It takes the request, and is gone.
+    // This server reads the request and disconnects.
     let silent = Fake::start(|_| Vec::new());
     run(silent.address.port(), "INSERT INTO t VALUES(1);").fails(6, "nobody knows");
     assert_eq!(silent.heads().len(), 1, "it is never sent again");

@@ -1,4 +1,4 @@
-//! The shell with a pipe for input and no command: rqlite's, to the byte.
+//! With piped input and no command, the shell's output matches rqlite's byte for byte.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -10,7 +10,7 @@ use crate::program::{command, quorlite, quorlite_alone};
 use crate::shell::transcript;
 use crate::support::server::{Server, free_port};
 
-/// Statements over lines, dot-commands, an error, and no semicolon at the end.
+/// Covers multi-line statements, dot-commands, an error and a missing final semicolon.
 const SCRIPT: &str = "-- A comment.
 CREATE TABLE r(
   a INTEGER, -- one; two
@@ -198,7 +198,7 @@ fn a_dead_first_node_is_passed_over() {
 #[test]
 fn a_node_that_dies_is_left_and_the_prompt_shows_it() {
     let server = Server::fresh();
-    // It greets, and answers nothing else.
+    // This server responds only to the shell's initial `/status` request.
     let dying = Fake::start(|head| match head.contains("/status") {
         true => reply("200 OK", &[("X-RQLITE-VERSION", "9"), ("Content-Length", "2")], b"{}"),
         false => Vec::new(),

@@ -1,4 +1,4 @@
-//! The shell on a terminal: lines over lines, history, completion, keys that end things.
+//! The shell on a terminal: multi-line input, history, completion, Ctrl-C and Ctrl-D.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const CTRL_C: &str = "\x03";
 const CTRL_D: &str = "\x04";
 const UP: &str = "\x1b[A";
 
-/// A session with a server, past its first prompt.
+/// A shell session that has shown its first prompt.
 struct Session {
     terminal: Pseudo,
     prompt: String,
@@ -36,7 +36,7 @@ impl Session {
         self.terminal.expect(&prompt);
     }
 
-    /// Types a line, and waits for what it prints and for the prompt.
+    /// Types a line, then waits for `answer` and the next prompt.
     fn answers(&mut self, line: &str, answer: &str) {
         self.terminal.press(&format!("{line}\r"));
         self.terminal.expect(answer);
@@ -159,7 +159,7 @@ fn tab_completes_commands_arguments_tables_and_columns() {
     session.terminal.expect(".read statements.sql");
     session.answers("", "from the file\n");
 
-    // What this session creates is offered at once.
+    // Completion immediately includes tables created in this session.
     session.answers("CREATE TABLE novelties(flavour)", "0 row affected\n");
     session.terminal.press("SELECT * FROM nov\t");
     session.terminal.expect("FROM novelties");

@@ -1,9 +1,9 @@
-//! Golden files of piped sessions: what went in, line by line, and what came back, byte for byte.
+//! Runs golden files of piped shell sessions and compares the output byte for byte.
 //!
-//! A line that begins with `> ` is a line of input; what follows it, up to the next one, is what
-//! the shell printed between the prompts. `> ^D` is the end of the input. What comes before the
-//! first is the banner. `# text` at the beginning is the claim. What differs from run to run is
-//! replaced by a name (see `normalise`). `UPDATE_GOLDEN=1` writes what came back into the files.
+//! Leading `#` lines describe the test, and the shell's banner follows them. A line that starts
+//! with `> ` is input, and the lines up to the next input are its output. `> ^D` ends the input.
+//! `normalise` replaces values that vary between runs with placeholders. `UPDATE_GOLDEN=1` writes
+//! the actual output into the files.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::support::server::Server;
 /// The end of the input.
 const END: &str = "^D";
 
-/// Numbers that differ from run to run: what stands before and after them.
+/// The prefix and suffix of each number that varies between runs.
 const VOLATILE: [(&str, &str); 6] = [
     ("Run Time: ", " seconds"),
     ("affected (", " sec)"),
@@ -24,7 +24,7 @@ const VOLATILE: [(&str, &str); 6] = [
     ("WALs checkpointed: ", "\n"),
 ];
 
-/// Runs one file on a server of its own, in a folder with `files`; what differs, or nothing.
+/// Runs a transcript on a fresh server, in a folder with `files`. Returns the difference, if any.
 pub(crate) fn check(path: &Path, files: &[(&str, &str)]) -> Option<String> {
     let text = fs::read_to_string(path).expect("the transcript can be read");
     let claim: String = text.lines().take_while(|line| line.starts_with('#')).collect();

@@ -1,4 +1,4 @@
-//! How commands end that do not simply end: each status by its cause.
+//! The exit status of SQL commands for each kind of failure.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use crate::fake::{Fake, reply};
 use crate::program::{PROGRAM, command, quorlite, quorlite_alone};
 use crate::support::server::Server;
 
-/// Runs it against a server that says this to every request.
+/// Runs the client against a server that always sends `answer`.
 fn against(answer: &'static [u8], arguments: &[&str], input: &str) -> crate::program::Ran {
     let fake = Fake::start(move |_| answer.to_vec());
     let home = tempfile::tempdir().expect("a temporary directory can be made");
@@ -18,7 +18,7 @@ fn against(answer: &'static [u8], arguments: &[&str], input: &str) -> crate::pro
     quorlite_alone(home.path(), &arguments).input(input).run()
 }
 
-/// The same, with an answer about SQL.
+/// Runs the client against a server that responds with this JSON body and header.
 fn says(
     json: &'static str,
     header: &'static str,
@@ -54,7 +54,7 @@ fn what_may_have_been_done_is_status_6_and_named() {
     let csv = "a,b\n1,2\n";
     says(unknown, header, &["import", "-", "t"], csv).fails(6, "may yet be applied");
 
-    // An answer that is cut short: of a write nobody knows, a read has simply failed.
+    // A truncated response means an unknown outcome for a write and a failure for a read.
     let cut = b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\nConnection: close\r\n\r\n{\"results\":[";
     against(cut, &["execute", "DELETE FROM t"], "").fails(6, "quorlite: ");
     against(cut, &["script", "-"], "\nDELETE FROM t").fails(6, "quorlite: stdin:2: ");
@@ -115,7 +115,7 @@ fn a_signal_ends_a_script_with_status_9() {
     script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = script.spawn().expect("the client starts");
     let mut input = child.stdin.take().expect("it was piped");
-    // A row that is printed shows that the answers before it have come.
+    // Once the row is printed, the earlier statements have been acknowledged.
     let text = "INSERT INTO t VALUES(1);\n\nINSERT INTO t VALUES(2);\nSELECT 17;\nINSERT";
     input.write_all(text.as_bytes()).expect("the client reads");
     let printed = BufReader::new(child.stdout.take().expect("it was piped")).lines();

@@ -1,4 +1,4 @@
-//! A script's `PRAGMA foreign_keys` holds for all of it, though a server has it hold for one request.
+//! `PRAGMA foreign_keys` applies to a whole script, although the server scopes it to one request.
 
 use crate::fake::{Fake, reply};
 use crate::program::quorlite_alone;

@@ -1,4 +1,4 @@
-//! Imports that are larger than one request, and those who may not send them.
+//! Imports that exceed one request, and users who lack the permission for them.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -11,7 +11,7 @@ use crate::support::server::Server;
 /// More rows than fit one request: 5 MB of CSV.
 const ROWS: usize = 50_000;
 
-/// Rows of two lines each.
+/// Builds a CSV file in which each row spans two lines.
 fn large() -> String {
     let mut csv = "n,text\n".to_owned();
     for row in 0..ROWS {
@@ -51,7 +51,7 @@ fn a_large_file_goes_in_whole_or_not_at_all() {
     }
     assert_eq!(count(&server, "l"), "50000|50000\n");
 
-    // A row that the table refuses.
+    // A row that violates a constraint.
     let prepare = "DELETE FROM l WHERE n <> 49990; CREATE UNIQUE INDEX i ON l(n)";
     quorlite(&server, &["execute", prepare]).run().expect();
     let ran = quorlite(&server, &["import", "l.csv", "l"]).run();

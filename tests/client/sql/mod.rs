@@ -9,7 +9,7 @@ use std::path::Path;
 
 use crate::transcript;
 
-/// Each transcript has a server of its own, and says in its first line what it shows.
+/// Each transcript runs on its own server. Its first line describes the test.
 const TRANSCRIPTS: [&str; 10] = [
     "every_format_has_its_form.txt",
     "execute_says_what_changed.txt",

@@ -1,4 +1,4 @@
-//! What one command writes another reads back, and so does `sqlite3`.
+//! The client and `sqlite3` can both read back the client's output.
 
 use std::fs;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::program::quorlite;
 use crate::support::server::Server;
 
-/// A table of every kind of value, in columns whose types keep what the API can tell.
+/// A table with edge cases of every value type, in columns whose types the API preserves.
 const ODD: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, i INTEGER, r REAL, x TEXT, b BLOB); \
     INSERT INTO t VALUES(1, 9223372036854775807, 1, 'it''s \"q\", x|y', x'00ff27'); \
     INSERT INTO t VALUES(2, -9223372036854775808, -0.0, 'two' || char(10) || 'lines' || char(13, 10), x''); \
@@ -17,7 +17,7 @@ const ODD: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, i INTEGER, r REAL, x T
     INSERT INTO t VALUES(7, 3, 123456789012345678, 'x''00''', x'00'); \
     INSERT INTO t VALUES(8, 4, 5e-324, 'NULL', x'5b315d')";
 
-/// Everything there is to know about the values.
+/// The start of a query that shows the exact content and type of each value.
 const LOOK: &str =
     "SELECT id, i, quote(r), hex(x), typeof(x), quote(b), typeof(i), typeof(r) FROM ";
 
@@ -37,7 +37,7 @@ fn inserts_run_in_sqlite3_and_in_a_script() {
     quorlite(&server, &["script", "-"]).input(&script).run().expect();
     assert_eq!(look(&server, "u"), expected);
 
-    // Compared there, since two versions of SQLite print a number differently.
+    // Compare inside `sqlite3`, because SQLite versions format numbers differently.
     let same = "SELECT count(*) FROM t JOIN u USING(id) WHERE t.i IS u.i AND t.r IS u.r AND t.x IS u.x \
                 AND t.b IS u.b AND typeof(t.b) = typeof(u.b) AND typeof(t.r) = typeof(u.r);";
     fs::write(server.scratch().join("u.sql"), format!("{ODD};\n{script}{same}\n"))
@@ -98,7 +98,7 @@ fn csv_goes_out_and_in_again() {
     quorlite(&server, &["import", "--tsv", "-", "u"]).input(&tsv).run().expect();
     assert_eq!(quorlite(&server, &["query", "-f", "list", same]).run().expect(), "8\n");
 
-    // With a word for NULL, and in a table of one column.
+    // Repeat with a NULL marker and a single column.
     let select = ["query", "-f", "csv", "--null", "NULL", "SELECT x FROM t"];
     let csv = quorlite(&server, &select).run().expect();
     let import = ["import", "--null", "NULL", "--create", "-", "v"];

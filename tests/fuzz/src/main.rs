@@ -1,5 +1,5 @@
-//! The fuzzer: any bytes for the one target that `FUZZ_TARGET` names. `scripts/fuzz` builds and
-//! runs it; what a target does is in the server's own source.
+//! Fuzzes the target named by `FUZZ_TARGET`. `scripts/fuzz` builds and runs this program. The
+//! targets are defined in the server's source.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What each route is expected to need, and the callers that ask: the matrix in words.
+//! Data for the permission matrix: each route's required permissions, and the test callers.
 
 use serde_json::Value;
 
@@ -23,7 +23,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
     "join-read-replica",
 ];
 
-/// Every route with what it needs, all of it. A route that is not here fails the test.
+/// Every route with all the permissions it requires. An unlisted route fails the test.
 pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
@@ -55,7 +55,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
     ("GET", "/", &[]),
 ];
 
-/// What a node answers for another's client.
+/// Routes that a node serves when another node forwards them.
 pub(super) const FORWARDED: [&str; 8] = [
     "/db/execute",
     "/db/query",
@@ -67,7 +67,7 @@ pub(super) const FORWARDED: [&str; 8] = [
     "/clock",
 ];
 
-/// Somebody with some permissions.
+/// A test user.
 pub(super) struct Person {
     pub(super) name: String,
     pub(super) password: String,
@@ -89,8 +89,8 @@ impl Person {
     }
 }
 
-/// One for each permission, one with none, and two with halves of what `/db/request` needs and all
-/// of it.
+/// Returns one user per permission, plus users with none, with the two that `/db/request` needs,
+/// and with every permission except `all`.
 pub(super) fn people() -> Vec<Person> {
     let mut people: Vec<Person> =
         PERMISSIONS.iter().map(|one| Person::new(&format!("only {one}"), &[*one])).collect();
@@ -104,18 +104,18 @@ pub(super) fn covers(permissions: &[&str], needed: &[&str]) -> bool {
     needed.iter().all(|one| permissions.contains(one) || permissions.contains(&"all"))
 }
 
-/// How a caller says who he is.
+/// The credentials that a caller presents.
 pub(super) struct Claim {
     pub(super) what: &'static str,
-    /// The headers `Authorization`.
+    /// Values of the `Authorization` headers.
     pub(super) headers: Vec<String>,
-    /// Whether it is true.
+    /// Whether the credentials are valid.
     pub(super) is_right: bool,
-    /// Whether it is counted as a guess.
+    /// Whether the server counts them as a failed login.
     pub(super) is_guess: bool,
 }
 
-/// Everything that somebody may say of himself.
+/// Returns valid and invalid variants of a user's credentials.
 pub(super) fn claims(person: &Person) -> Vec<Claim> {
     let Person { name, password, .. } = person;
     let claim = |what, headers: &[String], is_right, is_guess| Claim {
@@ -137,7 +137,7 @@ pub(super) fn claims(person: &Person) -> Vec<Claim> {
     ]
 }
 
-/// What is said by those who are nobody, whatever they say.
+/// Returns credentials that identify no user.
 pub(super) fn nonsense() -> Vec<Claim> {
     let claim = |what, header: &str| Claim {
         what,

@@ -1,4 +1,4 @@
-//! The file of users: what a start refuses, what is read again, and what is never shown.
+//! The users file: validation at startup, reloading, and keeping secrets out of the output.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -49,7 +49,7 @@ fn users_change_with_their_file_or_on_a_signal_and_never_to_a_wrong_one() {
     let (mut server, path) = server(&[root()]);
     assert_eq!(server.get("/status?key=http.auth").text(), "\"enabled\"");
     assert_eq!(status_of(&server, "new", "n"), 401);
-    // By itself, within a moment.
+    // The server reloads the file without a signal.
     write(&path, &[root(), user("new", "n", &["status"])]);
     eventually("it is read again", SOON, || (status_of(&server, "new", "n") == 200).then_some(()));
 

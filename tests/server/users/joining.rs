@@ -25,7 +25,7 @@ fn leader() -> Server {
     leader
 }
 
-/// A node that is started to join this one, with more flags.
+/// Starts a node that joins `leader`.
 fn joiner(leader: &Server, id: &str, users: &[serde_json::Value], flags: &[&str]) -> Server {
     let join = leader.raft().to_string();
     let all = ["-node-id", id, "-join", &join, "-join-attempts", "2", "-join-interval", "10ms"];
@@ -90,7 +90,7 @@ fn a_wrong_password_joins_nothing_and_is_never_shown() {
     for said in [server.log(), leader.log()] {
         assert!(!said.contains("not the password"), "{said}");
     }
-    // Where everybody may join, nobody needs to say who it is.
+    // If `*` has the join permission, joining needs no credentials.
     let mut all = users();
     all.push(user("*", "", &["join"]));
     let (mut open, _) = prepared(&all, &["-node-id", "1"]);
@@ -118,7 +118,7 @@ fn a_node_that_cannot_join_as_it_is_told_says_so_at_once() {
     }
 }
 
-/// Asks what only nodes ask, as it pleases.
+/// Sends a hand-made node-to-node request.
 fn ask(
     server: &Server,
     name: &str,
@@ -147,7 +147,7 @@ fn a_stranger_cannot_take_a_members_place_or_make_it_go() {
             "http": server.http().to_string(), "voter": claims_to_vote,
         })
     };
-    // The right of a replica is not enough to be, or to end, what votes.
+    // The replica permission does not allow becoming or displacing a voter.
     let replicas = Some(("replica", "p"));
     for (name, member) in [
         ("join", known(&voter, "2", false)),

@@ -1,9 +1,9 @@
-//! The matrix: every route, every permission, every way to say who one is, on a leader, on a
-//! follower, and at the leader's address for nodes.
+//! Tests every route with every permission and kind of credentials, on a leader, on a follower and
+//! on the leader's Raft port.
 //!
-//! Each request has a parameter that is wrong, which is looked at once the caller is known to be
-//! allowed: so whoever may ask is answered 400 with a reason, nothing happens, and whoever may not
-//! gets a bare 401. That requests which do something are refused as well is for `requests`.
+//! Each request has an invalid parameter, which the server checks after authorization. An
+//! authorized caller gets 400 with a reason, any other gets a bare 401, and nothing is executed.
+//! The `requests` module tests valid requests.
 
 use std::net::SocketAddr;
 
@@ -17,8 +17,7 @@ use crate::support::client::{Client, Reply};
 use crate::support::golden::say;
 use crate::support::server::Server;
 
-/// Asks over one connection, and over another from elsewhere once it has guessed often enough to be
-/// made to wait.
+/// A client that switches to a new source address before its failed logins are throttled.
 struct Asker {
     address: SocketAddr,
     prefix: &'static str,
@@ -47,7 +46,7 @@ impl Asker {
         reply
     }
 
-    /// Fails unless the answer is that of somebody who may, or may not.
+    /// Asserts that the request is authorized exactly if `may` is true.
     fn expect(&mut self, method: &str, path: &str, claim: &Claim, may: bool) {
         let reply = self.ask(method, path, claim);
         let is_known = NEEDS.iter().any(|row| (row.0, row.1) == (method, path));
@@ -67,7 +66,7 @@ impl Asker {
     }
 }
 
-/// The routes as the server itself says they are.
+/// Asserts that `NEEDS` matches the routes that the server reports.
 fn assert_table_is_complete(server: &Server) {
     let table = server.get("/status?key=http.routes").json();
     let wanted: Vec<_> = NEEDS
@@ -82,7 +81,7 @@ fn assert_table_is_complete(server: &Server) {
     assert_eq!(table.as_array().map(Vec::len), Some(wanted.len()), "rows without a route");
 }
 
-/// The places that decide, each by itself.
+/// Returns a client for each listener that checks permissions independently.
 fn askers(leader: &Server, follower: &Server) -> [Asker; 3] {
     [
         Asker::new(leader.http(), ""),
@@ -95,7 +94,7 @@ fn is_asked(asker: &Asker, path: &str) -> bool {
     asker.prefix.is_empty() || FORWARDED.contains(&path)
 }
 
-/// Every route, and on every path a method that it has not.
+/// Returns every route, plus an unsupported method for each path.
 fn rows() -> Vec<(&'static str, &'static str, &'static [&'static str])> {
     let mut rows = NEEDS.to_vec();
     for (_, path, needs) in NEEDS {
@@ -143,7 +142,7 @@ fn every_route_asks_for_its_permission_of_everybody_everywhere() {
     assert!(cases > 10_000, "{cases}");
 }
 
-/// The same with what everybody may do, one permission after the other.
+/// Repeats the matrix with each permission in turn granted to `*`.
 fn everybody(
     leader: &Server,
     leader_file: &std::path::Path,
@@ -160,7 +159,7 @@ fn everybody(
         for asker in &mut askers(leader, follower) {
             let asked: Vec<_> = NEEDS.iter().filter(|row| is_asked(asker, row.1)).collect();
             for (method, path, needs) in asked {
-                // Whoever has the other half of two is allowed, too.
+                // A user's own permission combines with the one granted to `*`.
                 for person in people.iter().filter(|one| one.name.starts_with("only ")) {
                     let claim = &claims(person)[0];
                     asker.expect(method, path, claim, person.may(needs, &[everybodys]));

@@ -19,13 +19,12 @@ use crate::support::client::Client;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Longest wait for something that takes a moment.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Somebody who may do everything, in most files here.
+/// Credentials of the user with all permissions.
 const ROOT: (&str, &str) = ("root", "root of all");
 
-/// Failures from one address that are answered at once.
+/// Failed logins allowed from one address before throttling starts.
 const FREE_FAILURES: usize = 5;
 
 fn user(name: &str, password: &str, permissions: &[&str]) -> Value {
@@ -36,14 +35,14 @@ fn root() -> Value {
     user(ROOT.0, ROOT.1, &["all"])
 }
 
-/// Writes a file of users as a careful person does: aside, then into place.
+/// Writes a users file atomically.
 fn write(path: &Path, users: &[Value]) {
     let aside = path.with_extension("new");
     std::fs::write(&aside, json!(users).to_string()).expect("it can be written");
     std::fs::rename(&aside, path).expect("it can be put into place");
 }
 
-/// A server with these users, of whom one is [`ROOT`], by whom it is asked.
+/// Starts a server with these users. They must include [`ROOT`], the default login.
 fn server(users: &[Value]) -> (Server, PathBuf) {
     let (mut server, path) = prepared(users, &[]);
     server.start();
@@ -59,7 +58,7 @@ fn prepared(users: &[Value], flags: &[&str]) -> (Server, PathBuf) {
     (server, path)
 }
 
-/// Has a server read its users again, and waits until it has. `marker` is in the new file alone.
+/// Replaces the users file and waits for the reload, detected by a user named after `marker`.
 fn reload(server: &Server, path: &Path, users: &[Value], marker: usize) {
     let name = format!("marker{marker}");
     let mut users = users.to_vec();
@@ -75,7 +74,7 @@ fn reload(server: &Server, path: &Path, users: &[Value], marker: usize) {
     });
 }
 
-/// A connection from an address that nobody has failed from yet, as a caller of its own.
+/// Connects from a new loopback address, which has no failed logins yet.
 fn stranger(address: SocketAddr) -> Client {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);

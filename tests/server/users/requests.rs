@@ -1,4 +1,4 @@
-//! Requests that do something: what those who may not do it leave undone, on whichever node.
+//! Unauthorized requests have no effect on any node.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ fn as_user(server: &Server, login: (&str, &str), method: &str, target: &str, bod
     server.request(method, target, &headers, body.as_bytes())
 }
 
-/// Guesses sent at once: several times as many as may wait for their answer.
+/// Concurrent wrong passwords: several times the number that the server lets wait.
 const GUESSES: u64 = 60;
 
 const READER: (&str, &str) = ("reader", "r");
@@ -26,7 +26,7 @@ fn users() -> Vec<serde_json::Value> {
     vec![root(), user("reader", "r", &["query"]), user("writer", "w", &["execute", "load"])]
 }
 
-/// A leader and a follower with these users each.
+/// Starts a leader and a follower, each with its own users.
 fn two(leaders: &[serde_json::Value], followers: &[serde_json::Value]) -> (Server, Server) {
     let (mut leader, _) = prepared(leaders, &["-node-id", "1"]);
     leader.start();
@@ -56,7 +56,7 @@ fn what_is_not_allowed_is_not_done() {
         let reply = as_user(&server, READER, method, target, body);
         assert_eq!((reply.status(), reply.text()), (401, String::new()), "{method} {target}");
     }
-    // Writing is not reading, and so may not look at what it writes.
+    // `/db/request` can return rows, so it also needs the query permission.
     let reply = as_user(&server, WRITER, "POST", "/db/request", insert);
     assert_eq!(reply.status(), 401);
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(0));
@@ -132,7 +132,7 @@ fn the_leader_checks_what_a_follower_lets_through() {
         let challenges = reply.head.headers.iter().filter(|(name, _)| name == "WWW-Authenticate");
         assert_eq!(challenges.count(), 1);
     }
-    // Whoever may, may by way of the follower; also for what waits in its queue.
+    // Authorized writes also work through the follower, including queued ones.
     assert!(as_user(&follower, WRITER, "POST", "/db/execute", insert).is_success());
     let reply = as_user(&follower, WRITER, "POST", "/db/execute?queue&wait", insert);
     assert!(reply.status() == 200 && reply.json().get("error").is_none(), "{}", reply.text());
@@ -168,7 +168,7 @@ fn a_follower_refuses_by_itself_and_queues_nothing_for_strangers() {
 #[test]
 fn guesses_wait_longer_and_longer_and_hold_up_nobody_else() {
     let (server, path) = server(&users());
-    // Another address than the test's other requests.
+    // Use a different source address from the test's other requests.
     let mut guesser = stranger(server.http());
     let guess = |client: &mut Client, password: &str| {
         let login = basic("reader", password);
@@ -187,12 +187,12 @@ fn guesses_wait_longer_and_longer_and_hold_up_nobody_else() {
         waited += took;
         longest = longest.max(took);
     }
-    // 100 + 200 + 400 + 800 ms, less what was forgotten meanwhile.
+    // The delays are 100 + 200 + 400 + 800 ms, minus their decay in the meantime.
     assert!(waited >= Duration::from_millis(700), "{waited:?}");
     assert_eq!(guess(&mut guesser, "r").0, 200, "the right password is not held up");
     let (_, took) = guess(&mut guesser, "r");
     assert!(took < longest, "{took:?} and {longest:?}");
-    // A new file of users does not forget who has guessed.
+    // Reloading the users does not reset the throttle.
     reload(&server, &path, &users(), 0);
     assert!(guess(&mut guesser, "again").1 >= Duration::from_millis(300));
 }
@@ -205,7 +205,7 @@ fn guesses_at_once_are_no_faster_than_one_by_one_and_keep_no_known_user_out() {
     let (sender, answers) = std::sync::mpsc::channel();
     for number in 0..GUESSES {
         let sender = sender.clone();
-        // Those who wait for their answer are not waited for.
+        // The threads are detached, so the test does not wait for throttled requests.
         let guess = std::thread::Builder::new().spawn(move || {
             let login = basic("reader", &format!("guess {number}"));
             let headers = [("Authorization", login.as_str())];
