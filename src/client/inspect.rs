@@ -21,7 +21,6 @@ use crate::os;
 /// Bytes that a check leaves free on the disk of its scratch files.
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
-/// Bytes copied at a time.
 const COPY_BYTES: usize = 128 << 10;
 
 /// Bytes of a database's header, which tell how long the file must be.

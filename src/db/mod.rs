@@ -17,24 +17,14 @@
 //! | file | purpose |
 //! |---|---|
 //! | `state_machine` | applies log entries, using the modules below |
-//! | `drafting`, `draft/`, `base`, `changes` | page replication; overlay; page writer; encoding |
-//! | `apply`, `execute`, `script` | run requests, one SQL text, and scripts of any size |
-//! | `outcome`, `fault` | statement results; failures local to this node |
-//! | `rows` | sinks for result rows |
-//! | `readers`, `reading`, `watch` | read connection pool; running queries; cancellation |
-//! | `connection`, `raw` | connection setup; calls that `rusqlite` does not wrap |
-//! | `clock`, `random`, `work` | per-request time, random numbers and instruction limit |
-//! | `meanwhile` | the writer's callback during long statements |
-//! | `guard` | the authorizer for user SQL |
-//! | `lexer`, `scan`, `splitter` | tokenize, classify and split SQL |
-//! | `incomplete` | detects unfinished SQL |
-//! | `mark`, `checkpoint`, `recovery`, `replace` | crash-safe handling of the database files |
-//! | `header`, `wal` | SQLite's file formats |
-//! | `snapshot`, `copy`, `pages`, `vacuum`, `dump` | pinned read transactions and backup formats |
-//! | `sums`, `scrub` | page checksums; scans for corruption |
-//! | `compress`, `pipe` | stream backups |
-//! | `upload`, `load`, `ownership` | validate uploaded databases |
-//! | `rehearse`, `inventory` | dry-run a script; list a file's content |
+//! | `sizes` | the disk space that the database uses |
+//! | `sql/` | SQL as text: tokens, kinds of statements, where they end |
+//! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
+//! | `write/` | requests and scripts in the draft; changed pages into the database |
+//! | `query/` | the pool of read connections |
+//! | `files/` | mark, WAL, page checksums, checkpoints, recovery |
+//! | `copies/` | snapshots and backup formats |
+//! | `check/` | checks of uploads; the scrub |
 //!
 //! # Invariants
 //!

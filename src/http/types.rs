@@ -62,7 +62,7 @@ impl Client {
 
 /// An HTTP response.
 pub struct Reply {
-    /// The status.
+    /// The HTTP status.
     pub status: u16,
     /// Response headers. Those that the listener sets (length, date, connection, server) are
     /// ignored. A value with non-ASCII or control characters turns the response into a 500.

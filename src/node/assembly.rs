@@ -54,10 +54,7 @@ pub(super) struct Ends {
     pub(super) claims: Arc<Claims>,
 }
 
-/// Joins the parts, and a network to them, by `connect`.
-///
-/// # Errors
-/// SQLite's.
+/// Builds the parts of a node and calls `connect` to attach the transport.
 pub(super) fn assemble<T>(
     mut directory: Directory,
     settings: &Settings,

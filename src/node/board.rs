@@ -95,8 +95,8 @@ pub(super) struct Board {
     read_faults: Mutex<ReadFaults>,
 }
 
-/// What the log must keep for the other members, by what each is known to hold. Those that are sent
-/// the whole database are not counted here: see `copying`.
+/// Replication progress that limits log compaction. Members that are receiving the whole database
+/// are tracked in `copying` instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Needs {
     pub(super) has_others: bool,

@@ -220,7 +220,7 @@ fn name(known: &mut Known, staging: Staging) -> io::Result<Body> {
     Ok(body)
 }
 
-/// Removes a file that nobody needs.
+/// Deletes an unneeded file. A failure is only logged.
 pub(super) fn discard(file: &Path) {
     if let Err(error) = durable::remove(file) {
         log::warn!("a file that nobody needs stays until the next start: {error}");

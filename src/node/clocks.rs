@@ -81,8 +81,8 @@ impl Reading {
     }
 }
 
-/// Distance between the seeds of two entries: odd, so that none comes twice, and without a pattern
-/// that a generator started from it would keep (the golden ratio of 2^64).
+/// Step between consecutive seeds: 2^64 divided by the golden ratio. It is odd, so no seed repeats,
+/// and it has no pattern that would carry over into a generator.
 pub(super) const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]

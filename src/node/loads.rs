@@ -163,6 +163,6 @@ fn disk(error: io::Error) -> LoadError {
     if os::is_no_room(&error) { LoadError::NoSpace(text) } else { LoadError::Failed(text) }
 }
 
-/// How long no other node may take any more of a file that is handed to them all. A node that starts
-/// again is back by then. The file itself may take as long as its size and the links ask for.
+/// How long a body transfer may make no progress on any peer, which allows for a peer's restart.
+/// The total transfer time is unlimited.
 pub(super) const HAND_OVER_STILL_MAX: Duration = Duration::from_secs(60);

@@ -19,59 +19,59 @@ use crate::db::snapshot::{Snapshot, Unpinned};
 use crate::raft::{EntryId, HardState, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 
-/// What the consensus thread is told.
+/// An input to the consensus thread.
 pub(super) enum Event {
-    /// Put this into the log, or what it changes.
+    /// Append this command, or the pages it changes, to the log.
     Propose(Proposal),
-    /// Put this into the log as it is.
+    /// Append this command unchanged.
     Place(Proposal),
-    /// Give a read index to `reply`, or nothing when this node does not lead.
+    /// Send a read index to `reply`, or drop `reply` if this node does not lead.
     Read { reply: Sender<Index> },
-    /// The writer's disk holds more than it did, as the board says, and it matters now.
+    /// The writer posted sync progress on the board that the core needs now.
     Saved,
-    /// The writer could not write anything behind `last`.
+    /// The writer could not append the entries after `last`.
     AppendFailed { last: EntryId },
-    /// Entries up to `start` have left the log.
+    /// The log was compacted up to `start`.
     Compacted { start: EntryId },
-    /// Another node says something.
+    /// A Raft message from a peer.
     Message(Arrival),
     /// Another node has sent its whole database.
     Copy { from: NodeId, term: Term, copy: Copy, reply: Sender<Message> },
-    /// An append has ended without an answer.
+    /// An append request ended without a response.
     AppendEnded { to: NodeId },
-    /// Sending the database has ended: what was sent, or that it was not.
+    /// A database transfer ended. `sent` is the copy's last entry, or `None` on failure.
     CopyEnded { to: NodeId, sent: Option<EntryId> },
-    /// A member does not answer; its process is not there if `is_refused`.
+    /// A member does not respond. `is_refused` means that its process is not running.
     Unreachable { from: NodeId, is_refused: bool },
     /// A member says that this node was removed by the entry at `index`.
     Removed { index: Index },
-    /// Hand this body to the others; `reply` when a majority holds it.
+    /// Send this body to the peers, and reply when a majority holds it.
     HandBody { sha256: String, reply: Sender<()> },
-    /// Nobody is to be handed this body any more.
+    /// Stop sending this body.
     KeepBody { sha256: String },
     /// A member holds a body.
     BodyHeld { by: NodeId, sha256: String },
-    /// Show that you live.
+    /// A liveness check.
     Pulse { reply: Sender<()> },
-    /// Say how the other members are doing.
+    /// Report the status of the peers.
     Peers { reply: Sender<Vec<PeerStatus>> },
-    /// This member is to be found at another address than the log says.
+    /// A member announced its address, which may differ from the one in the log.
     Met { id: NodeId, address: String },
-    /// Change the members.
+    /// Change the membership.
     Change { request: ChangeRequest, reply: Sender<Result<(), MemberError>> },
     /// Begin the log of a new cluster with these members.
     Found { membership: Membership, reply: Sender<Result<(), String>> },
-    /// From now on, or no longer, a database that the core has no need of is for the writer.
+    /// Set whether a database copy that the core does not need goes to the writer for a repair.
     AwaitCopy { is_awaited: bool },
-    /// Hand this member a body, which it has asked for.
+    /// Send a member the body it requested.
     SendBody { to: NodeId, sha256: String },
-    /// Send this member the whole database, which it has asked for.
+    /// Send a member the database copy it requested.
     SendCopy { to: NodeId, reply: Sender<Result<(), String>> },
-    /// Stamp entries with the time from now on, though there are later stamps.
+    /// Stamp new entries with the current time, even if the log has later stamps.
     SetClockBack { reply: Sender<Result<(), MemberError>> },
-    /// Hand leadership to the node of this name, or to whoever is best.
+    /// Transfer leadership to the named node, or to the most suitable voter.
     StepDown { to: Option<String>, reply: Sender<Result<(), MemberError>> },
-    /// Say goodbye to the writer and end.
+    /// Tell the writer to stop, then exit.
     Stop,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Arrival {
     pub(super) message: Message,
     /// The entries of an append, with their bodies.
     pub(super) entries: Vec<Entry>,
-    /// Takes an answer, while the other waits for one.
+    /// Takes the response, if the sender waits for one.
     pub(super) reply: Option<Sender<Message>>,
 }
 
@@ -91,45 +91,45 @@ pub(super) struct Copy {
     pub(super) standing: Standing,
 }
 
-/// What the writer thread is told.
+/// An input to the writer thread.
 pub(super) enum Order {
-    /// Save this, and apply what is committed.
+    /// Save entries and apply the committed ones.
     Append(Append),
-    /// Run this, and have what it changes put into the log.
+    /// Run a request and propose its changes.
     Run(Request),
     /// Open a read transaction between two batches.
     Pin { connection: Unpinned, reply: Sender<Result<Pinned, String>> },
-    /// The same for a look at some pages.
+    /// Open a short read transaction for a scrub.
     PinSlice { connection: Unpinned, reply: Sender<Result<Slice, String>> },
-    /// The same at exactly this entry, or where the database is when the time is over.
+    /// Open a read transaction at an exact entry, or at the deadline if that comes first.
     PinAt(PinAt),
-    /// Apply nothing until a copy of the leader's database has taken the place of this one.
+    /// Stop applying until the leader's database has replaced the local one.
     Hold(Hold),
-    /// That copy.
+    /// Install the copy that a `Hold` waits for.
     Repair(Copy),
-    /// Apply again, whether it has come or not.
+    /// Resume applying, whether or not the copy has arrived.
     GoOn,
-    /// Nobody knows any more whether what waits will be committed: tell those who wait.
+    /// Return an unknown outcome to the callers of uncommitted entries.
     GiveUp,
     /// Remove a file that arrived and was not wanted.
     Discard(PathBuf),
     /// Make a checkpoint now, keeping `trailing` entries in the log.
     Checkpoint { trailing: u64, reply: Sender<Result<bool, String>> },
-    /// Show that you live.
+    /// A liveness check.
     Pulse { reply: Sender<()> },
-    /// What comes next may use the reserve of the disk.
+    /// Release the disk reserve if the next write may need it.
     OpenReserve { reply: Sender<()> },
     /// Make a last checkpoint and end.
     Stop,
 }
 
-/// A snapshot and what it stands for.
+/// A snapshot with the state machine's metadata at that point.
 pub(super) struct Pinned {
     pub(super) snapshot: Snapshot,
     pub(super) standing: Standing,
 }
 
-/// Somebody who waits for a snapshot at one entry.
+/// A request for a snapshot at a given index.
 pub(super) struct PinAt {
     pub(super) index: Index,
     pub(super) until: Instant,
@@ -137,14 +137,14 @@ pub(super) struct PinAt {
     pub(super) reply: Sender<Result<Pinned, String>>,
 }
 
-/// A copy of the leader's database that takes the place of everything.
+/// A copy of the leader's database that replaces the local database and log.
 pub(super) struct Install {
     /// The copy, whole and synced; removed once it is in place.
     pub(super) file: PathBuf,
     pub(super) standing: Standing,
 }
 
-/// What one ready of the core asks of the disk and of SQLite.
+/// The writer's share of one `Ready` from the Raft core.
 #[derive(Default)]
 pub(super) struct Append {
     /// The ready's number; 0 when there is nothing to save.
@@ -158,11 +158,11 @@ pub(super) struct Append {
     pub(super) commit_once_durable: Index,
 }
 
-/// Somebody who waits for the exchange.
+/// A request to stop applying until the leader's copy is installed.
 pub(super) struct Hold {
-    /// Told the entry at which applying has stopped.
+    /// Receives the entry at which applying stopped.
     pub(super) begun: Sender<EntryId>,
-    /// Told the entry that the new database stands for, or why there is none.
+    /// Receives the new database's last entry, or an error.
     pub(super) done: Sender<Result<EntryId, String>>,
     /// The copy, while its entry is not known to be committed here.
     pub(super) copy: Option<Copy>,
@@ -170,27 +170,27 @@ pub(super) struct Hold {
 
 impl Hold {
     pub(super) fn begun(self, applied: EntryId) -> Self {
-        // Whoever asked may have gone; then the hold is ended soon.
+        // If the caller is gone, the hold ends soon.
         self.begun.try_send(applied).ok();
         self
     }
 }
 
-/// What the thread is told.
-pub(in crate::node) enum Task {
-    /// Read everything now.
+/// An input to the scrub thread.
+pub(super) enum Task {
+    /// Check the whole database now.
     Scrub(Option<TaskReply>),
-    /// See whether a majority holds the same as this node.
+    /// Check whether the local data matches a majority.
     Compare,
-    /// Ask the others for this body.
+    /// Request this body from the peers.
     FetchBody(String),
-    /// Exchange the database for the leader's.
+    /// Replace the database with the leader's.
     Repair(Option<TaskReply>),
     Stop,
 }
 
-/// Takes what came of it.
-pub(in crate::node) type TaskReply = Sender<Result<(), String>>;
+/// Receives the result of a task.
+pub(super) type TaskReply = Sender<Result<(), String>>;
 
 /// The queues of the node's threads, and the board that they share.
 pub(super) struct Wires {

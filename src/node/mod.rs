@@ -25,28 +25,21 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `answers` | request, response and error types; read this first |
-//! | `handle`, `admission` | the interface for callers; admission of writes |
-//! | `reads` | read consistency levels |
-//! | `settings`, `directory`, `assembly`, `start` | configuration; opening the data directory; connecting the parts; starting and stopping threads |
-//! | `identity`, `peers_file`, `skipped` | the identity file; manual recovery; manually skipped entries |
-//! | `survivors` | checking for a live leader before a manual recovery |
-//! | `forget` | moving damaged data aside so that the node can rejoin |
-//! | `rescue/` | exporting a stopped node's data as one SQLite file |
-//! | `consensus`, with `turns`, `proposing`, `peers`, `handing`, `changing` | consensus state and events; its lock and thread; proposals; peer messages; sending bodies; membership and leadership changes |
-//! | `writer`, with `saving`, `pace`, `pending`, `applying`, `running`, `detaching`, `upkeep`, `room` | the writer thread; log writes; sync latency; unapplied entries; applying; client requests; oversized changes; checkpoints, pins and limits; disk space |
-//! | `maintenance` | scheduled VACUUM and PRAGMA optimize |
-//! | `joining`, `founding`, `calls`, with `neighbours` | joining a cluster; forming one; JSON calls between nodes; their transport |
-//! | `changes` | pure rules for membership changes |
-//! | `membership`, `memberships`, `moves` | the membership format; its history; addresses not yet in the log |
-//! | `clocks` | detecting clock skew |
-//! | `inbox` | turning peers' requests into events |
-//! | `copying` | database transfers and the log entries they need |
+//! | `requests`, `status`, `settings` | plain types for callers; read these first |
+//! | `messages`, `proposals` | the messages between the threads; a write on its way to the log |
 //! | `board` | state published by the consensus and writer threads |
-//! | `status`, `pulse` | status reports; liveness checks |
-//! | `scrub/`, with `holding` | finding and repairing corruption; the writer's part in that |
-//! | `backups`, `digest`; `loads`, `claims`, `named_bodies` | backups and content digests; uploads and reference counts for their files |
-//! | `restoring` | restoring a backup into a new cluster |
+//! | `handle/` | the interface for callers: writes, reads, backups, digests, status, liveness |
+//! | `consensus/` | the consensus thread and its private state |
+//! | `writer/` | the writer thread and its private state |
+//! | `cluster/` | the membership, the rules for changing it, identity and `peers.json` |
+//! | `joining/` | joining or forming a cluster; JSON calls between nodes |
+//! | `scrub/` | finding and repairing corruption |
+//! | `directory/`, `assembly`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
+//! | `rescue/` | exporting a stopped node's data as one SQLite file |
+//! | `peer_requests` | turning peers' requests into events |
+//! | `loads`, `bodies` | uploads; reference counts for detached bodies |
+//! | `copying` | database transfers and the log entries they need |
+//! | `clocks`, `maintenance` | detecting clock skew; scheduled VACUUM and PRAGMA optimize |
 //! | `flaw` | bugs that tests inject |
 //!
 //! # The path of a write

@@ -14,55 +14,49 @@ use crate::db::outcome::Outcome;
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
 
-/// A command on its way into the log, with whoever waits for it.
+/// A command to append to the log, with its reply channel.
 pub(super) struct Proposal {
-    /// What to do; its stamp is filled in here.
+    /// The command. Its stamp is set when it is proposed.
     pub(super) command: Command,
-    /// The entry's body, with room for the stamp.
+    /// The encoded entry, with a placeholder for the stamp.
     pub(super) body: Vec<u8>,
-    /// Gets the outcome, or why there is none.
     pub(super) reply: Reply,
-    /// Keeps the detached body that the command names until the entry itself does.
+    /// Keeps the command's detached body until the log entry claims it.
     pub(super) staged: Option<Arc<Staged>>,
-    /// Whether it may be let in when there is little room on the disk.
     pub(super) allowance: Allowance,
 }
 
 impl Proposal {
-    /// Whoever proposed may have given up. Lets go of the body first, while they hold it too:
-    /// the last one removes a file.
+    /// Sends an error to the caller, if it still waits. Drops the body first, so that the caller
+    /// holds the last reference and the file is not deleted on this thread.
     pub(super) fn refuse(self, error: ProposeError) {
         drop(self.staged);
         self.reply.give(Err(error));
     }
 }
 
-/// What a client asks for.
 pub(super) enum Job {
     Batch(Batch),
-    /// A text of any size.
+    /// An uploaded SQL script of any size.
     Script(Arc<Staged>),
 }
 
 /// A client's request that the leader is to run.
 pub(super) struct Request {
-    /// Given by the consensus thread, which may have set time back.
+    /// A stamp from the consensus thread, which may have set the time back.
     pub(super) given: Option<Stamp>,
-    /// With which it is run.
+    /// The stamp that the request runs with.
     pub(super) stamp: Stamp,
     pub(super) job: Job,
-    /// As it came in.
+    /// The request as received.
     pub(super) payload: Vec<u8>,
     pub(super) reply: AnswerSender,
-    /// Bytes that it counts for while it waits.
+    /// Bytes counted as in flight while the request waits.
     pub(super) bytes: u64,
 }
 
 impl Request {
-    /// What is to be run for a proposal.
-    ///
-    /// # Panics
-    /// When that is no client's.
+    /// Converts a client's proposal. Panics on any other proposal.
     pub(super) fn new(proposal: Proposal, given: Option<Stamp>, board: &Board) -> Self {
         let Proposal { command, mut body, reply, staged, .. } = proposal;
         let Reply::One(reply) = reply else { unreachable!("only a client's request is run") };
@@ -78,29 +72,29 @@ impl Request {
         Self { given, stamp, job, payload, reply, bytes }
     }
 
-    /// Says that it was not done.
+    /// Fails a request that had no effect.
     pub(super) fn refuse(self, board: &Board, error: ProposeError) {
         board.settle(self.bytes);
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         drop(self.reply.send(Err(error)));
     }
 }
 
-/// One that was run, and what came of it, should its entry be committed.
+/// A request that has run, with the outcomes to return if its entry is committed.
 pub(super) struct Ran {
     pub(super) request: Request,
     pub(super) outcomes: Vec<Outcome>,
 }
 
-/// Requests whose entry is under way.
+/// The requests of an in-flight entry.
 pub(super) struct Runs {
     pub(super) ran: Vec<Ran>,
-    /// Held by each of those entries, to count them.
+    /// Counts this entry in `Writer::under_way`.
     pub(super) _under_way: Arc<()>,
 }
 
 impl Runs {
-    /// Tells everybody what came of it.
+    /// Sends each caller its own outcomes, or the error.
     pub(super) fn answer(self, result: &Result<Answer, ProposeError>) {
         for Ran { request, outcomes } in self.ran {
             let own = match result {
@@ -117,12 +111,12 @@ pub(super) struct NewEntry {
     pub(super) entry: Entry,
     /// Proposed by this node, and counted as in flight until it is settled.
     pub(super) is_own: bool,
-    /// On the leader: the parsed command and whoever waits for its outcome.
+    /// Set on the leader while a caller waits for the outcome.
     pub(super) waiting: Option<Waiting>,
 }
 
 impl NewEntry {
-    /// Says that it was not written. It may have been sent to others before that was known.
+    /// Fails an entry that was not written locally. Peers may already have received it.
     pub(super) fn refuse(self, board: &Board, why: &str) {
         self.settle(board);
         if let Some(waiting) = self.waiting {
@@ -135,20 +129,20 @@ impl NewEntry {
         }
     }
 
-    /// Says that nobody knows what becomes of it.
+    /// Drops the entry and reports an unknown outcome.
     pub(super) fn give_up(mut self, board: &Board, why: &str) {
         self.settle(board);
         self.stop_waiting(why);
     }
 
-    /// The same, though it may be applied here yet.
+    /// Reports an unknown outcome but keeps the entry, which may still be applied.
     pub(super) fn stop_waiting(&mut self, why: &str) {
         if let Some(waiting) = self.waiting.take() {
             waiting.answer(Err(ProposeError::OutcomeUnknown(why.to_owned())));
         }
     }
 
-    /// It is not in flight any more.
+    /// Stops counting the entry as in flight.
     pub(super) fn settle(&self, board: &Board) {
         if self.is_own {
             board.settle(self.entry.body.len() as u64);
@@ -156,32 +150,31 @@ impl NewEntry {
     }
 }
 
-/// The parsed command of an entry and whoever waits for its outcome.
+/// An entry's parsed command and its reply channel.
 pub(super) struct Waiting {
     pub(super) command: Command,
     pub(super) reply: Reply,
-    /// The body that the command names, until the entry in the log does.
+    /// Keeps the command's detached body until the log entry claims it.
     pub(super) staged: Option<Arc<Staged>>,
 }
 
 impl Waiting {
-    /// Gives the outcome.
     pub(super) fn answer(self, result: Result<Answer, ProposeError>) {
         drop(self.staged);
         self.reply.give(result);
     }
 }
 
-/// Who waits.
+/// The callers waiting for an entry.
 pub(super) enum Reply {
-    /// Somebody who is told the outcome of the entry.
+    /// One caller, which gets the entry's outcome.
     One(AnswerSender),
-    /// Those whose requests were run for it.
+    /// The callers whose requests produced the entry.
     Each(Runs),
 }
 
 impl Reply {
-    /// Tells everybody; whoever waited may have given up.
+    /// Sends the result to every caller that still waits.
     pub(super) fn give(self, result: Result<Answer, ProposeError>) {
         match self {
             Self::One(reply) => drop(reply.send(result)),
@@ -190,18 +183,16 @@ impl Reply {
     }
 }
 
-/// Bytes of writes that are not applied yet, above which others are refused: a disk that stalls must
-/// not fill the memory with what waits for it.
+/// Limit on the bytes of unapplied writes, so that a stalled disk cannot exhaust memory.
 pub(super) const BYTES_IN_FLIGHT_MAX: u64 = 512 << 20;
 
 impl Board {
-    /// Milliseconds since 1970, by the own clock or, where that is wrong, by the others'.
+    /// Returns Unix time in milliseconds, using the peers' time if the local clock is wrong.
     pub(super) fn now(&self) -> i64 {
         let own = clocks::own();
         self.clock().map_or(own, |reading| reading.correct(own))
     }
 
-    /// Lets a write in, or says why not.
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         let bytes = self.bytes_in_flight() + proposal.body.len() as u64;
         if bytes > BYTES_IN_FLIGHT_MAX {

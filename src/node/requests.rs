@@ -60,7 +60,7 @@ pub(super) type AnswerSender = oneshot::Sender<Result<Answer, ProposeError>>;
 /// because many spinning clients would take CPU time from the writer thread.
 pub(super) type AnswerReceiver = oneshot::Receiver<Result<Answer, ProposeError>>;
 
-/// Whether a write may use what is kept back of the disk for those who make room.
+/// Whether a write may use the disk space reserved for writes that free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allowance {
     /// The write is refused when disk space is low.
@@ -220,17 +220,17 @@ pub enum MemberError {
     Unknown(String),
 }
 
-/// Why there is no digest.
+/// Why a digest failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum DigestError {
-    /// The entry waited for was not applied in time, and up to where it is.
+    /// The requested entry was not applied in time.
     TooEarly {
-        /// The last entry that is.
+        /// The last applied index.
         applied: Index,
     },
     /// The node is stopping.
     Stopped,
-    /// As for a backup.
+    /// Pinning or dumping the snapshot failed.
     Backup(BackupError),
 }
 

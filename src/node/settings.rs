@@ -63,7 +63,7 @@ pub struct ClusterSettings {
     pub bootstrap_expect: usize,
     /// Time to wait for the expected nodes; `None` means no limit.
     pub bootstrap_expect_timeout: Option<Duration>,
-    /// Whether this node is to count towards a quorum.
+    /// Whether this node joins as a voter.
     pub is_voter: bool,
     /// Hand over leadership before stopping.
     pub steps_down_on_stop: bool,
@@ -71,7 +71,7 @@ pub struct ClusterSettings {
     pub stops_when_removed: bool,
     /// Leave the cluster when stopping.
     pub leaves_on_stop: bool,
-    /// Silence after which a voter is removed; `None` is never.
+    /// Time until an unreachable voter is removed; `None` is never.
     pub reap_voters_after: Option<Duration>,
     /// Silence after which a read replica is removed; `None` is never.
     pub reap_replicas_after: Option<Duration>,
@@ -110,26 +110,26 @@ impl Settings {
     }
 }
 
-/// Ticks in an election timeout: the core's unit of time is a twentieth of it.
+/// Ticks per election timeout. A tick is the Raft core's unit of time.
 pub(super) const TICKS_PER_ELECTION: u32 = 20;
 
 /// Ticks between two heartbeats.
 pub(super) const TICKS_PER_HEARTBEAT: u32 = 2;
 
-/// What must stay free. The default asks for nothing.
+/// Disk space limits. The default sets none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskLimits {
     /// Free bytes below which writes are refused; 0 means never before the disk is full.
     pub free_bytes_min: u64,
-    /// Bytes kept back to make room with; 0 means none.
+    /// Bytes reserved for recovering from a full disk; 0 means no reserve.
     pub reserve_bytes: u64,
 }
 
-/// When, and how fast.
+/// The scrub schedule and rate limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScrubSettings {
-    /// Time between two; `None` is never.
+    /// Time between scrubs; `None` is never.
     pub interval: Option<Duration>,
-    /// Bytes read a second; `None` is no limit.
+    /// Bytes read per second; `None` is no limit.
     pub rate: Option<u64>,
 }

@@ -20,9 +20,8 @@ use crate::os;
 use crate::storage::lock::DirectoryLock;
 use crate::transport::{Inbound, Links, Outbound};
 
-/// Stack of the thread that runs users' writes. SQLite compiles a trigger within the one that sets
-/// it off, up to a thousand deep and some 2 KiB each; a write that is in the log must never end the
-/// process. Only what is used of it is memory.
+/// Stack size of the writer thread. SQLite compiles nested triggers recursively, up to 1000 deep at
+/// about 2 KiB each, and a logged write must never crash the process. Unused stack takes no memory.
 const WRITER_STACK_BYTES: usize = 16 << 20;
 
 /// Stack size of the consensus thread, which has no deep calls.

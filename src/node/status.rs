@@ -7,7 +7,7 @@ use super::cluster::membership::Member;
 use crate::db::connection::Pragmas;
 use crate::raft::{EntryId, Index, Term};
 
-/// Who there is, and who leads.
+/// The members and the leader of the cluster.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// This node's id.
@@ -125,7 +125,7 @@ pub struct BackupsStatus {
 }
 
 impl Cluster {
-    /// This node, as the members know it.
+    /// Returns this node's record in the membership.
     pub fn own(&self) -> Option<&Member> {
         self.members.get(&self.id)
     }
@@ -139,26 +139,25 @@ impl Cluster {
 /// Bytes on the disk for each byte of an entry: in the log, in the WAL, and in the database.
 pub(super) const BYTES_EACH: u64 = 3;
 
-/// How much room there is.
+/// The disk space status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskStatus {
-    /// Free bytes on the file system of the data directory, without those that the next checkpoint
-    /// needs.
+    /// Free bytes on the data directory's file system, minus those the next checkpoint needs.
     pub free_bytes: u64,
-    /// Free bytes within the database, where they matter.
+    /// Bytes in the database's free pages. Measured only near the limit, otherwise 0.
     pub spare_bytes: u64,
     /// Free bytes below which writes are refused.
     pub free_bytes_min: u64,
     /// Size of the reserve.
     pub reserve_bytes: u64,
-    /// Whether the reserve takes up its room.
+    /// Whether the reserve is allocated.
     pub is_reserve_held: bool,
-    /// Whether writes are refused for want of room.
+    /// Whether writes are refused because space is low.
     pub is_short: bool,
 }
 
 impl DiskStatus {
-    /// Why a write is refused that would make so many bytes of entries wait; `None` if it is not.
+    /// Returns an error message if there is no space for `bytes` of in-flight entries.
     pub(super) fn refusal(&self, bytes: u64) -> Option<String> {
         let left = self.room().saturating_sub(bytes.saturating_mul(BYTES_EACH));
         let is_refused = self.is_short || left < self.free_bytes_min;
@@ -172,7 +171,7 @@ impl DiskStatus {
         })
     }
 
-    /// Whether a follower must not take so many bytes of its leader's entries.
+    /// Whether a follower must refuse `bytes` of entries from its leader.
     pub(super) fn lacks_room_to_follow(&self, bytes: u64) -> bool {
         let needed = self.free_bytes_min / 2 + bytes.saturating_mul(BYTES_EACH);
         self.free_bytes_min > 0 && self.free_bytes < needed
@@ -182,19 +181,19 @@ impl DiskStatus {
         self.free_bytes.saturating_add(self.spare_bytes.min(self.free_bytes_min / 2))
     }
 
-    /// Whether there is less than asked for, with some room between beginning and end of it.
+    /// Whether space is low, with a hysteresis of a quarter of the limit.
     pub(super) fn judge(&self) -> bool {
         let again = self.free_bytes_min / 4;
         self.room() < self.free_bytes_min.saturating_add(if self.is_short { again } else { 0 })
     }
 }
 
-/// Reads that the disk or the file failed, since the start. One bad page fails those who need it
-/// and nobody else.
+/// Reads that hit an I/O error or corruption since startup. A bad page fails only the reads that
+/// need it.
 #[derive(Clone, Debug, Default)]
 pub struct ReadFaults {
-    /// How many.
+    /// The number of failed reads.
     pub count: u64,
-    /// The last one: since when, and what was said.
+    /// Time and message of the latest failure.
     pub last: Option<(Instant, String)>,
 }

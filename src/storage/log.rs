@@ -63,7 +63,7 @@ pub enum LogError {
     /// The state on disk is unknown, and every later write fails too. The process must exit, so
     /// that a restart rereads the log.
     SyncFailed {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,

@@ -9,7 +9,7 @@ use super::client::{Client, Failure};
 use super::contents::{Contents, name_of};
 use super::frame::{self, Envelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
-use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, NOW_MAX};
+use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, URGENT_MAX};
 use super::own::{Own, Secret};
 use super::peer::{Lane, Peer};
 use crate::raft::{Index, Message, Term};
@@ -94,7 +94,7 @@ impl Connection {
         self.client.say_recovery(self.shared.own.recovery());
         let frame = contents.seal(envelope, std::mem::take(&mut self.memory));
         self.client.set_silence_max(match (self.lane, contents) {
-            (Lane::Now, _) => NOW_MAX,
+            (Lane::Urgent, _) => URGENT_MAX,
             (Lane::Bulk, Contents::SnapshotEnd { .. }) => END_MAX,
             (Lane::Bulk, _) => BULK_MAX,
         });

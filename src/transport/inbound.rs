@@ -17,7 +17,8 @@ use super::frame::{self, Envelope, HEAD_BYTES_MAX};
 use super::handing::BODY_PATH;
 use super::interfaces::{Inbox, Known, ReceivedSnapshot};
 use super::limits::{
-    BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, NOW_REPLY_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
+    BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
+    URGENT_REPLY_MAX,
 };
 use super::own::{Own, RECOVERY_HEADER, SECRET_HEADER};
 use super::receiving::{About, BUSY, MALFORMED, Piece, Receiving, Refusal, Taken};
@@ -221,7 +222,7 @@ impl Inbound {
     fn message(&self, envelope: &Envelope, payload: Payload) -> Answer {
         let wait_max = match payload {
             Payload::PreVote { .. } | Payload::Vote { .. } | Payload::Heartbeat { .. } => {
-                NOW_REPLY_MAX
+                URGENT_REPLY_MAX
             }
             Payload::PreVoteReply { .. }
             | Payload::VoteReply { .. }

@@ -184,33 +184,33 @@ pub struct ReceivedSnapshot {
     pub sha256: String,
 }
 
-/// How one peer is doing, for whoever shows it.
+/// A peer's connection status and counters.
 #[derive(Clone, Debug, Default)]
 pub struct PeerStatus {
-    /// Which one.
+    /// The node's ID.
     pub id: NodeId,
-    /// Where it is called.
+    /// Its Raft address.
     pub address: String,
     /// Whether the last attempt got through; `None` before the first.
     pub is_reachable: Option<bool>,
     /// Time since it last answered.
     pub last_contact: Option<Duration>,
-    /// Why the last failure failed.
+    /// The most recent error.
     pub last_error: Option<String>,
     /// Bytes of messages, bodies and snapshots sent.
     pub bytes_sent: u64,
-    /// Messages sent on the now connection.
+    /// Messages sent on the urgent connection.
     pub messages: u64,
     /// Appends sent.
     pub appends: u64,
-    /// What did not get through, or was refused.
+    /// Requests that failed or were refused.
     pub failures: u64,
     /// Messages dropped because the peer was too slow.
     pub dropped: u64,
-    /// Bytes sent of the snapshot that is being sent, and all of them.
+    /// Bytes sent and total bytes of the snapshot in progress.
     pub snapshot: Option<(u64, u64)>,
-    /// Bytes of bodies that it has taken; none counts twice because it is sent again.
+    /// Body bytes that the peer has accepted, not counting resent ones.
     pub body_bytes: u64,
-    /// Bodies waiting to be handed to it.
+    /// Bodies queued for the peer.
     pub bodies_waiting: usize,
 }

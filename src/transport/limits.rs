@@ -55,9 +55,9 @@ pub(super) const SYNC_BYTES: u64 = 32 << 20;
 /// which a member still accepts entries, because the member must accept their bodies too.
 pub(super) const SPACE_RESERVE: u64 = 8 << 20;
 
-/// The length of a peer's `now` queue. Messages are stale after a tick or two, so a full queue
+/// The length of a peer's urgent queue. Messages are stale after a tick or two, so a full queue
 /// drops the oldest.
-pub(super) const NOW_WAITING_MAX: usize = 64;
+pub(super) const URGENT_WAITING_MAX: usize = 64;
 
 /// The length of a peer's body queue; further bodies are refused. Database loads are checked one at
 /// a time, so more than a few indicate a bug.
@@ -83,8 +83,8 @@ pub(super) const CONNECT_ENCRYPTED_MAX: Duration = Duration::from_secs(3);
 /// The probe timeout. A probe needs one round trip.
 pub(super) const PROBE_MAX: Duration = Duration::from_millis(300);
 
-/// The timeout on the `now` connection. A later response would be useless.
-pub(super) const NOW_MAX: Duration = Duration::from_secs(1);
+/// The timeout on the urgent connection. A later response would be useless.
+pub(super) const URGENT_MAX: Duration = Duration::from_secs(1);
 
 /// The timeout on the bulk connection. It allows for the peer's sync; transfer time is added.
 pub(super) const BULK_MAX: Duration = Duration::from_secs(10);
@@ -104,15 +104,15 @@ pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 /// The TCP keepalive idle time and interval. Two or three probes fit into `UNACKNOWLEDGED_MAX`.
 pub(super) const KEEPALIVE_EVERY: Duration = Duration::from_secs(4);
 
-/// How long the receiver waits for its core's reply to a `now` message. A vote's sync fits. A
+/// How long the receiver waits for its core's reply to an urgent message. A vote's sync fits. A
 /// longer wait would delay later messages, so a late reply is sent as a separate request.
-pub(super) const NOW_REPLY_MAX: Duration = Duration::from_millis(100);
+pub(super) const URGENT_REPLY_MAX: Duration = Duration::from_millis(100);
 
 /// How long the receiver waits for its core's reply to an append: a bit less than `BULK_MAX`.
 pub(super) const BULK_REPLY_MAX: Duration = Duration::from_secs(8);
 
-/// The pause after a failure on the `now` connection. It limits the attempts on a dead peer.
-pub(super) const NOW_PAUSE: Duration = Duration::from_millis(20);
+/// The pause after a failure on the urgent connection. It limits the attempts on a dead peer.
+pub(super) const URGENT_PAUSE: Duration = Duration::from_millis(20);
 
 /// First pause of a bulk connection after a failure; doubles up to `BULK_PAUSE_MAX`.
 pub(super) const BULK_PAUSE: Duration = Duration::from_millis(100);

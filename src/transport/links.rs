@@ -77,10 +77,10 @@ impl Links {
         let peer = Arc::new(Peer::new(id, address));
         // Thread names cannot contain NUL, and the system truncates them.
         let name: String = id.chars().filter(char::is_ascii_graphic).collect();
-        for lane in [Lane::Now, Lane::Bulk] {
+        for lane in [Lane::Urgent, Lane::Bulk] {
             let connection = Connection::new(Arc::clone(&self.shared), Arc::clone(&peer), lane);
             let (name, work): (_, fn(Connection)) = match lane {
-                Lane::Now => (format!("now-{name}"), urgent::run),
+                Lane::Urgent => (format!("now-{name}"), urgent::run),
                 Lane::Bulk => (format!("bulk-{name}"), bulk::run),
             };
             let thread = os::spawn_with_stack(&name, STACK_BYTES, move || work(connection));
@@ -95,7 +95,7 @@ impl Links {
         Ok(peer)
     }
 
-    /// Queues a message on the `now` connection. A heartbeat replaces a queued heartbeat. A full
+    /// Queues a message on the urgent connection. A heartbeat replaces a queued heartbeat. A full
     /// queue drops its oldest message. An append or a snapshot makes the peer's thread panic.
     pub fn send(&self, to: &NodeId, message: Message, membership_index: Index) {
         if let Some(peer) = self.peers.get(to)

@@ -18,11 +18,11 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `seams` | the traits between transport and node (read this first) |
+//! | `interfaces` | the traits between transport and node (read this first) |
 //! | `own` | this node's identity and the cluster secret |
 //! | `frame`, `contents`, `fields` | the wire format: envelope, kinds, primitive fields |
 //! | `links`, `peer` | the outbound side: all peers; one peer's queues and status |
-//! | `now` | the thread of the `now` connection |
+//! | `urgent` | the thread of the urgent connection |
 //! | `bulk`, `handing`, `sending` | the thread of the bulk connection: appends; bodies; snapshots |
 //! | `pace` | adaptive request sizes |
 //! | `exchange`, `client`, `dial` | one request; the HTTP client; its socket |
@@ -32,7 +32,7 @@
 //!
 //! # Two connections
 //!
-//! Each peer has a `now` connection for urgent messages (heartbeats, votes, read rounds) and a bulk
+//! Each peer has an urgent connection for urgent messages (heartbeats, votes, read rounds) and a bulk
 //! connection for large ones. Each has its own thread and sends one request at a time. So a slow
 //! peer or a long transfer delays neither other peers nor heartbeats. The HTTP client never retries
 //! a request or reuses a failed connection.

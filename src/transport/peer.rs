@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::client::Cutter;
 use super::interfaces::PeerStatus;
-use super::limits::{BODIES_WAITING_MAX, BULK_MAX, NOW_WAITING_MAX};
+use super::limits::{BODIES_WAITING_MAX, BULK_MAX, URGENT_WAITING_MAX};
 use crate::os;
 use crate::raft::{Append, Index, Message, NodeId, Payload, Term};
 use crate::storage::Entry;
@@ -21,7 +21,7 @@ const REASONS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     /// For small urgent messages.
-    Now,
+    Urgent,
     /// For appends, bodies and snapshots.
     Bulk,
 }
@@ -43,9 +43,9 @@ pub(super) struct SnapshotOrder {
     pub(super) epoch: u64,
 }
 
-/// The next task for the `now` connection.
+/// The next task for the urgent connection.
 #[derive(Debug)]
-pub(super) enum Now {
+pub(super) enum Urgent {
     Send(Message, Index),
     Probe,
     Stop,
@@ -66,7 +66,7 @@ pub(super) enum Bulk {
 pub(super) struct Peer {
     pub(super) id: NodeId,
     state: Mutex<State>,
-    now_work: Condvar,
+    urgent_work: Condvar,
     bulk_work: Condvar,
 }
 
@@ -117,7 +117,7 @@ impl Peer {
         Self {
             id: id.clone(),
             state: Mutex::new(state),
-            now_work: Condvar::new(),
+            urgent_work: Condvar::new(),
             bulk_work: Condvar::new(),
         }
     }
@@ -134,20 +134,20 @@ impl Peer {
             // A newer heartbeat supersedes an older one.
             state.messages.retain(|(waiting, _)| !is_heartbeat(waiting));
         }
-        let has_room = state.messages.len() < NOW_WAITING_MAX;
+        let has_room = state.messages.len() < URGENT_WAITING_MAX;
         if !has_room {
             state.messages.pop_front();
             state.figures.dropped += 1;
         }
         state.messages.push_back((message, membership_index));
         drop(state);
-        self.now_work.notify_one();
+        self.urgent_work.notify_one();
         has_room
     }
 
     pub(super) fn ask_for_probe(&self) {
         self.lock().is_probe_due = true;
-        self.now_work.notify_one();
+        self.urgent_work.notify_one();
     }
 
     /// Queues an append. Returns false if one is already queued or in flight.
@@ -211,7 +211,7 @@ impl Peer {
         state.is_stopping = true;
         let cutters = std::mem::take(&mut state.cutters);
         drop(state);
-        self.now_work.notify_all();
+        self.urgent_work.notify_all();
         self.bulk_work.notify_all();
         cutters.into_iter().flatten().for_each(Cutter::cut);
     }
@@ -255,19 +255,19 @@ impl Peer {
     }
 
     /// Waits for work.
-    pub(super) fn next_now(&self) -> Now {
+    pub(super) fn next_urgent(&self) -> Urgent {
         let mut state = self.lock();
         loop {
             if state.is_stopping {
-                return Now::Stop;
+                return Urgent::Stop;
             }
             if let Some((message, membership_index)) = state.messages.pop_front() {
-                return Now::Send(message, membership_index);
+                return Urgent::Send(message, membership_index);
             }
             if std::mem::take(&mut state.is_probe_due) {
-                return Now::Probe;
+                return Urgent::Probe;
             }
-            state = wait(&self.now_work, state);
+            state = wait(&self.urgent_work, state);
         }
     }
 
@@ -326,7 +326,7 @@ impl Peer {
         let mut state = self.lock();
         let returns = state.returns;
         let work = match lane {
-            Lane::Now => &self.now_work,
+            Lane::Urgent => &self.urgent_work,
             Lane::Bulk => &self.bulk_work,
         };
         while !state.is_stopping && state.returns == returns {

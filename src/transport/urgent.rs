@@ -1,9 +1,9 @@
-//! The thread of a peer's `now` connection. It sends small urgent messages one at a time, in order.
+//! The thread of a peer's urgent connection. It sends small urgent messages one at a time, in order.
 
 use super::contents::Contents;
 use super::exchange::{Connection, Reply, Trouble};
-use super::limits::NOW_PAUSE;
-use super::peer::{Lane, Now};
+use super::limits::URGENT_PAUSE;
+use super::peer::{Lane, Urgent};
 use crate::raft::{Index, Message};
 use crate::stats::{self, Stat};
 
@@ -13,15 +13,15 @@ pub(super) const MESSAGE_PATH: &str = "/raft/message";
 /// Runs the send loop until the peer is removed or the transport stops.
 pub(super) fn run(mut connection: Connection) {
     loop {
-        match connection.peer.next_now() {
-            Now::Send(message, membership_index) => {
+        match connection.peer.next_urgent() {
+            Urgent::Send(message, membership_index) => {
                 let ended = send(&mut connection, message, membership_index);
                 if ended.is_err() {
-                    connection.peer.pause(Lane::Now, NOW_PAUSE);
+                    connection.peer.pause(Lane::Urgent, URGENT_PAUSE);
                 }
             }
-            Now::Probe => connection.probe(),
-            Now::Stop => return,
+            Urgent::Probe => connection.probe(),
+            Urgent::Stop => return,
         }
     }
 }

@@ -18,7 +18,6 @@ use crate::storage::durable;
 /// Bytes that stay free on the disk while the copy is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// Bytes copied at a time.
 const COPY_BYTES: usize = 256 << 10;
 
 /// Why a copy is not restored.

@@ -39,7 +39,6 @@ impl Answer {
         Duration::from_secs(seconds.unwrap_or(0))
     }
 
-    /// Length of the body in bytes, where it was announced.
     pub(in crate::client) fn length(&self) -> Option<u64> {
         self.header("content-length")?.parse().ok()
     }

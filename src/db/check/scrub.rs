@@ -1,7 +1,7 @@
 //! Scans the database for silently changed pages and structural corruption. Never writes.
 //!
 //! The scan works in slices. A slice is a short read transaction that the writer pins between
-//! batches. Its pages are compared with their checksums (see `witness`).
+//! batches. Its pages are compared with their checksums (see `page_check`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -128,13 +128,9 @@ impl Unpinned {
         Self { purpose: Purpose::Member, ..self }
     }
 
-    /// Itself if it leads to this file, else another connection for the same purpose: the database
-    /// may have been replaced since this one was opened.
-    ///
-    /// # Errors
-    /// SQLite's.
+    /// Reconnects if the database file was replaced after this connection was opened.
     pub(in crate::db) fn to(self, database: &Path) -> Result<Self, Fault> {
-        // SQLite makes the path whole, and resolves links in it.
+        // Compare only file names, because SQLite canonicalizes the path.
         let opened = self.connection.path().map(Path::new);
         if opened.and_then(Path::file_name) == database.file_name() {
             return Ok(self);
@@ -178,7 +174,7 @@ impl Snapshot {
         Ok(Self { pin, pins: pins.clone(), at, page_bytes, pages, witness: None })
     }
 
-    /// The same, whose copies are compared with what the pages must be.
+    /// Enables checksum verification of copied pages.
     pub(in crate::db) fn witnessed(mut self, witness: Arc<Witness>) -> Self {
         self.witness = Some(witness);
         self
@@ -209,7 +205,7 @@ impl Snapshot {
         u64::from(self.pages) * u64::from(self.page_bytes)
     }
 
-    /// Reads from the snapshot. If it was ended meanwhile, that is the result.
+    /// Runs `work` on the snapshot. Fails if the snapshot was aborted meanwhile.
     pub(in crate::db) fn read<T>(
         &self,
         work: impl FnOnce(&Connection) -> io::Result<T>,
@@ -217,7 +213,7 @@ impl Snapshot {
         self.read_watched(|connection| work(connection))
     }
 
-    /// The same for work that sets what SQLite asks meanwhile.
+    /// Like `read`, but with mutable access for installing a progress handler.
     pub(in crate::db) fn read_watched<T>(
         &self,
         work: impl FnOnce(&mut Connection) -> io::Result<T>,

@@ -76,10 +76,7 @@ impl Marked {
         &self.sums
     }
 
-    /// Keeps the checksums of pages for the next start, if the main file alone is the database.
-    ///
-    /// # Errors
-    /// The disk's; nothing depends on it.
+    /// Saves the page checksums for the next start if the mark is `Whole`. Failure is harmless.
     pub(in crate::db) fn save_sums(&self) -> io::Result<()> {
         match self.mark.state {
             State::Whole(_) => self.sums.save(&self.folder),
@@ -225,8 +222,8 @@ fn copy(writer: &mut Connection, patience: Duration) -> rusqlite::Result<u32> {
     result.map(|(_, copied)| copied)
 }
 
-/// Cuts a WAL that is copied to its end to nothing; leaves one that is not, or that is read, as
-/// it is. The mark says `Whole` by then, to which a WAL does not matter.
+/// Truncates the WAL if it is fully copied and has no readers. The mark is `Whole` by then, so
+/// recovery does not need the WAL.
 pub(in crate::db) fn shrink(writer: &mut Connection) -> rusqlite::Result<()> {
     let (frames, copied) = count(writer)?;
     if frames == copied {
@@ -244,7 +241,7 @@ fn run(connection: &Connection, pragma: &str) -> rusqlite::Result<(u32, u32)> {
 }
 
 impl CheckpointError {
-    /// What it means for the writer.
+    /// Converts the error into a fault for the writer.
     pub(in crate::db) fn fault(&self) -> Fault {
         match self {
             Self::Sync(_) | Self::Damaged(_) => Fault::final_trouble(self.to_string()),

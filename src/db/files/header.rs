@@ -5,7 +5,7 @@ use crate::db::check::load::LoadError;
 /// Bytes of the header (SQLite: fileformat2.html, section 1.3).
 pub(in crate::db) const HEADER_BYTES: usize = 100;
 
-/// By this beginning a file is taken for a database; what follows must then be right.
+/// A file with this prefix is treated as a database and must have a valid header.
 pub(in crate::db) const BEGINNING: &[u8] = b"SQLite format";
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -13,7 +13,6 @@ const MAGIC: &[u8] = b"SQLite format 3\0";
 /// How text is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Encoding {
-    /// UTF-8.
     Utf8,
     Utf16Little,
     Utf16Big,
@@ -39,10 +38,7 @@ pub(in crate::db) struct Header {
 }
 
 impl Header {
-    /// Reads and checks the header.
-    ///
-    /// # Errors
-    /// [`LoadError::Header`] with the field that cannot be.
+    /// Parses the header. An invalid field yields [`LoadError::Header`].
     pub(in crate::db) fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Self, LoadError> {
         let wrong = |what: String| Err(LoadError::Header(what));
         if &bytes[..16] != MAGIC {
@@ -86,7 +82,7 @@ impl Header {
         })
     }
 
-    /// Bytes the file must have, where the header says.
+    /// The database size in bytes, if the header records it.
     pub(in crate::db) fn bytes(&self) -> Option<u64> {
         self.pages.map(|pages| u64::from(pages) * u64::from(self.page_bytes))
     }

@@ -22,7 +22,7 @@ use crate::storage::durable;
 /// The mark's file name.
 pub const NAME: &str = "mark";
 
-/// Version of the format; a higher one was written by a later program.
+/// Version of the file format.
 const VERSION: u64 = 1;
 
 /// Maximum size of a mark. A membership of a thousand nodes needs a tenth of this.

@@ -28,20 +28,16 @@ impl Witness {
         Self { path, name, frames, unsettled: OnceLock::new(), sums }
     }
 
-    /// Where the database file is.
+    /// The path of the database file.
     pub(in crate::db) fn path(&self) -> &PathBuf {
         &self.path
     }
 
-    /// Its name.
     pub(in crate::db) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether the page, as it was read, has changed though no transaction wrote it.
-    ///
-    /// # Errors
-    /// The system's: the WAL cannot be read.
+    /// Whether the page changed without a transaction writing it. Fails if the WAL is unreadable.
     pub(in crate::db) fn denies(&self, page: u32, bytes: &[u8]) -> io::Result<bool> {
         let unsettled = if let Some(unsettled) = self.unsettled.get() {
             unsettled
@@ -56,10 +52,7 @@ impl Witness {
         Ok(self.sums.compare(&self.name, page, page_sums::sum(bytes)) == Verdict::Changed)
     }
 
-    /// The same for a copy: an error that ends it, and has the database looked at.
-    ///
-    /// # Errors
-    /// As above; `InvalidData` for a page that has changed.
+    /// Verifies a page being copied. A mismatch raises the alarm and returns `InvalidData`.
     pub(in crate::db) fn check(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         if !self.denies(page, bytes)? {
             return Ok(());

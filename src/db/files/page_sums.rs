@@ -64,7 +64,7 @@ struct Known {
 /// The result of comparing a page with its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Verdict {
-    /// It is as it was.
+    /// The page matches.
     Same,
     /// The checksum was unknown and is now recorded.
     New,
@@ -92,7 +92,7 @@ impl Sums {
         self.alarm.store(true, Ordering::Relaxed);
     }
 
-    /// Whether somebody has since this was last asked.
+    /// Whether a mismatch was reported since the last call.
     pub(in crate::db) fn take_alarm(&self) -> bool {
         self.alarm.load(Ordering::Relaxed) && self.alarm.swap(false, Ordering::Relaxed)
     }
@@ -128,8 +128,8 @@ impl Sums {
         }
     }
 
-    /// Compares a page of the main file of `database` with what is known of it. Whoever asks
-    /// holds a read transaction, in which no checkpoint can write this page.
+    /// Compares a page's checksum with the known one, or records it if unknown. The caller must
+    /// hold a read transaction that keeps checkpoints from writing this page.
     pub(in crate::db) fn compare(&self, database: &str, page: u32, sum: u32) -> Verdict {
         let mut known = self.lock();
         if known.database != database {
@@ -166,7 +166,7 @@ impl Sums {
         Ok(())
     }
 
-    /// The pages that are not known yet, of so many; none where it would take long to read them.
+    /// Lists pages up to `pages` that lack a checksum. Empty if the database is too large to read.
     pub(in crate::db) fn missing(&self, pages: u32) -> Vec<u32> {
         let known = self.lock();
         let is_missing = |page: &u32| {

@@ -127,7 +127,7 @@ fn journal_bytes(path: &Path) -> io::Result<[u8; 2]> {
 }
 
 impl ReplaceError {
-    /// What it means for the writer.
+    /// Converts the error into a fault for the writer.
     pub(in crate::db) fn fault(&self) -> Fault {
         let of_files = |cause| Fault { message: self.to_string(), ..Fault::unwritable(cause) };
         match self {

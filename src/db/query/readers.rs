@@ -150,7 +150,7 @@ impl Readers {
         let reader = lent.reader();
         reader.guard.take_passed_over();
         for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
-            // The guard has to see each pragma: it knows what only a write would obey.
+            // Pragmas bypass the cache, so the guard can flag those that only a write applies.
             let reads = if compile::is_kept(piece) && !scan::is_pragma(piece) {
                 let compiled = reader.connection.prepare_cached(piece);
                 compiled.is_ok_and(|compiled| reads_only(&compiled, piece))

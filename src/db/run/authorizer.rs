@@ -45,7 +45,7 @@ impl Refusal {
         Self::Unknown,
     ];
 
-    /// What the client is told.
+    /// The error message for the client.
     pub(in crate::db) fn sentence(self) -> &'static str {
         match self {
             Self::Attach => "not authorized: ATTACH, DETACH and VACUUM INTO are not available",
@@ -186,12 +186,12 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Lets everything pass, for the server's own statements.
+    /// Sets whether everything is allowed, for the server's own statements.
     pub(in crate::db) fn trust(&self, trusted: bool) {
         self.trusted.store(trusted, Ordering::Relaxed);
     }
 
-    /// Whether the statements are those of a request with `transaction`, which we end ourselves.
+    /// Sets whether the request uses `transaction`, which only the server may end.
     pub(in crate::db) fn group(&self, grouped: bool) {
         self.grouped.store(grouped, Ordering::Relaxed);
     }
@@ -206,7 +206,7 @@ impl Guard {
         self.running.store(running, Ordering::Relaxed);
     }
 
-    /// Why the last statement was refused, once.
+    /// Returns and clears the reason for the last refusal.
     pub(in crate::db) fn take_refusal(&self) -> Option<Refusal> {
         let code = self.refusal.swap(0, Ordering::Relaxed);
         Refusal::ALL.into_iter().find(|&refusal| refusal as u8 == code)
@@ -217,19 +217,17 @@ impl Guard {
         self.virtual_tables.load(Ordering::Relaxed)
     }
 
-    /// Whether something was made on this connection that must go with the request: a temporary table,
-    /// or a setting.
+    /// Whether the connection has a temporary object or setting that must not outlive the request.
     pub(in crate::db) fn is_soiled(&self) -> bool {
         self.soiled.load(Ordering::Relaxed)
     }
 
-    /// Whether foreign keys may have been deferred since this was last asked.
+    /// Whether foreign keys may have been deferred since the last call.
     pub(in crate::db) fn take_deferred(&self) -> bool {
         self.deferred.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether a query's setting was passed over, which a write would have obeyed, since this was last
-    /// asked.
+    /// Whether, since the last call, a pragma was ignored that a write would have applied.
     pub(in crate::db) fn take_passed_over(&self) -> bool {
         self.passed_over.swap(false, Ordering::Relaxed)
     }
@@ -337,7 +335,7 @@ impl Guard {
     }
 }
 
-/// Whether tables of this module show how pages lie in the file, which differs between nodes.
+/// Whether this module exposes the file's page layout, which can differ between nodes.
 pub(in crate::db) fn shows_pages(module: &str) -> bool {
     is_in(&["dbstat", "sqlite_dbpage"], module)
 }

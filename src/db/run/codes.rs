@@ -70,7 +70,7 @@ const CODES: &[(c_int, Meaning)] = &[
     (ffi::SQLITE_MISUSE, Result),
     // The file system does not support files this large.
     (ffi::SQLITE_NOLFS, Own(Unavailable)),
-    // Refused by `guard`.
+    // Refused by the authorizer.
     (ffi::SQLITE_AUTH, Result),
     // Not used by SQLite.
     (ffi::SQLITE_FORMAT, Result),

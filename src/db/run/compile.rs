@@ -11,16 +11,13 @@ use rusqlite::{Batch, Connection, Error, Result, Statement};
 /// statements usually have inline values and do not repeat.
 const KEPT_BYTES_MAX: usize = 16 * 1024;
 
-/// Whether a text is worth keeping, and surely one statement: no semicolon but at its end.
+/// Whether `sql` may be cached: it is short and has semicolons only at its end.
 pub(in crate::db) fn is_kept(sql: &str) -> bool {
     let ends = |character: char| character == ';' || character.is_whitespace();
     sql.len() <= KEPT_BYTES_MAX && !sql.trim_end_matches(ends).contains(';')
 }
 
-/// Compiles one statement; `None` when there is nothing to run in the text.
-///
-/// # Errors
-/// SQLite's, or that there is a second statement, which only SQLite has seen.
+/// Compiles one statement. Returns `None` for blank SQL, and an error for a second statement.
 pub(in crate::db) fn one<'c>(
     connection: &'c Connection,
     sql: &str,

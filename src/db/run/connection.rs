@@ -24,8 +24,8 @@ use crate::db::write::draft;
 /// How long to wait for a lock held by an external tool. Longer than it needs to copy a page.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest string, blob or row in bytes. SQLite would go to 1 GB, of which it may hold several
-/// copies; a small node would run out of memory where a large one goes on, and that is no result.
+/// Maximum size of a string, blob or row. SQLite allows 1 GB and may hold several copies. A small
+/// node would then run out of memory on a statement that succeeds on a large one.
 pub(in crate::db) const VALUE_BYTES_MAX: i32 = 256 * 1024 * 1024;
 
 /// The longest text of one statement in bytes; a blob literal takes two characters a byte.
@@ -111,8 +111,8 @@ pub struct WriterSettings {
     pub foreign_keys: bool,
 }
 
-/// The write connection with what its overridden parts share with us. The connection closes
-/// before the clock it was opened with goes away: fields drop in this order.
+/// A write connection and the state shared with its hooks. Field order matters: the connection must
+/// drop before its VFS, `clock`.
 pub(in crate::db) struct Writer {
     pub(in crate::db) connection: Connection,
     pub(in crate::db) clock: Clock,
@@ -142,7 +142,7 @@ pub fn check_build() -> std::result::Result<(), Vec<&'static str>> {
     if missing.is_empty() { Ok(()) } else { Err(missing) }
 }
 
-/// Opens a connection that runs SQL of users in a file of its own, making it if there is none.
+/// Opens a connection that runs user SQL on a standalone file, creating the file if needed.
 pub(in crate::db) fn open_writer(
     path: &Path,
     settings: WriterSettings,
@@ -159,7 +159,7 @@ pub(in crate::db) fn open_writer(
     configure(connection, clock, settings, interrupter).map_err(|error| Fault::of(&error))
 }
 
-/// Opens one that runs it in a draft.
+/// Opens a connection that runs user SQL on a draft.
 pub(in crate::db) fn open_draft(
     files: draft::Files,
     settings: WriterSettings,
@@ -176,7 +176,7 @@ pub(in crate::db) fn open_draft(
     configure(connection, clock, settings, interrupter).map_err(|error| Fault::of(&error))
 }
 
-/// Opens the one that writes pages into the database, making the file if there is none.
+/// Opens the connection that writes replicated pages, creating the file if needed.
 pub(in crate::db) fn open_base(
     path: &Path,
     files: &Clock,
@@ -244,7 +244,7 @@ pub(in crate::db) fn open_reader(path: &Path) -> Result<(Connection, Arc<Guard>)
     Ok((connection, guard))
 }
 
-/// What SQLite says of [`PRAGMAS`] on this connection, as text.
+/// Returns this connection's values of [`PRAGMAS`] as text.
 pub(in crate::db) fn pragmas(connection: &Connection) -> Result<Pragmas> {
     let value = |pragma: &str| {
         connection.pragma_query_value(None, pragma, |row| match row.get_ref(0)? {

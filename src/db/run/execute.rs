@@ -30,7 +30,7 @@ pub(in crate::db) enum RowsOf {
 /// Why there is no result.
 #[derive(Debug)]
 pub(in crate::db) enum Stop {
-    /// The statement failed, with these words, on every node.
+    /// The statement failed with this message, as it would on every node.
     Failed(String),
     /// The progress handler ended it.
     Interrupted,
@@ -48,33 +48,33 @@ pub(in crate::db) struct Counts {
     rows_affected: u64,
 }
 
-/// How texts are run on one connection.
+/// The settings for running SQL on one connection.
 pub(in crate::db) struct Run<'c> {
     pub(in crate::db) connection: &'c Connection,
     pub(in crate::db) guard: &'c Guard,
     pub(in crate::db) access: Access,
     pub(in crate::db) rows: RowsOf,
-    /// Whether it runs within a transaction of ours that must outlive it.
+    /// Whether the SQL runs inside a server-owned transaction that must stay open.
     pub(in crate::db) is_enclosed: bool,
     /// Whether columns are named `table.column`.
     pub(in crate::db) qualify_columns: bool,
-    /// Whether compiled statements are kept. Not where the guard's mood changes between uses.
+    /// Whether to cache statements. Must be false if the guard's verdict can change between uses.
     pub(in crate::db) keep_compiled: bool,
-    /// What was changed last, also by earlier requests.
+    /// The counts of the latest change, possibly from an earlier request.
     pub(in crate::db) counts: &'c Cell<Counts>,
-    /// Called before whatever may take long, to start its count or its clock.
+    /// Called before each compile or run, to reset the instruction limit or timeout.
     pub(in crate::db) before_each: &'c dyn Fn(),
 }
 
 impl Run<'_> {
-    /// Runs all statements of a text. The result is that of the last; the first failure ends it.
+    /// Runs all statements of a text and returns the last result. Stops at the first failure.
     pub(in crate::db) fn text(&self, statement: &Statement) -> Result<StatementResult, Stop> {
         let mut held = Held::default();
         let result = self.text_into(statement, &mut held)?;
         Ok(result.map_rows(|()| held.into_rows()))
     }
 
-    /// The same; the rows go to `sink`, and may have gone there though the text fails then.
+    /// Like `text`, but sends rows to `sink`. The sink may receive rows before a failure.
     pub(in crate::db) fn text_into(
         &self,
         statement: &Statement,
@@ -274,8 +274,8 @@ impl Run<'_> {
     }
 }
 
-/// Whether a read-only connection may run it. A PRAGMA that may set something is never "read-only"
-/// to SQLite, but the guard has let pass only those that do not.
+/// Whether a read connection may run the statement. SQLite does not report every harmless PRAGMA as
+/// read-only, but the guard has already rejected those that write.
 pub(in crate::db) fn reads_only(compiled: &rusqlite::Statement<'_>, sql: &str) -> bool {
     compiled.readonly() || compiled.is_explain() != 0 || scan::is_pragma(sql)
 }

@@ -62,7 +62,7 @@ impl Fault {
         Self { kind, message, needs_restart: false }
     }
 
-    /// After this, nobody knows what the disk holds.
+    /// Creates a fault that needs a restart, because the state on disk is unknown.
     pub(in crate::db) fn final_trouble(message: String) -> Self {
         Self { needs_restart: true, ..Self::new(FaultKind::InputOutput, message) }
     }
@@ -103,7 +103,7 @@ impl Fault {
         Self::new(FaultKind::Unavailable, message)
     }
 
-    /// An error outside any statement of a user: opening, BEGIN, COMMIT, a setting.
+    /// Converts an error from outside user SQL: opening, BEGIN, COMMIT or a setting.
     pub(in crate::db) fn of(error: &Error) -> Self {
         match classify(error) {
             Verdict::Fault(fault) => fault,
@@ -115,7 +115,7 @@ impl Fault {
 /// The classification of an error from user SQL.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Verdict {
-    /// Every node would give it.
+    /// Every node would produce this error.
     Outcome(String),
     /// The error is local to this node.
     Fault(Fault),
@@ -144,7 +144,7 @@ pub(in crate::db) fn classify(error: &Error) -> Verdict {
     Verdict::Fault(Fault { needs_restart, ..Fault::new(kind, message) })
 }
 
-/// SQLite's own words, without what rusqlite would add.
+/// Returns SQLite's error message without rusqlite's additions.
 pub(in crate::db) fn message(error: &Error) -> String {
     match error {
         Error::SqliteFailure(_, Some(message)) | Error::SqlInputError { msg: message, .. } => {

@@ -35,13 +35,13 @@ impl Interrupter {
 /// Why a statement was ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Ended {
-    /// It took more instructions than its request may: so on all nodes.
+    /// It exceeded its instruction limit, as it would on every node.
     Exceeded,
     /// Shutdown or another local cause interrupted it.
     Stopped,
 }
 
-/// The count of one write connection.
+/// The instruction counter of one write connection.
 pub(in crate::db) struct Meter {
     left: AtomicU64,
     state: AtomicU8,
@@ -63,14 +63,14 @@ impl Meter {
         Ok(meter)
     }
 
-    /// Sets the limit of what comes next; 0 means the default. Whatever runs on the connection needs
-    /// a start of its own, or what the statement before it left might not be enough.
+    /// Resets the instruction budget. 0 means the default. Call it before every statement, or the
+    /// statement gets only what the previous one left.
     pub(in crate::db) fn start(&self, instructions_max: u64) {
         let max = if instructions_max == 0 { DEFAULT_MAX } else { instructions_max };
         self.left.store(max.div_ceil(PERIOD), Ordering::Relaxed);
     }
 
-    /// Why the statement that failed with SQLITE_INTERRUPT was ended, once.
+    /// Returns and clears the reason for the last `SQLITE_INTERRUPT`.
     pub(in crate::db) fn take_ended(&self) -> Ended {
         match self.state.swap(RUNNING, Ordering::Relaxed) {
             EXCEEDED => Ended::Exceeded,

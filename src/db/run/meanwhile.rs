@@ -15,7 +15,7 @@ pub fn do_meanwhile(duty: impl FnMut() + 'static) {
     DUTY.set(Some(Box::new(duty)));
 }
 
-/// Called amid a statement.
+/// Runs this thread's callback, if any.
 pub(in crate::db) fn look() {
     DUTY.with(|duty| {
         // The callback may re-enter this function.

@@ -33,7 +33,6 @@ pub enum StatementResult<R = Rows> {
 }
 
 impl<R> StatementResult<R> {
-    /// The same with other rows.
     pub(in crate::db) fn map_rows<S>(self, map: impl FnOnce(R) -> S) -> StatementResult<S> {
         match self {
             Self::Written { last_insert_id, rows_affected } => {

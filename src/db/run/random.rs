@@ -28,7 +28,7 @@ impl Generator {
         self.state.store(seed, Ordering::Relaxed);
     }
 
-    /// Whether `changes()` was called since this was last asked.
+    /// Whether SQL has used `changes()` since the last call.
     pub(in crate::db) fn take_changes_asked(&self) -> bool {
         self.changes_asked.swap(false, Ordering::Relaxed)
     }

@@ -6,16 +6,16 @@ use rusqlite::functions::Context;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Result, ffi};
 
-/// Makes `last_insert_rowid()` answer `row_id` until the next insert.
+/// Makes `last_insert_rowid()` return `row_id` until the next insert.
 pub(in crate::db) fn set_last_insert_rowid(connection: &Connection, row_id: i64) {
     // SAFETY: the handle is open for as long as the connection is borrowed, and the connection is
     // not `Sync`, so no other thread uses it meanwhile.
     unsafe { ffi::sqlite3_set_last_insert_rowid(connection.handle(), row_id) }
 }
 
-/// Forgets the pages that the connection has read, which nobody uses between transactions.
+/// Empties the page cache. Call it between transactions, when no page is in use.
 pub(in crate::db) fn forget_pages(connection: &Connection) {
-    // SAFETY: as above. What it answers is always that all went well.
+    // SAFETY: as above. The call always succeeds.
     unsafe { ffi::sqlite3_db_release_memory(connection.handle()) };
 }
 

@@ -15,15 +15,15 @@ const VALUE_BYTES: usize = size_of::<Value>();
 /// Why a sink accepts no more rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Enough {
-    /// They would take more bytes than this.
+    /// The rows exceed this limit in bytes.
     TooLarge(u64),
     /// The client disconnected or the query was aborted.
     Unwanted,
 }
 
-/// Takes rows.
+/// A consumer of result rows.
 pub(in crate::db) trait Sink {
-    /// A statement of the text begins; only the rows of the last are its result.
+    /// Starts a statement. Only the last statement of a text provides the result rows.
     fn begin(&mut self, is_last: bool);
 
     /// Receives a statement's columns, once, before its rows.
@@ -33,7 +33,7 @@ pub(in crate::db) trait Sink {
     fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough>;
 }
 
-/// A row as SQLite has it.
+/// A row borrowed from SQLite.
 pub(in crate::db) struct Fetched<'r, 's>(pub(super) &'r rusqlite::Row<'s>);
 
 impl Fetched<'_, '_> {
@@ -80,12 +80,11 @@ pub(in crate::db) struct Held {
 }
 
 impl Held {
-    /// For a statement before which the request's others hold so many bytes.
+    /// Creates a sink for a request that has already buffered `before` bytes.
     pub(in crate::db) fn after(before: u64) -> Self {
         Self { rows: Rows::default(), bytes: before, before }
     }
 
-    /// Bytes that the request's rows take by now.
     pub(in crate::db) fn bytes(&self) -> u64 {
         self.bytes
     }

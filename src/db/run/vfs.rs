@@ -85,7 +85,7 @@ pub(in crate::db) struct Clock {
 unsafe impl Send for Clock {}
 
 impl Clock {
-    /// Registers a VFS under a name no other has.
+    /// Registers a VFS under a unique name.
     pub(in crate::db) fn register() -> Self {
         Self::register_for(None)
     }
@@ -129,7 +129,7 @@ impl Clock {
         unsafe { &(*self.vfs).name }
     }
 
-    /// Stops the clock at this time, in milliseconds since 1970.
+    /// Freezes the clock at the given time.
     pub(in crate::db) fn set(&self, unix_milliseconds: i64) {
         let time = JULIAN_EPOCH_MILLISECONDS.saturating_add(unix_milliseconds);
         // SAFETY: the structure lives as long as `self`.

@@ -33,7 +33,7 @@ const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 /// The kind of a statement in a script.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Part {
-    /// BEGIN: there is one transaction around all of it.
+    /// BEGIN. It is not run, because the whole script is one transaction.
     Begin,
     /// COMMIT, END.
     Commit,

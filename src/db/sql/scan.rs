@@ -35,7 +35,7 @@ fn solid(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     before_nul.filter(|token| token.kind != Kind::Blank)
 }
 
-/// Whether there is nothing in it to run: blanks, comments, semicolons.
+/// Whether `sql` holds only whitespace, comments and semicolons.
 pub(in crate::db) fn is_blank(sql: &str) -> bool {
     head(sql).is_none()
 }

@@ -23,8 +23,7 @@ use crate::db::run::{connection, meanwhile, raw};
 /// The page with this byte holds SQLite's locks and nothing else (SQLite: fileformat2.html, section 1.4).
 const PENDING_BYTE: usize = 1 << 30;
 
-/// The connection that writes. It closes before the file system that it was opened with goes away:
-/// fields drop in this order.
+/// The connection that writes pages. Field order matters: it must drop before its VFS.
 pub(in crate::db) struct Base {
     connection: Connection,
     _files: Clock,
@@ -67,10 +66,7 @@ impl From<io::Error> for Unwritten {
 }
 
 impl Base {
-    /// Opens the database for writing, making it if there is none.
-    ///
-    /// # Errors
-    /// What keeps the file from being opened.
+    /// Opens the database for writing, creating it if needed.
     pub(in crate::db) fn open(path: &Path) -> Result<Self, Fault> {
         let files = Clock::register();
         let connection = connection::open_base(path, &files)?;
@@ -86,7 +82,7 @@ impl Base {
         })
     }
 
-    /// The connection, for what the server itself does between transactions.
+    /// Returns the connection for internal use between transactions.
     pub(in crate::db) fn connection(&mut self) -> &mut Connection {
         self.has_read_tables = true;
         self.pages.set(None);
@@ -126,7 +122,7 @@ impl Base {
         Ok(())
     }
 
-    /// Has those checksums learned that are not known of the main file, which is the whole database.
+    /// Computes the missing page checksums. The main file must hold the whole database.
     pub(in crate::db) fn learn_sums(&self, known: &Sums, database: &str) {
         let mut page = vec![0; self.page_bytes];
         for number in known.missing(self.pages().unwrap_or(0)) {

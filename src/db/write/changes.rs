@@ -38,7 +38,7 @@ const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
 pub(in crate::db) struct Chain(pub u64);
 
 impl Chain {
-    /// Where a database begins that an entry has made anew.
+    /// Returns the initial value of a chain that starts at entry `id`.
     pub(in crate::db) fn begun_by(id: EntryId) -> Self {
         let mut chain = Self::default();
         chain.add(0, &id.index.to_le_bytes(), &id.term.to_le_bytes());

@@ -26,7 +26,7 @@ const TASKS_AT_ONCE: usize = 16;
 /// An entry takes no more requests once its changed pages exceed this size.
 const BYTES_AT_ONCE: u64 = 1 << 20;
 
-/// The draft, and the connection that runs SQL there, which is closed first.
+/// A draft and its connection. The connection is dropped first.
 pub(in crate::db) struct Drafting {
     applier: Applier,
     draft: Arc<Mutex<Draft>>,
@@ -229,7 +229,7 @@ impl StateMachine {
         Ok(written)
     }
 
-    /// Where SQL of an entry runs: on a draft of the very database.
+    /// Returns a draft with no pending batches, for running the SQL of a log entry.
     pub(in crate::db) fn level_drafting(&mut self) -> Result<&mut Drafting, Fault> {
         self.drafting.take_if(|drafting| !os::lock(&drafting.draft).is_level());
         self.drafting()
@@ -252,7 +252,7 @@ impl StateMachine {
         Ok(self.drafting.insert(drafting))
     }
 
-    /// Writes into the database what was changed in the draft, by an entry that is to be run.
+    /// Writes the draft's changes straight to the database, after running a SQL log entry.
     pub(in crate::db) fn write_draft(&mut self) -> Result<(), Fault> {
         let (changes, step, _) = self.take_changes()?;
         let changed = Changed { changes: &mut changes.reader(), step };

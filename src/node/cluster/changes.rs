@@ -27,7 +27,7 @@ use crate::transport::NAME_BYTES_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum ChangeRequest {
-    /// This node wants to belong to the cluster.
+    /// Adds a node or updates its addresses.
     Join {
         /// The joining node; `is_voter` says whether it wants to vote.
         member: Member,
@@ -51,7 +51,7 @@ pub(in crate::node) enum ChangeRequest {
 /// The next step for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Change {
-    /// Things are as was asked.
+    /// The request is already satisfied.
     Nothing,
     /// Propose this membership, and repeat the request once it is committed.
     Propose(Membership),
@@ -70,17 +70,12 @@ impl fmt::Display for Refused {
 /// How long members may be unreachable before they are removed. `None` disables removal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct ReapAfter {
-    /// `None` is never.
     pub(in crate::node) voters: Option<Duration>,
-    /// `None` is never.
     pub(in crate::node) replicas: Option<Duration>,
 }
 
-/// What is to be proposed next for `request`. `is_heard` says whether a member, by its disk, has
-/// been heard within an election timeout; the leader hears itself.
-///
-/// # Errors
-/// Why nothing is.
+/// Returns the next step for `request`. `is_heard` says whether that incarnation of a member has
+/// responded within an election timeout. It is true for the leader itself.
 pub(in crate::node) fn next(
     membership: &Membership,
     request: &ChangeRequest,
@@ -120,8 +115,8 @@ fn check_majority(after: &Membership, is_heard: impl Fn(&Member) -> bool) -> Res
     )))
 }
 
-/// The first member to remove for its silence; `silence` says how long one has not been heard,
-/// `None` for the leader itself and for those it has not waited for yet.
+/// Finds the first member that has been unreachable for too long. `silence` returns that duration,
+/// or `None` for the leader and for members that have not timed out.
 pub(in crate::node) fn reap(
     membership: &Membership,
     after: ReapAfter,

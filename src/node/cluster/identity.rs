@@ -43,7 +43,7 @@ pub(in crate::node) struct IdentityFile {
 
 #[derive(Debug)]
 pub(in crate::node) enum IdentityError {
-    /// The file system's.
+    /// Reading or writing the file failed.
     Files(io::Error),
     /// The file is corrupt, for the given reason.
     Damaged(PathBuf, &'static str),
@@ -52,7 +52,7 @@ pub(in crate::node) enum IdentityError {
 }
 
 impl IdentityFile {
-    /// Reads it; `None` when the directory has none.
+    /// Reads the file, or returns `None` if it does not exist.
     pub(in crate::node) fn read(directory: &Path) -> Result<Option<Self>, IdentityError> {
         let path = directory.join(NAME);
         let bytes = match std::fs::metadata(&path) {
@@ -70,7 +70,7 @@ impl IdentityFile {
         }
     }
 
-    /// Makes the file. `incarnation` is what an older program's entries call this directory.
+    /// Creates the file. The incarnation is random unless an older release's entries dictate one.
     pub(in crate::node) fn create(
         directory: &Path,
         id: String,
@@ -83,17 +83,16 @@ impl IdentityFile {
         Ok(identity)
     }
 
-    /// What the core calls this node.
+    /// Returns the id that the Raft core uses.
     pub(in crate::node) fn node_id(&self) -> NodeId {
         format!("{}/{}", self.id, self.incarnation)
     }
 
-    /// The cluster it belongs to, once it does.
     pub(in crate::node) fn cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
     }
 
-    /// Becomes part of a cluster, durably, for good.
+    /// Binds this node to a cluster, durably and permanently.
     pub(in crate::node) fn adopt(&mut self, cluster: &str) -> Result<(), IdentityError> {
         match &self.cluster {
             Some(own) if own == cluster => return Ok(()),
@@ -109,8 +108,8 @@ impl IdentityFile {
         Ok(())
     }
 
-    /// Takes back the promise to belong to a cluster, durably: only while the log is empty, and only
-    /// when that cluster will never be.
+    /// Durably clears the cluster. Allowed only if the log is empty and that cluster can never
+    /// form.
     pub(in crate::node) fn take_back(&mut self) -> Result<(), IdentityError> {
         let free = Self { cluster: None, ..self.clone() };
         free.write()?;
@@ -118,12 +117,12 @@ impl IdentityFile {
         Ok(())
     }
 
-    /// The membership of a recovery by hand, if there was one.
+    /// Returns the membership from a manual recovery, if there was one.
     pub(in crate::node) fn forced(&self) -> Option<&Membership> {
         self.forced.as_ref()
     }
 
-    /// Notes the membership of a recovery by hand, durably.
+    /// Durably records the membership from a manual recovery.
     pub(in crate::node) fn force(&mut self, membership: Membership) -> Result<(), IdentityError> {
         let forced = Self { forced: Some(membership), ..self.clone() };
         forced.write()?;
@@ -135,7 +134,7 @@ impl IdentityFile {
         durable::replace(&self.path, self.text().as_bytes()).map_err(IdentityError::Files)
     }
 
-    /// What the file holds.
+    /// Returns the file's content.
     pub(in crate::node) fn text(&self) -> String {
         let mut value = json!({"version": VERSION, "id": self.id, "incarnation": self.incarnation});
         if let Some(cluster) = &self.cluster {
@@ -174,7 +173,7 @@ pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, 
     })
 }
 
-/// The file's second line.
+/// Returns the checksum line.
 pub(in crate::node) fn sum_of(line: &str) -> String {
     format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }

@@ -24,13 +24,12 @@ const ADDRESS_BYTES_MAX: usize = 512;
 /// The members of a cluster, and the cluster's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct Membership {
-    /// Entries of two clusters are never mixed up. Empty when there are no members.
+    /// The cluster id, which keeps clusters apart. Empty when there are no members.
     pub(in crate::node) cluster: String,
-    /// By the id that people know.
+    /// Keyed by node id, without the incarnation.
     pub(in crate::node) members: BTreeMap<String, Member>,
-    /// The term that a person's recovery began, 0 without one. Entries of older terms do not
-    /// change the members any more, wherever they stand in the log: what was decided before a
-    /// recovery, by members that are gone, does not come back after it.
+    /// The term at which the last manual recovery began, or 0. Membership entries from older terms
+    /// are ignored wherever they are in the log, so they cannot undo the recovery.
     pub(in crate::node) since: Term,
 }
 
@@ -40,7 +39,7 @@ impl Membership {
         Self { cluster, members: BTreeMap::from([(member.id.clone(), member)]), since: 0 }
     }
 
-    /// Reads what [`Membership::encode`] wrote; `None` when it is something else.
+    /// Parses the output of [`Membership::encode`].
     pub(in crate::node) fn decode(text: &[u8]) -> Option<Self> {
         let value: Value = serde_json::from_slice(text).ok()?;
         Self::from_json(&value)
@@ -71,9 +70,9 @@ impl Membership {
         value
     }
 
-    /// What is in force when an entry of `term` names these, and `before` were: the same, unless the
-    /// entry is from before a recovery by hand. A leader of a later term may name members without
-    /// knowing of the recovery; they are in force, for its entry is committed by them.
+    /// Returns the effective membership when an entry of `term` holds `self` and follows `before`.
+    /// An entry that predates a manual recovery is ignored. An entry from a later term takes effect
+    /// even if its leader did not know of the recovery, because its members commit it.
     pub(in crate::node) fn after(self, before: &Self, term: Term) -> Self {
         if term < before.since && self.since < before.since {
             return before.clone();
@@ -81,7 +80,7 @@ impl Membership {
         Self { since: self.since.max(before.since), ..self }
     }
 
-    /// The members as the core knows them.
+    /// Converts the membership for the Raft core.
     pub(in crate::node) fn configuration(&self) -> Configuration {
         let ids = |are_voters| {
             let members = self.members.values().filter(move |one| one.is_voter == are_voters);
@@ -90,30 +89,29 @@ impl Membership {
         Configuration::new(ids(true), ids(false))
     }
 
-    /// Whether what a leader runs is replicated by the pages it changes: all members must know how.
+    /// Whether writes are replicated as changed pages, which all members must support.
     pub(in crate::node) fn write_pages(&self) -> bool {
         self.members.values().all(|member| member.writes_pages)
     }
 
-    /// How many count.
     pub(in crate::node) fn voters(&self) -> usize {
         self.members.values().filter(|member| member.is_voter).count()
     }
 }
 
 impl Member {
-    /// What the core calls it.
+    /// Returns the id that the Raft core uses.
     pub(in crate::node) fn node_id(&self) -> NodeId {
         format!("{}/{}", self.id, self.incarnation)
     }
 }
 
-/// The id that people know of a node that the core calls `node`.
+/// Strips the incarnation from a Raft node id.
 pub(in crate::node) fn id_of(node: &str) -> &str {
     node.rsplit_once('/').map_or(node, |(id, _)| id)
 }
 
-/// Whether a text is host:port, without scheme or path, as others can call it.
+/// Whether `text` is a usable host:port, without scheme or path.
 pub(in crate::node) fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let is_strange = |letter: char| letter == '/' || letter.is_whitespace() || letter.is_control();
@@ -122,7 +120,7 @@ pub(in crate::node) fn is_address(text: &str) -> bool {
     is_whole && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-/// A member as entries and calls hold it.
+/// Serializes a member for log entries and calls.
 pub(in crate::node) fn member_to_json(member: &Member) -> Value {
     let mut value = json!({
         "id": member.id,
@@ -140,8 +138,7 @@ pub(in crate::node) fn member_to_json(member: &Member) -> Value {
     value
 }
 
-/// Reads what [`member_to_json`] wrote. Without an incarnation it was written before there were
-/// any, by a node that was alone.
+/// Parses the output of [`member_to_json`]. Early single-node releases wrote no incarnation.
 pub(in crate::node) fn member_from_json(value: &Value) -> Option<Member> {
     let text = |key: &str| Some(value.get(key)?.as_str()?.to_owned());
     let incarnation = match value.get("incarnation") {
@@ -162,9 +159,9 @@ pub(in crate::node) fn member_from_json(value: &Value) -> Option<Member> {
 /// Another node or this one, as `/nodes` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its name.
+    /// The node id.
     pub id: String,
-    /// The name of its data directory, drawn when that was made; see `membership`.
+    /// The random name given to its data directory at creation; see `membership`.
     pub incarnation: String,
     /// Advertised Raft address, host:port as given.
     pub raft_address: String,
@@ -172,7 +169,7 @@ pub struct Member {
     pub http_address: String,
     /// Whether it counts towards a quorum.
     pub is_voter: bool,
-    /// Whether it is to count once it has caught up.
+    /// Whether it becomes a voter once it has caught up.
     pub is_joining: bool,
     /// Whether it understands entries that hold pages: the first releases do not.
     pub writes_pages: bool,

@@ -52,10 +52,7 @@ const TERMS_PER_RECOVERY: Term = 1 << 20;
 
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Reads the file beside the log, if there is one.
-///
-/// # Errors
-/// A sentence.
+/// Reads `peers.json`, if it exists.
 pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, String> {
     let path = log.join(NAME);
     match std::fs::metadata(&path) {
@@ -69,19 +66,13 @@ pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, String> {
     }
 }
 
-/// Renames it, so that the next start does not carry it out again.
-///
-/// # Errors
-/// The system's.
+/// Renames the file so that the next start does not repeat the recovery.
 pub(in crate::node) fn set_aside(log: &Path) -> io::Result<()> {
     durable::rename(&log.join(NAME), &log.join(DONE))
 }
 
-/// The members that the file names, to be in force since the next multiple of 2^20 above `term`.
-/// `known` are those in force, `own` is this node.
-///
-/// # Errors
-/// A sentence.
+/// Builds the forced membership from the file's text and the current membership `known`. It takes
+/// effect from the next multiple of 2^20 above `term`.
 pub(in crate::node) fn membership(
     text: &[u8],
     known: &Membership,
@@ -178,7 +169,7 @@ fn parse_peer(value: &Value) -> Result<Peer, String> {
     Ok(Peer { id: text("id")?, address, is_voter })
 }
 
-/// Why the file is not carried out.
+/// Formats the error for a rejected file.
 pub(in crate::node) fn refusal(why: &dyn std::fmt::Display) -> String {
     format!("{NAME} cannot be used to recover, and nothing was changed: {why}")
 }

@@ -39,24 +39,22 @@ pub(super) use turns::Turns;
 /// their writes sooner, and then they get a normal response.
 const GIVE_UP_TICKS: u32 = 20;
 
-/// The thread's state.
 pub(super) struct Consensus {
     core: Core,
     events: Receiver<Event>,
     writer: Sender<Order>,
     board: Arc<Board>,
     memberships: Memberships,
-    /// This node as it was started: the members may know it by older addresses.
+    /// This node as configured at startup. The membership may have older addresses.
     own: Member,
-    /// The members were set by hand, and no entry of the log says so yet.
+    /// The membership was forced by `peers.json` and is not in the log yet.
     owes_members: bool,
-    /// Whether it was started to enforce foreign keys, and the database may not do so.
+    /// Foreign keys were requested at startup, and the database may not enforce them yet.
     wants_foreign_keys: bool,
-    /// The stamp of the last entry; time never goes back behind it.
+    /// The last entry's time, which is the lower bound for new stamps.
     clock: i64,
-    /// Drawn at random at start; each entry takes the next one.
+    /// Starts at a random value and advances with each entry.
     seed: u64,
-    /// The length of a tick.
     tick: Duration,
     peers: Peers,
     changes: Changes,
@@ -68,19 +66,20 @@ pub(super) struct Consensus {
 struct State {
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
-    /// Bodies of entries that the core has placed and the next ready will name, in order.
+    /// Bodies of the entries that the core has accepted and will list in its next `Ready`, in
+    /// order.
     placed: VecDeque<Placed>,
-    /// The last entry of what a leader proposes by itself, once it has.
+    /// Index of the last entry that `introduce` proposed.
     introduced_at: Option<Index>,
-    /// What comes of the request that is a part of that.
+    /// Receives the outcome of the request that `introduce` submitted.
     introduction: Option<AnswerReceiver>,
-    /// When leadership was lost with writes under way, until those who wait are told.
+    /// When to fail the waiting callers after leadership was lost.
     gives_up_at: Option<Instant>,
     /// The `commit`, `commit_once_durable` and `failures` last sent to the writer.
     said: (Index, Index, u64),
     /// This node was the leader at the last `Ready`.
     has_led: bool,
-    /// It was told to stop.
+    /// `Event::Stop` was received.
     is_over: bool,
     /// This node has asked for the leader's database.
     awaits_copy: bool,
@@ -129,7 +128,6 @@ impl Consensus {
         }
     }
 
-    /// Some time has passed.
     fn on_tick(&mut self) {
         self.core.saved(self.board.saved());
         self.leave_bad_disk();
@@ -180,12 +178,12 @@ impl Consensus {
         }
     }
 
-    /// Whether the database is being exchanged for the leader's: nothing is applied until then.
+    /// Whether a repair is waiting for the leader's database. Nothing is applied meanwhile.
     fn awaits_copy(&self) -> bool {
         self.state.awaits_copy
     }
 
-    /// Carries out what the core asks for.
+    /// Carries out the core's pending work and publishes the new state.
     fn settle(&mut self) {
         self.carry_out_all();
         let is_leading = self.core.is_established();
@@ -273,7 +271,7 @@ impl Consensus {
         }
     }
 
-    /// The writer outlives this thread, unless it has ended the process.
+    /// Sends an order to the writer, which outlives this thread unless it exits the process.
     fn order(&self, order: Order) {
         drop(self.writer.send(order));
     }
@@ -298,7 +296,7 @@ impl Consensus {
         }
     }
 
-    /// Shows everybody the role, the log's end and the members.
+    /// Posts the role, the last entry and the membership on the board.
     fn post(&self, is_leading: bool) {
         let role = match self.core.role() {
             Role::Follower { .. } => "Follower",

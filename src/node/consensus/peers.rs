@@ -236,7 +236,7 @@ impl Consensus {
         }
     }
 
-    /// What the core has decided to take over.
+    /// Prepares the installation of the database copy that the core has accepted.
     pub(super) fn install(&mut self, last: EntryId) -> Install {
         let copy = self.peers.copy.take().expect("the core takes what has just arrived");
         let Copy { file, mut standing } = copy;

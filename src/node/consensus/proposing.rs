@@ -18,7 +18,7 @@ use crate::node::requests::{Allowance, AnswerReceiver, MemberError, ProposeError
 use crate::raft::{EntryId, EntryKind, Refusal};
 use crate::storage::Entry;
 
-/// An entry that the core has placed, until the next ready names it.
+/// An entry that the core has accepted but not yet listed in a `Ready`.
 pub(super) struct Placed {
     pub(super) id: EntryId,
     pub(super) body: Vec<u8>,

@@ -42,12 +42,13 @@ impl Turns {
         Self(Arc::new(Mutex::new(Some(consensus))))
     }
 
-    /// Takes a turn; `None` after the end. Nothing in it may wait for the writer thread.
+    /// Runs `work` under the lock, or returns `None` after shutdown. It must not wait for the
+    /// writer.
     fn take<T>(&self, work: impl FnOnce(&mut Consensus) -> T) -> Option<T> {
         os::lock(&self.0).as_mut().map(work)
     }
 
-    /// Places what the writer thread has run. After the end, whoever waits for it sees the channel close.
+    /// Proposes an entry from the writer thread. After shutdown, callers see their channel close.
     pub(in crate::node) fn place(&self, proposal: Proposal) {
         self.take(|consensus| {
             // If this takes a stop event, the consensus thread notices in its next turn.
@@ -94,7 +95,7 @@ impl Consensus {
         goes_on.then_some(next_tick)
     }
 
-    /// Takes the events that have queued up; false: it was told to stop.
+    /// Handles queued events. Returns false once the node is stopping.
     fn take_events(&mut self) -> bool {
         for _ in 0..EVENTS_PER_TURN {
             if self.state.is_over {

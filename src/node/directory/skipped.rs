@@ -20,16 +20,13 @@ use crate::command::Work;
 use crate::raft::Index;
 use crate::storage::durable;
 
-/// The file's name, beside the log.
+/// The file's name in the log directory.
 pub(in crate::node) const NAME: &str = "skip.json";
 
-/// What is answered for such an entry, should anybody wait for it.
+/// The error returned to a caller that waits for a skipped entry.
 pub(in crate::node) const SKIPPED: &str = "it was passed over by hand (raft/skip.json)";
 
-/// The entries that the file beside the log names; none without one.
-///
-/// # Errors
-/// A sentence.
+/// Reads the indexes to skip. A missing file means none.
 pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, String> {
     let path = log.join(NAME);
     let text = match std::fs::read(&path) {
@@ -43,7 +40,7 @@ pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, String> {
     Ok(entries.into_iter().collect())
 }
 
-/// Whether an entry is passed over. Pages are not: what comes behind them is made from them.
+/// Whether to skip an entry. Page entries are never skipped, because later ones build on them.
 pub(in crate::node) fn names(skipped: &BTreeSet<Index>, index: Index, work: &Work) -> bool {
     skipped.contains(&index) && !matches!(work, Work::Pages(_) | Work::Begin { .. })
 }

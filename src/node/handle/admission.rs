@@ -9,7 +9,7 @@ use crate::node::proposals::{Proposal, Request};
 use crate::node::requests::ProposeError;
 
 impl Inner {
-    /// Sends a write on its way: to the writer, which runs it, or to the consensus thread.
+    /// Sends a write to the writer if it has to run first, otherwise to the consensus thread.
     pub(in crate::node) fn submit(&self, proposal: Proposal) -> Result<(), ProposeError> {
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
         if is_run && self.board.is_leading() && self.writes_pages() {

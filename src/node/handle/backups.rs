@@ -30,7 +30,6 @@ use crate::raft::{EntryId, Index};
 /// Disk space kept free for the log while a vacuumed copy is made.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// What makes backups.
 pub(in crate::node) struct Backups {
     board: Arc<Board>,
     readers: Arc<Readers>,
@@ -241,10 +240,7 @@ pub(super) fn pin(readers: &Readers, writer: &Sender<Order>) -> Result<Pinned, S
     pin_by(readers, writer, |connection, reply| Order::Pin { connection, reply })
 }
 
-/// The same for a copy that another member is sent: only a disk that is nearly full ends it.
-///
-/// # Errors
-/// A sentence.
+/// Pins a snapshot to send to another member. Only a nearly full disk cancels this pin.
 pub(in crate::node) fn pin_for_member(
     readers: &Readers,
     writer: &Sender<Order>,
@@ -255,10 +251,7 @@ pub(in crate::node) fn pin_for_member(
     })
 }
 
-/// The same for a few pages. The outer error is a damaged database: it cannot even be opened.
-///
-/// # Errors
-/// A sentence, both.
+/// Pins a snapshot to read a few pages. The outer error means the database is too damaged to open.
 pub(in crate::node) fn pin_slice(
     readers: &Readers,
     writer: &Sender<Order>,

@@ -45,8 +45,8 @@ impl Handle {
         digest
     }
 
-    /// Digests the database as it is after exactly the entry at `index`; where it is by then if it
-    /// does not get there in time, or is past it. Also one that is known to be damaged.
+    /// Digests the database at exactly `index`, even if it is known to be damaged. Uses the current
+    /// state if `index` has already passed or is not reached in time.
     pub(in crate::node) fn digest_at(
         &self,
         index: Index,

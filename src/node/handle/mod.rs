@@ -44,7 +44,7 @@ use crate::raft::Index;
 /// How often a waiting caller checks whether its proposal has stalled.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Callers that wait for an answer.
+/// The number of callers waiting for a result.
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 /// How many times a lone caller polls for its result before blocking. Polling is faster than being

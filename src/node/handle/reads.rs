@@ -158,9 +158,9 @@ fn not_applied(error: NotApplied) -> ReadError {
     }
 }
 
-/// Queries that may be served here, and have a connection to run on.
+/// A read that has passed its consistency check and holds a connection.
 pub struct Reading {
-    /// The entry that was made for them; 0 when there is none.
+    /// Index of the log entry made for this read, or 0 if there is none.
     pub index: Index,
     pub(super) board: Arc<Board>,
     pub(super) reading: readers::Reading,
@@ -168,10 +168,7 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Runs them on this thread; what comes of them goes to `receiver`.
-    ///
-    /// # Errors
-    /// See [`ReadError`]. `receiver` may hold a part then.
+    /// Runs the statements on this thread. After an error, `receiver` may hold partial results.
     pub fn run(
         self,
         statements: &[Statement],

@@ -12,10 +12,10 @@ use crate::node::board::RaftView;
 use crate::node::status::{Cluster, DatabaseStatus, Status};
 use crate::os;
 
-/// Pragmas that tell of the database rather than of a connection.
+/// Pragmas that describe the database rather than a connection.
 const FIGURES: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
 
-/// Who this node is; does not change while it runs.
+/// This node's id and data directory, fixed while it runs.
 #[derive(Clone, Debug)]
 pub(in crate::node) struct Identity {
     pub(in crate::node) id: String,
@@ -23,7 +23,6 @@ pub(in crate::node) struct Identity {
 }
 
 impl Status {
-    /// Looks at everything once.
     pub(super) fn of(inner: &Inner) -> Self {
         let raft = inner.board.raft();
         let disk = inner.board.disk();
@@ -35,7 +34,7 @@ impl Status {
             membership_index: raft.membership_index,
             last: raft.last,
             log_start: disk.log_start,
-            // What is applied is committed, though the core may not have looked yet.
+            // The posted commit index can lag behind the applied index.
             commit_index: raft.commit.max(disk.applied.index),
             cluster: Cluster::of(inner, raft),
             applied: disk.applied,
@@ -55,7 +54,7 @@ impl Status {
     }
 }
 
-/// What SQLite and the file system say of the database; zero where they do not answer.
+/// Collects figures from SQLite and the file system. Unavailable values are zero.
 fn database_status(inner: &Inner, foreign_keys: bool) -> DatabaseStatus {
     let path = inner.readers.path();
     let wal = wal::path_of(&path);
@@ -92,8 +91,7 @@ fn database_status(inner: &Inner, foreign_keys: bool) -> DatabaseStatus {
     }
 }
 
-/// What pragmas show on a read connection, a text for each row; nothing when SQLite does not
-/// answer.
+/// Queries pragmas on a read connection, one string per row. Returns an empty map on error.
 fn pragmas(inner: &Inner) -> BTreeMap<&'static str, Vec<String>> {
     let names: Vec<&str> = FIGURES.iter().chain(connection::PRAGMAS).copied().collect();
     let asked = names.iter().map(|name| Statement::plain(format!("PRAGMA {name}")));

@@ -43,9 +43,9 @@ const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
 /// Limit on remembered addresses. Further nodes have to send `notify` again.
 const NOTICES_MAX: usize = 256;
 
-/// What calls and joining need of the node behind them.
+/// The node operations that calls and joining need.
 pub(in crate::node) trait Door {
-    /// The members in force; without any as long as this node has none.
+    /// Returns the current membership, which is empty until this node has joined a cluster.
     fn membership(&self) -> Membership;
 
     /// Returns the leader's id, if known.
@@ -87,7 +87,7 @@ pub(super) fn needs_rights(name: &str) -> bool {
     matches!(name, "join" | "notify" | "claim" | "leave")
 }
 
-/// Whom the question called `name` concerns, asked of a node with these members.
+/// Returns the kind of member that the call `name` affects.
 pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membership) -> Reach {
     if !needs_rights(name) {
         return Reach::Nobody;
@@ -108,7 +108,7 @@ pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membersh
     }
 }
 
-/// Who this node is to others, and who has said to be here.
+/// This node's identity, and the addresses of nodes that have sent `notify`.
 pub(in crate::node) struct Doorstep {
     own: Member,
     identity: Mutex<IdentityFile>,
@@ -196,10 +196,7 @@ impl Info {
     }
 }
 
-/// Answers the question called `name`.
-///
-/// # Errors
-/// A sentence for whoever asked.
+/// Handles the call `name`. An error is a message for the calling node.
 pub(in crate::node) fn answer(
     name: &str,
     question: &Value,

@@ -42,10 +42,7 @@ impl Neighbours {
         Self { handle, own, doorstep, silence_max, join_as, digests: Arc::default() }
     }
 
-    /// Leaves the cluster, for good.
-    ///
-    /// # Errors
-    /// A sentence: this node may still be a member.
+    /// Leaves the cluster permanently. After an error this node may still be a member.
     pub(in crate::node) fn leave(&self) -> Result<(), String> {
         let own = self.doorstep.own();
         match self.change(ChangeRequest::Remove { id: own.id.clone(), is_forced: false }) {
@@ -73,10 +70,6 @@ impl Neighbours {
         }
     }
 
-    /// Asks another node something.
-    ///
-    /// # Errors
-    /// A sentence.
     pub(in crate::node) fn ask(
         &self,
         address: &str,
@@ -86,7 +79,7 @@ impl Neighbours {
         self.call(address, name, question)
     }
 
-    /// What this node says of itself when it asks something.
+    /// Returns the JSON that identifies this node in a call.
     pub(in crate::node) fn introduction(&self) -> Value {
         self.doorstep.introduction()
     }
@@ -101,11 +94,7 @@ impl Neighbours {
         self.own.admits(header)
     }
 
-    /// Starts the thread that brings this node to its cluster, and the one that compares clocks. They
-    /// end when what is returned is dropped.
-    ///
-    /// # Errors
-    /// The system's: there is no room for a thread.
+    /// Starts the `joining` and `clocks` threads. Dropping the returned sender stops them.
     pub(in crate::node) fn start_joining(
         self: &Arc<Self>,
         mut settings: ClusterSettings,

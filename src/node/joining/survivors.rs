@@ -17,8 +17,8 @@ use crate::transport::{self, Way};
 /// Timeout per node. It is short because most nodes are gone and startup waits for it.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// Says which node has a leader that does not know of the recovery `forced`; `None` when nobody who
-/// answers has one. `known` are the members before it.
+/// Describes a responding node whose leader is unaware of the recovery `forced`, if there is one.
+/// `known` is the membership before the recovery.
 pub(in crate::node) fn living(
     known: &Membership,
     forced: &Membership,

@@ -9,7 +9,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `door` | the thread's tasks, settings and status |
+//! | `state` | the thread's status, and the calls that give it tasks |
 //! | `compare` | comparing digests across nodes |
 //! | `damage` | persisting known damage across restarts |
 //! | `repair` | replacing a damaged database with the leader's |
@@ -66,9 +66,9 @@ pub(in crate::node) struct Scrub {
     pub(in crate::node) directory: PathBuf,
     pub(in crate::node) tasks: Receiver<Task>,
     pub(in crate::node) settings: ScrubSettings,
-    /// Those who wait for the scrub that is running.
+    /// Callers waiting for the running scrub.
     waiting: Vec<TaskReply>,
-    /// What came meanwhile.
+    /// Tasks that arrived during a scrub.
     later: VecDeque<Task>,
 }
 
@@ -90,7 +90,6 @@ struct Tally {
     skipped: Vec<(String, String)>,
 }
 
-/// Starts the thread.
 pub(in crate::node) fn start(
     handle: Handle,
     neighbours: Arc<Neighbours>,

@@ -16,7 +16,7 @@ use crate::os::lock;
 /// Capacity of the task queue. Further tasks are refused.
 pub(in crate::node) const TASKS_MAX: usize = 16;
 
-/// What is known of scrubs.
+/// The status of scrubs and repairs.
 #[derive(Clone, Debug, Default)]
 pub struct ScrubStatus {
     /// Pages read and total pages of the running scrub.

@@ -24,7 +24,7 @@ use crate::raft::Index;
 use crate::storage::LogError;
 use crate::storage::reserve::Reserve;
 
-/// Time between two attempts at making room, and at taking up the reserve again.
+/// Interval between attempts to free space or to recreate the reserve.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// How long freeing space waits for readers. Writes are being refused anyway.

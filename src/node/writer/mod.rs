@@ -54,27 +54,25 @@ pub(super) struct Writer {
     board: Arc<Board>,
     upkeep: Upkeep,
     room: DiskSpace,
-    /// Errors of the disk since something last worked.
+    /// I/O errors since the last success.
     troubles: u32,
-    /// When to try again what this node could not apply.
+    /// When to retry an entry that failed to apply.
     retry_at: Option<Instant>,
-    /// Those who wait for a snapshot at one entry.
     pins_at: Vec<PinAt>,
-    /// A copy of the leader's database is to take the place of this one.
+    /// Set while a repair waits for the leader's database.
     hold: Option<Hold>,
-    /// Entries that are passed over by hand.
+    /// Entries that the operator has listed to be skipped.
     skipped: BTreeSet<Index>,
-    /// Held by each entry under way that holds what was run here.
+    /// Cloned into each in-flight entry made here, so the reference count counts them.
     under_way: Arc<()>,
-    /// So many requests are run one by one: one of them has met a fault.
+    /// How many requests to run one by one because their batch hit a fault.
     careful: usize,
-    /// The last stamp that was given here.
+    /// The last stamp that the writer issued.
     stamped: Stamp,
-    /// Time was set back, and the database has yet to learn of it.
+    /// Time was set back, and no applied entry reflects that yet.
     is_set_back: bool,
-    /// Where it places what it has run.
     consensus: Turns,
-    /// An entry whose changes are handed to the others first.
+    /// An entry whose changes are being sent to the peers ahead of it.
     detaching: Option<Detaching>,
 }
 
@@ -133,13 +131,12 @@ impl Writer {
         self.look_at_room();
     }
 
-    /// After the last turn.
+    /// Makes a checkpoint and saves the page checksums after the last turn.
     fn end(&mut self) {
         self.last_checkpoint();
         self.machine.save_sums();
     }
 
-    /// The log's end, and what waits for it.
     fn saver(&self) -> MutexGuard<'_, Saver> {
         os::lock(&self.saver)
     }

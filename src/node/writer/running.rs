@@ -41,7 +41,7 @@ const LARGE_BYTES: u64 = 4 << 20;
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;
 
-/// An entry that is to be placed, and the requests that were run for it.
+/// An entry ready to be proposed, with the requests that produced it.
 pub(super) struct Made {
     command: Command,
     body: Vec<u8>,

@@ -24,7 +24,7 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Generates the request body.
 struct Text {
     rows: Rows,
-    /// `made[at..]` is generated but not yet sent.
+    /// Sends a message as the response to an open request, or else over the link.
     made: Vec<u8>,
     at: usize,
     count: u64,

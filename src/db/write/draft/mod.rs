@@ -50,7 +50,7 @@ struct Taken {
     pages_min: u32,
 }
 
-/// What the draft has beyond the database.
+/// The overlay of changed pages on top of the database.
 pub(in crate::db) struct Draft {
     base: Arc<Mutex<Base>>,
     page_bytes: usize,
