@@ -79,8 +79,6 @@ pub(super) struct Client {
     silence_max: Duration,
     /// The base URL with the resolved IP address, cached until a request fails.
     base: Option<String>,
-    /// Rotates through the addresses of a host name.
-    turn: usize,
 }
 
 impl std::fmt::Debug for Client {
@@ -133,7 +131,6 @@ impl Client {
             scheme,
             silence_max,
             base: None,
-            turn: 0,
         }
     }
 
@@ -173,7 +170,10 @@ impl Client {
 
     fn try_post(&mut self, path: &str, body: &[u8], answer_max: u64) -> Result<Answer, Failure> {
         if self.base.is_none() {
-            let address = self.resolve()?;
+            let address = match &self.resolve()?[..] {
+                [only] => *only,
+                several => first_listening(several, CONNECT_MAX)?,
+            };
             self.base = Some(format!("{}://{address}", self.scheme));
         }
         let base = self.base.as_deref().unwrap_or_default();
@@ -209,25 +209,32 @@ impl Client {
     }
 
     /// Checks whether the address accepts a TCP connection. Sends no data.
-    pub(super) fn probe(&mut self) -> Result<(), Failure> {
-        let address = self.resolve()?;
-        match TcpStream::connect_timeout(&address, PROBE_MAX) {
-            Ok(_) => Ok(()),
-            Err(error) => Err(of_io(&error)),
-        }
+    pub(super) fn probe(&self) -> Result<(), Failure> {
+        first_listening(&self.resolve()?, PROBE_MAX).map(drop)
     }
 
-    /// Resolves the address. Each call picks the next of a name's IP addresses.
-    fn resolve(&mut self) -> Result<SocketAddr, Failure> {
+    fn resolve(&self) -> Result<Vec<SocketAddr>, Failure> {
         if let Ok(address) = self.address.parse() {
-            return Ok(address);
+            return Ok(vec![address]);
         }
-        let found = look_up(&self.address).map_err(|error| {
+        look_up(&self.address).map_err(|error| {
             Failure::Unreachable(format!("the name {} has no address: {error}", self.address))
-        })?;
-        self.turn = self.turn.wrapping_add(1);
-        Ok(found[self.turn % found.len()])
+        })
     }
+}
+
+/// Returns the first address that accepts a connection. A name often has an IPv4 and an IPv6
+/// address, and the node listens on one. `Refused` means that all addresses refused.
+fn first_listening(addresses: &[SocketAddr], wait_max: Duration) -> Result<SocketAddr, Failure> {
+    let mut failure = Failure::Refused;
+    for address in addresses {
+        match TcpStream::connect_timeout(address, wait_max) {
+            Ok(_) => return Ok(*address),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
+            Err(error) => failure = Failure::Unreachable(error.to_string()),
+        }
+    }
+    Err(failure)
 }
 
 /// Resolves a name on a separate thread, because the system resolver takes no timeout.
@@ -269,5 +276,25 @@ fn of_io(error: &io::Error) -> Failure {
         | ErrorKind::NetworkDown
         | ErrorKind::AddrNotAvailable => Failure::Unreachable(error.to_string()),
         _ => Failure::Broken(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_found_at_any_address_of_its_name() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let open = listener.local_addr().unwrap();
+        // The port of an outgoing connection is taken, and refuses connections.
+        let outgoing = TcpStream::connect(open).unwrap();
+        let closed = outgoing.local_addr().unwrap();
+        let find = |addresses: &[SocketAddr]| first_listening(addresses, Duration::from_mins(1));
+        assert_eq!(find(&[closed, open]), Ok(open));
+        assert_eq!(find(&[open, closed]), Ok(open));
+        assert_eq!(find(&[closed, closed]), Err(Failure::Refused));
     }
 }
