@@ -61,6 +61,20 @@ pub enum Comparison {
     Unknown(String),
 }
 
+impl Comparison {
+    /// Whether the leader found equal data on a majority. Nodes that did not answer do not count.
+    pub(super) fn has_majority(&self, voters: &[&str]) -> bool {
+        match self {
+            Self::Same { with, .. } => {
+                let others = with.iter().filter(|id| voters.contains(&id.as_str())).count();
+                others + 1 > voters.len() / 2
+            }
+            Self::Alone | Self::Differ { .. } => true,
+            Self::Split { .. } | Self::Unknown(_) => false,
+        }
+    }
+}
+
 /// The latest digest job that a peer requested.
 #[derive(Default)]
 pub(in crate::node) struct Digests {
@@ -265,5 +279,12 @@ mod tests {
         assert_eq!(verdict(&two, 3), split);
         let few = [("1", "b"), ("2", "a"), ("3", "a")];
         assert!(matches!(verdict(&few, 5), Comparison::Split { .. }), "two of five");
+    }
+
+    #[test]
+    fn two_equal_nodes_of_five_are_no_majority() {
+        let same = Comparison::Same { with: vec!["b".into(), "replica".into()], index: 1 };
+        assert!(same.has_majority(&["a", "b", "c"]));
+        assert!(!same.has_majority(&["a", "b", "c", "d", "e"]));
     }
 }

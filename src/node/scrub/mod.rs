@@ -182,10 +182,15 @@ impl Scrub {
     /// Compares with the peers, and posts either a match with the majority or the damage.
     fn compare_and_tell(&self) {
         let comparison = self.compare();
+        let cluster = self.handle.cluster();
+        let voters = cluster.members.values().filter(|member| member.is_voter);
+        let voters: Vec<&str> = voters.map(|member| member.id.as_str()).collect();
         match self.verdict(&comparison) {
             Some(finding) => self.found(&[finding]),
-            None if matches!(comparison, Comparison::Split { .. } | Comparison::Unknown(_)) => {}
-            None => self.handle.inner.board.post_like_majority(true),
+            None if comparison.has_majority(&voters) => {
+                self.handle.inner.board.post_like_majority(true)
+            }
+            None => {}
         }
     }
 
@@ -324,6 +329,7 @@ impl Scrub {
             match self.tasks.recv_deadline(until) {
                 Ok(Task::Scrub(reply)) => self.waiting.extend(reply),
                 Ok(Task::FetchBody(sha256)) => self.fetch_body(&sha256),
+                Ok(Task::Compare) => self.compare_and_tell(),
                 Ok(task) => {
                     self.later.push_back(task);
                     return Err(Ended::Told);
