@@ -167,7 +167,7 @@ const TABLE: &[Group] = &[
         ],
     ),
     Group(
-        Here, // Who may ask, and over what.
+        Here, // Users and TLS.
         &[
             Flag("auth", File, "File of users, passwords and permissions"),
             Flag("join-as", Text(""), "User in the -auth file to authenticate as when joining"),
@@ -202,7 +202,7 @@ const TABLE: &[Group] = &[
         ],
     ),
     Group(
-        Here, // Backups by themselves.
+        Here, // Automatic backups.
         &[
             Flag("auto-backup", File, "Configuration file for automatic backups"),
             Flag("auto-restore", File, "Configuration file for restoring a backup at first start"),
@@ -252,7 +252,7 @@ const TABLE: &[Group] = &[
         ],
     ),
     Group(
-        Here, // How much clients may ask for.
+        Here, // Limits on clients.
         &[
             Flag(
                 "http-allow-host",
@@ -281,7 +281,7 @@ const TABLE: &[Group] = &[
         ],
     ),
     Group(
-        Here, // Reading everything, to find what has rotted.
+        Here, // Scrubbing.
         &[
             Flag(
                 "scrub-interval",
@@ -292,7 +292,7 @@ const TABLE: &[Group] = &[
         ],
     ),
     Group(
-        Here, // A disk that fills up.
+        Here, // Disk space.
         &[
             Flag(
                 "disk-free-min",

@@ -57,6 +57,8 @@ pub(super) struct Board {
     waiting: AtomicU64,
     /// This node is the leader and has committed an entry of its own term.
     is_leading: AtomicBool,
+    /// The commit index when this node last became the leader.
+    inherited: AtomicU64,
     /// The first commit index learned after startup, plus 1; 0 until then.
     catch_up_to: AtomicU64,
     /// All entries below `catch_up_to` are applied.
@@ -120,6 +122,21 @@ pub(super) enum NotApplied {
 }
 
 impl Board {
+    pub(super) fn post_inherited(&self, commit: Index) {
+        self.inherited.store(commit, Ordering::Release);
+    }
+
+    /// Waits until a new leader has applied the writes that former leaders acknowledged.
+    pub(super) fn wait_inherited(&self, wait_max: Duration) -> Result<(), NotApplied> {
+        let inherited = self.inherited.load(Ordering::Acquire);
+        let is_applied = lock(&self.disk).applied.index >= inherited;
+        // Reads go on while a full disk keeps the writer from applying.
+        if is_applied || self.fault().is_some() {
+            return Ok(());
+        }
+        self.wait_applied(inherited, wait_max)
+    }
+
     pub(super) fn post_raft(&self, is_leading: bool, change: impl FnOnce(&mut RaftView)) {
         change(&mut lock(&self.raft));
         self.is_leading.store(is_leading, Ordering::Release);

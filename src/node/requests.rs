@@ -248,3 +248,12 @@ impl fmt::Display for DigestError {
         }
     }
 }
+
+impl fmt::Display for MemberError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotLeader => f.write_str("this node is not the leader"),
+            Self::Refused(why) | Self::Unknown(why) => f.write_str(why),
+        }
+    }
+}

@@ -119,7 +119,7 @@ impl Node {
         }
         match self.handle.step_down(None) {
             Ok(()) => log::info!("leadership was handed over before stopping"),
-            Err(error) => log::warn!("leadership was not handed over before stopping: {error:?}"),
+            Err(error) => log::warn!("leadership was not handed over before stopping: {error}"),
         }
     }
 

@@ -179,10 +179,10 @@ impl Run<'_> {
                 Err(error) => return Err(self.stop(&error)),
             };
             if !wanted && reads {
-                break; // One step finds most errors; nobody sees the rest.
+                break; // One step finds most errors; the rows are not returned.
             }
             if !wanted || enough.is_some() {
-                continue; // What changes data is never left half done.
+                continue; // A write always runs to its end.
             }
             if !is_begun {
                 is_begun = true;

@@ -123,7 +123,7 @@ pub(in crate::db) enum Verdict {
 
 /// Classifies an error by its result code, using [`codes`].
 ///
-/// `SQLITE_INTERRUPT` is a fault here; who has a limit of its own asks for that first.
+/// `SQLITE_INTERRUPT` is a fault here. A caller with its own limit checks that limit first.
 pub(in crate::db) fn classify(error: &Error) -> Verdict {
     let message = message(error);
     let Some(code) = error.sqlite_error().map(|error| error.extended_code) else {

@@ -147,7 +147,7 @@ impl Splitter {
             b'-' if previous == b'-' => self.lexical = Lexical::LineComment,
             b'*' if previous == b'/' => {
                 self.lexical = Lexical::BlockComment;
-                self.previous = b' '; // So that `/*/` does not end what it began.
+                self.previous = b' '; // `/*/` does not close the comment.
             }
             // These may start a comment. If not, the next token advances the phase.
             b'-' | b'/' => return false,

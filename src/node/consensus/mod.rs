@@ -155,7 +155,11 @@ impl Consensus {
             Event::AppendFailed { last } => self.take_back(last),
             Event::Compacted { start } => self.core.compacted_to(start),
             Event::Message(arrival) => self.receive(arrival),
-            Event::Copy { from, term, copy, reply } => self.receive_copy(&from, term, copy, reply),
+            Event::Copy { from, term, copy, reply } => {
+                self.receive_copy(&from, term, copy, reply);
+                // There is one slot for a copy, and the next event may bring another.
+                self.settle();
+            }
             Event::AppendEnded { to } => self.core.not_delivered(&to),
             Event::CopyEnded { to, sent } => self.core.snapshot_ended(&to, sent),
             Event::Unreachable { from, is_refused } => self.lost_sight_of(&from, is_refused),
@@ -189,6 +193,7 @@ impl Consensus {
         let is_leading = self.core.is_established();
         let was_leading = self.state.posted.as_ref().is_some_and(|posted| posted.is_leading);
         if is_leading && !was_leading {
+            self.board.post_inherited(self.core.commit());
             // Post first, because the writer accepts requests only on a leader.
             self.post(is_leading);
             self.introduce();

@@ -250,8 +250,7 @@ mod tests {
     use crate::node::consensus::changing::Changes;
     use crate::node::consensus::memberships::Memberships;
     use crate::node::consensus::peers::Peers;
-    use crate::node::messages::Order;
-    use crate::node::messages::{Arrival, Event};
+    use crate::node::messages::{Arrival, Event, Order};
     use crate::node::peer_requests::{Copies, Gate};
     use crate::raft::{Content, Core, HardState, Head, Message, Payload, Start};
     use crate::storage::{Log, Options};
@@ -369,5 +368,16 @@ mod tests {
         consensus.introduce();
         assert_eq!(consensus.core.last().index, 3);
         assert_eq!(consensus.state.introduced_at, Some(3));
+    }
+
+    #[test]
+    fn weak_reads_wait_until_a_new_leader_has_applied_its_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut consensus, _orders) = leader(folder.path());
+        consensus.settle();
+        assert!(consensus.board.is_leading());
+        assert!(consensus.board.wait_inherited(Duration::ZERO).is_err());
+        consensus.board.post_disk(|disk| disk.applied = EntryId { term: 2, index: 2 });
+        assert_eq!(consensus.board.wait_inherited(Duration::ZERO), Ok(()));
     }
 }

@@ -50,7 +50,10 @@ impl Handle {
                 Some(freshness) if !board.is_leading() => self.check_freshness(freshness),
                 Some(_) | None => Ok(0),
             },
-            Level::Weak if board.is_leading() && board.is_caught_up() => Ok(0),
+            Level::Weak if board.is_leading() && board.is_caught_up() => {
+                board.wait_inherited(query.wait_max).map_err(not_applied)?;
+                Ok(0)
+            }
             Level::Weak => Err(ReadError::NotLeader),
             Level::Linearizable => {
                 let index = self.read_index(query.wait_max)?;

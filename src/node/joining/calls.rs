@@ -51,10 +51,7 @@ pub(in crate::node) trait Door {
     /// Returns the leader's id, if known.
     fn leader(&self) -> Option<String>;
 
-    /// Makes a change of members on the leader, and waits until it is committed.
-    ///
-    /// # Errors
-    /// See [`MemberError`].
+    /// Changes the membership on the leader, and waits until the change is committed.
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError>;
 
     /// Starts the log of a new cluster with these members, using [`crate::raft::Core::found`].

@@ -121,7 +121,7 @@ impl Scrub {
         while Instant::now() < until && !board.is_stopping() {
             if board.is_leading() {
                 if let Err(error) = self.handle.step_down(None) {
-                    why = format!("this node leads and no other can: {error:?}");
+                    why = format!("this node leads and no other can: {error}");
                 }
             } else if board.has_leader() {
                 return Ok(());

@@ -58,7 +58,7 @@ pub struct ScrubReport {
     pub comparison: Comparison,
 }
 
-/// What others see of the thread, and by what they tell it something.
+/// The scrub thread's task queue and published state.
 pub(in crate::node) struct ScrubHandle {
     pub(in crate::node) tasks: Sender<Task>,
     pub(in crate::node) state: Arc<Mutex<State>>,

@@ -57,6 +57,7 @@ enum Kept {
 impl Writer {
     /// Runs queued requests, up to the limit on entries in flight.
     pub(super) fn run_requests(&mut self) {
+        self.saver().has_new_requests = false;
         if self.is_detaching() {
             return;
         }
@@ -259,6 +260,8 @@ impl Writer {
         }
         let reply = Reply::Each(Runs { ran, _under_way: Arc::clone(&self.under_way) });
         let allowance = Allowance::Reserve;
+        // If the entry is refused, its file must not be deleted under the consensus lock.
+        let _kept = staged.as_ref().map(Arc::clone);
         let proposal = Proposal { command, body, reply, staged, allowance };
         self.consensus.place(proposal);
     }

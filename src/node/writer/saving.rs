@@ -49,6 +49,8 @@ pub(super) struct Saver {
     visits: VecDeque<Order>,
     /// Client requests waiting to run.
     pub(super) requests: VecDeque<Request>,
+    /// A request arrived since the writer last tried to run them, for example during a checkpoint.
+    pub(super) has_new_requests: bool,
     /// Count of failed appends. Appends that the core issued before it knew of one are refused.
     failures: u64,
     /// The append that follows a database being installed, with its bodies. It must not be refused,
@@ -107,6 +109,7 @@ impl Saver {
             unsaved: VecDeque::new(),
             visits: VecDeque::new(),
             requests: VecDeque::new(),
+            has_new_requests: false,
             failures: 0,
             installed: None,
             looked_in_at: os::now(),
@@ -120,7 +123,8 @@ impl Saver {
 
     /// Waits for an order, and takes those that have queued up behind it.
     pub(super) fn await_orders(&mut self, wait_max: Duration) {
-        if self.unsaved.is_empty() && self.visits.is_empty() && !self.is_over {
+        let is_idle = self.unsaved.is_empty() && self.visits.is_empty() && !self.has_new_requests;
+        if is_idle && !self.is_over {
             match self.orders.recv_timeout(wait_max) {
                 Ok(order) => self.sort(order),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -144,7 +148,10 @@ impl Saver {
     fn sort(&mut self, order: Order) {
         match order {
             Order::Append(append) => self.unsaved.push_back(append),
-            Order::Run(request) => self.requests.push_back(request),
+            Order::Run(request) => {
+                self.requests.push_back(request);
+                self.has_new_requests = true;
+            }
             Order::Stop => self.is_over = true,
             visit => self.visits.push_back(visit),
         }
@@ -285,8 +292,9 @@ impl Saver {
             }
             self.log.append(&new.entry);
             // Wake the consensus thread only if the core or a peer waits for this entry.
-            batch.matters |=
-                new.entry.kind != EntryKind::Command || index > append.commit_once_durable;
+            batch.matters |= !new.is_own
+                || new.entry.kind != EntryKind::Command
+                || index > append.commit_once_durable;
             batch.entries.push(new);
         }
         batch.bodies.extend(bodies);
