@@ -3,6 +3,9 @@
 //! Each rule maps a file's text to the offending lines, and is itself tested on bad input. Nothing
 //! here parses Rust. A rule that needs more than text matching belongs in a lint.
 
+#[path = "tidy/cycles.rs"]
+mod cycles;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -21,7 +21,7 @@ Commands:
            file FILE. Leaves DIR unchanged. Exits with 3 if FILE lacks part of the log.
   help     Print a page of the manual, or this text and the list of pages.
 
-A node exits with 0 after a requested shutdown, 1 if it could not start, 70 if it was unsafe to
+A node exits with 0 after a requested shutdown, 1 if it could not start, 70 if it could not safely
 continue, and 74 if its disk failed. Its last log lines give the reason.
 
 Flags:
