@@ -6,7 +6,8 @@
 //! Accepted input: `2020-01-02`, then optionally a space or `T` and `03:04`, `03:04:05` or
 //! `03:04:05.678`. The last two may have an offset such as `+02:00`. Any form may end in `Z`.
 
-use std::fmt::Write;
+use std::fmt::Write as _;
+use std::time::Duration;
 
 use time::OffsetDateTime;
 
@@ -134,6 +135,11 @@ fn is_offset(text: &str) -> bool {
 /// Parses a number that has only digits, with no sign.
 fn number(text: &str) -> Option<u32> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+}
+
+pub(super) fn moment(since_1970: Duration) -> String {
+    let nanoseconds = i128::try_from(since_1970.as_nanos()).unwrap_or(i128::MAX);
+    from_nanoseconds(nanoseconds).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -40,3 +40,16 @@ pub(super) fn shorter(asked: Option<Duration>, max: Option<Duration>) -> Option<
         (one, other) => one.or(other),
     }
 }
+
+/// Converts a time limit to VM instructions. Returns at least 1, since 0 means the default.
+pub(super) fn instructions(time: Duration) -> u64 {
+    u64::try_from(time.as_micros())
+        .unwrap_or(u64::MAX)
+        .saturating_mul(INSTRUCTIONS_PER_MICROSECOND)
+        .max(1)
+}
+
+/// SQLite VM instructions per microsecond of a write's `db_timeout`. All nodes must abort at the
+/// same point, so writes are limited by work instead of time. Current machines run 20 to 100
+/// instructions per microsecond, so the limit is approximate.
+pub(super) const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;

@@ -7,6 +7,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `dispatch` | checks and headers common to all routes |
 //! | `routes` | the routing table; `/`, `/debug/pprof` |
 //! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request` |
 //! | `analyze` | `/db/sql` |
@@ -32,6 +33,7 @@ mod body;
 mod cluster;
 mod dates;
 mod digest;
+mod dispatch;
 mod errors;
 mod foreign;
 pub mod forward;
@@ -63,26 +65,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use self::errors::Failure;
+use self::forward::remote::Remote;
+use self::forward::{Forwarder, SecretHeader};
+use self::memory::Memory;
+use self::params::Params;
+use self::peers::Schemes;
+use self::queue::Queue;
+use self::results::Envelope;
+use crate::auth::Users;
+use crate::backup::Board;
+use crate::http::{Reply, Request, Tally};
+use crate::node::Handle;
+use crate::os;
+use crate::tls::Caller;
+
 pub use hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use limits::Limits;
 pub use queue::{QueueSettings, QueueThread};
-
-use crate::auth::{Credentials, Needed, Users, Verdict};
-use crate::backup::Board;
-use crate::http::{Handler, Method, Reply, Request, Tally};
-use crate::node::Handle;
-use crate::os;
-use crate::stats::{self, Stat};
-use crate::tls::Caller;
-use errors::Failure;
-use forward::{Forwarder, SecretHeader};
-use memory::Memory;
-use params::{Origin, Params};
-use peers::Schemes;
-use queue::Queue;
-use remote::Remote;
-use results::Envelope;
-use routes::{Match, Permission, Route};
 
 /// Value of `X-RQLITE-VERSION`: the major rqlite version whose API is implemented.
 pub const RQLITE_VERSION: &str = "10";
@@ -103,8 +103,6 @@ pub struct TlsShown {
     /// Common name required in client certificates; empty to accept any.
     pub common_name: String,
 }
-/// The authentication challenge, with rqlite's realm.
-const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
 /// Status of a request that was not executed and can be retried.
 const NOT_DONE: u16 = 503;
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
@@ -187,120 +185,7 @@ pub fn start(
     Ok((api, thread))
 }
 
-impl Handler for Api {
-    fn answer(&self, request: &mut Request<'_>) -> Reply {
-        self.answer_from(request, Origin::Client)
-    }
-}
-
 impl Api {
-    /// Handles a forwarded request whose path prefix has been stripped.
-    fn answer_node(&self, request: &mut Request<'_>) -> Reply {
-        if !routes::needs_leader(&request.method, &request.path) {
-            return reply::text(404, "this endpoint is not forwarded: use the HTTP address");
-        }
-        self.answer_from(request, Origin::Node)
-    }
-
-    fn answer_from(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
-        stats::add(Stat::AllRequests, 1);
-        let mut reply = self.route(request, origin);
-        if reply.status >= 400 {
-            stats::add(Stat::Refusals, 1);
-        }
-        self.push_common_headers(&mut reply);
-        reply
-    }
-
-    fn route(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
-        if request.method == Method::Options {
-            return reply::empty(200);
-        }
-        // A forwarding node has already checked the Host header.
-        if origin == Origin::Client && !self.settings.hosts.admit(request) {
-            return reply::text(403, hosts::REFUSAL);
-        }
-        if foreign::is_foreign(request, self.settings.allow_origin.as_deref()) {
-            return reply::text(403, foreign::REFUSAL);
-        }
-        let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
-            Match::Route(route) => (self.answer_route(route, request, origin), route.content_type),
-            Match::WrongMethod(other) => {
-                let refusal = self.refusal(request, other.permission);
-                (refusal.unwrap_or_else(|| reply::empty(405)), other.content_type)
-            }
-            Match::Unknown => (reply::empty(404), None),
-        };
-        let has_type = reply.headers.iter().any(|(name, _)| *name == "Content-Type");
-        if let Some(content_type) = content_type
-            && !has_type
-        {
-            reply.headers.push(("Content-Type", content_type.into()));
-        }
-        reply
-    }
-
-    /// Runs a route. Authorization comes before reading the body and before the route's counter.
-    fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: Origin) -> Reply {
-        if let Some(refusal) = self.refusal(request, route.permission) {
-            return refusal;
-        }
-        if let Some(stat) = route.stat {
-            stats::add(stat, 1);
-        }
-        match Params::parse(&request.query) {
-            Ok(params) => (route.answer)(self, request, &params.asked_by(origin)),
-            Err(bad) => reply::text(400, &bad.to_string()),
-        }
-    }
-
-    /// Checks authorization. Returns the error response, or `None` if the request is allowed.
-    fn refusal(&self, request: &Request<'_>, permission: Permission) -> Option<Reply> {
-        let needed = permission.needed();
-        let users = self.settings.users.as_ref().filter(|_| !needed.is_empty())?;
-        let caller = Credentials::read(request.headers_named("Authorization"));
-        match users.check(&caller, request.peer.ip(), Needed::All(needed)) {
-            Verdict::Allowed => {
-                stats::add(Stat::AuthSuccesses, 1);
-                None
-            }
-            Verdict::Refused => {
-                stats::add(Stat::AuthFailures, 1);
-                Some(reply::empty(401))
-            }
-            Verdict::Busy(why) => Some(reply::text(503, why)),
-            Verdict::Closed(rest) => {
-                stats::add(Stat::AuthFailures, 1);
-                Some(reply::closed(rest))
-            }
-        }
-    }
-
-    fn push_common_headers(&self, reply: &mut Reply) {
-        reply.headers.push(("X-RQLITE-VERSION", RQLITE_VERSION.into()));
-        reply.headers.push(("X-QUORLITE-VERSION", VERSION.into()));
-        reply.headers.push(("Access-Control-Allow-Methods", "OPTIONS, GET, POST".into()));
-        if self.settings.users.is_none() {
-            reply.headers.push(("Access-Control-Allow-Headers", "Content-Type".into()));
-        } else {
-            self.push_headers_about_users(reply);
-        }
-        if let Some(origin) = &self.settings.allow_origin {
-            reply.headers.push(("Access-Control-Allow-Origin", origin.clone().into()));
-        }
-    }
-
-    /// Adds the headers that make browsers ask for a password. As in rqlite, every response has
-    /// them.
-    fn push_headers_about_users(&self, reply: &mut Reply) {
-        let allowed = "Content-Type, Authorization";
-        reply.headers.push(("Access-Control-Allow-Headers", allowed.into()));
-        reply.headers.push(("Access-Control-Allow-Credentials", "true".into()));
-        // A response relayed from the leader already has this header.
-        reply.headers.retain(|(name, _)| *name != CHALLENGE.0);
-        reply.headers.push((CHALLENGE.0, CHALLENGE.1.into()));
-    }
-
     /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.
     fn fail(&self, failure: Failure, request: &Request<'_>, params: &Params) -> Reply {
         match failure {

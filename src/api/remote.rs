@@ -2,29 +2,15 @@
 //!
 //! Every endpoint that needs the leader calls this first. The transport is in `forward`.
 
-use std::sync::{Arc, Mutex};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-
 use super::errors::Failure;
 use super::forward::{
-    Fate, Forwarder, Leader, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms,
-    Upload, Watch,
+    Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
 };
 use super::params::{Flag, Origin, Params};
 use super::results::{Endpoint, Form};
 use super::{Api, reply};
-use crate::http::{Client, Method, Reply, Request};
-use crate::node::Handle;
-use crate::os;
+use crate::http::{Method, Reply, Request};
 use crate::stats::{self, Stat};
-
-/// How long to wait for this node to start serving after it wins an election.
-const TAKING_OFFICE_MAX: Duration = Duration::from_secs(1);
-/// Polling interval while waiting for this node to start serving.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How long to keep waiting for a response from a node that lost leadership.
-const LOST_LEADER_MAX: Duration = Duration::from_secs(5);
 
 /// The kind of request being forwarded.
 #[derive(Clone, Copy)]
@@ -46,60 +32,6 @@ pub(super) enum Carried<'b> {
     AsJson(&'b [u8]),
     /// Not yet read from the client.
     Unread,
-}
-
-/// Finds the leader and forwards requests to it.
-pub(super) struct Remote {
-    pub(super) node: Handle,
-    pub(super) forwarder: Forwarder,
-}
-
-impl Remote {
-    /// Looks up the leader. Waits briefly if this node was elected but cannot serve yet.
-    pub(super) fn find(&self) -> Lookup {
-        let began = Instant::now();
-        loop {
-            if self.node.is_leader() {
-                return Lookup::Here;
-            }
-            let cluster = self.node.cluster();
-            if cluster.leader.as_ref() != Some(&cluster.id) {
-                let leader = cluster.leader();
-                return leader.map_or(Lookup::Nobody, |leader| {
-                    Lookup::There(Leader {
-                        raft_address: leader.raft_address.clone(),
-                        http_address: leader.http_address.clone(),
-                    })
-                });
-            }
-            if began.elapsed() >= TAKING_OFFICE_MAX {
-                return Lookup::Nobody;
-            }
-            sleep(LOOK_EVERY);
-        }
-    }
-
-    /// Builds a check that cancels forwarding if the client leaves or the target loses leadership.
-    fn watch(&self, client: Client) -> Watch {
-        let node = self.node.clone();
-        let lost_since = Mutex::new(None);
-        Arc::new(move |raft_address| {
-            if client.is_gone() {
-                return Err("the client has gone".to_owned());
-            }
-            let leads =
-                node.cluster().leader().is_some_and(|leader| leader.raft_address == raft_address);
-            let mut since = os::lock(&lost_since);
-            if leads {
-                *since = None;
-                return Ok(());
-            }
-            if since.get_or_insert_with(Instant::now).elapsed() < LOST_LEADER_MAX {
-                return Ok(());
-            }
-            Err("it lost leadership and has not responded".to_owned())
-        })
-    }
 }
 
 impl Api {

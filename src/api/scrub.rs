@@ -5,8 +5,8 @@
 use serde_json::{Value, json};
 
 use super::cluster::json_reply;
+use super::dates::moment;
 use super::params::{Flag, Params};
-use super::status::moment;
 use super::{Api, reply};
 use crate::duration;
 use crate::http::{Reply, Request};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::body::{self, Form as BodyForm, Submission};
-use super::limits::shorter;
+use super::limits::{INSTRUCTIONS_PER_MICROSECOND, instructions, shorter};
 use super::params::{self, Flag, Params};
 use super::remote::{Carried, Task};
 use super::results::{self, Endpoint, Envelope, Form};
@@ -21,11 +21,6 @@ use crate::db::scan::disallowed_pragma;
 use crate::http::{Method, Reply, Request};
 use crate::node::{Answer, Level, ProposeError, Query, ReadError};
 use crate::stats::{self, Stat};
-
-/// SQLite VM instructions per microsecond of a write's `db_timeout`. All nodes must abort at the
-/// same point, so writes are limited by work instead of time. Current machines run 20 to 100
-/// instructions per microsecond, so the limit is approximate.
-const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
 
 /// Runs statements that write.
 pub(super) fn execute(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
@@ -288,14 +283,6 @@ fn count_outcomes(counted: &Counted, endpoint: Endpoint, is_transaction: bool) {
     stats::add(runs, counted.outcomes);
     stats::add(transactions, u64::from(is_transaction));
     stats::add(failures, counted.failures);
-}
-
-/// Converts a time limit to VM instructions. Returns at least 1, since 0 means the default.
-pub(super) fn instructions(time: Duration) -> u64 {
-    u64::try_from(time.as_micros())
-        .unwrap_or(u64::MAX)
-        .saturating_mul(INSTRUCTIONS_PER_MICROSECOND)
-        .max(1)
 }
 
 #[cfg(test)]

@@ -10,15 +10,13 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::cluster::json_reply;
+use super::dates::{self, moment};
 use super::params::Params;
 use super::routes::ROUTES;
-use super::{Api, RQLITE_VERSION, VERSION, dates, metrics, reply, scrub};
-use crate::auth;
-use crate::duration;
+use super::{Api, RQLITE_VERSION, VERSION, metrics, reply, scrub};
 use crate::http::{Reply, Request};
 use crate::node::{DatabaseStatus, Status};
-use crate::os;
-use crate::stats;
+use crate::{auth, duration, os, stats};
 
 /// Timeout for probing the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -346,11 +344,6 @@ fn raft_address<'s>(status: &'s Status, id: &str) -> &'s str {
 
 fn suffrage(is_voter: bool) -> &'static str {
     if is_voter { "voter" } else { "nonvoter" }
-}
-
-pub(super) fn moment(since_1970: Duration) -> String {
-    let nanoseconds = i128::try_from(since_1970.as_nanos()).unwrap_or(i128::MAX);
-    dates::from_nanoseconds(nanoseconds).unwrap_or_default()
 }
 
 fn unix_moment(milliseconds: i64) -> String {

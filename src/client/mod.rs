@@ -9,6 +9,7 @@
 //! | module       | purpose                                                         |
 //! |--------------|-----------------------------------------------------------------|
 //! | `arguments`  | the command line                                                |
+//! | `session`    | the context of a command                                        |
 //! | `values`     | parsers for shared option values                                |
 //! | `manual`     | the `man` page and `help` topics                                |
 //! | `failure`    | exit statuses and the error type                                |
@@ -44,6 +45,7 @@ mod restore;
 mod results;
 mod saved;
 mod screen;
+mod session;
 mod shell;
 mod sidecar;
 mod sql;
@@ -51,26 +53,18 @@ mod terminal;
 mod values;
 
 use std::ffi::OsString;
-use std::io::{self, StdoutLock, Write as _};
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser as _;
 
-use arguments::{Arguments, Command};
-use connection::{Client, Settings};
-use failure::Failure;
-use screen::Screen;
-use terminal::Terminal;
-
+use self::arguments::{Arguments, Command};
+use self::connection::{Client, Settings};
+use self::failure::Failure;
+use self::screen::Screen;
+use self::session::Session;
+use self::terminal::Terminal;
 use crate::manual as pages;
-
-/// The state shared by all commands.
-struct Session {
-    client: Client,
-    terminal: Terminal,
-    /// Standard output; data only.
-    output: Screen<StdoutLock<'static>>,
-}
 
 /// Runs the client. `given` is the command line, starting with the program name.
 pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {

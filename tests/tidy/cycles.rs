@@ -66,6 +66,8 @@ fn largest_cycle(files: &[(String, String)]) -> Vec<String> {
     for (path, text) in files {
         let name = path.trim_end_matches(".rs").trim_end_matches("/mod");
         let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        // A `use` may name a child without `self`. A visibility is no import.
+        let text = text.replace("\nuse ", "\nuse self::").replace("(in crate::", "(");
         let text = text.lines().map(|line| code(line) + "\n").collect();
         modules.insert(name.split('/').map(str::to_owned).collect(), text);
     }

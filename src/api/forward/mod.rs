@@ -10,6 +10,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `remote` | looks up the leader |
 //! | `attempt` | a single attempt |
 //! | `verdict` | classifies failures and decides on retries |
 //! | `wire`, `sealed`, `pool` | socket I/O, TLS, idle connections |
@@ -20,6 +21,7 @@ mod attempt;
 mod gate;
 mod headers;
 mod pool;
+pub(super) mod remote;
 mod sealed;
 mod verdict;
 mod wire;

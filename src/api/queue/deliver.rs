@@ -7,8 +7,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use super::answer;
+use crate::api::forward::remote::Remote;
 use crate::api::forward::{Fate, Outgoing, Passed, Terms, Upload};
-use crate::api::remote::Remote;
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::http::{Content, Method, Reply};

@@ -16,6 +16,7 @@
 
 mod answer;
 mod deliver;
+mod enqueue;
 mod pending;
 
 use std::io;
@@ -24,25 +25,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, SendTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use deliver::{Delivery, Failure, Undelivered};
-#[cfg(any(test, fuzzing))]
-pub(super) use pending::inside;
-use pending::{Item, Pending, Unwritten, must_be_alone};
-
-use super::body::{self, Submission};
-use super::params::{Flag, Params};
-use super::remote::Remote;
-use super::results::{self, Endpoint, Envelope};
-use super::sql::{form, instructions};
-use super::{Api, Limits, reply};
-use crate::command::{BadBody, Statement, parse_statements};
-use crate::db::scan::disallowed_pragma;
-use crate::http::{Reply, Request};
+use self::deliver::{Delivery, Failure, Undelivered};
+use self::pending::{Item, Pending, Unwritten};
+use super::Limits;
+use super::forward::remote::Remote;
+use super::limits::instructions;
+use crate::command::{Statement, parse_statements};
 use crate::os;
 use crate::stats::{self, Stat};
 
+#[cfg(any(test, fuzzing))]
+pub(super) use pending::inside;
 /// Delay before retrying a batch.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Attempts per batch during shutdown. More would delay the shutdown.
@@ -144,101 +139,6 @@ impl Queue {
         let last = self.signs.last_written.load(Ordering::Relaxed);
         let age = self.signs.started.elapsed().saturating_sub(Duration::from_millis(last));
         last != 0 && age < LEADER_MEMORY
-    }
-}
-
-impl Api {
-    /// Queues a request and responds with its sequence number.
-    pub(super) fn enqueue(&self, request: &mut Request<'_>, params: &Params) -> Reply {
-        let started = Instant::now();
-        stats::add(Stat::QueuedExecutions, 1);
-        let waits = params.has(Flag::Wait);
-        let body = match body::read(request, &self.settings.limits, &self.memory) {
-            Ok(body) => body,
-            Err(refusal) => return refusal,
-        };
-        let is_empty = body.bytes.is_empty();
-        let submission = match body::parse_json(body, &self.settings.limits) {
-            Ok(submission) => submission,
-            // An empty array with `wait` waits for the writes already queued.
-            Err(BadBody::NoStatements) if waits && !is_empty => {
-                Submission::without_body(Vec::new(), &self.memory)
-            }
-            Err(bad) => return body::refuse(&bad),
-        };
-        let submission = match submission.weighed() {
-            Ok(submission) => submission,
-            Err(refusal) => return refusal,
-        };
-        if submission.statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
-            return self.disallowed(form(Endpoint::Execute, params));
-        }
-        if let Some(refusal) = self.refuse_for_first_releases(&submission.statements) {
-            return refusal;
-        }
-        let has_leader =
-            params.has(Flag::NoLeader) || self.queue.has_written_lately() || self.node.has_leader();
-        if !has_leader {
-            stats::add(Stat::LeaderNotFound, 1);
-            return reply::text(503, "leader not found");
-        }
-        stats::add(Stat::QueuedStatementsIn, count(&submission.statements));
-        let credentials = request.header("Authorization").map(str::to_owned);
-        self.put(submission, credentials, params, started)
-    }
-
-    fn put(
-        &self,
-        submission: Submission,
-        credentials: Option<String>,
-        params: &Params,
-        started: Instant,
-    ) -> Reply {
-        let (waiter, result) = if params.has(Flag::Wait) {
-            stats::add(Stat::QueuedWaits, 1);
-            let (sender, receiver) = bounded(1);
-            (Some(sender), Some(receiver))
-        } else {
-            (None, None)
-        };
-        let is_alone = must_be_alone(&submission.statements);
-        let message = Message::Write(Item { submission, credentials, is_alone, waiter });
-        match self.queue.messages.send_timeout(message, params.timeout) {
-            Ok(()) => {}
-            Err(SendTimeoutError::Timeout(_)) => {
-                return reply::text(503, "queue is full: try again later");
-            }
-            Err(SendTimeoutError::Disconnected(_)) => {
-                return reply::text(503, "node is stopping");
-            }
-        }
-        stats::add(Stat::QueueObjectsIn, 1);
-        let number = self.queue.sequence.fetch_add(1, Ordering::Relaxed);
-        let outcome = result.map_or(Ok(Ok(())), |result| {
-            result.recv_timeout(params.timeout.saturating_sub(started.elapsed()))
-        });
-        let unwritten = match outcome {
-            Ok(result) => result.err(),
-            Err(RecvTimeoutError::Timeout) => {
-                stats::add(Stat::QueuedWaitTimeouts, 1);
-                return reply::text(408, "queue wait timeout").of_unknown_outcome();
-            }
-            Err(RecvTimeoutError::Disconnected) => {
-                let reply = reply::text(503, "node is stopping: the write may be lost");
-                return reply.of_unknown_outcome();
-            }
-        };
-        let envelope = Envelope {
-            error: unwritten.as_ref().map(Unwritten::why),
-            seconds: started.elapsed().as_secs_f64(),
-            sequence_number: Some(number),
-            raft_index: 0,
-        };
-        let reply = reply::bytes(results::encode(&[], envelope, form(Endpoint::Execute, params)));
-        match unwritten {
-            Some(unwritten) => unwritten.mark(reply),
-            None => reply,
-        }
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::run::{self, FileOrder, Order, Output, Telling};
 use super::source::{Form, Format, Origin};
 use super::target::Place;
-use crate::client::Session;
 use crate::client::failure::Failure;
+use crate::client::session::Session;
 use crate::client::values::{read_duration, read_size};
 
 /// Options shared by backup and dump.

@@ -25,13 +25,13 @@ mod workload;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
-use super::Session;
+use self::report::Line;
+use self::server::Server;
+use self::url::Url;
+use self::workload::{Kind, Need, Workload};
+use super::failure::Failure;
+use super::session::Session;
 use super::values::read_size;
-use crate::client::failure::Failure;
-use report::Line;
-use server::Server;
-use url::Url;
-use workload::{Kind, Need, Workload};
 
 /// Help text below the options.
 const DETAILS: &str = "\

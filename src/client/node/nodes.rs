@@ -6,8 +6,8 @@ use serde_json::Value;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::{fetch, raw};
-use crate::client::Session;
 use crate::client::failure::{Failure, Status};
+use crate::client::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Nodes {

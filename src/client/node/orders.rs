@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::fetch;
-use crate::client::Session;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
+use crate::client::session::Session;
 
 /// Lists the members, with a short timeout for nodes that are down.
 const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";

@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::client::Session;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
+use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::duration;
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::fetch;
-use crate::client::Session;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
+use crate::client::session::Session;
 
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";

@@ -5,8 +5,8 @@ use std::io::Write;
 use serde_json::Value;
 
 use super::{fetch, raw};
-use crate::client::Session;
 use crate::client::failure::Failure;
+use crate::client::session::Session;
 
 /// Help text below the options.
 const EXAMPLE: &str = "\

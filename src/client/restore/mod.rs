@@ -22,17 +22,17 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use super::Session;
+use self::describe::Description;
+use self::upload::Sent;
 use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
 use super::results::{Outcome, Received};
 use super::screen;
+use super::session::Session;
 use super::sidecar::Sidecar;
 use crate::db::upload::Kind;
-use describe::Description;
-use upload::Sent;
 
 pub(super) use source::Source;
 pub(super) use upload::transfer;

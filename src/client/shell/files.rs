@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::{Outcome, Shell, Trouble, script, usage};
-use crate::client::Session;
 use crate::client::backup;
 use crate::client::connection::{Answer, Effect};
 use crate::client::failure::{Failure, Status};
 use crate::client::restore::{self, Source};
 use crate::client::results::{self, Received};
 use crate::client::saved::Saved;
+use crate::client::session::Session;
 use crate::db::upload;
 
 /// How every SQLite file begins.

@@ -14,6 +14,7 @@
 //!
 //! | file         | purpose                                       |
 //! |--------------|-----------------------------------------------|
+//! | `modes`      | the loop of each mode                         |
 //! | `commands`   | the table of dot-commands, and `.help`        |
 //! | `options`    | settings                                      |
 //! | `statement`  | runs SQL and prints results                   |
@@ -33,6 +34,7 @@ mod editor;
 mod files;
 mod history;
 mod lines;
+mod modes;
 mod names;
 mod node;
 mod options;
@@ -40,15 +42,15 @@ mod script;
 mod statement;
 mod tree;
 
-use std::io::{self, BufReader, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 
-use super::Session;
+use self::options::Options;
 use super::connection::{Answer, Body, Call, Effect, Patience};
 use super::failure::{Failure, Status};
-use super::saved::Saved;
-use super::{screen, sql};
-use lines::Lines;
-use options::Options;
+use super::screen;
+use super::session::Session;
+
+pub(super) use modes::{run, run_default};
 
 /// The state of a shell session.
 struct Shell<'s> {
@@ -81,59 +83,6 @@ enum Trouble {
 
 /// The result of a statement or dot-command.
 type Outcome = Result<(), Trouble>;
-
-/// Runs the shell when no command is given.
-pub(super) fn run_default(is_batch: bool, session: &mut Session) -> Result<(), Failure> {
-    if is_batch {
-        return batch(session);
-    }
-    if has_person() { on_terminal(session) } else { piped(session) }
-}
-
-/// `quorlite shell`.
-pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
-    if has_person() { on_terminal(session) } else { batch(session) }
-}
-
-fn has_person() -> bool {
-    io::stdin().is_terminal() && io::stdout().is_terminal()
-}
-
-fn on_terminal(session: &mut Session) -> Result<(), Failure> {
-    let mut shell = Shell::new(session, Manner::Lenient);
-    if let Err(failure) = shell.welcome() {
-        let status = failure.status;
-        shell.complain(Trouble::Other(failure))?;
-        return Err(Failure::silent(status));
-    }
-    editor::run(&mut shell)?;
-    shell.farewell()
-}
-
-fn piped(session: &mut Session) -> Result<(), Failure> {
-    let mut shell = Shell::new(session, Manner::Lenient);
-    if let Err(failure) = shell.welcome() {
-        return shell.complain(Trouble::Other(failure));
-    }
-    let mut lines = Lines::of_stdin();
-    while !shell.is_over {
-        let prompt = shell.prompt();
-        shell.session.output.write_all(prompt.as_bytes())?;
-        shell.session.output.flush()?;
-        let next = lines.next().map_err(|error| sql::unreadable("standard input", &error))?;
-        let Some((_, text)) = next else { break };
-        if let Err(trouble) = shell.answer(&text) {
-            shell.complain(trouble)?;
-        }
-    }
-    shell.farewell()
-}
-
-fn batch(session: &mut Session) -> Result<(), Failure> {
-    let mut shell = Shell::new(session, Manner::Strict);
-    let mut input = BufReader::new(Saved::new(io::stdin().lock()));
-    script::run(&mut shell, &mut input, "standard input").map_err(Failure::from)
-}
 
 impl<'s> Shell<'s> {
     fn new(session: &'s mut Session, manner: Manner) -> Shell<'s> {

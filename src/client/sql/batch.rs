@@ -1,9 +1,9 @@
 //! Collects statements and their line numbers for one request.
 
-use crate::client::Session;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::results::Received;
+use crate::client::session::Session;
 
 /// Builds a request body such as `[["SELECT 1"],["SELECT ?",2]]`.
 #[derive(Debug, Default)]

@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::batch::Batch;
 use super::levels::Levels;
-use crate::client::Session;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::results::{Outcome, Received};
+use crate::client::session::Session;
 use crate::db::dump::literal;
 use crate::db::lexer::{Kind, Tokens};
 

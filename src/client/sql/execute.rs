@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::query;
-use crate::client::Session;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::output::Format;
 use crate::client::results::Done;
+use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::db::scan;
 

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 
 use super::complain;
-use crate::client::Session;
 use crate::client::failure::{Failure, Status};
 use crate::client::output::{self, Format, Style};
 use crate::client::results::{Done, Outcome, Results, Rows};
+use crate::client::session::Session;
 
 /// The server's error for a write sent to `/db/query`.
 const WRITE_IN_QUERY: &str = "attempt to change database via query operation";

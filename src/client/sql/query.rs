@@ -5,9 +5,9 @@ use super::levels::Levels;
 use super::parameters::Parameters;
 use super::printing::{self, Printing};
 use super::source;
-use crate::client::Session;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
+use crate::client::session::Session;
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -24,14 +24,13 @@ mod types;
 
 use encoding_rs::Encoding;
 
-use crate::client::Session;
+use self::numbers::Decimal;
+use self::rows::{Gathered, Rows};
+use super::batch::Batch;
 use crate::client::connection::Effect;
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
-
-use super::batch::Batch;
-use numbers::Decimal;
-use rows::{Gathered, Rows};
+use crate::client::session::Session;
 
 /// Maximum SQL bytes in one request, which both sides buffer. More is streamed.
 const REQUEST_BYTES_MAX: usize = 4 << 20;

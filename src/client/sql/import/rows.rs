@@ -9,8 +9,8 @@ use super::form::{self, Text};
 use super::numbers::{self, Numbers};
 use super::types::{Odd, Types};
 use super::{EmptyRows, Import, columns};
-use crate::client::Session;
 use crate::client::failure::{Failure, Status};
+use crate::client::session::Session;
 use crate::client::sql::source::{self, Source};
 use crate::db::dump::literal;
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use super::rows::{self, Gathered, Rows};
 use super::{Import, with};
-use crate::client::Session;
 use crate::client::connection::{Body, Call, Effect, Opened, Patience};
 use crate::client::failure::Failure;
 use crate::client::results::Received;
+use crate::client::session::Session;
 
 /// Response timeout after the last byte. The server then runs the SQL, at minutes per gigabyte.
 const ANSWER_MAX: Duration = Duration::from_secs(3600);

@@ -11,8 +11,8 @@ use std::rc::Rc;
 
 use super::csv::Record;
 use super::numbers::Numbers;
-use crate::client::Session;
 use crate::client::failure::Failure;
+use crate::client::session::Session;
 use crate::client::sql::catalog;
 
 /// What a column holds, by its declared type.

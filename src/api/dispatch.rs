@@ -1,0 +1,126 @@
+//! Checks the origin and the user of a request, calls its route, and adds the common headers.
+
+use super::params::{Origin, Params};
+use super::routes::{Match, Permission, Route};
+use super::{Api, RQLITE_VERSION, VERSION, foreign, hosts, reply, routes};
+use crate::auth::{Credentials, Needed, Verdict};
+use crate::http::{Handler, Method, Reply, Request};
+use crate::stats::{self, Stat};
+
+/// The authentication challenge, with rqlite's realm.
+const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
+
+impl Handler for Api {
+    fn answer(&self, request: &mut Request<'_>) -> Reply {
+        self.answer_from(request, Origin::Client)
+    }
+}
+
+impl Api {
+    /// Handles a forwarded request whose path prefix has been stripped.
+    pub(super) fn answer_node(&self, request: &mut Request<'_>) -> Reply {
+        if !routes::needs_leader(&request.method, &request.path) {
+            return reply::text(404, "this endpoint is not forwarded: use the HTTP address");
+        }
+        self.answer_from(request, Origin::Node)
+    }
+
+    fn answer_from(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
+        stats::add(Stat::AllRequests, 1);
+        let mut reply = self.route(request, origin);
+        if reply.status >= 400 {
+            stats::add(Stat::Refusals, 1);
+        }
+        self.push_common_headers(&mut reply);
+        reply
+    }
+
+    fn route(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
+        if request.method == Method::Options {
+            return reply::empty(200);
+        }
+        // A forwarding node has already checked the Host header.
+        if origin == Origin::Client && !self.settings.hosts.admit(request) {
+            return reply::text(403, hosts::REFUSAL);
+        }
+        if foreign::is_foreign(request, self.settings.allow_origin.as_deref()) {
+            return reply::text(403, foreign::REFUSAL);
+        }
+        let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
+            Match::Route(route) => (self.answer_route(route, request, origin), route.content_type),
+            Match::WrongMethod(other) => {
+                let refusal = self.refusal(request, other.permission);
+                (refusal.unwrap_or_else(|| reply::empty(405)), other.content_type)
+            }
+            Match::Unknown => (reply::empty(404), None),
+        };
+        let has_type = reply.headers.iter().any(|(name, _)| *name == "Content-Type");
+        if let Some(content_type) = content_type
+            && !has_type
+        {
+            reply.headers.push(("Content-Type", content_type.into()));
+        }
+        reply
+    }
+
+    /// Runs a route. Authorization comes before reading the body and before the route's counter.
+    fn answer_route(&self, route: &Route, request: &mut Request<'_>, origin: Origin) -> Reply {
+        if let Some(refusal) = self.refusal(request, route.permission) {
+            return refusal;
+        }
+        if let Some(stat) = route.stat {
+            stats::add(stat, 1);
+        }
+        match Params::parse(&request.query) {
+            Ok(params) => (route.answer)(self, request, &params.asked_by(origin)),
+            Err(bad) => reply::text(400, &bad.to_string()),
+        }
+    }
+
+    /// Checks authorization. Returns the error response, or `None` if the request is allowed.
+    fn refusal(&self, request: &Request<'_>, permission: Permission) -> Option<Reply> {
+        let needed = permission.needed();
+        let users = self.settings.users.as_ref().filter(|_| !needed.is_empty())?;
+        let caller = Credentials::read(request.headers_named("Authorization"));
+        match users.check(&caller, request.peer.ip(), Needed::All(needed)) {
+            Verdict::Allowed => {
+                stats::add(Stat::AuthSuccesses, 1);
+                None
+            }
+            Verdict::Refused => {
+                stats::add(Stat::AuthFailures, 1);
+                Some(reply::empty(401))
+            }
+            Verdict::Busy(why) => Some(reply::text(503, why)),
+            Verdict::Closed(rest) => {
+                stats::add(Stat::AuthFailures, 1);
+                Some(reply::closed(rest))
+            }
+        }
+    }
+
+    fn push_common_headers(&self, reply: &mut Reply) {
+        reply.headers.push(("X-RQLITE-VERSION", RQLITE_VERSION.into()));
+        reply.headers.push(("X-QUORLITE-VERSION", VERSION.into()));
+        reply.headers.push(("Access-Control-Allow-Methods", "OPTIONS, GET, POST".into()));
+        if self.settings.users.is_none() {
+            reply.headers.push(("Access-Control-Allow-Headers", "Content-Type".into()));
+        } else {
+            self.push_headers_about_users(reply);
+        }
+        if let Some(origin) = &self.settings.allow_origin {
+            reply.headers.push(("Access-Control-Allow-Origin", origin.clone().into()));
+        }
+    }
+
+    /// Adds the headers that make browsers ask for a password. As in rqlite, every response has
+    /// them.
+    fn push_headers_about_users(&self, reply: &mut Reply) {
+        let allowed = "Content-Type, Authorization";
+        reply.headers.push(("Access-Control-Allow-Headers", allowed.into()));
+        reply.headers.push(("Access-Control-Allow-Credentials", "true".into()));
+        // A response relayed from the leader already has this header.
+        reply.headers.retain(|(name, _)| *name != CHALLENGE.0);
+        reply.headers.push((CHALLENGE.0, CHALLENGE.1.into()));
+    }
+}
