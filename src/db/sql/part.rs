@@ -103,7 +103,7 @@ fn virtual_table(sql: &str) -> Option<Part> {
     let tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank && !token.is_sign(";"));
     let tokens: Vec<Token<'_>> = tokens.collect();
     let at = tokens.iter().position(|token| token.is_word("VALUES"))?;
-    let columns: String = tokens[3..at].iter().map(|token| token.text).collect();
+    let columns: String = tokens.get(3..at)?.iter().map(|token| token.text).collect();
     let is_usual = columns.is_empty() || columns == "(type,name,tbl_name,rootpage,sql)";
     let text = |token: &Token<'_>| {
         (token.kind == Kind::Text).then(|| token.name().unwrap_or_default().replace("''", "'"))
@@ -145,6 +145,8 @@ mod tests {
             ("PRAGMA foreign_keys;", Part::Work),
             ("PRAGMA foreign_key_check;", Part::Work),
             ("PRAGMA user_version = 7;", Part::Work),
+            ("INSERT VALUES sqlite_schema", Part::Work),
+            ("INSERT (VALUES sqlite_master", Part::Work),
             ("INSERT INTO t VALUES('table','x','x',0,'CREATE VIRTUAL TABLE x')", Part::Work),
         ] {
             assert_eq!(Part::of(sql), expected, "{sql}");
