@@ -111,6 +111,11 @@ impl StateMachine {
         let applied = self.level_drafting()?.applier().apply(tasks);
         // Dropping the draft discards a partly executed request.
         let applied = applied.inspect_err(|_| self.drop_draft())?;
+        if applied.len() < tasks.len() {
+            // The draft may hold a part of the entry that failed, so rerun the others without it.
+            self.drop_draft();
+            return self.apply(&tasks[..applied.len()]);
+        }
         self.write_draft()?;
         // Update the standing now, because a checkpoint or backup may come next.
         let last = applied.len().checked_sub(1).and_then(|at| tasks.get(at));
