@@ -46,7 +46,8 @@ pub fn rehearse(source: &mut dyn Read, path: &Path) -> Result<(), RehearsalError
         seed: os::random_u64(),
         database_blocks_max: 0,
     };
-    match applier.apply_script(stamp, source)?.result {
+    // Replacing the connection afterwards would bring the WAL back.
+    match applier.apply_script_unsettled(stamp, source)?.result {
         StatementResult::Failed(message) => Err(RehearsalError::Failed(message)),
         StatementResult::Written { .. } | StatementResult::Rows(_) => Ok(()),
     }

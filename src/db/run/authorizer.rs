@@ -222,6 +222,11 @@ impl Guard {
         self.soiled.load(Ordering::Relaxed)
     }
 
+    /// Records that the connection must be replaced when the request ends.
+    pub(in crate::db) fn soil(&self) {
+        self.soiled.store(true, Ordering::Relaxed);
+    }
+
     /// Whether foreign keys may have been deferred since the last call.
     pub(in crate::db) fn take_deferred(&self) -> bool {
         self.deferred.swap(false, Ordering::Relaxed)
@@ -236,7 +241,7 @@ impl Guard {
         if access == Access::Read {
             return Err(Refusal::WriteInQuery);
         }
-        self.soiled.store(true, Ordering::Relaxed);
+        self.soil();
         Ok(())
     }
 

@@ -112,10 +112,10 @@ impl Applier {
     }
 
     /// Runs and commits requests in order. A fault after the first request returns the results so
-    /// far, so every commit is reported. The caller sees the fault when it retries the rest.
+    /// far. Either way, the request that hit the fault may be partly committed if it ran alone.
     ///
     /// # Errors
-    /// The first request hit a fault. If it ran alone, it may be partly committed.
+    /// The first request hit a fault.
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         let mut done = Vec::with_capacity(tasks.len());
         while done.len() < tasks.len() {
@@ -322,8 +322,8 @@ impl Applier {
         reset.map(drop).map_err(|error| Fault::of(&error))
     }
 
-    /// Undoes changes to the connection's state after a request that ran alone.
-    fn settle(&mut self) -> Result<(), Fault> {
+    /// Undoes changes to the connection's state after a script or a request that ran alone.
+    pub(super) fn settle(&mut self) -> Result<(), Fault> {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
         let error = |error| Fault::of(&error);

@@ -7,3 +7,5 @@ pub(super) mod draft;
 pub mod drafting;
 mod script;
 mod size_limit;
+#[cfg(test)]
+mod tests;

@@ -7,6 +7,7 @@
 use std::io::{self, Read};
 use std::time::Instant;
 
+use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::apply::Applier;
@@ -24,21 +25,33 @@ use crate::db::sql::splitter::Statements;
 const CUT_SHORT: &str = "the text is cut short: it begins a transaction and does not commit it";
 
 impl Applier {
-    /// Runs a script atomically, then restores `foreign_keys`. Returns the first error, or the
-    /// result of the last statement that changed rows.
+    /// Runs a script atomically, then undoes its settings and temporary objects. Returns the first
+    /// error, or the result of the last statement that changed rows.
     ///
     /// # Errors
-    /// A local fault, including a failure to read the script. The script is rolled back.
+    /// A local fault, including a failure to read the script. The script is rolled back, unless
+    /// only the cleanup after its commit failed.
     pub fn apply_script(&mut self, stamp: Stamp, sql: &mut dyn Read) -> Result<Outcome, Fault> {
+        let outcome = self.apply_script_unsettled(stamp, sql);
+        let settled = self.settle();
+        outcome.and_then(|outcome| settled.map(|()| outcome))
+    }
+
+    /// Like `apply_script`, but leaves the connection unfit for another request.
+    pub(in crate::db) fn apply_script_unsettled(
+        &mut self,
+        stamp: Stamp,
+        sql: &mut dyn Read,
+    ) -> Result<Outcome, Fault> {
         let started = Instant::now();
         let foreign_keys = self.foreign_keys();
         self.set_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
         let result = self.script(stamp, sql);
-        let settled = self.rollback().and_then(|()| {
+        let restored = self.rollback().and_then(|()| {
             self.set_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
             self.enforce_foreign_keys(foreign_keys)
         });
-        settled?;
+        restored?;
         let result = match result {
             Ok(result) => result,
             Err(Stop::Failed(message)) => StatementResult::Failed(message),
@@ -60,6 +73,7 @@ impl Applier {
         let mut statements = Statements::new(source);
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
+        let (version, mut has_added) = (self.schema_version()?, false);
         while let Some(sql) = next(&mut statements)? {
             number += 1;
             match Part::of(&sql) {
@@ -74,6 +88,7 @@ impl Applier {
                     }
                     if let Part::VirtualTable { name, sql } = &part {
                         self.add_virtual_table(name, sql, number)?;
+                        has_added = true;
                     } else if let Some(written) = self.script_statement(sql, number)? {
                         last = written;
                     }
@@ -83,11 +98,14 @@ impl Applier {
         if is_open {
             return Err(Stop::Failed(CUT_SHORT.to_owned()));
         }
+        if has_added && self.schema_version()? == version {
+            // Other connections reload the schema only when its version changes.
+            let sql = format!("PRAGMA main.schema_version={}", version.checked_add(1).unwrap_or(1));
+            self.unguarded(|connection| connection.execute_batch(&sql))
+                .map_err(|error| stop(&error))?;
+        }
         if begun {
-            self.commit().map_err(|error| match fault::classify(&error) {
-                Verdict::Outcome(message) => Stop::Failed(message),
-                Verdict::Fault(fault) => Stop::Fault(fault),
-            })?;
+            self.commit().map_err(|error| stop(&error))?;
         }
         Ok(last)
     }
@@ -116,17 +134,20 @@ impl Applier {
         if Module::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
             return failed(Refusal::Internal.sentence().to_owned());
         }
+        if name.to_ascii_lowercase().starts_with("sqlite_") {
+            return failed(format!("object name reserved for internal use: {name}"));
+        }
+        if !defines(name, sql).map_err(Stop::Fault)? {
+            return failed(format!("the SQL given for virtual table {name} does not create it"));
+        }
+        // A rollback would not remove the table from this connection's cached schema.
+        self.writer().guard.soil();
         let added = self.unguarded(|connection| {
             let known = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE name=?1 COLLATE NOCASE)";
             if connection.query_row(known, [name], |row| row.get(0))? {
                 return Ok(false);
             }
-            connection.execute_batch("PRAGMA writable_schema=ON")?;
-            let insert = "INSERT INTO sqlite_schema VALUES('table', ?1, ?1, 0, ?2)";
-            let inserted = connection.execute(insert, [name, sql]);
-            // RESET makes SQLite reload the schema.
-            connection.execute_batch("PRAGMA writable_schema=RESET")?;
-            inserted.map(|_| true)
+            insert_schema_row(connection, name, sql).map(|()| true)
         });
         match added {
             Ok(true) => {
@@ -141,9 +162,48 @@ impl Applier {
         }
     }
 
+    fn schema_version(&mut self) -> Result<i32, Stop> {
+        let sql = "PRAGMA main.schema_version";
+        let version = self.unguarded(|connection| connection.query_row(sql, [], |row| row.get(0)));
+        version.map_err(|error| Stop::Fault(Fault::of(&error)))
+    }
+
     fn set_config(&self, config: DbConfig, on: bool) -> Result<(), Fault> {
         let set = self.writer().connection.set_db_config(config, on);
         set.map(drop).map_err(|error| Fault::of(&error))
+    }
+}
+
+fn insert_schema_row(connection: &Connection, name: &str, sql: &str) -> rusqlite::Result<()> {
+    connection.execute_batch("PRAGMA writable_schema=ON")?;
+    let insert = "INSERT INTO sqlite_schema VALUES('table', ?1, ?1, 0, ?2)";
+    let inserted = connection.execute(insert, [name, sql]);
+    // RESET makes SQLite reload the schema.
+    connection.execute_batch("PRAGMA writable_schema=RESET")?;
+    inserted.map(drop)
+}
+
+/// Whether SQLite reads this schema row as a table with exactly this name. The row is tried in an
+/// empty database, because SQLite reports a bad one as corruption.
+fn defines(name: &str, sql: &str) -> Result<bool, Fault> {
+    let mut is_listed = false;
+    let tried = Connection::open_in_memory().and_then(|scratch| {
+        insert_schema_row(&scratch, name, sql)?;
+        scratch.pragma_query(None, "table_list", |row| {
+            is_listed |= row.get::<_, String>("name")? == name;
+            Ok(())
+        })
+    });
+    match tried.map_err(|error| Fault::of(&error)) {
+        Err(fault) if fault.kind == FaultKind::OutOfMemory => Err(fault),
+        tried => Ok(tried.is_ok() && is_listed),
+    }
+}
+
+fn stop(error: &rusqlite::Error) -> Stop {
+    match fault::classify(error) {
+        Verdict::Outcome(message) => Stop::Failed(message),
+        Verdict::Fault(fault) => Stop::Fault(fault),
     }
 }
 
