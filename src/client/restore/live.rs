@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::client::connection::{Body, Call, Client, Effect, Patience};
 use crate::client::failure::Failure;
 use crate::client::results::{Outcome, Results, Rows};
-use crate::db::inventory::{Element, SCHEMA_SQL, count_sql};
+use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
 
 /// A summary of the live database.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +36,7 @@ pub(super) fn ask(client: &mut Client) -> Result<Live, Failure> {
         .ok_or_else(odd)?;
     let user_version = number(rows(results.next())?).ok_or_else(odd)?;
     let application_id = number(rows(results.next())?).ok_or_else(odd)?;
+    remove_shadows(&mut elements);
     count(client, &mut elements)?;
     let node = client.node().to_owned();
     Ok(Live { node, raft_index, user_version, application_id, elements })

@@ -10,14 +10,10 @@ use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::results::{Outcome, Received};
 use crate::client::session::Session;
-use crate::db::dump::literal;
-use crate::db::lexer::{Kind, Tokens};
+use crate::db::dump::{Shadows, literal};
 
-/// Lists the schema without SQLite's internal objects. Flags FTS and R-Tree shadow tables, which
-/// their virtual table creates and which must not be created twice.
-const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name), \
-    tbl_name IN (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow') \
-    FROM sqlite_schema \
+/// Lists the schema without SQLite's internal objects.
+const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schema \
     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY rowid";
 
 const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' \
@@ -44,10 +40,8 @@ impl Schema {
         let rows = rows(&received)?;
         let wanted: Vec<String> = self.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let belongs = |row: &[String], name: &String| row[1..3].contains(name);
-        // An external FTS content table is a user table, even if named like a shadow table.
-        let is_shadow = |row: &[String]| {
-            row[3] == "1" && !rows.iter().any(|other| is_content(&row[2], &other[0]))
-        };
+        // A virtual table creates its shadow tables, which must not be created twice.
+        let shadows = Shadows::of(rows.iter().map(|row| (&row[1], &row[0])));
         for (name, given) in wanted.iter().zip(&self.names) {
             if !rows.iter().any(|row| belongs(row, name)) {
                 return Err(Failure::refused(format!(
@@ -57,7 +51,7 @@ impl Schema {
         }
         for row in &rows {
             let is_asked = wanted.iter().any(|name| belongs(row, name));
-            if is_asked || (wanted.is_empty() && !is_shadow(row)) {
+            if is_asked || (wanted.is_empty() && !shadows.has(&row[2])) {
                 writeln!(session.output, "{};", row[0])?;
             }
         }
@@ -73,18 +67,6 @@ impl Tables {
         }
         Ok(())
     }
-}
-
-/// Whether `sql` has the option `content=table`.
-fn is_content(table: &str, sql: &str) -> bool {
-    let mut tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
-    while let Some(token) = tokens.next() {
-        if token.is_word("content") && tokens.next().is_some_and(|next| next.is_sign("=")) {
-            let name = tokens.next().and_then(|token| token.name());
-            return name.is_some_and(|name| name.eq_ignore_ascii_case(table));
-        }
-    }
-    false
 }
 
 /// The columns of a table, each with its declared type; none where there is no such table.

@@ -8,14 +8,14 @@ use std::io::Read as _;
 use std::path::Path;
 
 use super::load::{self, LoadError};
+use crate::db::copies::dump::Shadows;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::files::header::{Encoding, HEADER_BYTES, Header};
+use crate::db::sql::scan;
 
-/// Selects the schema, without SQLite's internal tables and shadow tables.
+/// Selects the schema, without SQLite's internal tables. Shadow tables are included.
 pub const SCHEMA_SQL: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema \
-     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND tbl_name NOT IN \
-     (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow') \
-     ORDER BY name, type";
+     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name, type";
 
 /// The header fields of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,9 +91,10 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     });
     let mut elements: Vec<Element> =
         found.and_then(Iterator::collect::<rusqlite::Result<_>>).map_err(damaged)?;
+    remove_shadows(&mut elements);
     for element in elements.iter_mut().filter(|element| element.kind == "table") {
         let count = connection.query_row(&count_sql(&element.name), [], |row| row.get::<_, i64>(0));
-        let is_virtual = is_virtual(&element.sql);
+        let is_virtual = scan::is_virtual_table(&element.sql);
         match count {
             Ok(count) => element.rows = u64::try_from(count).ok(),
             // Its module or content table may be missing. The file is still usable.
@@ -104,10 +105,10 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     Ok(elements)
 }
 
-fn is_virtual(sql: &str) -> bool {
-    crate::db::sql::scan::words(sql, 2)
-        .get(1)
-        .is_some_and(|word| word.eq_ignore_ascii_case("VIRTUAL"))
+/// Removes the shadow tables from the result of [`SCHEMA_SQL`].
+pub(crate) fn remove_shadows(elements: &mut Vec<Element>) {
+    let shadows = Shadows::of(elements.iter().map(|element| (&element.name, &element.sql)));
+    elements.retain(|element| element.kind != "table" || !shadows.has(&element.name));
 }
 
 #[cfg(test)]
@@ -125,7 +126,7 @@ mod tests {
                  CREATE TABLE \"odd \"\" name\"(a PRIMARY KEY);
                  INSERT INTO \"odd \"\" name\" VALUES(1),(2);
                  CREATE VIRTUAL TABLE f USING fts5(t); INSERT INTO f VALUES('x');
-                 CREATE VIRTUAL TABLE g USING fts5(t, content='missing');
+                 CREATE VIRTUAL TABLE g USING fts5(t, content='missing'); CREATE TABLE g_content(a);
                  CREATE VIEW v AS SELECT 1; ANALYZE; PRAGMA writable_schema=ON;
                  INSERT INTO sqlite_schema
                      VALUES('table', 'unknown', 'unknown', 0, 'CREATE VIRTUAL TABLE unknown USING nobody(a)');",
@@ -142,6 +143,7 @@ mod tests {
         let wanted = [
             ("table", "f", Some(1)),
             ("table", "g", None),
+            ("table", "g_content", Some(0)),
             ("table", "odd \" name", Some(2)),
             ("table", "unknown", None),
             ("view", "v", None),

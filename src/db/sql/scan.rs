@@ -96,6 +96,11 @@ pub fn counts_changes(sql: &str) -> bool {
     head(sql).is_some_and(|token| is_one_of(token, COUNTING))
 }
 
+/// Whether the SQL of a schema element creates a virtual table.
+pub(in crate::db) fn is_virtual_table(sql: &str) -> bool {
+    solid(sql).nth(1).is_some_and(|token| token.is_word("VIRTUAL"))
+}
+
 /// Returns the first `count` words, quoted names or strings. Skips all other tokens.
 pub fn words(sql: &str, count: usize) -> Vec<&str> {
     solid(sql).filter_map(|token| token.name()).take(count).collect()

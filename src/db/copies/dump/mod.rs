@@ -30,6 +30,7 @@ use super::pipe::{Pipe, Sink};
 use super::snapshot::Snapshot;
 
 pub(in crate::db) use module::Module;
+pub(crate) use module::Shadows;
 
 /// Which tables a dump holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

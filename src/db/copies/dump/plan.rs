@@ -6,7 +6,8 @@ use std::io;
 use rusqlite::Connection;
 
 use super::Selection;
-use super::module::{Module, Rows};
+use super::module::{Module, Rows, Shadows};
+use crate::db::sql::scan;
 
 /// One element of the schema.
 #[derive(Clone, Debug)]
@@ -48,32 +49,31 @@ pub(super) struct Table {
     pub(super) has_rowid: bool,
 }
 
-/// Maps a table name to its type and WITHOUT ROWID flag, from `PRAGMA table_list`.
-type Kinds = BTreeMap<String, (String, bool)>;
+/// Maps a table's name in lower case to its declared name and WITHOUT ROWID flag.
+type Declared = BTreeMap<String, (String, bool)>;
 
 impl Plan {
     /// Builds the plan. Fails if a selected table cannot be written as SQL.
     pub(super) fn read(connection: &Connection, selection: &Selection) -> io::Result<Self> {
         let mut plan = Self::empty(connection).map_err(io::Error::other)?;
-        let kinds = kinds(connection).map_err(io::Error::other)?;
+        let declared = declared(connection).map_err(io::Error::other)?;
         let elements = elements(connection).map_err(io::Error::other)?;
-        let mut shadows = Vec::new();
-        for (kind, element) in elements {
-            let is_virtual = element.sql.get(..14).is_some_and(|start| {
-                kind == "table" && start.eq_ignore_ascii_case("CREATE VIRTUAL")
-            });
-            let (table_kind, without_rowid) = kinds
-                .get(&element.name)
-                .map_or(("", false), |(kind, without)| (kind.as_str(), *without));
+        let shadows =
+            Shadows::of(elements.iter().map(|(_, element)| (&element.name, &element.sql)));
+        for (kind, mut element) in elements {
+            respell(&mut element.table, &declared);
+            let is_virtual = scan::is_virtual_table(&element.sql);
+            let without_rowid = declared
+                .get(&element.name.to_ascii_lowercase())
+                .is_some_and(|(_, without)| *without);
             match kind.as_str() {
                 _ if element.name == "sqlite_sequence" => plan.has_sequence = true,
                 _ if element.name == "sqlite_stat1" => plan.has_statistics = true,
                 _ if element.name.starts_with("sqlite_") || element.sql.is_empty() => {}
                 "table" if is_virtual && selection.has(&element.name) => {
-                    plan.virtuals.push(Virtual::of(element)?);
+                    plan.virtuals.push(Virtual::of(element, &declared)?);
                 }
-                "table" if is_virtual => {}
-                "table" if table_kind == "shadow" => shadows.push(element),
+                "table" if is_virtual || shadows.has(&element.name) => {}
                 "table" if selection.has(&element.name) => {
                     plan.tables.push(Table { element, has_rowid: !without_rowid });
                 }
@@ -83,7 +83,6 @@ impl Plan {
                 _ => plan.others.push(element),
             }
         }
-        plan.keep_content(shadows, &kinds, selection);
         plan.tables.sort_by(|one, other| one.element.name.cmp(&other.element.name));
         plan.virtuals.sort_by_key(|table| (table.rows == Rows::None, table.element.name.clone()));
         plan.refuse_unreadable(connection)?;
@@ -102,20 +101,6 @@ impl Plan {
             user_version: number("PRAGMA main.user_version")?,
             application_id: number("PRAGMA main.application_id")?,
         })
-    }
-
-    /// Keeps user tables that are named like shadow tables, if a full-text index uses them as its
-    /// external content.
-    fn keep_content(&mut self, shadows: Vec<Element>, kinds: &Kinds, selection: &Selection) {
-        for element in shadows {
-            let is_content = self.virtuals.iter().any(|table| {
-                matches!(&table.rows, Rows::Rebuilt(name) if name.eq_ignore_ascii_case(&element.name))
-            });
-            if is_content && selection.has(&element.name) {
-                let without_rowid = kinds.get(&element.name).is_some_and(|(_, without)| *without);
-                self.tables.push(Table { element, has_rowid: !without_rowid });
-            }
-        }
     }
 
     fn refuse_unreadable(&self, connection: &Connection) -> io::Result<()> {
@@ -142,16 +127,27 @@ impl Plan {
 }
 
 impl Virtual {
-    fn of(element: Element) -> io::Result<Self> {
+    fn of(element: Element, declared: &Declared) -> io::Result<Self> {
         let module = Module::parse(&element.sql).ok_or_else(|| {
             io::Error::other(format!("the schema of table {} is damaged", element.name))
         })?;
-        Ok(Self { rows: module.rows(), module: module.name, element })
+        let mut rows = module.rows();
+        if let Rows::Rebuilt(content) = &mut rows {
+            respell(content, declared);
+        }
+        Ok(Self { rows, module: module.name, element })
     }
 }
 
-fn kinds(connection: &Connection) -> rusqlite::Result<Kinds> {
-    let sql = "SELECT name, type, wr FROM pragma_table_list WHERE schema = 'main'";
+/// Spells a table's name as it was declared. SQL ignores case, but a selection does not.
+fn respell(table: &mut String, declared: &Declared) {
+    if let Some((name, _)) = declared.get(&table.to_ascii_lowercase()) {
+        table.clone_from(name);
+    }
+}
+
+fn declared(connection: &Connection) -> rusqlite::Result<Declared> {
+    let sql = "SELECT lower(name), name, wr FROM pragma_table_list WHERE schema = 'main'";
     connection
         .prepare(sql)?
         .query_map([], |row| Ok((row.get(0)?, (row.get(1)?, row.get(2)?))))?
@@ -180,4 +176,51 @@ fn shows_rows(connection: &Connection, name: &str) -> bool {
 fn is_empty(connection: &Connection, name: &str) -> io::Result<bool> {
     let sql = format!("SELECT NOT EXISTS (SELECT 1 FROM {})", super::literal::quote_name(name));
     connection.query_row(&sql, [], |row| row.get(0)).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(sql: &str, selection: &Selection) -> Plan {
+        let connection = Connection::open_in_memory().unwrap();
+        connection.execute_batch(sql).unwrap();
+        Plan::read(&connection, selection).unwrap()
+    }
+
+    #[test]
+    fn user_tables_named_like_shadow_tables_are_dumped() {
+        for (module, table) in [
+            ("fts5(a)", "f_stat"),
+            ("fts5(a, content=c)", "f_content"),
+            ("fts5(a, con=c, col=0)", "F_Content"),
+            ("fts5(a, columnsize=1, columnsize='0')", "f_docsize"),
+            ("fts5(a, content='', contentless_unindexed=1)", "f_content"),
+            ("fts5(a, b UNINDEXED, content='', contentless_unindexed=1)", "f_node"),
+            ("fts4(a, content=c)", "f_content"),
+            ("fts4(a, matchinfo=fts3)", "f_docsize"),
+            ("fts3(a, content=c)", "f_stat"),
+            ("fts3(a); INSERT INTO f(f) VALUES('automerge=2')", "f_docsize"),
+            ("fts4(a); ALTER TABLE f RENAME TO g", "f_stat"),
+            ("rtree(a, b, c)", "f_data"),
+            ("geopoly(a)", "f_data"),
+        ] {
+            let sql = format!("CREATE TABLE c(a); CREATE VIRTUAL TABLE F USING {module};");
+            let sql = format!("{sql} CREATE TABLE {table}(a)");
+            for selection in [Selection::All, Selection::Tables(vec![table.to_owned()])] {
+                let names = plan(&sql, &selection).tables.into_iter().map(|one| one.element.name);
+                let names: Vec<_> = names.filter(|name| name != "c").collect();
+                assert_eq!(names, [table], "{module}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_selected_table_may_be_referred_to_in_another_case() {
+        let sql = "CREATE TABLE t(a); CREATE TRIGGER g AFTER INSERT ON T BEGIN SELECT 1; END;
+                   CREATE VIRTUAL TABLE f USING fts5(a, content=T)";
+        let of = |name: &str| plan(sql, &Selection::Tables(vec![name.to_owned()]));
+        assert_eq!((of("t").others.len(), of("T").others.len()), (1, 0));
+        assert_eq!(of("f").virtuals[0].rows, Rows::Rebuilt("t".to_owned()));
+    }
 }
