@@ -55,7 +55,7 @@ impl Turns {
             *count += 1;
             Arc::clone(line)
         };
-        let has_come = line.enter();
+        let has_come = line.enter(WAIT_MAX);
         let turn = Turn { turns: self, network, line, has_come };
         has_come.then_some(turn)
     }
@@ -64,8 +64,7 @@ impl Turns {
 impl Turn<'_> {
     /// Acquires a hashing slot. Returns `None` on timeout.
     pub(super) fn hash(&self) -> Option<Place<'_>> {
-        let hashes = &self.turns.hashes;
-        hashes.enter().then_some(Place(hashes))
+        self.turns.hashes.take(WAIT_MAX)
     }
 }
 
@@ -96,8 +95,13 @@ impl Places {
         Self(sender, receiver)
     }
 
-    fn enter(&self) -> bool {
-        self.0.send_timeout((), WAIT_MAX).is_ok()
+    fn take(&self, wait: Duration) -> Option<Place<'_>> {
+        // Dropping a permit frees a slot, so none may be created without one.
+        self.enter(wait).then(|| Place(self))
+    }
+
+    fn enter(&self, wait: Duration) -> bool {
+        self.0.send_timeout((), wait).is_ok()
     }
 
     fn leave(&self) {
@@ -136,5 +140,14 @@ mod tests {
             assert!(os::lock(&turns.lines)[&guesser].0 > 1, "the others still wait");
         });
         assert!(os::lock(&turns.lines).is_empty() && turns.hashes.0.is_empty(), "all have gone");
+    }
+
+    #[test]
+    fn a_timeout_frees_no_slot() {
+        let places = Places::new(1);
+        let held = places.take(Duration::ZERO).unwrap();
+        assert!((0..2).all(|_| places.take(Duration::ZERO).is_none()));
+        drop(held);
+        assert!(places.take(Duration::ZERO).is_some());
     }
 }
