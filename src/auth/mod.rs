@@ -18,11 +18,15 @@
 //! Invariants:
 //! * No password, and nothing derived from one, appears in an error, a log line or `Debug`.
 //! * Timing does not reveal whether a user exists, if all hashes in the file cost the same.
-//! * Attempts from one address are checked one at a time. Sending them in parallel does not raise
-//!   the long-term rate.
+//! * Attempts from one address are checked against the file one at a time. Sending them in parallel
+//!   does not raise the long-term rate of those checks.
 //! * A cached password is accepted at once. Any other waits behind attempts from the same address,
 //!   and is rejected unchecked while that address is blocked. Other addresses delay it only by
 //!   competing for hashing slots.
+//!
+//! Guesses at a cached password are therefore not slowed: anything but an immediate success means
+//! "wrong". A right guess looks like an honest client at the same address, so slowing it would let
+//! anyone behind a shared proxy lock out all users.
 
 mod credentials;
 #[cfg(any(test, fuzzing))]

@@ -2,7 +2,7 @@
 //!
 //! Each address has a *heat* that rises by one per failure and decays over time. The first failures
 //! are not delayed, to allow for typos. After that the delay doubles, up to [`DELAY_MAX`]. Delays
-//! run one after another, so parallel guessing gains nothing. An address with too long a backlog is
+//! run one after another, even for parallel attempts. An address with too long a backlog is
 //! blocked. An IPv6 /64 counts as one address, because an attacker controls all of it.
 
 use std::collections::BTreeMap;

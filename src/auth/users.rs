@@ -356,7 +356,7 @@ mod tests {
         for _ in 0..100 {
             os::lock(&users.throttle).fail(HERE, Instant::now());
         }
-        // No oracle: right and wrong passwords get the same response, equally fast.
+        // With nothing cached for the user, right and wrong passwords get the same response.
         for password in ["right", "wrong"] {
             assert!(matches!(ask("b", password, HERE), Verdict::Closed(_)), "{password}");
         }
