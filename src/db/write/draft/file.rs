@@ -11,7 +11,7 @@ use rusqlite::ffi;
 
 use super::{Draft, Scratch};
 use crate::db::run::fault::note_disk_full;
-use crate::db::run::{meanwhile, vfs};
+use crate::db::run::meanwhile;
 use crate::os;
 
 /// The state that the VFS needs to open a draft's files.
@@ -143,7 +143,7 @@ unsafe extern "C" fn write(
 ) -> c_int {
     meanwhile::look();
     #[cfg(test)]
-    if let Some(code) = vfs::failure() {
+    if let Some(code) = crate::db::run::vfs::failure() {
         return code;
     }
     let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
