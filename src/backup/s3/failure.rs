@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Denied,
     /// A precondition failed: the object has changed.
     Changed,
+    /// The service says that it lacks a feature that the request uses.
+    Unsupported,
     /// Any other failure. It is not retried.
     Final,
     /// The service may still be working on the request, so the upload must not be aborted.
@@ -79,7 +81,7 @@ impl Failure {
             Some(hint) => format!("{asked}: {said}; {hint}"),
             None => format!("{asked}: {said}"),
         };
-        Self { kind: kind(status, &code), code, text }
+        Self { kind: kind(status, &code, &message), code, text }
     }
 
     pub(super) fn is_transient(&self) -> bool {
@@ -101,19 +103,30 @@ impl Failure {
     }
 }
 
-fn kind(status: u16, code: &str) -> Kind {
+fn kind(status: u16, code: &str, message: &str) -> Kind {
     match (status, code) {
         (_, "RequestTimeout" | "SlowDown" | "InternalError" | "ServiceUnavailable") => {
             Kind::Transient
         }
         // Retrying cannot help, even though the status is 5xx.
-        (_, "NotImplemented") => Kind::Final,
+        (501, _) | (_, "NotImplemented" | "NotSupported" | "UnsupportedHeader") => {
+            Kind::Unsupported
+        }
+        (400, _) if disowns_conditions(message) => Kind::Unsupported,
         (408 | 429 | 500..=599, _) => Kind::Transient,
         (403, "" | "AccessDenied") => Kind::Denied,
         (404, _) => Kind::Missing,
         (412, _) => Kind::Changed,
         _ => Kind::Final,
     }
+}
+
+/// Whether a message says that conditions are unsupported. Not every service has a code for that.
+fn disowns_conditions(message: &str) -> bool {
+    let message = message.to_ascii_lowercase();
+    let has_any = |words: [&str; 3]| words.iter().any(|word| message.contains(word));
+    has_any(["if-match", "if-none-match", "conditional"])
+        && has_any(["unsupported", "not support", "not implemented"])
 }
 
 /// Advice for the operator about a known error.
@@ -177,7 +190,7 @@ mod tests {
             (400, "AuthorizationHeaderMalformed", region, Kind::Final, "region to eu-west-1"),
             (400, "RequestTimeout", "", Kind::Transient, "(400)"),
             (503, "SlowDown", "", Kind::Transient, "Why"),
-            (501, "NotImplemented", "", Kind::Final, "Why"),
+            (501, "NotImplemented", "", Kind::Unsupported, "Why"),
             (412, "PreconditionFailed", "", Kind::Changed, "Why"),
         ] {
             let failure = of(status, code, more);

@@ -71,8 +71,9 @@ impl Upload<'_> {
         let call = Call::new(self.asked, Method::Put, Some(self.object.key));
         let call = Call { headers: self.object.headers, body, ..call };
         match self.client.send(&Call { headers: &headers, ..call.clone() }) {
-            // The service may not support conditional writes.
-            Err(failure) if failure.kind == Kind::Final && self.object.condition.is_some() => {
+            Err(failure)
+                if failure.kind == Kind::Unsupported && self.object.condition.is_some() =>
+            {
                 log::debug!("{}; trying without a condition", failure.text);
                 self.client.send(&call).map(drop)
             }
@@ -155,8 +156,7 @@ impl Upload<'_> {
             if (may_go_on || count > 1) && self.is_there(bytes).unwrap_or(false) {
                 return Ok(());
             }
-            if failure.kind == Kind::Final && !call.headers.is_empty() {
-                // The service may not support conditional writes.
+            if failure.kind == Kind::Unsupported && !call.headers.is_empty() {
                 call.headers = &[];
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Tests completing a multipart upload with a slow service and a gateway that times out.
+//! Tests completing an upload with a slow service, a gateway that times out, and refusals.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -56,13 +56,17 @@ fn serve(answers: Vec<Answer>) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
     (address, seen)
 }
 
-fn join(address: SocketAddr, stop: &Stop) -> Result<(), Failure> {
+fn client(address: SocketAddr, stop: &Stop) -> Client {
     let sub = json!({
         "access_key_id": "a", "secret_access_key": "b", "bucket": "c", "path": "db",
         "endpoint": format!("http://{address}"),
     });
     let settings = Settings::new(Fields::new("in sub", sub).unwrap()).unwrap();
-    let client = Client::new(settings, SILENCE_MAX, stop.clone()).unwrap();
+    Client::new(settings, SILENCE_MAX, stop.clone()).unwrap()
+}
+
+fn join(address: SocketAddr, stop: &Stop) -> Result<(), Failure> {
+    let client = client(address, stop);
     let object = Object { key: "db", headers: &[], condition: None, bytes: None };
     Upload { client: &client, object, asked: "cannot store" }.join("id", &["tag".to_owned()], 0)
 }
@@ -100,4 +104,30 @@ fn a_node_that_stops_neither_waits_for_it_nor_takes_it_back() {
     };
     drop(os::spawn("stop", wait).unwrap());
     assert_eq!(join(address, &stop).unwrap_err().kind, Kind::Unknown);
+}
+
+#[test]
+fn a_condition_is_dropped_only_if_it_is_unsupported() {
+    for (status, body, is_dropped) in [
+        ("409 Conflict", "<Error><Code>ConditionalRequestConflict</Code></Error>", false),
+        ("400 Bad", "<Error><Code>BadDigest</Code></Error>", false),
+        ("400 Bad", "<Error><Message>If-None-Match is not supported</Message></Error>", true),
+        ("501 No", "<Error><Code>NotImplemented</Code></Error>", true),
+    ] {
+        for is_multipart in [false, true] {
+            let now = Duration::ZERO;
+            let (address, seen) = serve(vec![(now, status, body), (now, "200 OK", DONE)]);
+            let client = client(address, &Stop::default());
+            let condition = Some(("if-none-match", "*"));
+            let object = Object { key: "db", headers: &[], condition, bytes: None };
+            let upload = Upload { client: &client, object, asked: "cannot store" };
+            let sent = if is_multipart {
+                upload.join("id", &[], 0)
+            } else {
+                upload.run(&mut &b"copy"[..]).map(drop)
+            };
+            assert_eq!(sent.is_ok(), is_dropped, "{body}");
+            assert_eq!(os::lock(&seen).len(), 1 + usize::from(is_dropped), "{body}");
+        }
+    }
 }
