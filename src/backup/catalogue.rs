@@ -124,11 +124,13 @@ impl Catalogue {
         })?;
         let (verified, others): (Vec<_>, Vec<_>) =
             catalogue.entries.iter().rev().partition(|entry| entry.is_verified);
+        let begun = catalogue.entries.iter().filter(|entry| !entry.is_taken);
+        let begun: Vec<&String> = begun.map(|entry| &entry.name).collect();
         let mut candidates: Vec<Candidate> = Vec::new();
         for entry in verified.into_iter().chain(others) {
-            // If a replacement was begun, the file may be the old copy or the new one.
             if !candidates.iter().any(|known| known.name == entry.name) {
-                let sha256 = entry.stored_sha256.clone().filter(|_| entry.is_taken);
+                // If a replacement was begun, the file may be the old copy or the new one.
+                let sha256 = entry.stored_sha256.clone().filter(|_| !begun.contains(&&entry.name));
                 let cluster = entry.cluster().to_owned();
                 candidates.push(Candidate { name: entry.name.clone(), cluster, sha256 });
             }
@@ -362,5 +364,16 @@ mod tests {
         }
         let newer = Catalogue::parse(b"{\"version\":2,\"copies\":[]}").unwrap_err();
         assert_eq!(newer, Unreadable::Newer);
+    }
+
+    #[test]
+    fn a_file_that_may_have_been_replaced_has_no_known_digest() {
+        let text = br#"{"version": 1, "copies": [
+            {"name": "a", "sequence": 1, "state": "taken", "verified": true, "stored_sha256": "1"},
+            {"name": "b", "sequence": 2, "state": "taken", "verified": true, "stored_sha256": "2"},
+            {"name": "b", "sequence": 3, "state": "begun"}]}"#;
+        let found = Catalogue::candidates(text).unwrap();
+        let digests: Vec<_> = found.iter().map(|copy| copy.sha256.as_deref()).collect();
+        assert_eq!(digests, [None, Some("1")]);
     }
 }
