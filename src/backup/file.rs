@@ -24,8 +24,9 @@ use serde_json::json;
 use super::catalogue::CATALOGUE;
 use super::fields::Fields;
 use super::memory::{Fact, Memory, mount_of};
+use super::naming;
 use super::stage;
-use super::target::{Context, Copy, Found, Stop, Target};
+use super::target::{Context, Copy, Found, Seen, Stop, Target};
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::{copies, durable};
@@ -150,16 +151,6 @@ impl Folder {
         Ok(found)
     }
 
-    /// The file's modification time; `None` if it does not exist.
-    fn state(&self, name: &str) -> Result<Option<String>, String> {
-        let path = self.path(name);
-        match fs::symlink_metadata(&path) {
-            Ok(found) => Ok(Some(format!("{}.{:09}", found.mtime(), found.mtime_nsec()))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(durable::at(&path, &error).to_string()),
-        }
-    }
-
     fn catalogue_name(&self) -> String {
         format!("{}{CATALOGUE}", self.name)
     }
@@ -167,6 +158,7 @@ impl Folder {
     /// Replaces a file atomically. Calls `may_replace` just before the rename.
     fn replace(
         &self,
+        seen: &Seen,
         name: &str,
         source: &mut dyn Read,
         may_replace: &mut dyn FnMut() -> Result<(), String>,
@@ -175,7 +167,7 @@ impl Folder {
         let written = self.write(&unfinished, source);
         let replaced = written.and_then(|_lock| {
             may_replace().map_err(io::Error::other)?;
-            copies::rename(&unfinished, &self.path(name))
+            naming::rename_over(seen, &unfinished, &self.path(name))
         });
         replaced.inspect_err(|_| {
             // On a full disk, the temporary file would block other writes.
@@ -199,11 +191,12 @@ impl Folder {
 
     fn store(
         &self,
+        seen: &Seen,
         copy: &Copy,
         source: &mut dyn Read,
         may_replace: &mut dyn FnMut() -> Result<(), String>,
     ) -> io::Result<()> {
-        self.replace(&copy.name, source, may_replace)?;
+        self.replace(seen, &copy.name, source, may_replace)?;
         let path = self.path(&copy.name);
         let metadata = json!({
             "id": copy.index.to_string(),
@@ -211,9 +204,12 @@ impl Folder {
             "name": path.display().to_string(),
         });
         // Not fatal: the copy is stored, and only rqlite uses the metadata.
-        if let Err(error) =
-            self.replace(METADATA, &mut metadata.to_string().as_bytes(), &mut always)
-        {
+        if let Err(error) = self.replace(
+            &Seen::Unknown,
+            METADATA,
+            &mut metadata.to_string().as_bytes(),
+            &mut always,
+        ) {
             log::warn!("the backup is stored, but writing METADATA.json failed: {error}");
         }
         Ok(())
@@ -289,7 +285,7 @@ impl Target for Folder {
     }
 
     fn mark(&mut self, name: &str) -> Result<Option<String>, String> {
-        self.state(name)
+        naming::mark(&self.path(name)).map_err(|error| error.to_string())
     }
 
     fn digest(&mut self, name: &str) -> Result<Option<String>, String> {
@@ -304,7 +300,7 @@ impl Target for Folder {
         if fs::symlink_metadata(&to).is_ok() {
             return Err(format!("{} is in the way", to.display()));
         }
-        copies::rename(&from, &to).map_err(|error| error.to_string())
+        naming::rename_over(&Seen::Absent, &from, &to).map_err(|error| error.to_string())
     }
 
     fn catalogue(&mut self) -> Result<Option<Vec<u8>>, String> {
@@ -330,7 +326,8 @@ impl Target for Folder {
         may_replace: &mut dyn FnMut() -> Result<(), String>,
     ) -> Result<(), String> {
         let name = self.catalogue_name();
-        self.replace(&name, &mut &*catalogue, may_replace).map_err(|error| error.to_string())
+        self.replace(&Seen::Unknown, &name, &mut &*catalogue, may_replace)
+            .map_err(|error| error.to_string())
     }
 
     fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String> {
@@ -343,17 +340,20 @@ impl Target for Folder {
         source: &mut dyn Read,
         may_replace: &mut dyn FnMut() -> Result<(), String>,
     ) -> Result<(), String> {
+        let seen = self.mark(&copy.name)?.map_or(Seen::Absent, Seen::Marked);
+        self.put_over(&seen, copy, source, may_replace)
+    }
+
+    fn put_over(
+        &mut self,
+        seen: &Seen,
+        copy: &Copy,
+        source: &mut dyn Read,
+        may_replace: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
         self.check_alone(&copy.name)?;
-        let before = self.state(&copy.name)?;
-        let mut may_replace = || {
-            may_replace()?;
-            self.check_alone(&copy.name)?;
-            if self.state(&copy.name)? == before {
-                return Ok(());
-            }
-            Err(format!("another copy has taken the name {} meanwhile", copy.name))
-        };
-        self.store(copy, source, &mut may_replace).map_err(|error| error.to_string())
+        let mut may_replace = || may_replace().and_then(|()| self.check_alone(&copy.name));
+        self.store(seen, copy, source, &mut may_replace).map_err(|error| error.to_string())
     }
 
     fn discard(&mut self, name: &str) -> Result<(), String> {

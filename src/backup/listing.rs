@@ -93,7 +93,9 @@ impl Runner {
                 self.update(&mut catalogue, |now| now.finish(taken))?;
                 continue;
             }
-            if self.plan.timestamp && !catalogue.taken().any(|other| other.name == entry.name) {
+            let is_claimed =
+                catalogue.taken().chain(&catalogue.others).any(|other| other.name == entry.name);
+            if self.plan.timestamp && !is_claimed {
                 self.target.remove(&entry.name)?;
             }
             log::info!("removed the leftovers of an unfinished backup at {place}: {}", entry.name);
@@ -104,7 +106,7 @@ impl Runner {
         Ok(catalogue)
     }
 
-    /// Completes a begun entry if a file has its name and matches no entry of a taken copy.
+    /// Completes a begun entry if a file has its name and matches no other entry.
     fn found_whole(
         &mut self,
         catalogue: &Catalogue,
@@ -113,7 +115,8 @@ impl Runner {
         let Found::Bytes(stored_bytes) = self.target.find(&begun.name)? else { return Ok(None) };
         let Some(mark) = self.target.mark(&begun.name)? else { return Ok(None) };
         let all = catalogue.taken().chain(&catalogue.others);
-        let mut of_name = all.filter(|entry| entry.is_taken && entry.name == begun.name);
+        // Another cluster's begun entry has no mark, so the file may be that cluster's.
+        let mut of_name = all.filter(|entry| entry.name == begun.name);
         let is_new = |entry: &Entry| entry.mark.as_ref().is_some_and(|known| *known != mark);
         if !of_name.all(is_new) {
             return Ok(None);

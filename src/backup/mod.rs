@@ -15,6 +15,7 @@
 //! | `memory` | facts about a target that survive restarts |
 //! | `target`, `places` | the target interface; building a target from its configuration |
 //! | `file`, `exec`, `s3` | the targets: a folder, a command, a bucket |
+//! | `naming` | renaming files in a folder that several clusters share |
 //! | `restore` | loading a copy into a new cluster |
 //! | `board` | status and metrics |
 
@@ -30,10 +31,13 @@ pub(crate) mod fuzz;
 mod keep;
 mod listing;
 mod memory;
+mod naming;
 mod origin;
 mod places;
 mod restore;
 mod run;
+#[cfg(test)]
+mod run_tests;
 mod s3;
 mod schedule;
 mod stage;
@@ -57,7 +61,7 @@ pub use board::{Board, Gauges};
 pub use exec::Keeper;
 pub use places::{open_source, open_target};
 pub use restore::{Installing, Restore};
-pub use target::{Context, Copy, Found, Peers, Source, Stop, Target};
+pub use target::{Context, Copy, Found, Peers, Seen, Source, Stop, Target};
 pub use thread::Thread;
 
 use crate::node::Handle;

@@ -24,7 +24,7 @@ use super::config::{Pack, Plan};
 use super::origin::Origin;
 use super::schedule::civil;
 use super::stage::{self, Staged};
-use super::target::{Copy, Found, Stop, Target};
+use super::target::{Copy, Found, Seen, Stop, Target};
 use super::throttle::Metered;
 use crate::node::Content;
 use crate::os;
@@ -228,7 +228,7 @@ impl Runner {
         let (mut source, stored_bytes) = staged.source(self.plan.pack)?;
         self.check_room(catalogue, stored_bytes, staged.bytes)?;
         check_leads(&*self.origin, self.term)?;
-        self.keep_others(catalogue)?;
+        let seen = if self.plan.timestamp { Seen::Absent } else { self.keep_others(catalogue)? };
         let begun = Entry {
             name: self.name(catalogue, staged.taken_at)?,
             sequence: catalogue.sequence + 1,
@@ -258,7 +258,7 @@ impl Runner {
         let mut metered = Metered::new(&mut source, self.plan.max_rate, self.stop.clone());
         let (origin, term) = (&*self.origin, self.term);
         let mut may_replace = || check_leads(origin, term);
-        let sent = self.target.put_if(&copy, &mut metered, &mut may_replace);
+        let sent = self.target.put_over(&seen, &copy, &mut metered, &mut may_replace);
         let (stored_bytes, stored_sha256) = match sent.and_then(|()| metered.finish()) {
             Ok(measure) => measure,
             Err(why) => {
@@ -285,14 +285,21 @@ impl Runner {
     }
 
     /// Renames the file that the upload would replace, unless it is known to be this cluster's.
-    fn keep_others(&mut self, catalogue: &mut Catalogue) -> Result<(), String> {
+    /// Returns what the upload may replace.
+    fn keep_others(&mut self, catalogue: &mut Catalogue) -> Result<Seen, String> {
         let name = self.target.name().to_owned();
-        if self.plan.timestamp || !matches!(self.target.find(&name)?, Found::Bytes(_)) {
-            return Ok(());
+        // Look before the check of ownership, so that any later change makes the upload fail.
+        let found = self.target.find(&name)?;
+        if found == Found::Absent {
+            return Ok(Seen::Absent);
+        }
+        let seen = self.target.mark(&name)?.map_or(Seen::Unknown, Seen::Marked);
+        if found == Found::Unknown {
+            return Ok(seen);
         }
         let own = catalogue.taken().find(|entry| entry.name == name).cloned();
         if own.is_some_and(|own| self.is_stored(&own).unwrap_or(false)) {
-            return Ok(());
+            return Ok(seen);
         }
         let other = catalogue.others.iter().rfind(|entry| entry.name == name);
         let kept_as = self.free_name(catalogue, other.map_or_else(now, |other| other.taken_at))?;
@@ -306,7 +313,9 @@ impl Runner {
         log::warn!(
             "{place} held a copy that is not known as this cluster's: it is kept as {kept_as}"
         );
-        self.update(catalogue, |now| now.rename_other(&name, &kept_as))
+        self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
+        // A target that cannot rename leaves the original in place.
+        Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
     }
 
     /// Cleans up after a failed upload. If that fails too, a later run does it.

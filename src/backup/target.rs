@@ -49,6 +49,17 @@ pub enum Found {
     Bytes(u64),
 }
 
+/// What a name held at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Seen {
+    /// The target cannot tell.
+    Unknown,
+    /// The name was free.
+    Absent,
+    /// A file with this [mark](Target::mark).
+    Marked(String),
+}
+
 /// The other nodes of the cluster, for targets that keep their catalogue with the nodes.
 pub trait Peers: Send + Sync {
     /// The Raft addresses of the other nodes.
@@ -171,6 +182,18 @@ pub trait Target: Send {
         may_replace: &mut dyn FnMut() -> Result<(), String>,
     ) -> Result<(), String> {
         self.put(copy, &mut Guarded { source, may_replace })
+    }
+
+    /// Like [`Self::put_if`], but also fails if the name no longer holds what the caller has
+    /// `seen`, as far as the target can tell.
+    fn put_over(
+        &mut self,
+        _seen: &Seen,
+        copy: &Copy,
+        source: &mut dyn Read,
+        may_replace: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.put_if(copy, source, may_replace)
     }
 
     /// Removes a copy. Succeeds if it is missing, and fails if a reader has locked it.

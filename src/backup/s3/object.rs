@@ -10,7 +10,7 @@ use super::settings::Settings;
 use super::upload::{Object, Upload};
 use crate::backup::catalogue::CATALOGUE;
 use crate::backup::memory::{Fact, Memory};
-use crate::backup::target::{Context, Copy, Found, Guarded, Target};
+use crate::backup::target::{Context, Copy, Found, Guarded, Seen, Target};
 
 /// Size limit for reading a catalogue, enough for 100,000 copies.
 pub(super) const CATALOGUE_BYTES_MAX: u64 = 64 << 20;
@@ -189,7 +189,6 @@ impl Target for Bucket {
         self.store(copy, source, None)
     }
 
-    /// Uses a conditional write, because the upload completes some time after `may_replace` runs.
     fn put_if(
         &mut self,
         copy: &Copy,
@@ -198,16 +197,30 @@ impl Target for Bucket {
     ) -> Result<(), String> {
         let key = self.key(&copy.name);
         let asked = self.asked("look at", &key);
-        let tag = match self.client.send(&Call::new(&asked, Method::Head, Some(&key))) {
-            Ok(answer) => answer.header("etag").map(str::to_owned),
-            Err(failure) if failure.kind == Kind::Denied => None,
-            Err(failure) if failure.kind == Kind::Missing => Some(String::new()),
+        let seen = match self.client.send(&Call::new(&asked, Method::Head, Some(&key))) {
+            Ok(answer) => {
+                answer.header("etag").map_or(Seen::Unknown, |tag| Seen::Marked(tag.to_owned()))
+            }
+            Err(failure) if failure.kind == Kind::Denied => Seen::Unknown,
+            Err(failure) if failure.kind == Kind::Missing => Seen::Absent,
             Err(failure) => return Err(failure.text),
         };
-        let condition = tag.as_deref().map(|tag| match tag {
-            "" => ("if-none-match", "*"),
-            tag => ("if-match", tag),
-        });
+        self.put_over(&seen, copy, source, may_replace)
+    }
+
+    /// Uses a conditional write, because the upload completes some time after `may_replace` runs.
+    fn put_over(
+        &mut self,
+        seen: &Seen,
+        copy: &Copy,
+        source: &mut dyn Read,
+        may_replace: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
+        let condition = match seen {
+            Seen::Unknown => None,
+            Seen::Absent => Some(("if-none-match", "*")),
+            Seen::Marked(tag) => Some(("if-match", tag.as_str())),
+        };
         self.store(copy, &mut Guarded { source, may_replace }, condition)
     }
 

@@ -1,0 +1,114 @@
+//! Tests backups into a folder where another cluster uses the same names.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::catalogue::{Catalogue, Entry};
+use super::origin::Origin;
+use super::run::Runner;
+use super::{Board, Context, Stop, config};
+use crate::db::snapshot::{self, Limits, Pins};
+use crate::node::Content;
+use crate::raft::EntryId;
+
+/// A leader that loses each name to another cluster while it records its upload as begun.
+struct Overtaken(PathBuf);
+
+impl Origin for Overtaken {
+    fn is_due(&self) -> bool {
+        true
+    }
+
+    fn confirm_lead(&self) -> Result<u64, String> {
+        for path in files(&self.0).filter(|path| path.to_string_lossy().contains(".upload-")) {
+            let catalogue = Catalogue::parse(&fs::read(path).unwrap()).unwrap_or_default();
+            for entry in catalogue.of_cluster("we").entries.iter().filter(|entry| !entry.is_taken) {
+                fs::write(self.0.join(&entry.name), "theirs").unwrap();
+            }
+        }
+        Ok(1)
+    }
+
+    fn cluster_name(&self) -> String {
+        "we".to_owned()
+    }
+
+    fn content_tag(&self) -> String {
+        "we-1-1".to_owned()
+    }
+
+    fn is_empty(&self) -> Result<bool, String> {
+        Ok(false)
+    }
+
+    fn is_damaged(&self) -> bool {
+        false
+    }
+
+    fn pin(&self) -> Result<Content, String> {
+        let path = self.0.join("live");
+        rusqlite::Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
+        let limits = Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
+        let at = EntryId { term: 1, index: 1 };
+        let snapshot = snapshot::connect(&path).unwrap().pin(at, &Pins::new(limits)).unwrap();
+        Ok(Content { snapshot, tag: self.content_tag() })
+    }
+}
+
+fn files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path())
+}
+
+fn runner(folder: &Path, timestamp: bool) -> Runner {
+    let plan = json!({
+        "type": "file", "interval": "1h", "timestamp": timestamp, "min_free": 0,
+        "sub": {"dir": folder, "name": "b"},
+    });
+    let context = Context { folder: folder.to_owned(), stop: Stop::default() };
+    let (plan, target) = config::parse(&plan.to_string(), &|_| None, &context).unwrap();
+    Runner {
+        board: Board::new(target.describe(), plan.rhythm()),
+        plan,
+        target,
+        origin: Box::new(Overtaken(folder.to_owned())),
+        folder: context.folder,
+        stop: context.stop,
+        known: None,
+        term: 0,
+        proven: BTreeMap::new(),
+        sent_tag: None,
+        staged: None,
+    }
+}
+
+#[test]
+fn a_copy_that_arrives_after_the_check_stays() {
+    for timestamp in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let why = runner(folder.path(), timestamp).run().unwrap_err();
+        assert!(why.contains("another copy has taken the name"), "{why}");
+        assert!(files(folder.path()).any(|path| fs::read(path).unwrap() == b"theirs"));
+    }
+}
+
+#[test]
+fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
+    for is_taken in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut runner = runner(folder.path(), true);
+        fs::write(folder.path().join("1_b"), "theirs").unwrap();
+        let mark = runner.target.mark("1_b").unwrap().filter(|_| is_taken);
+        let entry = |tag: &str| Entry { name: "1_b".into(), tag: tag.into(), ..Entry::default() };
+        let mut catalogue = Catalogue::default();
+        catalogue.begin(Entry { sequence: 1, is_taken, mark, ..entry("they-1-1") });
+        catalogue.begin(Entry { sequence: 2, ..entry("we-1-1") });
+        runner.target.save_catalogue(&catalogue.to_bytes()).unwrap();
+        let loaded = runner.load().unwrap();
+        assert_eq!((loaded.entries.len(), loaded.others.len()), (0, 1));
+        assert!(folder.path().join("1_b").exists());
+    }
+}
