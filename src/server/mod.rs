@@ -63,7 +63,12 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     let (listener, nodes_listener) = bind_both(config, &parts)?;
-    let restore = restore::begin(config, &mut signals)?;
+    let stop = backup::Stop::default();
+    let restore = restore::begin(config, &mut signals, &stop)?;
+    if stop.is_set() {
+        log::info!("received a signal before the node started, shutting down");
+        return Ok(());
+    }
     let settings = settings::node(config, &parts, restore.is_some());
     let mut node = Node::start(&settings).map_err(sentence)?;
     let api_settings = settings::api(config, &parts);

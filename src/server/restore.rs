@@ -15,15 +15,16 @@ use crate::os;
 /// Interval between checks for signals.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Fetches the copy if `-auto-restore` asks for one. SIGINT or SIGTERM cancels the fetch.
+/// Fetches the copy if `-auto-restore` asks for one. SIGINT or SIGTERM sets `stop`, which cancels
+/// the fetch. The fetch may still succeed, so the caller must check `stop`.
 pub(super) fn begin(
     config: &Config,
     signals: &mut Signals,
+    stop: &Stop,
 ) -> Result<Option<Restore>, ServerError> {
     let failed = |why: String| ServerError(format!("failed to start auto-restore: {why}"));
     let (file, folder): (Option<PathBuf>, PathBuf) =
         (config.auto_restore.clone(), config.folder.clone());
-    let stop = Stop::default();
     let seen = stop.clone();
     let (send, outcome) = bounded(1);
     let work = move || drop(send.send(Restore::begin(file.as_deref(), &folder, &seen)));
