@@ -64,7 +64,7 @@ impl Url {
         let encode = |(name, password): &(String, String)| {
             format!("Basic {}", STANDARD.encode(format!("{name}:{password}")))
         };
-        Ok(Url { authorization: settings.user.as_ref().map(encode), ..url })
+        Ok(Url { authorization: settings.user_for(&settings.nodes[0]).map(encode), ..url })
     }
 }
 

@@ -26,6 +26,22 @@ pub(super) enum Form {
     UrlOrPlace,
 }
 
+/// The hosts that may be sent a password.
+#[derive(Clone, Debug)]
+pub(in crate::client) enum Audience {
+    Any,
+    Only(Vec<String>),
+}
+
+impl Audience {
+    pub(super) fn has(&self, host: &str) -> bool {
+        let Audience::Only(hosts) = self else { return true };
+        // An invalid host is rejected elsewhere.
+        let plain = |host: &str| host_of(host).unwrap_or_default().to_ascii_lowercase();
+        hosts.iter().any(|known| plain(known) == plain(host))
+    }
+}
+
 impl Place {
     /// Reads `[scheme:]//host[:port]`, with or without a slash at its end.
     pub(super) fn parse(text: &str, form: Form) -> Result<Place, String> {

@@ -154,6 +154,12 @@ impl Client {
         &self.settings
     }
 
+    /// Ends failover: all further requests go to the node in use.
+    pub(in crate::client) fn stay(&mut self) {
+        self.settings.nodes = vec![self.node().to_owned()];
+        (self.current, self.missed) = (0, vec![false]);
+    }
+
     /// Sends a GET request.
     pub(in crate::client) fn get(&mut self, target: &str) -> Result<Answer, Failure> {
         self.send(Call {
@@ -229,8 +235,7 @@ impl Client {
         let mut reasons = Vec::new();
         for step in 0..count {
             let at = (self.current + step) % count;
-            let base = format!("{}://{}", self.settings.scheme.name(), self.settings.nodes[at]);
-            match self.follow(&base, call) {
+            match self.follow(&self.settings.nodes[at], call) {
                 Ok(answer) => {
                     (self.current, self.missed[at]) = (at, false);
                     return Ok(answer);
@@ -265,15 +270,17 @@ impl Client {
         Err(Failure::new(Status::Unreachable, text))
     }
 
-    fn follow(&self, base: &str, call: &mut Call<'_>) -> Result<Answer, Lost> {
-        let text = format!("{base}{}{}", self.settings.prefix, call.target);
+    fn follow(&self, node: &str, call: &mut Call<'_>) -> Result<Answer, Lost> {
+        let user = self.settings.user_for(node);
+        let scheme = self.settings.scheme.name();
+        let text = format!("{scheme}://{node}{}{}", self.settings.prefix, call.target);
         let mut url: Uri = text
             .parse()
             .map_err(|error| Lost::Here(Failure::usage(format!("{text} is no URL: {error}"))))?;
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.exchange(&url, call)?;
+            let answer = self.exchange(&url, user, call)?;
             match redirect::next(&url, &answer) {
-                None => return Ok(answer),
+                None => return Ok(Answer { user: user.map(|(name, _)| name.clone()), ..answer }),
                 Some(Ok(next)) => url = next,
                 Some(Err(why)) => return Err(Lost::Unsent(format!("{}: {why}", place(&url)))),
             }
@@ -281,14 +288,19 @@ impl Client {
         Err(Lost::Unsent(format!("{}: it redirects without end", place(&url))))
     }
 
-    fn exchange(&self, url: &Uri, call: &mut Call<'_>) -> Result<Answer, Lost> {
+    fn exchange(
+        &self,
+        url: &Uri,
+        user: Option<&(String, String)>,
+        call: &mut Call<'_>,
+    ) -> Result<Answer, Lost> {
         let mut request = http::Request::builder().method(call.method).uri(url);
         for (name, value) in call.headers {
             request = request.header(*name, value);
         }
         // Credentials are also sent after a redirect, which normally names the leader. `redirect`
         // refuses a downgrade from https to http.
-        if let Some((name, password)) = &self.settings.user {
+        if let Some((name, password)) = user {
             let encoded = STANDARD.encode(format!("{name}:{password}"));
             request = request.header("Authorization", format!("Basic {encoded}"));
         }
@@ -393,8 +405,7 @@ impl Client {
         })?;
         let (head, body) = response.into_parts();
         let (status, headers) = (head.status.as_u16(), head.headers);
-        let user = self.settings.user.as_ref().map(|(name, _)| name.clone());
-        Ok(Answer { status, headers, body, effect, url: url.clone(), user })
+        Ok(Answer { status, headers, body, effect, url: url.clone(), user: None })
     }
 }
 

@@ -24,7 +24,7 @@ mod sources;
 mod tests;
 mod wire;
 
-pub(super) use address::read_url;
+pub(super) use address::{Audience, read_url};
 pub(super) use answer::Answer;
 pub(super) use client::{Body, Call, Client, Effect, Opened, Patience};
 pub(super) use lost::{leaves_open, unknown};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::address::{PORT, host_of, node_of};
+use super::address::{Audience, PORT, host_of, node_of};
 use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
@@ -82,8 +82,9 @@ pub(in crate::client) struct Settings {
     pub(in crate::client) scheme: Scheme,
     /// Begins and ends with a slash.
     pub(in crate::client) prefix: String,
-    /// Name and password.
+    /// Name and password. Requests take them from [`Self::user_for`].
     pub(in crate::client) user: Option<(String, String)>,
+    pub(in crate::client) audience: Audience,
     pub(in crate::client) insecure: bool,
     pub(in crate::client) ca_cert: Option<PathBuf>,
     /// Certificate and key.
@@ -175,7 +176,7 @@ impl Settings {
         given: &Arguments,
         terminal: Terminal,
     ) -> Result<Settings, Failure> {
-        let given = sources::complete(given.clone(), terminal)?;
+        let (given, audience) = sources::complete(given.clone(), terminal)?;
         let node = format!(
             "{}:{}",
             host_of(given.host.as_deref().unwrap_or(HOST)).map_err(Failure::usage)?,
@@ -203,6 +204,7 @@ impl Settings {
             scheme: given.scheme.unwrap_or_default(),
             prefix: prefix_of(given.prefix.as_deref().unwrap_or_default())?,
             user: password::complete(given.user, given.password_file.as_deref())?,
+            audience,
             insecure: given.insecure,
             ca_cert: given.ca_cert,
             identity,
@@ -213,6 +215,12 @@ impl Settings {
             },
             terminal,
         })
+    }
+
+    /// The name and password, if they may be sent to the node at `host:port`.
+    pub(in crate::client) fn user_for(&self, node: &str) -> Option<&(String, String)> {
+        let (host, _) = node.rsplit_once(':')?;
+        self.user.as_ref().filter(|_| self.audience.has(host))
     }
 
     /// Returns the TLS settings.
@@ -235,6 +243,7 @@ impl Settings {
             scheme: Scheme::Http,
             prefix: "/".to_owned(),
             user: None,
+            audience: Audience::Any,
             insecure: false,
             ca_cert: None,
             identity: None,

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
 
-use super::address::{Form, Place, host_of};
+use super::address::{Audience, Form, Place};
 use super::password::{without_user, without_users};
 use super::settings::Arguments;
 use crate::client::failure::Failure;
@@ -39,15 +39,22 @@ struct Line {
     connection: Arguments,
 }
 
-/// Fills in the options that the command line did not set.
-pub(super) fn complete(given: Arguments, terminal: Terminal) -> Result<Arguments, Failure> {
+/// Fills in the options that the command line did not set. Also returns who may get the password.
+pub(super) fn complete(
+    given: Arguments,
+    terminal: Terminal,
+) -> Result<(Arguments, Audience), Failure> {
     if given.password_file.is_some() && given.has_password() {
         return Err(Failure::usage("the password is given twice, by -u and by --password-file"));
     }
     let environment = from_environment(&given)?;
-    let mut file = from_file(terminal)?;
+    Ok(merge(given, environment, from_file(terminal)?))
+}
+
+fn merge(given: Arguments, environment: Arguments, mut file: Arguments) -> (Arguments, Audience) {
+    let audience = audience_of(&file);
     if let Some(host) = given.host.as_deref().or(environment.host.as_deref())
-        && !is_for(&file, host)
+        && !audience.has(host)
     {
         // Do not send the file's password to this host.
         (file.user, file.password_file) = (None, None);
@@ -56,16 +63,20 @@ pub(super) fn complete(given: Arguments, terminal: Terminal) -> Result<Arguments
         // A variable sets the whole address. Missing parts take the defaults.
         (file.host, file.port, file.scheme) = (None, None, None);
     }
-    Ok(given.or(environment).or(file))
+    let has_secret =
+        |options: &Arguments| options.has_password() || options.password_file.is_some();
+    let stronger = given.or(environment);
+    let is_given = has_secret(&stronger);
+    let all = stronger.or(file);
+    let is_of_file = !is_given && has_secret(&all);
+    (all, if is_of_file { audience } else { Audience::Any })
 }
 
-/// Whether the file's credentials apply to `host`.
-fn is_for(file: &Arguments, host: &str) -> bool {
-    let Some(named) = &file.host else { return true };
+/// The hosts that the file's credentials are meant for.
+fn audience_of(file: &Arguments) -> Audience {
+    let Some(named) = &file.host else { return Audience::Any };
     let others = file.alternatives.iter().filter_map(|node| Some(node.rsplit_once(':')?.0));
-    // An invalid host is rejected later.
-    let plain = |host: &str| host_of(host).unwrap_or_default().to_ascii_lowercase();
-    others.chain([named.as_str()]).any(|known| plain(known) == plain(host))
+    Audience::Only(others.chain([named.as_str()]).map(str::to_owned).collect())
 }
 
 fn from_environment(given: &Arguments) -> Result<Arguments, Failure> {
@@ -235,6 +246,24 @@ mod tests {
             let failure = parse(&format!("\n{line}\n"), Path::new("f")).unwrap_err();
             assert!(failure.text.starts_with("f, line 2: "), "{}", failure.text);
             assert!(failure.text.contains(word), "{word} in {}", failure.text);
+        }
+    }
+
+    #[test]
+    fn the_password_of_a_file_is_for_the_hosts_that_it_names() {
+        let options = |text: &str| parse(text, Path::new("f")).unwrap();
+        for (file, given, is_for_b) in [
+            ("-H a\n-u me:pw", "-a b:1", false),
+            ("-H a\n-u me:pw", "-u me", false),
+            ("-H a\n--password-file p", "-u you", false),
+            ("-H a\n-u me:pw\n-a B:2", "-a b:1", true),
+            ("-H a\n-u me:pw", "-u me:other", true),
+            ("-H a\n-u me:pw", "--password-file p", true),
+            ("-H a\n-u me:pw", "-u you", true),
+            ("-u me:pw", "-a b:1", true),
+        ] {
+            let (_, audience) = merge(options(given), Arguments::default(), options(file));
+            assert_eq!((audience.has("a"), audience.has("b")), (true, is_for_b), "{file} {given}");
         }
     }
 }

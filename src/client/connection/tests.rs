@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use super::settings::Settings;
-use super::{Body, Call, Client, Effect, Patience};
+use super::{Audience, Body, Call, Client, Effect, Patience};
 use crate::client::failure::Status;
 use crate::os;
 
@@ -104,6 +104,50 @@ fn what_changes_something_takes_a_connection_of_its_own() {
     let posted = client.post("db/execute", b"[]", Effect::Some).unwrap();
     assert_eq!(posted.bytes().unwrap(), b"{}");
     assert_eq!(server.unwrap().join().unwrap(), 2);
+}
+
+/// Starts a server that answers one request with that request's head.
+fn echo() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = listener.local_addr().unwrap().to_string();
+    let serve = move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut answer = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n>".to_vec();
+        let mut byte = [0];
+        while !answer.ends_with(b"\r\n\r\n") {
+            stream.read_exact(&mut byte).unwrap();
+            answer.push(byte[0]);
+        }
+        stream.write_all(&answer).unwrap();
+        drop(stream);
+        // Hang up on later requests, but keep the port from other tests.
+        listener.incoming().for_each(drop);
+    };
+    drop(os::spawn("server", serve).unwrap());
+    node
+}
+
+#[test]
+fn a_password_goes_only_to_its_audience() {
+    for (host, is_sent) in [("127.0.0.1", true), ("db1", false)] {
+        let user = Some(("me".to_owned(), "pw".to_owned()));
+        let audience = Audience::Only(vec![host.to_owned()]);
+        let mut client = Client::new(Settings { user, audience, ..Settings::of(&echo()) }).unwrap();
+        let head = String::from_utf8(client.get("status").unwrap().bytes().unwrap()).unwrap();
+        assert_eq!(head.contains("Basic "), is_sent, "{head}");
+    }
+}
+
+#[test]
+fn a_client_that_stays_asks_no_other_node() {
+    let nodes = vec![echo(), echo(), echo()];
+    let mut client = Client::new(Settings { nodes: nodes.clone(), ..Settings::of("") }).unwrap();
+    for _ in 0..2 {
+        client.get("status").unwrap();
+    }
+    client.stay();
+    assert!(client.get("status").is_err());
+    assert_eq!(client.node(), nodes[1]);
 }
 
 const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";

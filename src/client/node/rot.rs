@@ -1,6 +1,7 @@
 //! `scrub` checks a node's database for damage. `repair` replaces it with the leader's.
 //!
-//! Both may take hours, so the client starts the operation and then polls.
+//! Both may take hours, so the client starts the operation and then polls. It stays with the first
+//! node that answers, because the state of another says nothing about the operation.
 
 use std::io::Write as _;
 use std::thread::sleep;
@@ -36,6 +37,7 @@ pub(in crate::client) struct Repair {
 impl Scrub {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let before = fetch(&mut session.client, STATE)?["finished"].as_u64();
+        session.client.stay();
         begin(session, "scrub")?;
         if self.no_wait {
             return Ok(());
@@ -71,6 +73,7 @@ impl Scrub {
 impl Repair {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         begin(session, "repair")?;
+        session.client.stay();
         if self.no_wait {
             return Ok(());
         }

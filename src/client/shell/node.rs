@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::tree::{self, Members};
 use super::{Outcome, Shell, Trouble, explain, usage};
-use crate::client::connection::{Client, Scheme, Settings, read_url};
+use crate::client::connection::{Audience, Client, Scheme, Settings, read_url};
 use crate::client::failure::{Failure, Status};
 
 /// The endpoints that `.sysdump` fetches from every node.
@@ -123,7 +123,7 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
         // An unreachable node has no API address.
         let Some(url) = members.get("api_addr") else { continue };
         let url: String = serde_json::from_str(url.get()).map_err(odd)?;
-        let settings = match settings_of(shell.session.client.settings(), &url) {
+        let settings = match settings_of(&shell.session.client, &url) {
             Ok(settings) => settings,
             Err(why) => {
                 writeln!(file, "\n{SYSDUMP_RULE}\nURL: {url}\nStatus: not asked: {why}\n")
@@ -140,9 +140,12 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 }
 
 /// Returns the current settings for the node at `url`, or the reason to skip it.
-fn settings_of(used: &Settings, url: &str) -> Result<Settings, String> {
+fn settings_of(client: &Client, url: &str) -> Result<Settings, String> {
+    let used = client.settings();
     let (scheme, node) = place(used.scheme, url)?;
-    Ok(Settings { scheme, nodes: vec![node], ..used.clone() })
+    // As with a redirect, a node that has the password may name others that get it.
+    let user = used.user_for(client.node()).cloned();
+    Ok(Settings { scheme, nodes: vec![node], user, audience: Audience::Any, ..used.clone() })
 }
 
 /// Parses a node's URL. Refuses a downgrade from https, which could expose the password.
