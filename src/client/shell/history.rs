@@ -38,8 +38,8 @@ impl History {
         if entries_max > 0 {
             return History { path, entries_max };
         }
-        if let Some(path) = path {
-            // The file may not exist.
+        if let Some(path) = path.filter(|path| path.is_file()) {
+            // Removing it is best effort.
             fs::remove_file(path).ok();
         }
         History { path: None, entries_max }
@@ -51,7 +51,10 @@ impl History {
 
     /// All entries, the oldest first; none where they cannot be read.
     pub(super) fn entries(&self) -> Vec<String> {
-        let Some(path) = &self.path else { return Vec::new() };
+        // Reading a FIFO or a device might never end.
+        let Some(path) = self.path.as_ref().filter(|path| path.is_file()) else {
+            return Vec::new();
+        };
         let bytes = fs::read(path).unwrap_or_default();
         String::from_utf8_lossy(&bytes).lines().map(unescape).collect()
     }
@@ -59,6 +62,10 @@ impl History {
     /// Adds a line as the newest entry.
     pub(super) fn add(&self, line: &str) -> io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
+        // People link the file to the null device to keep no history. That must not be replaced.
+        if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
+            return Err(io::Error::other("the history is not a regular file"));
+        }
         let mut entries = self.entries();
         entries.retain(|entry| entry != line);
         entries.push(line.to_owned());
@@ -133,7 +140,6 @@ mod tests {
     #[test]
     fn what_fails_leaves_nothing_behind() {
         let folder = tempfile::tempdir().unwrap();
-        // A folder at this path makes the rename fail.
         let path = folder.path().join("history");
         fs::create_dir(&path).unwrap();
         assert!(History::new(Some(path), 3).add("a").is_err());
@@ -144,5 +150,16 @@ mod tests {
     fn the_variable_says_how_many() {
         let found = [None, Some("7"), Some("0"), Some("-1"), Some("x")].map(entries_max);
         assert_eq!(found, [ENTRIES, 7, 0, 0, ENTRIES]);
+    }
+
+    #[test]
+    fn only_a_regular_file_is_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, pipe) = (folder.path().join("history"), folder.path().join("pipe"));
+        rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+        std::os::unix::fs::symlink(&pipe, &path).unwrap();
+        let history = History::new(Some(path), 3);
+        assert!(history.add("a").is_err() && history.entries().is_empty());
+        assert!(pipe.exists() && !pipe.is_file());
     }
 }
