@@ -1,5 +1,6 @@
 //! Requests a backup, writes it to the temporary file and retries a broken transfer.
 
+use std::fmt::Display;
 use std::io::{Seek as _, Write as _};
 use std::thread;
 use std::time::Duration;
@@ -217,16 +218,29 @@ fn check_room(order: &FileOrder, bytes: u64) -> Result<(), Failure> {
     if free >= bytes.saturating_add(order.free_min) {
         return Ok(());
     }
-    let (free, bytes, kept) =
-        (DecimalBytes(free), DecimalBytes(bytes), DecimalBytes(order.free_min));
-    let place = order.place.shown();
-    let text = match order.free_min {
-        0 => {
-            format!("the disk of {place} has no room for the copy: {free} free, {bytes} needed")
-        }
-        _ => format!(
-            "the disk of {place} has no room: {free} free, {bytes} needed, {kept} must stay free"
-        ),
-    };
+    let text = no_room(order.place.shown(), free, bytes, order.free_min);
     Err(Failure::new(Status::LocalFile, text))
+}
+
+/// Describes a lack of space. `bytes` is 0 if the size of the rest of the copy is unknown.
+fn no_room(place: impl Display, free: u64, bytes: u64, kept: u64) -> String {
+    let mut facts = vec![format!("{} free", DecimalBytes(free))];
+    facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));
+    facts.extend((kept > 0).then(|| format!("{} must stay free", DecimalBytes(kept))));
+    let purpose = if kept == 0 { " for the copy" } else { "" };
+    format!("the disk of {place} has no room{purpose}: {}", facts.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_size_is_not_shown() {
+        assert_eq!(
+            no_room("f", 1, 0, 3),
+            "the disk of f has no room: 1 B free, 3 B must stay free"
+        );
+        assert!(no_room("f", 1, 2, 0).ends_with("no room for the copy: 1 B free, 2 B needed"));
+    }
 }
