@@ -25,7 +25,7 @@ pub fn find(url: &Uri) -> Result<Option<Proxy>, String> {
     let Some(text) = read(name) else { return Ok(None) };
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_ascii_lowercase();
     let exceptions = read("NO_PROXY").unwrap_or_default();
-    if is_local(&host) || is_excepted(&host, url.port_u16(), &exceptions) {
+    if is_local(&host) || is_excepted(&host, port_of(url), &exceptions) {
         return Ok(None);
     }
     // The error omits the value, which may contain a password.
@@ -162,12 +162,17 @@ fn read(name: &str) -> Option<String> {
     values.find(|value| !value.is_empty())
 }
 
+/// The URL's port, or the default of its scheme.
+fn port_of(url: &Uri) -> u16 {
+    url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 })
+}
+
 fn is_local(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// Whether a list such as `db.example,.lan,10.0.0.0/8` holds this host.
-fn is_excepted(host: &str, port: Option<u16>, list: &str) -> bool {
+fn is_excepted(host: &str, port: u16, list: &str) -> bool {
     list.split(',').map(|entry| entry.trim().to_ascii_lowercase()).any(|entry| {
         let (name, wanted) = match entry.rsplit_once(':') {
             Some((name, digits)) if !name.contains(':') || name.ends_with(']') => {
@@ -176,7 +181,7 @@ fn is_excepted(host: &str, port: Option<u16>, list: &str) -> bool {
             _ => (entry, None),
         };
         let name = name.trim_matches(['[', ']']);
-        if wanted.is_some() && wanted != port {
+        if wanted.is_some_and(|wanted| wanted != port) {
             return false;
         }
         match name.strip_prefix("*").unwrap_or(name) {
@@ -242,9 +247,15 @@ mod tests {
             ("db1:4001", "db1", true),
             ("db1:80", "db1", false),
         ] {
-            assert_eq!(is_excepted(host, Some(4001), list), expected, "{list} {host}");
+            assert_eq!(is_excepted(host, 4001, list), expected, "{list} {host}");
         }
         assert!(is_local("localhost") && is_local("127.8.0.1") && is_local("::1"));
         assert!(!is_local("10.0.0.1"));
+    }
+
+    #[test]
+    fn a_url_without_a_port_has_that_of_its_scheme() {
+        let urls = ["https://a", "http://a", "https://a:1"];
+        assert_eq!(urls.map(|url| port_of(&url.parse().unwrap())), [443, 80, 1]);
     }
 }
