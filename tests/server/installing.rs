@@ -104,8 +104,7 @@ fn a_package_is_whole_and_goes_away_whole() {
     fs::write(data.join("precious"), "").unwrap();
     let away = ["--destdir", destdir, "--prefix", "/usr"];
     succeed(&script("uninstall"), &away);
-    let kept =
-        ["etc/quorlite/quorlited.conf", "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
+    let kept = [expected[0], expected[7], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
     assert_eq!(files(root), kept);
     succeed(&script("install"), &given);
     // A purge must not delete foreign files, such as backups, in the data directory.
@@ -226,6 +225,21 @@ fn the_init_script_starts_and_stops() {
     assert!(!output.status.success() && text(&output).contains("failed to listen"), "{output:?}");
     drop(taken);
     succeed(&script("uninstall"), &base);
-    assert_eq!(files(&root.join("usr")), [""; 0]);
+    assert_eq!(files(&root.join("usr")), ["share/quorlite/installed"]);
     assert!(root.join("data/lock").exists(), "the data stays");
+}
+
+#[test]
+fn a_purge_may_come_later_and_leaves_lost_and_found() {
+    let scratch = tempfile::tempdir().unwrap();
+    let destdir = scratch.path().to_str().unwrap();
+    succeed(&script("install"), &["--destdir", destdir, "--bindir-from", programs()]);
+    let data = scratch.path().join("var/lib/quorlite");
+    fs::create_dir(data.join("lost+found")).unwrap();
+    for name in ["lock", "backup-places.json", "lost+found/1"] {
+        fs::write(data.join(name), "").unwrap();
+    }
+    succeed(&script("uninstall"), &["--destdir", destdir]);
+    succeed(&script("uninstall"), &["--destdir", destdir, "--purge"]);
+    assert_eq!(files(scratch.path()), ["var/lib/quorlite/lost+found/1"]);
 }
