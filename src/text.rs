@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
+use encoding_rs::{DecoderResult, Encoding};
 
 /// Size of the decoder's input buffer.
 const INPUT_BYTES: usize = 16 << 10;
@@ -20,8 +20,20 @@ const START_BYTES: u64 = 4;
 /// Minimum output buffer size. Characters may grow in UTF-8 and must not be split.
 const OUTPUT_BYTES_MIN: usize = 16;
 
+/// The name of a byte order, and the function that reads a code unit in it.
+type Utf16 = (&'static str, fn([u8; 2]) -> u16);
+
+const UTF_16LE: Utf16 = ("UTF-16LE", u16::from_le_bytes);
+const UTF_16BE: Utf16 = ("UTF-16BE", u16::from_be_bytes);
+
+/// Takes input, an empty output buffer, and whether the input ends here. Returns the number of
+/// bytes that it consumed, or `None` if they are malformed.
+///
+/// Only [`Utf8::of`] uses `encoding_rs`. This keeps 160 kB of its tables out of the server.
+type Decoder = Box<dyn FnMut(&[u8], &mut Vec<u8>, bool) -> Option<usize> + Send + Sync>;
+
 /// The BOMs and their encodings. UTF-8 needs no decoder.
-const MARKS: &[(&[u8], Option<&Encoding>)] =
+const MARKS: &[(&[u8], Option<Utf16>)] =
     &[(b"\xef\xbb\xbf", None), (b"\xff\xfe", Some(UTF_16LE)), (b"\xfe\xff", Some(UTF_16BE))];
 
 /// Reads text as UTF-8, without its byte order mark.
@@ -34,14 +46,14 @@ pub struct Utf8<R> {
 
 enum State {
     /// Nothing was read yet. Holds the encoding to assume if none is detected.
-    New(Option<&'static Encoding>),
+    New(Option<Box<Decoding>>),
     Plain(io::Cursor<Vec<u8>>),
     Decoded(Box<Decoding>),
 }
 
 struct Decoding {
     decoder: Decoder,
-    encoding: &'static Encoding,
+    encoding: &'static str,
     /// Read and not decoded yet.
     input: Vec<u8>,
     /// Decoded and not returned yet.
@@ -57,32 +69,41 @@ impl<R: Read> Utf8<R> {
 
     /// Assumes `encoding`, unless the first bytes indicate another.
     pub fn of(source: R, encoding: &'static Encoding) -> Utf8<R> {
-        Utf8 { source, state: State::New(Some(encoding)) }
+        let mut decoder = encoding.new_decoder_without_bom_handling();
+        let decoder: Decoder = Box::new(move |input, output, is_last| {
+            let longest = decoder.max_utf8_buffer_length_without_replacement(input.len())?;
+            output.resize(longest.max(OUTPUT_BYTES_MIN), 0);
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(input, output, is_last);
+            output.truncate(written);
+            (result == DecoderResult::InputEmpty).then_some(read)
+        });
+        Utf8 { source, state: State::New(Some(Decoding::new(encoding.name(), decoder))) }
     }
 
-    fn begin(&mut self, expected: Option<&'static Encoding>) -> io::Result<State> {
+    fn begin(&mut self) -> io::Result<()> {
+        let State::New(expected) = &mut self.state else { return Ok(()) };
         let mut start = Vec::new();
         self.source.by_ref().take(START_BYTES).read_to_end(&mut start)?;
-        let (mark, encoding) = encoding_of(&start).unwrap_or((0, expected));
+        let (mark, decoding) = match encoding_of(&start) {
+            Some((mark, utf16)) => (mark, utf16.map(Decoding::of_utf16)),
+            None => (0, expected.take()),
+        };
         start.drain(..mark);
-        Ok(match encoding {
+        self.state = match decoding {
             None => State::Plain(io::Cursor::new(start)),
-            Some(encoding) => State::Decoded(Box::new(Decoding {
-                decoder: encoding.new_decoder_without_bom_handling(),
-                encoding,
-                input: start,
-                output: io::Cursor::default(),
-                is_over: false,
-            })),
-        })
+            Some(mut decoding) => {
+                decoding.input = start;
+                State::Decoded(decoding)
+            }
+        };
+        Ok(())
     }
 }
 
 impl<R: Read> Read for Utf8<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let State::New(expected) = self.state {
-            self.state = self.begin(expected)?;
-        }
+        self.begin()?;
         match &mut self.state {
             State::New(_) => Ok(0),
             State::Plain(start) => match start.read(buffer)? {
@@ -95,6 +116,26 @@ impl<R: Read> Read for Utf8<R> {
 }
 
 impl Decoding {
+    fn new(encoding: &'static str, decoder: Decoder) -> Box<Self> {
+        let output = io::Cursor::default();
+        Box::new(Self { decoder, encoding, input: Vec::new(), output, is_over: false })
+    }
+
+    fn of_utf16((name, unit): Utf16) -> Box<Self> {
+        let decoder: Decoder = Box::new(move |input, output, is_last| {
+            let units = input.as_chunks().0.iter().copied().map(unit);
+            let mut read = 0;
+            for letter in char::decode_utf16(units).map_while(Result::ok) {
+                output.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                read += 2 * letter.len_utf16();
+            }
+            // Up to three bytes may be the start of a surrogate pair.
+            let left_max = if is_last { 0 } else { 3 };
+            (input.len() - read <= left_max).then_some(read)
+        });
+        Self::new(name, decoder)
+    }
+
     fn read(&mut self, source: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.output.read(buffer)?;
@@ -108,19 +149,13 @@ impl Decoding {
     }
 
     fn decode(&mut self, is_last: bool) -> io::Result<()> {
-        let longest = self.decoder.max_utf8_buffer_length_without_replacement(self.input.len());
         let mut output = std::mem::take(&mut self.output).into_inner();
-        output.resize(longest.unwrap_or_default().max(OUTPUT_BYTES_MIN), 0);
-        let (result, read, written) =
-            self.decoder.decode_to_utf8_without_replacement(&self.input, &mut output, is_last);
-        if let DecoderResult::Malformed(..) = result {
-            let malformed = Malformed(self.encoding.name());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, malformed));
-        }
-        output.truncate(written);
+        output.clear();
+        let read = (self.decoder)(&self.input, &mut output, is_last)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, Malformed(self.encoding)))?;
         self.output = io::Cursor::new(output);
         self.input.drain(..read);
-        self.is_over = is_last && result == DecoderResult::InputEmpty;
+        self.is_over = is_last;
         Ok(())
     }
 }
@@ -144,7 +179,7 @@ pub fn is_utf16(start: &[u8]) -> bool {
 
 /// Returns the BOM's length and the encoding. Without a BOM, a zero byte next to an ASCII character
 /// indicates UTF-16.
-fn encoding_of(start: &[u8]) -> Option<(usize, Option<&'static Encoding>)> {
+fn encoding_of(start: &[u8]) -> Option<(usize, Option<Utf16>)> {
     let marked = MARKS.iter().find(|(mark, _)| start.starts_with(mark));
     marked.map(|(mark, encoding)| (mark.len(), *encoding)).or(match start {
         [1..=255, 0] | [1..=255, 0, 1..=255, ..] => Some((0, Some(UTF_16LE))),

@@ -17,8 +17,8 @@ use crate::stats;
 /// Content type of the Prometheus text format.
 pub(super) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// This program's licence and those of the crates in it, collected from their sources.
-const LICENSES: &str = include_str!("licenses.txt");
+/// This program's licence and those of the crates in it, as `scripts/licenses` collects them.
+const LICENSES: &[u8] = include_bytes!("licenses.txt.gz");
 
 /// Group name of the listener's counters.
 const LISTENER: &str = "listener";
@@ -158,7 +158,12 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
 }
 
 pub(super) fn licenses(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    reply::bytes(LICENSES.as_bytes().to_vec())
+    reply::bytes(license_text().into_bytes())
+}
+
+fn license_text() -> String {
+    std::io::read_to_string(flate2::bufread::GzDecoder::new(LICENSES))
+        .expect("a test decompresses this file")
 }
 
 /// Returns the process's resident memory, or 0 if it is unavailable.
@@ -197,10 +202,11 @@ mod tests {
 
     #[test]
     fn licenses_begin_with_our_own() {
-        assert!(LICENSES.starts_with("Quorlite"));
-        assert!(LICENSES.is_ascii());
+        let text = license_text();
+        assert!(text.starts_with("Quorlite"));
+        assert!(text.is_ascii());
         for name in ["rusqlite", "serde_json", "tiny_http"] {
-            assert!(LICENSES.contains(name), "{name}");
+            assert!(text.contains(name), "{name}");
         }
     }
 }

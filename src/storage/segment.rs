@@ -21,6 +21,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::LazyLock;
 
 use super::durable;
 use super::record::{self, Flaw, HEADER_BYTES, Header, Kind, Place};
@@ -36,8 +37,9 @@ const HEAD_TEXT: [u8; 8] = *b"quorlog\n";
 /// Bytes of a head's body; see the table.
 const HEAD_BODY_BYTES: usize = 16;
 
-/// Zeros for filling and checking the space after the records.
-pub(super) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+/// Zeros for filling and checking the space after the records. An array would be stored in the
+/// program file.
+pub(super) static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 64 << 10]);
 
 /// The file name suffix of a segment.
 const ENDING: &str = ".log";
