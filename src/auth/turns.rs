@@ -122,17 +122,20 @@ mod tests {
         let turns = Turns::new();
         let (guesser, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let inside = AtomicUsize::new(0);
+        let gate = std::sync::RwLock::new(());
         scope(|scope| {
+            let _closed = gate.write().unwrap();
             for _ in 0..20 {
                 scope.spawn(|| {
                     let turn = turns.take(guesser).unwrap();
                     let _place = turn.hash().unwrap();
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "one at a time");
+                    drop(gate.read());
                     sleep(Duration::from_millis(10));
                     inside.fetch_sub(1, Ordering::SeqCst);
                 });
             }
-            while turns.hashes.0.is_empty() {
+            while turns.hashes.0.is_empty() || os::lock(&turns.lines)[&guesser].0 < 2 {
                 sleep(Duration::from_millis(1));
             }
             let turn = turns.take(other).unwrap();

@@ -85,7 +85,6 @@ fn a_command_never_takes_a_part_for_the_whole() {
     for signal in [Signal::TERM, Signal::KILL] {
         let shelf = Shelf::new();
         let (copy, id) = (shelf.beside("copy"), shelf.beside("id"));
-        fs::write(&copy, "good").expect("a file can be written");
         // Every process of the pipeline must be killed, not only the first.
         let command = format!(
             "echo $$ > {}; cat | cat > {1}.new && mv {1}.new {1}",
@@ -100,6 +99,8 @@ fn a_command_never_takes_a_part_for_the_whole() {
             let part = fs::metadata(shelf.beside("copy.new")).ok()?;
             (part.len() > 100_000).then_some(())
         });
+        // Until now, a whole backup of the empty table could have replaced this file.
+        fs::write(&copy, "good").expect("a file can be written");
         server.terminate(signal);
         let id = fs::read_to_string(&id).expect("it is there");
         let process = format!("/proc/{}", id.trim());

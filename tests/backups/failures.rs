@@ -38,8 +38,8 @@ fn a_file_in_the_way_is_an_error_until_it_goes() {
 fn failures_are_retried_with_pauses_that_grow() {
     let shelf = Shelf::new();
     fs::write(shelf.folder(), "in the way").expect("a file can be written");
-    let server = server(&shelf.config(&json!({ "interval": "1h" })));
     let begin = std::time::Instant::now();
+    let server = server(&shelf.config(&json!({ "interval": "1h" })));
     eventually("some failures", WAIT_MAX, || {
         (status(&server)["failures"].as_u64() >= Some(4)).then_some(())
     });
@@ -106,11 +106,11 @@ fn keeping_less_makes_room_on_a_full_disk() {
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(2200000))"]);
     for turn in 0..4 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({turn})")]);
+        let looks = || counter(&server, "num_uploads_skipped");
+        let before = looks();
         eventually("a copy, or no room", WAIT_MAX, || {
-            let shown = status(&server);
-            (shown["failures"] != 0 || shown["last_index"] != json!("0")).then_some(())
+            (status(&server)["failures"] != 0 || looks() >= before + 2).then_some(())
         });
-        std::thread::sleep(Duration::from_millis(500));
     }
     let error = eventually("it is full", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)

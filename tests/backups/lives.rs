@@ -232,10 +232,13 @@ fn disks_that_are_used_in_turn_keep_their_own_lists() {
 #[test]
 fn a_disk_that_was_not_mounted_at_boot_is_missed() {
     let shelf = Shelf::new();
-    let disk = tempfile::tempdir_in("/dev/shm").expect("a folder in memory can be made");
+    let device = |path: &Path| fs::metadata(path).expect("it is there").dev();
+    let places = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new);
+    let other = places.into_iter().find(|place| device(place) != device(&std::env::temp_dir()));
+    let disk = tempfile::tempdir_in(other.expect("there is a second file system"))
+        .expect("a folder can be made");
     symlink(disk.path(), shelf.folder()).expect("a link can be made");
     let mut server = server(&shelf.config(&json!({})));
-    let device = |path: &Path| fs::metadata(path).expect("it is there").dev();
     assert_ne!(device(disk.path()), device(server.directory()), "these are two file systems");
     insert(&server, "one");
     server.terminate(Signal::TERM);

@@ -56,7 +56,12 @@ fn a_command_is_not_handed_an_empty_database_that_may_replace_another() {
 fn clusters_at_one_place_remove_only_their_own_copies() {
     let shelf = Shelf::new();
     let config = shelf.config(&json!({ "timestamp": true, "keep": 2 }));
-    let (first, second) = (server(&config), server(&config));
+    // The clusters take turns. Nothing locks the catalogue, so overlapping backups can lose an entry.
+    let [first, second] = [(); 2].map(|()| {
+        let server = server(&config);
+        await_backup(&server);
+        server
+    });
     for turn in 0..4 {
         for server in [&first, &second] {
             server.execute(&[&format!("INSERT INTO t(v) VALUES({turn})")]);

@@ -69,6 +69,7 @@ fn pack(program: &str, path: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     let bucket = Bucket::start();
     let folder = tempfile::tempdir().unwrap();
@@ -131,6 +132,7 @@ fn files_and_commands_are_sources_too_packed_or_not() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_copy_that_cannot_be_had_ends_the_start_and_leaves_nothing() {
     let bucket = Bucket::start();
     let folder = tempfile::tempdir().unwrap();
@@ -160,7 +162,8 @@ fn a_copy_that_cannot_be_had_ends_the_start_and_leaves_nothing() {
         ("exec", json!({"command": ["/no/such/program"]}), "cannot be started"),
         ("exec", json!({"command": "sleep 600"}), "has written nothing for 1 s"),
     ] {
-        let mut config = json!({"type": kind, "timeout": "1s", "sub": sub});
+        let timeout = if word.contains("for 1 s") { "1s" } else { "30s" };
+        let mut config = json!({"type": kind, "timeout": timeout, "sub": sub});
         let mut server = prepared(&config);
         server.spawn();
         let status = server.wait(WAIT_MAX);
@@ -215,6 +218,7 @@ fn nothing_is_written_before_the_copy_and_a_crash_only_delays_it() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_start_that_is_killed_at_any_moment_is_made_up_for_by_the_next() {
     let folder = tempfile::tempdir().unwrap();
     database(folder.path());
@@ -245,6 +249,6 @@ fn a_node_that_is_told_to_stop_fetches_no_longer() {
     server.spawn();
     eventually("it fetches", WAIT_MAX, || server.log().contains("fetching").then_some(()));
     server.signal(rustix::process::Signal::TERM);
-    server.wait(Duration::from_secs(10));
+    server.wait(WAIT_MAX);
     assert_eq!(leftovers(&server), Vec::<PathBuf>::new());
 }

@@ -21,7 +21,7 @@ fn prepared(restoring: &[usize], folder: &std::path::Path) -> Vec<Server> {
     for (place, server) in servers.iter_mut().enumerate() {
         let restore = flags(server.scratch(), &config);
         let mut all = vec!["-bootstrap-expect", "3", "-join", &addresses];
-        all.extend(["-raft-heartbeat-timeout", "500ms", "-raft-election-timeout", "500ms"]);
+        all.extend(["-raft-heartbeat-timeout", "2s", "-raft-election-timeout", "2s"]);
         if restoring.contains(&place) {
             all.extend([restore[0].as_str(), restore[1].as_str()]);
         }
@@ -71,6 +71,7 @@ fn a_cluster_that_begins_loads_one_copy_once() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_crash_of_the_one_that_loads_leaves_it_to_the_others() {
     let folder = tempfile::tempdir().unwrap();
     database(folder.path());

@@ -51,6 +51,7 @@ fn with(mut sub: Value, name: &str, value: Value) -> Value {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn copies_of_every_size_come_back_as_they_were() {
     let bucket = Bucket::start();
     let noise = noise(LARGE);
@@ -73,6 +74,7 @@ fn copies_of_every_size_come_back_as_they_were() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn names_catalogue_and_removal_work_as_a_target_must() {
     let bucket = Bucket::start();
     let sub = bucket.sub("x/y/db.gz");
@@ -97,6 +99,7 @@ fn names_catalogue_and_removal_work_as_a_target_must() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_copy_that_came_in_between_is_not_replaced() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db.gz");
@@ -114,6 +117,7 @@ fn a_copy_that_came_in_between_is_not_replaced() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn refusals_are_sentences_without_keys() {
     let bucket = Bucket::start();
     let good = bucket.sub("db");
@@ -138,6 +142,7 @@ fn refusals_are_sentences_without_keys() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn keys_that_may_only_create_are_enough() {
     let bucket = Bucket::start();
     let denied = || Fault::Answer(403, error("AccessDenied", "Access Denied."));

@@ -13,7 +13,7 @@ use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 /// Timeout for a large backup on a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(120);
+const WAIT_MAX: Duration = Duration::from_secs(900);
 
 /// Extra memory allowed for an S3 backup or restore: one upload part plus overhead.
 const MEMORY_MAX: u64 = 32 << 20;
@@ -54,6 +54,7 @@ fn fill(server: &Server, megabytes: u32) {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn forty_megabytes_go_up_in_parts_and_come_back_as_they_were() {
     let bucket = Bucket::start();
     let sub = bucket.sub("nightly/db.gz");
@@ -70,6 +71,7 @@ fn forty_megabytes_go_up_in_parts_and_come_back_as_they_were() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_catalogue_that_may_not_be_read_for_a_moment_is_not_begun_anew() {
     let bucket = Bucket::start();
     let mut source = server(&bucket.sub("db.gz"), &json!({"timestamp": true}));
@@ -97,6 +99,7 @@ fn a_catalogue_that_may_not_be_read_for_a_moment_is_not_begun_anew() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_new_cluster_keeps_the_object_of_the_one_before() {
     let bucket = Bucket::start();
     let sub = bucket.sub("a b/db.gz");
@@ -115,6 +118,7 @@ fn a_new_cluster_keeps_the_object_of_the_one_before() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db.zst");
@@ -142,6 +146,7 @@ fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_service_that_refuses_is_shown_without_keys_and_recovers() {
     let bucket = Bucket::start();
     bucket.door.spoil(&["PUT"], u32::MAX, Fault::Answer(403, error("AccessDenied", "No.")));
@@ -162,6 +167,7 @@ fn a_service_that_refuses_is_shown_without_keys_and_recovers() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn large_copies_take_little_memory_up_and_down() {
     let bucket = Bucket::start();
     let sub = bucket.sub("large");
@@ -189,6 +195,7 @@ fn large_copies_take_little_memory_up_and_down() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn keys_and_the_proxy_come_from_the_environment() {
     let bucket = Bucket::start();
     let folder = tempfile::tempdir().unwrap();

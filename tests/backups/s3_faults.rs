@@ -13,6 +13,7 @@ fn slow_down() -> Fault {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_service_that_fails_for_a_while_is_asked_again() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
@@ -32,6 +33,7 @@ fn a_service_that_fails_for_a_while_is_asked_again() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn the_lost_answer_to_the_last_request_is_no_failure() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
@@ -42,6 +44,7 @@ fn the_lost_answer_to_the_last_request_is_no_failure() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
@@ -65,6 +68,7 @@ fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_service_that_stands_still_is_given_up_and_asked_again() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db");
@@ -77,6 +81,7 @@ fn a_service_that_stands_still_is_given_up_and_asked_again() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_transfer_that_breaks_goes_on_where_it_was() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
@@ -96,6 +101,7 @@ fn a_transfer_that_breaks_goes_on_where_it_was() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn an_object_that_is_replaced_in_between_is_not_mixed_with_the_new_one() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
@@ -108,6 +114,7 @@ fn an_object_that_is_replaced_in_between_is_not_mixed_with_the_new_one() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("x/db"), noise(LARGE));
@@ -135,6 +142,7 @@ fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_bucket_that_is_gone_is_not_an_empty_one() {
     let bucket = Bucket::start();
     let gone = Fault::Answer(404, error("NoSuchBucket", "The specified bucket does not exist."));
@@ -144,6 +152,7 @@ fn a_bucket_that_is_gone_is_not_an_empty_one() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_service_with_a_certificate_of_its_own_is_trusted_by_name_only() {
     let bucket = Bucket::start();
     let certificate = bucket.door.encrypt();

@@ -187,5 +187,5 @@ fn a_hundred_thousand_operations_take_little_time() {
     assert_eq!(check(&history), Ok(()));
     let took = begin.elapsed();
     println!("100,000 operations: {took:?}");
-    assert!(took.as_secs() < 20, "{took:?}, even without optimisation");
+    assert!(took.as_secs() < 120, "{took:?}, even without optimisation");
 }

@@ -105,7 +105,10 @@ fn the_readme_is_short_and_every_terminal_shows_a_page() {
         let is_there = readme.contains(&format!("\n```sh\n{command}\n```\n"));
         assert!(is_there, "README.md has {command} as a block of its own");
     }
-    assert!(checks.contains("\nstep cargo test --locked\n"), "it is what scripts/check runs");
+    assert!(
+        checks.contains("\nstep cargo test --locked --no-fail-fast\n"),
+        "it is what scripts/check runs"
+    );
     for page in &PAGES {
         for (number, line) in prose(page.text) {
             let columns = line.chars().count();

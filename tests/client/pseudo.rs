@@ -15,7 +15,7 @@ use crate::program;
 use crate::support::eventually;
 
 /// Timeout for expected output.
-const PRINT_MAX: Duration = Duration::from_secs(20);
+const PRINT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct Pseudo {
     keys: File,

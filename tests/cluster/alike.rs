@@ -60,8 +60,9 @@ const ENVIRONMENTS: [[(&str, &str); 3]; 3] = [
 ];
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn nodes_that_differ_hold_the_same() {
-    let Some(mut cluster) = Cluster::start(Plan::default()) else { return };
+    let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
     for (number, own) in (1..).zip(ENVIRONMENTS) {
         let node = cluster.node_mut(number);
         let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));

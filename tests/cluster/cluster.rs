@@ -18,10 +18,10 @@ use crate::support::synced::PowerCut;
 use crate::support::{Random, eventually};
 
 /// Timeout for cluster startup. It is generous because many tests run in parallel.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_MAX: Duration = Duration::from_secs(120);
 
 /// Timeout for the nodes to converge after all faults end.
-pub(crate) const CONVERGE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const CONVERGE_MAX: Duration = Duration::from_secs(120);
 
 /// HTTP and Raft ports inside a network namespace, where they are always free.
 const SPACE_PORTS: (u16, u16) = (4001, 4002);
@@ -52,13 +52,33 @@ pub(crate) struct Plan {
     /// Whether a kill simulates a power cut, which may lose unsynced data.
     pub(crate) has_power_cuts: bool,
     pub(crate) seed: u64,
+    pub(crate) election_timeout: &'static str,
+    /// Whether the nodes need a real disk. The usual temporary folder may be in memory.
+    pub(crate) is_on_disk: bool,
 }
 
 impl Default for Plan {
     fn default() -> Self {
         let (nodes, between, flags) = (3, Between::Links, Vec::new());
         let (has_faults, has_power_cuts) = (false, false);
-        Self { nodes, between, flags, has_faults, megabytes: 0, has_power_cuts, seed: 1 }
+        Self {
+            nodes,
+            between,
+            flags,
+            has_faults,
+            megabytes: 0,
+            has_power_cuts,
+            seed: 1,
+            election_timeout: "1s",
+            is_on_disk: false,
+        }
+    }
+}
+
+impl Plan {
+    /// A cluster that keeps its leader when the machine is busy, for tests that need no election.
+    pub(crate) fn steady() -> Self {
+        Self { election_timeout: "5s", ..Self::default() }
     }
 }
 
@@ -93,12 +113,22 @@ impl Cluster {
             cluster.spawn(number);
         }
         cluster.await_all_ready(START_MAX);
+        // A node is ready before it votes, and until then the cluster cannot lose its leader.
+        for node in &cluster.nodes {
+            eventually("every node knows that all vote", START_MAX, || {
+                let listed = node.ask("/nodes?ver=2");
+                let voters = listed["nodes"].as_array()?.iter().filter(|it| it["voter"] == true);
+                (voters.count() == cluster.nodes.len()).then_some(())
+            });
+        }
         Some(cluster)
     }
 
     /// Creates a cluster without nodes.
     pub(crate) fn prepare(plan: Plan) -> Option<Self> {
-        let home = tempfile::tempdir().expect("a temporary directory can be made");
+        let place =
+            if plan.is_on_disk { env!("CARGO_TARGET_TMPDIR").into() } else { std::env::temp_dir() };
+        let home = tempfile::tempdir_in(place).expect("a temporary directory can be made");
         let (mut links, mut spaces) = (None, None);
         match plan.between {
             Between::Links => links = Some(Links::new(plan.seed)),
@@ -126,7 +156,8 @@ impl Cluster {
         if let Some(links) = &self.links {
             node.advertised = links.add(number, raft);
         }
-        let flags = self.plan.flags.iter().map(|&flag| flag.to_owned()).collect();
+        let election = ["-raft-election-timeout", self.plan.election_timeout];
+        let flags = election.iter().chain(&self.plan.flags).map(|&flag| flag.to_owned()).collect();
         node.recipe = Recipe { flags, ..Recipe::default() };
         if let Some(spaces) = &self.spaces {
             node.recipe.prefix = spaces.prefix(number);
@@ -265,6 +296,18 @@ impl Cluster {
         })
     }
 
+    /// Makes a node step down unless it does so by itself, and returns the next leader.
+    pub(crate) fn leader_instead_of(&self, old: usize) -> usize {
+        eventually("another node takes over", START_MAX, || {
+            let leader = self.current_leader()?;
+            if leader == old {
+                let body = json!({ "id": self.node(self.others(old)[0]).id() }).to_string();
+                self.node(old).request("POST", "/leader?wait", body.as_bytes());
+            }
+            (leader != old).then_some(leader)
+        })
+    }
+
     /// The highest term that any node knows.
     pub(crate) fn term(&self) -> u64 {
         let numbers = 1..=self.nodes.len();
@@ -323,12 +366,12 @@ impl Cluster {
         let left = || deadline.saturating_sub(begin.elapsed());
         loop {
             let first = self.leader();
-            let index = self.node(first).ask("/db/digest")["index"].clone();
+            let index = self.node(first).ask_patiently("/db/digest")["index"].clone();
             let seconds = left().as_secs().max(1);
             let target = format!("/db/digest?timeout={seconds}s&index={index}");
             let running = self.nodes.iter().filter(|node| node.is_running());
             let digests: Vec<(String, Value)> =
-                running.map(|node| (node.id(), node.ask(&target))).collect();
+                running.map(|node| (node.id(), node.ask_patiently(&target))).collect();
             let distinct = |key: &str| {
                 let values = digests.iter().map(|(_, digest)| digest[key].to_string());
                 values.collect::<BTreeSet<_>>()

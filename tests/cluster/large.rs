@@ -24,8 +24,9 @@ fn insert(cluster: &Cluster, leader: usize, bytes: u64) {
 
 /// Kills a follower with megabytes of unapplied log. Writes continue before and after its restart.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_restarted_follower_applies_all_that_is_in_its_log() {
-    let plan = Plan { between: crate::cluster::Between::Nothing, ..Plan::default() };
+    let plan = Plan { between: crate::cluster::Between::Nothing, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(cluster.leader()).execute(&["CREATE TABLE large (b)"]);
     let mut random = Random(seed());
@@ -62,9 +63,9 @@ fn a_restarted_follower_applies_all_that_is_in_its_log() {
 
 /// Followers with faster disks than the leader's build up uncommitted entries.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn followers_apply_all_that_comes_faster_than_it_is_committed() {
-    let flags = vec!["-raft-election-timeout", "10s"];
-    let plan = Plan { has_faults: true, flags, ..Plan::default() };
+    let plan = Plan { has_faults: true, election_timeout: "10s", ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     let leader = cluster.leader();
     cluster.node(leader).execute(&["CREATE TABLE large (b)"]);
@@ -91,7 +92,7 @@ fn followers_apply_all_that_comes_faster_than_it_is_committed() {
 /// A second restore must load the original file, without the writes made since the first.
 #[test]
 fn the_same_file_is_restored_again() {
-    let Some(mut cluster) = Cluster::start(Plan::default()) else { return };
+    let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
     let leader = cluster.leader();
     cluster.node(leader).execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
     let copy = cluster.node(leader).get("/db/backup");

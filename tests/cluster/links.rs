@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorlite::os::{lock, spawn};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::sockets;
 use crate::support::Random;
@@ -157,12 +158,12 @@ impl Shared {
 
     fn serve(self: Arc<Self>, listener: &TcpListener, node: usize) {
         while !self.is_over() {
-            match listener.accept() {
-                Ok((stream, peer)) => {
-                    let shared = Arc::clone(&self);
-                    start(move || shared.connection(stream, peer, node));
-                }
-                Err(_) => std::thread::sleep(Duration::from_millis(1)),
+            if let Ok((stream, peer)) = listener.accept() {
+                let shared = Arc::clone(&self);
+                start(move || shared.connection(stream, peer, node));
+            } else {
+                let mut waiting = [PollFd::new(listener, PollFlags::IN)];
+                poll(&mut waiting, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).ok();
             }
         }
     }

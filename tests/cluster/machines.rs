@@ -45,16 +45,19 @@ fn full_disk(name: &'static str, is_leader: bool) {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_followers_disk_is_full() {
     full_disk("full disk of a follower", false);
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_leaders_disk_is_full() {
     full_disk("full disk of the leader", true);
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn all_disks_are_full_and_then_are_not() {
     if !may_mount() {
         return;
@@ -68,7 +71,7 @@ fn all_disks_are_full_and_then_are_not() {
     let is_refused = || !story.cluster.try_write(1, "INSERT INTO log(id) SELECT 0 WHERE 0");
     let body =
         json!([format!("INSERT INTO counter SELECT 0 WHERE '{}' = ''", "x".repeat(200_000))]);
-    eventually("writes are refused", Duration::from_secs(30), || {
+    eventually("writes are refused", Duration::from_secs(90), || {
         let reply =
             story.cluster.node(1).try_request("POST", "/db/execute", body.to_string().as_bytes());
         (!reply.is_ok_and(|reply| reply.is_success()) && is_refused()).then_some(())
@@ -89,6 +92,7 @@ fn with_faults() -> Plan {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn the_leaders_disk_stands_still() {
     let Some(story) = Story::begin("stalled disk", with_faults()) else { return };
     for _ in 0..2 {
@@ -105,6 +109,7 @@ fn the_leaders_disk_stands_still() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_followers_disk_stands_still() {
     let Some(story) = Story::begin("stalled follower", with_faults()) else { return };
     let leader = story.cluster.leader();
@@ -120,6 +125,7 @@ fn a_followers_disk_stands_still() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn slow_disks_only_slow_down() {
     let Some(story) = Story::begin("slow disks", with_faults()) else { return };
     let term = story.cluster.term();
@@ -134,6 +140,7 @@ fn slow_disks_only_slow_down() {
 
 /// A sync on an SD card can take seconds, while the election timeout is one second.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn disks_that_are_slower_than_an_election_are_written_to() {
     let Some(cluster) = Cluster::start(with_faults()) else { return };
     cluster.node(cluster.leader()).execute(&["CREATE TABLE t (n)"]);
@@ -164,7 +171,7 @@ fn the_leaders_disk_breaks() {
     let Some(mut story) = Story::begin("broken disk", with_faults()) else { return };
     let leader = story.cluster.leader();
     story.cluster.begin_fault(leader, Fault::Fail);
-    let status = story.cluster.node_mut(leader).await_end(Duration::from_secs(20));
+    let status = story.cluster.node_mut(leader).await_end(Duration::from_secs(90));
     assert!(!status.success(), "a node whose disk is broken ended with {status}");
     story.workload.is_reborn(&story.cluster, leader);
     story.await_writes(50);
@@ -175,26 +182,29 @@ fn the_leaders_disk_breaks() {
 
 /// The time that SQL sees never goes back, even when the leader changes.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn clocks_are_set_and_nobody_minds() {
     let Some(story) = Story::begin("clocks", with_faults()) else { return };
     let mut random = Random(story.cluster.term());
     let leader = story.cluster.leader();
     story.cluster.node(leader).execute(&["CREATE TABLE moment (id INTEGER PRIMARY KEY, at TEXT)"]);
     let insert = "INSERT INTO moment(at) VALUES(strftime('%Y-%m-%d %H:%M:%f', 'now'))";
+    // A leader that notices its wrong clock hands over, and refuses writes while it does.
+    let write = |number, what| {
+        eventually(what, Duration::from_secs(90), || {
+            story.cluster.try_write(number, insert).then_some(())
+        });
+    };
     for seconds in [-3600, 3600, -86_400, 0] {
-        let leader = story.cluster.leader();
-        assert!(story.cluster.try_write(leader, insert), "a write before the clock is set");
+        write(leader, "a write before the clock is set");
         story.cluster.begin_fault(leader, Fault::Clock(seconds));
-        assert!(story.cluster.try_write(leader, insert), "a write after the clock was set");
+        write(leader, "a write after the clock was set");
         story.pass(500 + random.below(1_000));
         story.await_writes(20);
     }
     // Hand leadership to a node whose clock was never changed.
-    let leader = story.cluster.leader();
-    let target = story.cluster.others(leader)[0];
-    story.cluster.transfer(leader, target);
-    let leader = story.cluster.leader();
-    assert!(story.cluster.try_write(leader, insert), "a write after all");
+    let leader = story.cluster.leader_instead_of(leader);
+    write(leader, "a write after all");
     let sql = "SELECT count(*) FROM moment a JOIN moment b ON a.id < b.id AND a.at > b.at";
     assert_eq!(story.cluster.node(leader).rows(sql), json!([[0]]), "time went back");
     story.end();
@@ -214,6 +224,7 @@ fn year(cluster: &Cluster, number: usize) -> i64 {
 
 /// If that node led, SQL time would jump ahead and then stand still for ten years.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_clock_that_is_years_ahead_does_not_lead_and_can_be_undone() {
     let Some(mut story) = Story::begin("years ahead", with_faults()) else { return };
     let wrong = story.cluster.leader();
@@ -240,7 +251,7 @@ fn a_clock_that_is_years_ahead_does_not_lead_and_can_be_undone() {
         (reply.status() == 200 && year(&story.cluster, 2) <= before + 1).then_some(())
     });
     let leader = story.cluster.leader();
-    story.cluster.transfer(leader, story.cluster.others(leader)[0]);
+    story.cluster.leader_instead_of(leader);
     assert!(year(&story.cluster, leader) <= before + 1, "also for the next leader");
     story.end();
 }
@@ -275,7 +286,7 @@ fn faults_reach_the_process() {
     });
     cluster.begin_fault(1, Fault::Fail);
     assert!(!cluster.try_write(1, "INSERT INTO t VALUES(3)"), "acknowledged by a broken disk");
-    assert!(!cluster.node_mut(1).await_end(Duration::from_secs(10)).success(), "it ends");
+    assert!(!cluster.node_mut(1).await_end(Duration::from_secs(90)).success(), "it ends");
 }
 
 /// Checks only that a cluster works on addresses other than loopback.

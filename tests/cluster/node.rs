@@ -19,6 +19,9 @@ use crate::support::server::PROGRAM;
 /// Socket timeout for the test's own requests.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
+/// Longest wait for an answer that a test requires.
+const ANSWER_MAX: Duration = Duration::from_secs(120);
+
 /// Lines of the log shown when a test fails.
 const LOG_LINES_SHOWN: usize = 40;
 
@@ -160,7 +163,7 @@ impl Node {
     /// Signals the process to stop and waits for it to exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
-        self.await_end(Duration::from_secs(30))
+        self.await_end(Duration::from_secs(60))
     }
 
     /// Freezes the process, as swapping or a VM migration would.
@@ -199,13 +202,23 @@ impl Node {
         target: &str,
         body: &[u8],
     ) -> std::io::Result<Reply> {
-        let mut client = Client::connect_within(self.http, SILENCE_MAX)?;
+        self.request_within(SILENCE_MAX, method, target, body)
+    }
+
+    fn request_within(
+        &self,
+        silence_max: Duration,
+        method: &str,
+        target: &str,
+        body: &[u8],
+    ) -> std::io::Result<Reply> {
+        let mut client = Client::connect_within(self.http, silence_max)?;
         client.request(method, target, &[("Content-Type", "application/json")], body)
     }
 
     /// Sends a request and panics if there is no response.
     pub(crate) fn request(&self, method: &str, target: &str, body: &[u8]) -> Reply {
-        let reply = self.try_request(method, target, body);
+        let reply = self.request_within(ANSWER_MAX, method, target, body);
         reply.unwrap_or_else(|error| panic!("{} {method} {target}: {error}", self.id()))
     }
 
@@ -216,6 +229,12 @@ impl Node {
     /// Sends a GET and returns the JSON body, or null if there is no response.
     pub(crate) fn ask(&self, target: &str) -> Value {
         self.try_request("GET", target, b"").map_or(Value::Null, |reply| reply.json())
+    }
+
+    /// Like [`Self::ask`], for an answer that takes the node long to compute.
+    pub(crate) fn ask_patiently(&self, target: &str) -> Value {
+        self.request_within(ANSWER_MAX, "GET", target, b"")
+            .map_or(Value::Null, |reply| reply.json())
     }
 
     /// Executes statements in one transaction that must succeed.

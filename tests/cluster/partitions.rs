@@ -97,11 +97,13 @@ fn halves(name: &'static str, between: Between) {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn halves_of_five_with_held_bytes() {
     halves("halves, links", Between::Links);
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn halves_of_five_with_dropped_packets() {
     halves("halves, packets", Between::Spaces);
 }
@@ -126,11 +128,13 @@ fn one_way(name: &'static str, between: Between) {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_deaf_leader_and_a_mute_one_with_held_bytes() {
     one_way("one way, links", Between::Links);
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_deaf_leader_and_a_mute_one_with_dropped_packets() {
     one_way("one way, packets", Between::Spaces);
 }
@@ -138,6 +142,7 @@ fn a_deaf_leader_and_a_mute_one_with_dropped_packets() {
 /// Two nodes cannot reach each other, but both reach a third. The leader is first one of the two,
 /// then the third.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn two_that_meet_only_over_a_third() {
     let Some(story) = Story::begin("bridge", Plan::default()) else { return };
     for turn in 0..2 {
@@ -159,6 +164,7 @@ fn two_that_meet_only_over_a_third() {
 
 /// Each node reaches only its two neighbours, so each sees a majority and none sees all nodes.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_ring_of_five_writes_on() {
     let Some(story) = Story::begin("ring", Plan { nodes: 5, ..Plan::default() }) else { return };
     for one in 1..=5 {
@@ -179,6 +185,7 @@ fn a_ring_of_five_writes_on() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn every_fifth_packet_is_lost() {
     let plan = Plan { between: Between::Spaces, ..Plan::default() };
     let Some(story) = Story::begin("20 % loss", plan) else { return };
@@ -190,6 +197,7 @@ fn every_fifth_packet_is_lost() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn messages_are_late_overtake_each_other_and_come_twice() {
     let Some(story) = Story::begin("delays", Plan::default()) else { return };
     let delay_max = Duration::from_millis(150);
@@ -209,6 +217,7 @@ fn messages_are_late_overtake_each_other_and_come_twice() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_thin_line_is_slow_and_no_reason_for_elections() {
     let Some(story) = Story::begin("200 kbit", Plan::default()) else { return };
     let term = story.cluster.term();
@@ -218,7 +227,7 @@ fn a_thin_line_is_slow_and_no_reason_for_elections() {
     story.cluster.node(leader).execute(&["CREATE TABLE wide (b)"]);
     let text = "x".repeat(150_000);
     let insert = format!("INSERT INTO wide VALUES('{text}')");
-    assert!(story.cluster.try_write(leader, &insert), "a wide row is written, slowly");
+    story.cluster.node(leader).execute(&[&insert]);
     story.pass(2_000);
     assert_eq!(story.cluster.term(), term, "an election because of a wide row");
     story.end();
@@ -226,6 +235,7 @@ fn a_thin_line_is_slow_and_no_reason_for_elections() {
 
 /// Connections stay open but silent, as when a machine loses power.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_machine_that_vanishes_with_its_connections_open() {
     let Some(mut story) = Story::begin("half open", Plan::default()) else { return };
     for _ in 0..2 {
@@ -244,6 +254,7 @@ fn a_machine_that_vanishes_with_its_connections_open() {
 
 /// Cuts and heals links often enough to disturb every election.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_line_that_comes_and_goes() {
     let Some(mut story) = Story::begin("flapping", Plan::default()) else { return };
     for _ in 0..12 {

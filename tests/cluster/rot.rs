@@ -52,6 +52,7 @@ fn rot(cluster: &Cluster, number: usize) {
 
 /// Returns a node's scrub status.
 fn known(cluster: &Cluster, number: usize) -> Value {
+    cluster.nodes.iter().filter_map(Node::pid).for_each(crate::support::hurry);
     cluster.node(number).ask("/status?key=store.quorlite.scrub")
 }
 
@@ -89,7 +90,11 @@ fn assert_not_served(cluster: &Cluster, number: usize) {
 
 #[test]
 fn a_follower_finds_its_damage_and_is_repaired_under_load() {
-    let Some(story) = Story::begin("rot of a follower", plan()) else { return };
+    let Some(story) =
+        Story::begin("rot of a follower", Plan { flags: plan().flags, ..Plan::steady() })
+    else {
+        return;
+    };
     plant(&story.cluster);
     let leader = story.cluster.leader();
     let victim = story.cluster.others(leader)[0];
@@ -107,8 +112,13 @@ fn a_follower_finds_its_damage_and_is_repaired_under_load() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_leader_with_damage_lets_another_lead_and_is_repaired() {
-    let Some(story) = Story::begin("rot of the leader", plan()) else { return };
+    let Some(story) =
+        Story::begin("rot of the leader", Plan { flags: plan().flags, ..Plan::steady() })
+    else {
+        return;
+    };
     plant(&story.cluster);
     let victim = story.cluster.leader();
     rot(&story.cluster, victim);
@@ -122,8 +132,13 @@ fn a_leader_with_damage_lets_another_lead_and_is_repaired() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired_from_any_leader() {
-    let Some(mut story) = Story::begin("rot while down", plan()) else { return };
+    let Some(mut story) =
+        Story::begin("rot while down", Plan { flags: plan().flags, ..Plan::steady() })
+    else {
+        return;
+    };
     plant(&story.cluster);
     let leader = story.cluster.leader();
     let victim = story.cluster.others(leader)[0];
@@ -152,6 +167,7 @@ fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired_from_any_lead
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_repair_outlives_a_kill_and_a_change_of_leader() {
     let Some(mut story) = Story::begin("repair and kills", plan()) else { return };
     plant(&story.cluster);
@@ -204,9 +220,10 @@ fn a_node_that_awaits_its_database_lets_others_lead() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_body_with_a_flipped_bit_is_fetched_again() {
     let flags = vec!["-raft-snap", "1000000", "-raft-snap-wal-size", "0"];
-    let Some(mut story) = Story::begin("rot of a body", Plan { flags, ..Plan::default() }) else {
+    let Some(mut story) = Story::begin("rot of a body", Plan { flags, ..Plan::steady() }) else {
         return;
     };
     let leader = story.cluster.leader();
@@ -233,7 +250,11 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
 
 #[test]
 fn a_node_whose_log_is_damaged_refuses_and_joins_again_as_new() {
-    let Some(mut story) = Story::begin("rot of a log", plan()) else { return };
+    let Some(mut story) =
+        Story::begin("rot of a log", Plan { flags: plan().flags, ..Plan::steady() })
+    else {
+        return;
+    };
     let leader = story.cluster.leader();
     let victim = story.cluster.others(leader)[0];
     story.kill9(victim);

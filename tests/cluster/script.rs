@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::client::Client;
 use crate::support::eventually;
-use crate::support::server::PROGRAM;
+use crate::support::server::{PROGRAM, free_port};
 
 fn run(arguments: &[&str]) -> Child {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster");
@@ -24,10 +24,21 @@ fn run(arguments: &[&str]) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the script can be run")
 }
 
+/// Makes a folder for the script with reserved ports, because random ports can collide.
+fn home_with_ports() -> tempfile::TempDir {
+    let home = tempfile::tempdir().expect("a temporary directory can be made");
+    for number in 1..=3 {
+        let ports = format!("{} {}\n", free_port(), free_port());
+        std::fs::write(home.path().join(format!("{number}.ports")), ports)
+            .expect("a file can be written");
+    }
+    home
+}
+
 fn stop(mut child: Child, signal: Signal) -> Option<i32> {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("it has an id");
     kill_process(pid, signal).expect("a child can be signalled");
-    let status = eventually("the script ends", Duration::from_secs(30), || {
+    let status = eventually("the script ends", Duration::from_secs(90), || {
         child.try_wait().expect("a child can be waited for")
     });
     status.code()
@@ -42,7 +53,7 @@ fn processes_in(folder: &str) -> usize {
 
 #[test]
 fn three_nodes_start_and_stop_together_and_go_on_where_they_were() {
-    let home = tempfile::tempdir().expect("a temporary directory can be made");
+    let home = home_with_ports();
     let folder = home.path().to_str().expect("a temporary directory's name is text").to_owned();
     for turn in 0..2 {
         let mut child = run(&["-p", "0", "-d", &folder, "3"]);
@@ -83,7 +94,7 @@ fn three_nodes_start_and_stop_together_and_go_on_where_they_were() {
 #[test]
 fn one_that_does_not_start_stops_all() {
     let mut child = run(&["-q", "-p", "0", "2", "-nonsense"]);
-    let status = eventually("the script ends", Duration::from_secs(30), || {
+    let status = eventually("the script ends", Duration::from_secs(90), || {
         child.try_wait().expect("a child can be waited for")
     });
     assert_eq!(status.code(), Some(1), "how it ended");
@@ -98,10 +109,10 @@ fn one_that_does_not_start_stops_all() {
 
 #[test]
 fn one_that_ends_by_itself_ends_all() {
-    let home = tempfile::tempdir().expect("a temporary directory can be made");
+    let home = home_with_ports();
     let folder = home.path().to_str().expect("a temporary directory's name is text").to_owned();
     let mut child = run(&["-q", "-p", "0", "-d", &folder, "2"]);
-    let pid = eventually("both nodes run", Duration::from_secs(30), || {
+    let pid = eventually("both nodes run", Duration::from_secs(90), || {
         let entries = std::fs::read_dir("/proc").expect("the kernel lists processes").flatten();
         let found = entries.filter_map(|entry| {
             let line = std::fs::read(entry.path().join("cmdline")).ok()?;
@@ -113,7 +124,7 @@ fn one_that_ends_by_itself_ends_all() {
     });
     let pid = Pid::from_raw(pid).expect("a process has an id");
     kill_process(pid, Signal::KILL).expect("the script's node can be killed");
-    let status = eventually("the script ends", Duration::from_secs(30), || {
+    let status = eventually("the script ends", Duration::from_secs(90), || {
         child.try_wait().expect("a child can be waited for")
     });
     assert_eq!(status.code(), Some(1), "how it ended");

@@ -15,7 +15,7 @@ const BREAK_EVERY: Duration = Duration::from_secs(1);
 
 /// Starts one node with `rows` rows of 1 MB, and prepares a second node to join it.
 fn begin(flags: &[&'static str], rows: usize) -> Option<(Cluster, usize)> {
-    let plan = Plan { nodes: 1, flags: flags.to_vec(), ..Plan::default() };
+    let plan = Plan { nodes: 1, flags: flags.to_vec(), ..Plan::steady() };
     let mut cluster = Cluster::start(plan)?;
     cluster.node(1).execute(&["CREATE TABLE large (b)"]);
     for _ in 0..rows {
@@ -101,6 +101,7 @@ fn a_large_entry_arrives_over_a_link_that_breaks() {
 
 /// A replica that lacks some entries when its leader stops must not need the whole database.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_restarted_leader_has_the_log_that_others_lack() {
     let Some((mut cluster, replica)) = begin(&[], 1) else { return };
     cluster.node_mut(replica).recipe.flags.push("-raft-non-voter=true".to_owned());

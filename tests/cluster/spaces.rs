@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::support::golden::say;
+use crate::support::skipping::skip;
 
 /// Networks made by this process so far.
 static MADE: AtomicU32 = AtomicU32::new(0);
@@ -30,7 +30,7 @@ impl Spaces {
         match spaces.set_up() {
             Ok(()) => Some(spaces),
             Err(why) => {
-                say(&format!("skipped: no network namespaces here (needs root, ip, nft): {why}"));
+                skip(&format!("no network namespaces here (needs root, ip, nft): {why}"));
                 None
             }
         }

@@ -12,7 +12,7 @@ use crate::workload::{Workload, verify};
 const WRITES_MIN: u64 = 100;
 
 /// Timeout when waiting for acknowledged writes.
-const WRITES_MAX_TIME: Duration = Duration::from_secs(30);
+const WRITES_MAX_TIME: Duration = Duration::from_secs(120);
 
 /// A cluster under load.
 pub(crate) struct Story {
@@ -89,8 +89,7 @@ impl Story {
         self.await_writes(WRITES_MIN);
         let written = self.workload.written();
         let record = self.workload.stop();
-        let left = CONVERGE_MAX.saturating_sub(healed.elapsed());
-        let digest = self.cluster.converge(left.max(Duration::from_secs(5)));
+        let digest = self.cluster.converge(CONVERGE_MAX);
         say(&format!(
             "{}: seed {}, {:.1?} in all, healed in {:.1?}, digest {digest}",
             self.name,

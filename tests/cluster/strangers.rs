@@ -12,10 +12,10 @@ use crate::story::{Story, seed};
 use crate::support::{Random, eventually};
 
 /// Timeout for a node that cannot start to exit.
-const ENDS_MAX: Duration = Duration::from_secs(30);
+const ENDS_MAX: Duration = Duration::from_secs(90);
 
 fn start(nodes: usize) -> Cluster {
-    Cluster::start(Plan { nodes, seed: seed(), ..Plan::default() }).expect("links need nothing")
+    Cluster::start(Plan { nodes, seed: seed(), ..Plan::steady() }).expect("links need nothing")
 }
 
 /// Starts a node whose join must fail. Waits for it to exit and returns its log.
@@ -57,8 +57,9 @@ fn joining_nonsense_is_refused_with_a_reason() {
 
 /// A second node with an id that is in use must not split the cluster.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_name_that_is_taken_is_no_second_member() {
-    let Some(mut story) = Story::begin("name taken", Plan::default()) else { return };
+    let Some(mut story) = Story::begin("name taken", Plan::steady()) else { return };
     let leader = story.cluster.leader();
     let followers = story.cluster.others(leader);
     let copied = story.cluster.node(followers[0]).id();
@@ -97,6 +98,7 @@ fn a_node_with_data_does_not_join_another_cluster() {
 
 /// Misroutes a leader's messages for a follower to a node of another cluster.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn messages_of_another_cluster_change_nothing() {
     let Some(story) = Story::begin("two clusters", Plan::default()) else { return };
     let mut other = start(3);
@@ -124,8 +126,9 @@ fn messages_of_another_cluster_change_nothing() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn bytes_without_sense_cost_nothing() {
-    let Some(story) = Story::begin("strange bytes", Plan::default()) else { return };
+    let Some(story) = Story::begin("strange bytes", Plan::steady()) else { return };
     let mut random = Random(seed());
     let term = story.cluster.term();
     for turn in 0..300 {

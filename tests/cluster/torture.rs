@@ -26,7 +26,7 @@ const FAULTS: u64 = 8;
 const MEGABYTES: u32 = 192;
 
 /// Timeout for the cluster to become ready again.
-const READY_MAX: Duration = Duration::from_secs(30);
+const READY_MAX: Duration = Duration::from_secs(90);
 
 #[derive(Default)]
 struct Tally {
@@ -197,6 +197,7 @@ fn round(cluster: Cluster, number: u64, tally: &mut Tally) -> Cluster {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn whatever_happens_nothing_acknowledged_is_lost() {
     let seconds = environment_number("CLUSTER_TORTURE_MINUTES", 0) * 60;
     let seconds = if seconds == 0 { SECONDS } else { seconds };
@@ -209,7 +210,8 @@ fn whatever_happens_nothing_acknowledged_is_lost() {
     for number in 0.. {
         cluster = round(cluster, number, &mut tally);
         tally.report(begin);
-        if begin.elapsed() > Duration::from_secs(seconds) {
+        // The third round is the first that loses a disk, and a slow machine must reach it too.
+        if tally.rounds >= 3 && begin.elapsed() > Duration::from_secs(seconds) {
             break;
         }
     }

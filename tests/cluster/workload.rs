@@ -19,7 +19,7 @@ use crate::history::{Outcome, Record};
 use crate::linear::{self, Answer, Call, Operation};
 use crate::support::client::Client;
 use crate::support::golden::say;
-use crate::support::{Random, eventually};
+use crate::support::{Random, environment_number, eventually};
 
 /// Timeout after which a client switches to another node.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ const REGISTERS: u64 = 3;
 const REGISTERS_EVERY: Duration = Duration::from_secs(2);
 
 /// Longest wait until every node has the tables.
-const TABLES_MAX: Duration = Duration::from_secs(20);
+const TABLES_MAX: Duration = Duration::from_secs(90);
 
 /// Size of the counter range reserved for each workload.
 const COUNTER_STEP: u64 = 1_000_000_000;
@@ -46,8 +46,8 @@ const STAYING: u64 = 3;
 const LARGE_ONE_IN: u64 = 80;
 const LARGE_TIMES_MAX: u64 = 60_000;
 
-/// Pause after each operation. The workload tests correctness, not throughput.
-const REST: Duration = Duration::from_millis(2);
+/// Rest of a client after each operation: the load is there to be checked, not to be high.
+const REST_MILLISECONDS: u64 = 25;
 
 const REST_AFTER_FAILURE: Duration = Duration::from_millis(20);
 
@@ -207,6 +207,7 @@ impl Session {
     }
 
     fn run(mut self, work: fn(&mut Self) -> bool) -> Record {
+        let rest = Duration::from_millis(environment_number("CLUSTER_REST_MS", REST_MILLISECONDS));
         while !self.shared.is_over.load(Ordering::Relaxed) {
             // Reconnect occasionally, so that all nodes get requests.
             if self.random.below(40) == 0 {
@@ -218,7 +219,7 @@ impl Session {
             } else {
                 self.connection = None;
             }
-            std::thread::sleep(if is_done { REST } else { REST_AFTER_FAILURE });
+            std::thread::sleep(if is_done { rest } else { rest + REST_AFTER_FAILURE });
         }
         self.record
     }

@@ -8,6 +8,8 @@ mod dump;
 mod load;
 mod replace;
 mod rescue;
+#[path = "../support/skipping.rs"]
+mod skipping;
 mod snapshot;
 mod soundness;
 mod support;

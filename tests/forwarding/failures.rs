@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::io::Read;
-use std::net::TcpListener;
+use std::net::Shutdown;
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -14,8 +14,7 @@ use crate::support::{Fake, answered, execute, fate, leader_at, terms, why};
 
 /// Returns an address with no listener.
 fn nobody() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("the test can go on");
-    listener.local_addr().expect("the test can go on").to_string()
+    format!("127.0.0.1:{}", crate::common::server::free_port())
 }
 
 #[test]
@@ -56,7 +55,7 @@ fn an_answer_that_is_lost_is_an_unknown_outcome_and_never_asked_for_again() {
             talk.request();
             talk.say(ending);
         });
-        let terms = Terms { retries: 5, ..terms(Duration::from_secs(5)) };
+        let terms = Terms { retries: 5, ..terms(Duration::from_secs(30)) };
         let outgoing =
             Outgoing { method: &Method::Post, path: "/db/execute", query: "", headers: &[] };
         let find = || Lookup::There(fake.leader());
@@ -83,6 +82,7 @@ fn silence_ends_with_the_clients_timeout_as_an_unknown_outcome() {
     assert_eq!(fate(&passed), Some(Fate::Unknown));
     assert!(why(passed).ends_with("it did not answer in time"));
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+    crate::common::eventually("the request arrives", Duration::from_secs(60), || fake.seen().pop());
     assert_eq!(fake.seen().len(), 1);
 }
 
@@ -142,11 +142,13 @@ fn a_node_that_becomes_the_leader_meanwhile_answers_by_itself() {
 
 #[test]
 fn a_failed_connection_is_not_used_again_and_a_good_one_is() {
-    let fake = Fake::start(|number, talk| {
+    let gate = Arc::new(std::sync::Barrier::new(2));
+    let late = Arc::clone(&gate);
+    let fake = Fake::start(move |number, talk| {
         while let Some(seen) = talk.request() {
             if number == 0 && seen.body == b"stall" {
-                // This late response must never be matched to the next request.
-                sleep(Duration::from_millis(400));
+                // Late bytes of this answer must never reach the next request.
+                late.wait();
                 talk.answer("200 OK", "", "late");
                 return;
             }
@@ -160,25 +162,29 @@ fn a_failed_connection_is_not_used_again_and_a_good_one_is() {
         let upload = Upload::Bytes(body.as_bytes(), None);
         forwarder.pass_on(outgoing, upload, &terms(Duration::from_millis(timeout)), &find)
     };
-    assert_eq!(answered(ask("a", 2000)).2, "0");
-    assert_eq!(answered(ask("b", 2000)).2, "0");
+    assert_eq!(answered(ask("a", 30_000)).2, "0");
+    assert_eq!(answered(ask("b", 30_000)).2, "0");
     assert_eq!(fate(&ask("stall", 150)), Some(Fate::Unknown));
-    assert_eq!(answered(ask("c", 2000)).2, "1");
-    sleep(Duration::from_millis(400));
-    assert_eq!(answered(ask("d", 2000)).2, "1");
+    assert_eq!(answered(ask("c", 30_000)).2, "1");
+    gate.wait();
+    sleep(Duration::from_millis(100));
+    assert_eq!(answered(ask("d", 30_000)).2, "1");
 }
 
 #[test]
 fn a_connection_that_the_leader_closed_at_rest_costs_nothing() {
-    let fake = Fake::start(|_, talk| {
+    let (sender, closed) = std::sync::mpsc::channel();
+    let fake = Fake::start(move |_, talk| {
         talk.request();
         talk.answer("200 OK", "", "once");
+        talk.stream.get_ref().shutdown(Shutdown::Both).unwrap();
+        sender.send(()).unwrap();
     });
     let forwarder = Forwarder::default();
     for _ in 0..5 {
         let (_, _, body) = answered(execute(&forwarder, "[]", &|| Lookup::There(fake.leader())));
         assert_eq!(body, "once");
-        sleep(Duration::from_millis(20));
+        closed.recv().unwrap();
     }
 }
 
@@ -223,12 +229,12 @@ fn an_upload_that_the_client_cuts_is_cut_for_the_leader_too() {
         sender.lock().unwrap().send(end).unwrap();
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { retries: 9, is_transfer: true, ..terms(Duration::from_secs(5)) };
+    let terms = Terms { retries: 9, is_transfer: true, ..terms(Duration::from_secs(30)) };
     let find = || Lookup::There(fake.leader());
     let mut broken = Broken(300_000);
     let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut broken), &terms, &find);
     assert_eq!(fate(&passed), Some(Fate::CutByClient), "{}", why(passed));
-    assert_eq!(cut.recv_timeout(Duration::from_secs(5)), Ok("cut"));
+    assert_eq!(cut.recv_timeout(Duration::from_secs(30)), Ok("cut"));
     assert_eq!(fake.seen().len(), 1);
 }
 
@@ -253,7 +259,7 @@ fn a_stream_is_untouched_until_the_leader_asks_for_it_and_can_be_sent_elsewhere(
         Lookup::There(if looks.get() == 1 { wrong.leader() } else { right.leader() })
     };
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(5)) };
+    let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(30)) };
     let body = vec![b'x'; 1_000_000];
     let mut stream = body.as_slice();
     let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
@@ -300,7 +306,7 @@ fn a_connection_that_breaks_within_a_request_has_done_nothing() {
         assert!(matches!(talk.chunk(), Ok(Some(_))));
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(5)) };
+    let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(30)) };
     let mut stream = body.as_bytes();
     let find = || Lookup::There(broken.leader());
     let passed = Forwarder::default().pass_on(outgoing, Upload::Stream(&mut stream), &terms, &find);
@@ -316,7 +322,7 @@ fn an_upload_whose_answer_is_lost_is_an_unknown_outcome() {
         while let Ok(Some(_)) = talk.chunk() {}
     });
     let outgoing = Outgoing { method: &Method::Post, path: "/db/load", query: "", headers: &[] };
-    let terms = Terms { is_transfer: true, retries: 4, ..terms(Duration::from_secs(5)) };
+    let terms = Terms { is_transfer: true, retries: 4, ..terms(Duration::from_secs(30)) };
     let body = vec![b'x'; 500_000];
     let mut stream = body.as_slice();
     let find = || Lookup::There(fake.leader());

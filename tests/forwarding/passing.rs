@@ -69,7 +69,7 @@ fn every_status_and_method_passes() {
     let ask = |method, path, body: &[u8]| {
         let outgoing = Outgoing { method, path, query: "", headers: &[] };
         let upload = Upload::Bytes(body, None);
-        let terms = terms(Duration::from_secs(5));
+        let terms = terms(Duration::from_secs(30));
         let find = || Lookup::There(fake.leader());
         answered(forwarder.pass_on(outgoing, upload, &terms, &find))
     };
@@ -103,7 +103,7 @@ fn odd_queries_arrive_meaning_the_same() {
         ("q='?'/:@!$", "GET /forward/db/query?q='?'/:@!$ HTTP/1.1"),
     ] {
         let outgoing = Outgoing { method: &Method::Get, path: "/db/query", query, headers: &[] };
-        let terms = terms(Duration::from_secs(5));
+        let terms = terms(Duration::from_secs(30));
         let find = || Lookup::There(fake.leader());
         answered(forwarder.pass_on(outgoing, Upload::Bytes(&[], None), &terms, &find));
         let seen = fake.seen();

@@ -147,7 +147,7 @@ pub(crate) fn execute(forwarder: &Forwarder, body: &str, find: &dyn Fn() -> Look
         headers: &headers,
     };
     let upload = Upload::Bytes(body.as_bytes(), None);
-    forwarder.pass_on(outgoing, upload, &terms(Duration::from_secs(5)), find)
+    forwarder.pass_on(outgoing, upload, &terms(Duration::from_secs(30)), find)
 }
 
 /// Returns the response's status, headers and body. Panics if there is no response.

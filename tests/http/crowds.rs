@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Count, Limits};
 
-use super::support::{Node, Peer, SOON, quick, resident_bytes, story};
+use super::support::{Node, Peer, SOON, patient, resident_bytes, story};
 
 /// Every one of many simultaneous keep-alive connections gets a response.
 #[test]
 fn a_burst_of_connections_is_answered_whole() {
-    story(Limits { idle_timeout: SOON * 6, ..quick() }, |node| {
+    story(patient(), |node| {
         for crowd in [40, 40, 40, 400] {
             let mut peers: Vec<Peer> = (0..crowd).map(|_| node.connect()).collect();
             let start = Instant::now();
@@ -30,12 +30,7 @@ fn a_burst_of_connections_is_answered_whole() {
 /// Thousands of half-open connections neither block new clients nor exceed the limit.
 #[test]
 fn thousands_of_silent_connections_make_room_for_a_real_one() {
-    let limits = Limits {
-        connections_max: 200,
-        connections_per_address_max: 200,
-        head_timeout: Duration::from_secs(20),
-        ..quick()
-    };
+    let limits = Limits { connections_max: 200, connections_per_address_max: 200, ..patient() };
     story(limits, |node| {
         let mut silent = Vec::new();
         for at in 0..3000 {
@@ -58,14 +53,15 @@ fn thousands_of_silent_connections_make_room_for_a_real_one() {
 
 #[test]
 fn the_longest_idle_connection_goes_first_and_none_at_work() {
-    let limits = Limits { connections_max: 3, connections_per_address_max: 3, ..quick() };
+    let limits = Limits { connections_max: 3, connections_per_address_max: 3, ..patient() };
     story(limits, |node| {
         let mut working = node.connect();
-        working.get("/sleep?ms=400");
+        working.get("/hold");
+        super::support::eventually("it is at work", || node.count(Count::Requests) == 1);
         let mut older = node.connect();
         older.get("/");
         assert_eq!(older.read_reply().status, 200);
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(500));
         let mut newer = node.connect();
         newer.get("/");
         assert_eq!(newer.read_reply().status, 200);
@@ -76,7 +72,8 @@ fn the_longest_idle_connection_goes_first_and_none_at_work() {
         assert!(older.read_to_end().bytes.is_empty(), "the longest idle one was closed");
         newer.get("/");
         assert_eq!(newer.read_reply().status, 200);
-        assert_eq!(working.read_reply().body, b"slept");
+        node.routes.release();
+        assert_eq!(working.read_reply().body, b"held");
     });
 }
 
@@ -84,18 +81,19 @@ fn the_longest_idle_connection_goes_first_and_none_at_work() {
 fn beyond_the_limits_with_all_at_work_the_answer_is_503() {
     for (all, of_one) in [(4, 100), (100, 4)] {
         let limits =
-            Limits { connections_max: all, connections_per_address_max: of_one, ..quick() };
+            Limits { connections_max: all, connections_per_address_max: of_one, ..patient() };
         story(limits, |node| {
             let mut working: Vec<Peer> = (0..4).map(|_| node.connect()).collect();
             for peer in &mut working {
-                peer.get("/sleep?ms=500");
+                peer.get("/hold");
             }
             super::support::eventually("all are at work", || node.count(Count::Requests) == 4);
             let reply = node.connect().read_to_end().only();
             assert_eq!((reply.status, reply.closes()), (503, true));
             assert_eq!(node.count(Count::Refused), 1);
+            node.routes.release();
             for peer in &mut working {
-                assert_eq!(peer.read_reply().body, b"slept");
+                assert_eq!(peer.read_reply().body, b"held");
             }
         });
     }
@@ -103,8 +101,9 @@ fn beyond_the_limits_with_all_at_work_the_answer_is_503() {
 
 /// Pipelined requests queue up at the client and do not delay other clients.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn pipelined_requests_have_back_pressure() {
-    story(quick(), |node| {
+    story(patient(), |node| {
         const REQUESTS: usize = 300_000;
         let request = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
         let mut peer = node.connect();
@@ -113,7 +112,7 @@ fn pipelined_requests_have_back_pressure() {
         std::thread::scope(|scope| {
             scope.spawn(move || {
                 let batch = request.repeat(1000);
-                sender.write_all(b"GET /sleep?ms=500 HTTP/1.1\r\nHost: a\r\n\r\n").expect("sent");
+                sender.write_all(b"GET /hold HTTP/1.1\r\nHost: a\r\n\r\n").expect("sent");
                 for _ in 0..REQUESTS / 1000 {
                     sender.write_all(&batch).expect("it is read in time");
                 }
@@ -122,6 +121,7 @@ fn pipelined_requests_have_back_pressure() {
             std::thread::sleep(Duration::from_millis(200));
             node.assert_well();
             let grown = resident_bytes().saturating_sub(before);
+            node.routes.release();
             assert!(grown < 16 << 20, "grew by {grown} while the first is answered");
             count_replies(&mut peer, REQUESTS + 2);
         });
@@ -143,7 +143,7 @@ fn count_replies(peer: &mut Peer, wanted: usize) {
 /// Clients that connect and reset at once.
 #[test]
 fn a_storm_of_resets_passes() {
-    story(quick(), |node| {
+    story(patient(), |node| {
         let barrier = Barrier::new(4);
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -171,7 +171,7 @@ fn reset(peer: Peer) {
 
 #[test]
 fn requests_on_many_connections_do_not_mix() {
-    story(quick(), |node: &Node| {
+    story(patient(), |node: &Node| {
         let start = Instant::now();
         std::thread::scope(|scope| {
             for client in 0..8 {

@@ -2,16 +2,17 @@
 //!
 //! The child is this binary, running the same test with `CHILD` set. It serves until stdin closes.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use quorlite::http::Limits;
+use quorlite::http::{Count, Limits};
+use rustix::net::{RecvFlags, recv};
 use rustix::process::{Resource, Rlimit, getuid, setrlimit};
 
-use super::support::{Node, Peer, SOON, quick, take_turn};
+use super::support::{Node, Peer, SOON, eventually, patient, take_turn};
 
 const CHILD: &str = "QUORLITE_TEST_CHILD";
 
@@ -19,25 +20,25 @@ const CHILD: &str = "QUORLITE_TEST_CHILD";
 #[test]
 fn accepting_survives_running_out_of_descriptors() {
     if let Ok(limit) = std::env::var(CHILD) {
-        let limits = Limits { head_timeout: Duration::from_secs(20), ..quick() };
-        return serve_as_child(limits, Resource::Nofile, limit.parse().expect("a number"));
+        return serve_as_child(patient(), Resource::Nofile, limit.parse().expect("a number"));
     }
     let _turn = take_turn();
     for limit in [32, 33] {
-        let node = Served::start("accepting_survives_running_out_of_descriptors", limit);
+        let mut node = Served::start("accepting_survives_running_out_of_descriptors", limit);
         let mut idle: Vec<Peer> = (0..60).map(|_| Peer::connect(node.address)).collect();
         node.assert_well("60 idle connections");
         idle.clear();
         node.assert_well("they are gone");
 
         let mut working: Vec<Peer> = Vec::new();
-        for _ in 0..60 {
-            let mut peer = Peer::connect(node.address);
-            peer.send(b"GET /sleep?ms=800 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
-            working.push(peer);
-            // Let the request start before the next connection can evict this one as idle.
-            std::thread::sleep(Duration::from_millis(2));
+        // A connection whose request is not read yet may be closed to make room. That is no refusal.
+        let start = Instant::now();
+        while working.len() < 20 || !working.iter().any(|peer| peek(peer) == Some(1)) {
+            assert!(start.elapsed() < SOON * 4, "nobody is refused");
+            working.retain(|peer| peek(peer) != Some(0));
+            working.push(node.hold());
         }
+        node.tell("release");
         let answers: Vec<_> = working.iter_mut().map(Peer::read_to_end).collect();
         let with = |status: &str| {
             answers.iter().filter(|answer| answer.bytes.starts_with(status.as_bytes())).count()
@@ -53,18 +54,23 @@ fn accepting_survives_running_out_of_descriptors() {
 #[test]
 fn accepting_survives_running_out_of_threads() {
     if std::env::var(CHILD).is_ok() {
-        return serve_as_child(quick(), Resource::Nproc, 1);
+        return serve_as_child(patient(), Resource::Nproc, 1);
     }
     let _turn = take_turn();
-    let node = Served::start("accepting_survives_running_out_of_threads", 1);
-    let mut first = Peer::connect(node.address);
-    first.get("/sleep?ms=500");
-    std::thread::sleep(Duration::from_millis(100));
+    let mut node = Served::start("accepting_survives_running_out_of_threads", 1);
+    // The only thread may still be on its way back to the pool.
+    let mut first = node.hold();
+    let start = Instant::now();
+    while peek(&first).is_some() {
+        assert!(start.elapsed() < SOON, "the thread does not come back");
+        first = node.hold();
+    }
     let mut more: Vec<Peer> = (0..30).map(|_| Peer::connect(node.address)).collect();
     for peer in &mut more {
         assert_eq!(peer.read_to_end().only().status, 503);
     }
-    assert_eq!(first.read_reply().body, b"slept");
+    node.tell("release");
+    assert_eq!(first.read_reply().body, b"held");
     drop(first);
     node.assert_well("its thread is free again");
 }
@@ -73,12 +79,25 @@ fn accepting_survives_running_out_of_threads() {
 fn serve_as_child(limits: Limits, resource: Resource, limit: u64) {
     let node = Node::start(limits);
     node.assert_well();
-    // Wait for the thread to return to the pool.
-    std::thread::sleep(Duration::from_millis(200));
+    node.await_at_most(Count::Open, 0);
     setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) }).expect("lower");
     writeln!(std::io::stdout(), "\nlistening {}", node.address).expect("the parent reads it");
-    let ended = std::io::stdin().read(&mut [0; 1]);
-    assert_eq!(ended.ok(), Some(0), "the parent says nothing, and goes");
+    for order in std::io::stdin().lines().map_while(Result::ok) {
+        if order == "release" {
+            node.routes.release();
+        }
+        writeln!(std::io::stdout(), "requests {}", node.count(Count::Requests))
+            .expect("the parent reads it");
+    }
+    node.routes.release();
+}
+
+/// Returns 1 if a reply has come, 0 if the connection has ended without one, and else `None`.
+fn peek(peer: &Peer) -> Option<usize> {
+    match recv(&peer.0, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+        Ok((count, _)) => Some(count),
+        Err(error) => (error != rustix::io::Errno::AGAIN).then_some(0),
+    }
 }
 
 /// The parent's handle to the child.
@@ -103,6 +122,23 @@ impl Served {
             .next()
             .expect("the child says where it listens");
         Self { child, address: address.parse().expect("an address") }
+    }
+
+    /// Sends the child an order, and returns the number of requests that it has begun.
+    fn tell(&mut self, order: &str) -> u64 {
+        writeln!(self.child.stdin.as_mut().expect("it is piped"), "{order}").expect("it reads");
+        let output = self.child.stdout.as_mut().expect("it is piped");
+        let mut lines = BufReader::new(output).lines().map_while(Result::ok);
+        lines.find_map(|line| line.strip_prefix("requests ")?.parse().ok()).expect("it answers")
+    }
+
+    /// Sends a request for `/hold`, and waits until the child works on it or turns it away.
+    fn hold(&mut self) -> Peer {
+        let before = self.tell("count");
+        let mut peer = Peer::connect(self.address);
+        peer.send(b"GET /hold HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+        eventually("the request arrives", || self.tell("count") > before || peek(&peer).is_some());
+        peer
     }
 
     fn assert_well(&self, when: &str) {

@@ -5,37 +5,40 @@ use std::time::{Duration, Instant};
 
 use quorlite::http::{Count, Limits, Listener};
 
-use super::support::{Node, SOON, quick, story, take_turn};
+use super::support::{Node, SOON, patient, story, take_turn};
 
 /// Shutdown finishes active requests, closes idle connections and aborts hung ones.
 #[test]
 fn a_shutdown_answers_what_is_in_flight() {
     let _turn = take_turn();
-    let node = Node::start(quick());
+    let node = Node::start(patient());
     let address = node.address;
     let mut idle = node.connect();
     idle.get("/");
     assert_eq!(idle.read_reply().status, 200);
     let mut working = node.connect();
-    working.send(
-        b"GET /sleep?ms=300 HTTP/1.1\r\nHost: a\r\n\r\nGET /marker HTTP/1.1\r\nHost: a\r\n\r\n",
-    );
+    working.send(b"GET /hold HTTP/1.1\r\nHost: a\r\n\r\nGET /marker HTTP/1.1\r\nHost: a\r\n\r\n");
     super::support::eventually("it is at work", || node.count(Count::Requests) == 2);
 
     let start = Instant::now();
-    node.server.shutdown(SOON * 6);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(idle.read_to_end().bytes.is_empty(), "the idle one was closed");
+            node.routes.release();
+        });
+        node.server.shutdown(SOON * 6);
+    });
     assert!(start.elapsed() < SOON, "took {:?}", start.elapsed());
     assert!(TcpStream::connect(address).is_err(), "nobody listens any more");
-    assert!(idle.read_to_end().bytes.is_empty(), "the idle one was closed");
     let reply = working.read_to_end().only();
-    assert_eq!(reply.body, b"slept");
+    assert_eq!(reply.body, b"held");
     assert!(reply.closes(), "{}", reply.head);
 }
 
 #[test]
 fn a_shutdown_does_not_wait_longer_than_its_grace() {
     let _turn = take_turn();
-    let node = Node::start(quick());
+    let node = Node::start(patient());
     let mut working = node.connect();
     working.get("/sleep?ms=60000");
     let mut uploading = node.connect();
@@ -53,7 +56,7 @@ fn a_shutdown_does_not_wait_longer_than_its_grace() {
 #[test]
 fn a_shutdown_under_load_loses_no_request_that_was_taken_up() {
     let _turn = take_turn();
-    let node = Node::start(quick());
+    let node = Node::start(patient());
     let address = node.address;
     std::thread::scope(|scope| {
         let clients: Vec<_> = (0..8)
@@ -72,7 +75,9 @@ fn a_shutdown_under_load_loses_no_request_that_was_taken_up() {
                 })
             })
             .collect();
-        std::thread::sleep(Duration::from_millis(200));
+        super::support::eventually("all are at work", || {
+            node.count(Count::Open) == 8 && node.count(Count::Requests) > 500
+        });
         let start = Instant::now();
         node.server.shutdown(SOON * 6);
         assert!(start.elapsed() < SOON, "took {:?}", start.elapsed());
@@ -117,7 +122,7 @@ fn addresses_are_taken_in_every_form() {
 
 #[test]
 fn an_address_in_use_is_named() {
-    story(quick(), |node| {
+    story(patient(), |node| {
         let address = node.address.to_string();
         let error = Listener::bind(&address, Limits::default()).err().expect("it is in use");
         assert!(error.to_string().contains(&address), "{error}");
@@ -128,7 +133,7 @@ fn an_address_in_use_is_named() {
 
 #[test]
 fn threads_carry_the_listeners_name() {
-    story(quick(), |node| {
+    story(patient(), |node| {
         node.assert_well();
         let tasks = std::fs::read_dir("/proc/self/task").expect("Linux has it");
         let names: Vec<String> = tasks

@@ -3,14 +3,14 @@
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::panic::resume_unwind;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorlite::http::{Content, Count, Handler, Limits, Listener, Reply, Request, Server};
 
 /// A generous limit for operations that would take far longer, or hang, if broken.
-pub(crate) const SOON: Duration = Duration::from_secs(10);
+pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// Deadlines short enough for tests, long enough for a busy machine.
 pub(crate) fn quick() -> Limits {
@@ -20,6 +20,19 @@ pub(crate) fn quick() -> Limits {
         body_timeout: Duration::from_millis(800),
         write_timeout: Duration::from_millis(700),
         linger: Duration::from_millis(300),
+        ..Limits::default()
+    }
+}
+
+/// Deadlines that never pass, for the tests that are not about deadlines.
+pub(crate) fn patient() -> Limits {
+    let never = SOON * 6;
+    Limits {
+        head_timeout: never,
+        idle_timeout: never,
+        body_timeout: never,
+        write_timeout: never,
+        linger: Duration::from_secs(2),
         ..Limits::default()
     }
 }
@@ -35,6 +48,8 @@ pub(crate) struct Routes {
     pub(crate) gone_after: AtomicU64,
     /// Sources that were dropped.
     pub(crate) dropped: Arc<AtomicU64>,
+    /// Requests for `/hold` stay at work until this is set.
+    is_released: AtomicBool,
 }
 
 impl Handler for Routes {
@@ -50,6 +65,12 @@ impl Handler for Routes {
             "/sleep" => {
                 std::thread::sleep(Duration::from_millis(number("ms").unwrap_or(0)));
                 text(200, "slept")
+            }
+            "/hold" => {
+                while !self.is_released.load(Ordering::SeqCst) {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+                text(200, "held")
             }
             "/watch" => self.watch(request),
             "/bytes" => bytes(vec![b'x'; to_usize(number("n").unwrap_or(0))]),
@@ -70,6 +91,11 @@ impl Handler for Routes {
 }
 
 impl Routes {
+    /// Answers all requests for `/hold`.
+    pub(crate) fn release(&self) {
+        self.is_released.store(true, Ordering::SeqCst);
+    }
+
     fn echo(&self, request: &mut Request<'_>) -> Reply {
         let mut body = Vec::new();
         match request.body.read_to_end(&mut body) {
@@ -83,7 +109,7 @@ impl Routes {
 
     fn watch(&self, request: &Request<'_>) -> Reply {
         let start = Instant::now();
-        while start.elapsed() < Duration::from_secs(3) {
+        while start.elapsed() < SOON {
             if request.client.is_gone() {
                 let millis = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
                 self.gone_after.store(millis.max(1), Ordering::SeqCst);
@@ -220,7 +246,7 @@ pub(crate) fn resident_bytes() -> u64 {
     pages.parse::<u64>().expect("a number") * 4096
 }
 
-pub(crate) fn eventually(what: &str, is_so: impl Fn() -> bool) {
+pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_so() {
         assert!(start.elapsed() < SOON, "not within {SOON:?}: {what}");
@@ -235,8 +261,8 @@ impl Peer {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("the node listens");
         stream.set_nodelay(true).expect("a socket option");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a socket option");
-        stream.set_write_timeout(Some(Duration::from_secs(10))).expect("a socket option");
+        stream.set_read_timeout(Some(SOON)).expect("a socket option");
+        stream.set_write_timeout(Some(SOON)).expect("a socket option");
         Self(stream)
     }
 

@@ -77,7 +77,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(place: usize) -> Self {
+    pub(super) fn new(place: usize, clock_offset: u64) -> Self {
         let memory = Path::new("/dev/shm");
         let home = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let home = home.expect("a temporary directory can be made");
@@ -88,7 +88,7 @@ impl Node {
             home,
             life: 0,
             running: None,
-            clock_offset: 0,
+            clock_offset,
             free_bytes: u64::MAX,
             paused_until: 0,
             sync_time: 0,
@@ -192,6 +192,9 @@ impl Node {
                 copy_folder(&from, &to);
             }
         });
+        // A receiver yields the processor on an empty channel, which is slow on a busy machine.
+        let (reply, _pulse) = bounded(1);
+        running.parts.handle.inner.orders.send(Order::Pulse { reply }).expect("it runs");
         running.parts.writer.turn(Duration::ZERO);
         do_meanwhile(|| ());
         kill_after.is_some() && left.get() == 0

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use super::super::flaw::{Flaw, plant};
 use super::world::World;
 
-/// How long `cargo test` runs seeds.
-const TEST_SECONDS: u64 = 30;
+/// Number of seeds that the tests run.
+const SEEDS: u64 = 6;
 
-/// Minimum number of seeds, however slow the machine is.
-const TEST_SEEDS_MIN: u64 = 6;
+/// Simulated milliseconds with faults for each seed in `cargo test`.
+const SHORT_LENGTH: u64 = 4_000;
 
 /// Runs a seed. Returns the simulated milliseconds and event counts, or the failure.
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
@@ -51,8 +51,9 @@ const SEEDS_MAX: u64 = 20;
 
 /// Shows that the simulation can detect bugs at all.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_is_found() {
-    for (flaw, first) in [(Flaw::AnswersForVoid, 1), (Flaw::UsedFileStaysBody, 52)] {
+    for (flaw, first) in [(Flaw::AnswersForVoid, 1), (Flaw::UsedFileStaysBody, 56)] {
         plant(Some(flaw));
         let found = (first..first + SEEDS_MAX).find_map(|seed| Some((seed, run(seed).err()?)));
         plant(None);
@@ -67,7 +68,18 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn whole_nodes_lose_nothing_and_hold_the_same() {
-    run_many(1, TEST_SEEDS_MIN, Duration::from_secs(TEST_SECONDS));
+    for seed in 1..=SEEDS {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        world.plan.length = SHORT_LENGTH;
+        world.run();
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn whole_nodes_lose_nothing_in_long_runs() {
+    run_many(1, SEEDS, Duration::ZERO);
 }
 
 #[test]

@@ -58,7 +58,10 @@ impl World {
         simulated::seed(seed);
         let mut random = Random::new(seed);
         let plan = Plan::draw(&mut random);
-        let nodes = (0..plan.nodes).map(Node::new).collect();
+        // The clocks agree, or they differ by seconds, by hours or by a year.
+        let spread = [1, 30, 7_200, 365 * 86_400][place(seed % 4)];
+        let mut clocks = Random::new(!seed);
+        let nodes = (0..plan.nodes).map(|at| Node::new(at, clocks.below(spread))).collect();
         let clients = Clients::new(plan.large);
         Self {
             random,

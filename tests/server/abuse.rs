@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::support::server::{Options, Server};
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn rows_that_a_logged_request_returns_are_bounded_together() {
     let mut server = Server::fresh();
     let statements = vec!["SELECT hex(zeroblob(30000000))"; 8];
@@ -51,6 +52,7 @@ fn a_search_for_a_long_text_in_a_longer_one_is_quick() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_statement_that_there_is_no_memory_for_fails_by_itself() {
     let mut server = Options::default().starter(&["prlimit", "--as=1000000000"]).start();
     server.execute(&["CREATE TABLE t(a)", "INSERT INTO t VALUES(1)"]);

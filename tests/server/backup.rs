@@ -143,6 +143,7 @@ fn vacuumed_backups_under_load_are_each_one_moment() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_hundred_dumps_under_load_are_each_one_moment() {
     let server = Server::fresh();
     under_load(&server, || {

@@ -120,6 +120,7 @@ fn a_restore_changes_the_tag() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_large_database_passes_through_little_memory() {
     let server = Server::fresh();
     large(&server);
@@ -193,6 +194,7 @@ fn slow_readers_hold_up_nobody_and_get_one_moment() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn readers_that_leave_cost_nothing() {
     let server = Server::fresh();
     server.execute(&[
@@ -220,6 +222,7 @@ fn readers_that_leave_cost_nothing() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_server_that_stops_cuts_its_backups_short_of_their_end() {
     for form in ["", "?fmt=sql", "?compress"] {
         let mut server = Server::fresh();

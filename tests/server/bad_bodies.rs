@@ -95,6 +95,7 @@ fn numbers_beyond_range() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_string_of_100_megabytes() {
     let mut server = server();
     let text = "x".repeat(100 << 20);
@@ -186,6 +187,7 @@ fn declared_lengths_cost_no_memory() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_million_statements_in_one_request() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)"]);

@@ -228,7 +228,7 @@ fn a_query_ends_when_its_client_leaves() {
     assert!(busy(), "other clients are served");
     drop(clients);
     // The queries have ended once the server uses fewer than 5 CPU ticks in 300 ms.
-    eventually("the queries have ended", Duration::from_secs(10), || {
+    eventually("the queries have ended", Duration::from_secs(60), || {
         let before = cpu();
         std::thread::sleep(Duration::from_millis(300));
         (cpu() - before < 5).then_some(())
@@ -268,6 +268,7 @@ fn no_text_uses_up_the_stack() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn long_statements_are_not_kept_in_memory() {
     let server = server();
     let before = server.resident();
@@ -285,6 +286,7 @@ fn long_statements_are_not_kept_in_memory() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn greedy_expressions_are_answered() {
     let mut server = server();
     let before = server.resident();

@@ -22,8 +22,8 @@ use crate::support::server::{Options, Server};
 use crate::support::synced::PowerCut;
 use crate::support::{Random, environment_number};
 
-/// Default number of kills, which takes about a minute.
-const KILLS: u64 = 160;
+/// Kills in an ordinary test run. `scripts/check --all` asks for more.
+const KILLS: u64 = 24;
 
 /// Connections that write at once.
 const WRITERS: u64 = 4;

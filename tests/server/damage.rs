@@ -119,6 +119,7 @@ fn assert_clear(said: &str, path: &Path, what: &str) {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
     let mut random = Random(9);
     for is_killed in [true, false] {

@@ -129,6 +129,7 @@ fn it_stands_at_one_index_and_waits_for_it() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_large_database_is_digested_in_little_memory_while_writes_go_on() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, b BLOB)"]);

@@ -118,6 +118,7 @@ fn full_during_checkpoints() {
 /// An endless insert gets a statement error before the disk is full. The node therefore neither
 /// waits for space nor reruns the insert after a restart.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_statement_that_would_fill_any_disk_only_fails() {
     let Some(disk) = Disk::mount(160) else { return };
     let mut server = start(&disk, &[]);

@@ -69,6 +69,10 @@ fn writes_are_refused_with_507_before_the_disk_is_full() {
     assert!(why.contains("-disk-free-min") && why.contains("use_reserve"), "{why}");
     assert!(disk.free() > 4 << 20, "{} bytes are left", disk.free());
     assert_eq!(disk_status(&server)["reserve_held"], json!(true), "it was not needed");
+    // At the limit itself, smaller writes may still fit, or a checkpoint may make enough room.
+    let more = usize::try_from(disk.free().saturating_sub(9 << 20)).unwrap();
+    std::fs::write(disk.path().join("more"), vec![1; more]).unwrap();
+    await_short(&server, true);
     let ready = server.get("/readyz");
     assert!(ready.status() == 503 && ready.text().contains("no room"), "{}", ready.text());
     for level in ["none", "weak", "linearizable", "strong"] {
@@ -90,6 +94,7 @@ fn writes_are_refused_with_507_before_the_disk_is_full() {
 
 /// Deleting rows is the only remedy when no other file can be removed.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_database_that_fills_the_disk_makes_room_from_within() {
     let Some(disk) = Disk::mount(MEGABYTES) else { return };
     let server = start(&disk);
@@ -132,7 +137,21 @@ fn filled_by_others(disk: &Disk) -> Option<(Server, i64)> {
     disk.fill(30 << 20);
     let (done, _) = fill(&server, 0, 100_000);
     disk.release();
+    server.post_bytes("/snapshot", b"");
     disk.fill(0);
+    // The node gives back its log and its WAL within two seconds. Others take that room too.
+    let more = disk.path().join("more");
+    std::fs::create_dir(&more).expect("a folder in memory needs no room");
+    for number in 0.. {
+        std::thread::sleep(Duration::from_secs(3));
+        // The writer answers this, so it has finished making room.
+        server.post_bytes("/snapshot", b"");
+        let free = usize::try_from(disk.free()).expect("a small disk");
+        if free == 0 {
+            break;
+        }
+        std::fs::write(more.join(number.to_string()), vec![1; free]).ok();
+    }
     let is_held = eventually("what is known of the disk is up to date", RESUME_MAX, || {
         let status = disk_status(&server);
         let is_held = status["reserve_held"] == json!(true);
@@ -167,6 +186,7 @@ fn the_reserve_is_given_up_when_needed_and_taken_up_again() {
         (reply.json()["results"][0]["values"] == json!([[1]])).then_some(())
     });
     disk.release();
+    std::fs::remove_dir_all(disk.path().join("more")).expect("it was made");
     server.await_ready();
     eventually("the reserve is there again", RESUME_MAX, || {
         let file = std::fs::metadata(server.directory().join("reserve"));
@@ -243,6 +263,7 @@ fn check(server: &Server, seen: &[Seen], when: &str) -> usize {
 
 /// Fills, holds and frees the disk three times. The last time, an outside file takes every byte.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
     let Some(disk) = Disk::mount(2 * MEGABYTES) else { return };
     let mut server = start(&disk);
@@ -312,6 +333,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
 
 /// Each row is larger than the previous one, until they no longer fit.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn large_rows_come_and_go_on_a_small_disk() {
     let Some(disk) = Disk::mount(100) else { return };
     let server = start(&disk);

@@ -137,7 +137,7 @@ fn preface_of_http2_leaves_nothing_behind() {
     for _ in 0..50 {
         exchange(server.http(), b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").ok();
     }
-    eventually("threads and files are as before", Duration::from_secs(10), || {
+    eventually("threads and files are as before", Duration::from_secs(60), || {
         let is_back = server.count("task") <= threads + 2 && server.count("fd") <= files + 2;
         is_back.then_some(())
     });

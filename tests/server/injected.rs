@@ -10,6 +10,7 @@ use serde_json::json;
 use crate::support::client::{Client, Reply};
 use crate::support::golden::say;
 use crate::support::server::{Options, Server};
+use crate::support::skipping::skip;
 use crate::support::{Random, environment_number, eventually};
 
 /// Writes per run, enough to exceed one log segment.
@@ -108,7 +109,8 @@ fn has_strace() -> bool {
 }
 
 /// Writes until one write fails. Returns the acknowledged ids and the error.
-fn write_until_refused(server: &Server, bytes: u32) -> (BTreeSet<i64>, String) {
+fn write_until_refused(server: &Server, failure: &Failure) -> (BTreeSet<i64>, String) {
+    let bytes = failure.bytes;
     let mut done = BTreeSet::new();
     let mut refusal = String::new();
     for id in 0..WRITES {
@@ -116,7 +118,9 @@ fn write_until_refused(server: &Server, bytes: u32) -> (BTreeSet<i64>, String) {
         let blob = "ab".repeat(usize::try_from(bytes / 2).expect("small"));
         let body = json!([["INSERT INTO t VALUES(?, ?)", id, blob]]).to_string();
         let reply = Client::connect(server.http()).and_then(|mut client| {
-            client.raw().set_read_timeout(Some(Duration::from_secs(2)))?;
+            // Only a node without room may leave a write unanswered. All others get their time.
+            let seconds = if failure.says.contains("is full") { 5 } else { 60 };
+            client.raw().set_read_timeout(Some(Duration::from_secs(seconds)))?;
             client.request("POST", "/db/execute?timeout=1s", &[], body.as_bytes())
         });
         match reply {
@@ -164,7 +168,7 @@ fn fail(failure: &Failure) {
     ]);
     server.spawn();
     server.await_ready();
-    let (done, refusal) = write_until_refused(&server, failure.bytes);
+    let (done, refusal) = write_until_refused(&server, failure);
     let what = format!("{} of {}", failure.inject, failure.path);
     if failure.ends {
         let code = await_end(&mut server);
@@ -190,7 +194,7 @@ fn fail(failure: &Failure) {
 #[test]
 fn no_failure_is_taken_for_a_result() {
     if !has_strace() {
-        say("skipped: there is no strace here, or it may not trace");
+        skip("there is no strace here, or it may not trace");
         return;
     }
     for failure in &FAILURES {
@@ -202,7 +206,7 @@ fn no_failure_is_taken_for_a_result() {
 #[test]
 fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
     if !has_strace() {
-        say("skipped: there is no strace here, or it may not trace");
+        skip("there is no strace here, or it may not trace");
         return;
     }
     let mut server = Options::default().start();
@@ -220,7 +224,10 @@ fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
     // A start reads a few pages; the large table takes many more.
     server.trace(&trace("pread64:error=EIO:when=60+"));
     server.start();
-    let whole = server.get("/db/query?level=none&q=SELECT%20sum(length(b))%20FROM%20t");
+    // strace counts per thread. This connection stays open, so no other request gets its thread.
+    let mut client = server.client();
+    let target = "/db/query?level=none&q=SELECT%20sum(length(b))%20FROM%20t";
+    let whole = client.request("GET", target, &[], b"").unwrap();
     // SQLite reports an unreadable page as corruption.
     assert!(whole.is_refusal() && whole.text().contains("unreadable"), "{}", whole.text());
     let faults = server.get("/status?key=store.quorlite.read_faults").json();
@@ -246,9 +253,10 @@ fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
 /// Fails each kind of file-modifying call, once or permanently, at one of its first invocations.
 /// Meanwhile the node starts, writes, checkpoints, loads and backs up.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn any_call_may_fail_at_any_time() {
     if !has_strace() {
-        say("skipped: there is no strace here, or it may not trace");
+        skip("there is no strace here, or it may not trace");
         return;
     }
     let calls = ["pwrite64", "fdatasync", "fsync", "rename", "unlink", "ftruncate", "fallocate"];

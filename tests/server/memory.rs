@@ -35,6 +35,7 @@ fn what_is_held_is_bounded_by_bytes_and_by_statements() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_crowd_of_large_requests_ends_no_node() {
     let server = small(&[]);
     server.execute(&["CREATE TABLE t(a)"]);

@@ -155,7 +155,8 @@ fn a_log_gives_the_same_database_anywhere() {
     one.execute(&["VACUUM", "PRAGMA user_version = 7", "PRAGMA foreign_keys = ON"]);
     write(&one, 50);
     let last = one.get("/status").json()["store"]["raft"]["applied_index"].clone();
-    assert!(last.as_u64() > Some(400), "{last}");
+    // A slow machine puts the requests of all writers into one entry.
+    assert!(last.as_u64() > Some(2 * REQUESTS), "{last}");
 
     let often = ["-raft-snap", "40", "-raft-snap-int", "10ms", "-auto-optimize-int", "0s"];
     let mut two = Options::default().flags(&often).start();

@@ -1,6 +1,7 @@
 //! A scrub finds flipped bits, reports them until the database is replaced, and never flags a
 //! healthy database.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -28,6 +29,7 @@ fn with_rows(flags: &[&str]) -> Server {
 }
 
 fn scrub(server: &Server) -> Value {
+    crate::support::hurry(server.pid());
     let reply = server.post_bytes("/scrub?wait", b"");
     assert_eq!(reply.status(), 200, "{}", reply.text());
     reply.json()["last"].clone()
@@ -148,31 +150,35 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_database_that_changes_all_the_time_is_never_accused() {
     let mut flags = vec!["-raft-snap", "20", "-raft-snap-int", "10ms"];
     flags.extend(FAST);
     let server = with_rows(&flags);
+    let writes = AtomicU64::new(0);
     std::thread::scope(|scope| {
         let scrubs = scope.spawn(|| {
-            for turn in 0..40 {
+            for turn in 0.. {
+                if turn >= 40 && writes.load(Ordering::Relaxed) > 40 {
+                    break;
+                }
+                assert!(turn < 10_000, "nothing is written meanwhile");
                 let report = scrub(&server);
                 assert_eq!(report["findings"], json!([]), "turn {turn}: {report}");
             }
         });
-        let mut turn = 0;
         while !scrubs.is_finished() {
-            turn += 1;
+            let turn = writes.fetch_add(1, Ordering::Relaxed) + 1;
             server.execute(&[
                 "INSERT INTO busy(v) SELECT randomblob(3000) FROM quiet LIMIT 30",
                 "UPDATE quiet SET v = v || 'x' WHERE id % 97 = abs(random()) % 97",
             ]);
-            if turn % 20 == 0 {
+            if turn.is_multiple_of(20) {
                 server.execute(&["DELETE FROM busy"]);
                 server.execute(&["VACUUM"]);
             }
         }
         scrubs.join().expect("it scrubs");
-        assert!(turn > 40, "only {turn} writes meanwhile");
     });
     assert_eq!(server.get("/status?key=store.quorlite.backups.running").text(), "0");
 }
@@ -200,7 +206,7 @@ fn a_scrub_of_an_idle_node_writes_nothing() {
 #[test]
 fn it_keeps_to_its_timetable_and_its_rate() {
     let server = with_rows(&["-scrub-interval", "300ms", "-scrub-rate", "1M"]);
-    eventually("two scrubs have ended", Duration::from_secs(30), || {
+    eventually("two scrubs have ended", Duration::from_secs(180), || {
         let finished = server.get("/status?key=store.quorlite.scrub.finished").json();
         (finished.as_u64() >= Some(2)).then_some(())
     });

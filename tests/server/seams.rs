@@ -98,7 +98,11 @@ fn a_node_that_has_moved_is_found_where_it_is() {
 
 fn post(address: SocketAddr, target: &str, body: &[u8]) {
     let mut client = Client::connect(address).expect("it runs");
-    let reply = client.request("POST", target, &[], body).expect("it answers");
+    // A load waits only a fixed time for an earlier load of the same file.
+    let reply = eventually("the earlier load ends", Duration::from_secs(300), || {
+        let reply = client.request("POST", target, &[], body).expect("it answers");
+        (!reply.text().contains("the same file is being loaded already")).then_some(reply)
+    });
     assert_eq!(reply.status(), 200, "{target}: {}", reply.text());
 }
 
@@ -124,6 +128,7 @@ fn a_load_of_what_is_being_loaded_loads_the_file_too() {
 /// Several clients load one file while another writes. Only rows written after the last load may
 /// remain. Earlier rows would mean that a load used a modified file.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn identical_loads_at_the_same_time_each_load_the_file() {
     let mut server = Options::default().flags(&CHECKPOINTS).start();
     let file = server.scratch().join("file.db");
@@ -224,6 +229,7 @@ fn large_file(folder: &Path, epoch: u64) -> Vec<u8> {
 
 /// The killed load must also leave no files behind.
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_large_load_that_is_killed_is_there_whole_or_not_at_all() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE epoch (n)", "INSERT INTO epoch VALUES(0)"]);
@@ -233,10 +239,12 @@ fn a_large_load_that_is_killed_is_there_whole_or_not_at_all() {
     for round in 1..=8 {
         let file = large_file(server.scratch(), round);
         let address = server.http();
-        let wait = Duration::from_millis(random.below(span));
+        // On a fast machine, only a kill without delay is sure to come before the end of the load.
+        let is_last_chance = round == 8 && torn == 0;
+        let wait = Duration::from_millis(if is_last_chance { 0 } else { random.below(span) });
         let is_done = std::thread::scope(|scope| {
             let load = scope.spawn(|| {
-                let mut client = Client::connect(address).expect("it runs");
+                let Ok(mut client) = Client::connect(address) else { return false };
                 let reply = client.request("POST", "/db/load", &[], &file);
                 reply.is_ok_and(|reply| reply.is_success())
             });

@@ -67,6 +67,7 @@ fn ready_once_it_serves_and_stopping_before_it_stops() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_long_statement_counts_as_life() {
     let mut supervised = Supervised::start();
     supervised.await_line("READY=1");

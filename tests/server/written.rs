@@ -46,6 +46,13 @@ fn assert_idle(folder: &tempfile::TempDir, flags: &[&str]) {
     let server = start(folder, flags);
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
     server.query("SELECT * FROM t");
+    if flags.contains(&"-auto-backup") {
+        let looks = || server.get("/debug/vars").json()["uploader"]["num_uploads_skipped"].as_u64();
+        let goal = looks().expect("it is counted") + 2;
+        eventually("the backup is complete", Duration::from_secs(60), || {
+            (looks()? >= goal).then_some(())
+        });
+    }
     let mut before = look(&server);
     // Wait for the background work after the last write (freeing memory, preallocating the log).
     eventually("it comes to rest", Duration::from_secs(30), || {

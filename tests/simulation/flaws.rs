@@ -2,16 +2,13 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::super::flaw::{Flaw, plant};
 use super::runs::run;
 
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 2500;
-
-/// Time after which no further bugs are tried.
-const TIME_MAX: Duration = Duration::from_secs(300);
 
 const FLAWS: &[Flaw] = &[
     Flaw::VoteNotSynced,
@@ -62,6 +59,7 @@ fn find(flaw: Flaw) -> Option<(u64, String)> {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_is_found() {
     let begin = Instant::now();
     let next = AtomicUsize::new(0);
@@ -70,9 +68,6 @@ fn every_planted_mistake_is_found() {
         while let Some(flaw) = FLAWS.get(next.fetch_add(1, Ordering::Relaxed)) {
             let outcome = find(*flaw);
             found.lock().expect("no panic in here").push((*flaw, outcome));
-            if begin.elapsed() > TIME_MAX {
-                return;
-            }
         }
     };
     std::thread::scope(|scope| {
@@ -92,5 +87,4 @@ fn every_planted_mistake_is_found() {
     }
     println!("{} of {} in {:?}", found.len() - missed.len(), FLAWS.len(), begin.elapsed());
     assert!(missed.is_empty(), "not found in {SEEDS_MAX} seeds: {missed:?}");
-    assert_eq!(found.len(), FLAWS.len(), "some were not tried in {TIME_MAX:?}");
 }

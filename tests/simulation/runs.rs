@@ -10,11 +10,9 @@ use std::time::{Duration, Instant};
 
 use super::world::{Memory, World};
 
-/// How long `cargo test` runs seeds.
-const TEST_SECONDS: u64 = 100;
-
-/// Minimum number of seeds, however slow the machine is.
-const TEST_SEEDS_MIN: u64 = 40;
+/// Numbers of seeds for `cargo test` and for `scripts/check --all`. Each run meets every fault.
+const SHORT_SEEDS: u64 = 40;
+const LONG_SEEDS: u64 = 300;
 
 /// Worker threads, few enough for small machines.
 const THREADS: u64 = 2;
@@ -130,7 +128,7 @@ fn run_many(first: u64, count: u64, time: Duration) -> u64 {
     let failures: Vec<String> = failed.iter().map(|(seed, text)| report(*seed, text)).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     let missing: Vec<&&str> = FAULTS.iter().filter(|fault| !total.contains_key(**fault)).collect();
-    assert!(seeds < TEST_SEEDS_MIN || missing.is_empty(), "never tried: {missing:?}");
+    assert!(seeds < SHORT_SEEDS || missing.is_empty(), "never tried: {missing:?}");
     seeds
 }
 
@@ -141,7 +139,13 @@ fn setting(name: &str) -> Option<u64> {
 /// Always starts at seed 1, so that failures are reproducible.
 #[test]
 fn clusters_keep_the_laws_and_heal() {
-    run_many(1, TEST_SEEDS_MIN, Duration::from_secs(TEST_SECONDS));
+    run_many(1, SHORT_SEEDS, Duration::ZERO);
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn clusters_keep_the_laws_with_more_seeds() {
+    run_many(1 + SHORT_SEEDS, LONG_SEEDS, Duration::ZERO);
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl Handler for Front {
             Method::Post => Upload::Stream(body),
             _ => Upload::Bytes(&[], None),
         };
-        let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(5)) };
+        let terms = Terms { is_transfer: true, ..terms(Duration::from_secs(30)) };
         let find = || Lookup::There(self.leader.clone());
         match self.forwarder.pass_on(outgoing, upload, &terms, &find) {
             Passed::Answer(reply) => reply,

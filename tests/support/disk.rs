@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::golden::say;
+use super::skipping::skip;
 
 /// A mounted tmpfs, unmounted on drop.
 pub(crate) struct Disk {
@@ -21,7 +21,7 @@ impl Disk {
             .output();
         let is_mounted = status.as_ref().is_ok_and(|output| output.status.success());
         if !is_mounted {
-            say(&format!("skipped: a tmpfs cannot be mounted here (needs root): {status:?}"));
+            skip(&format!("a tmpfs cannot be mounted here (needs root): {status:?}"));
             return None;
         }
         Some(Self { folder })

@@ -7,7 +7,9 @@ pub(crate) mod database;
 pub(crate) mod disk;
 pub(crate) mod golden;
 mod names;
+mod ports;
 pub(crate) mod server;
+pub(crate) mod skipping;
 pub(crate) mod synced;
 
 use std::time::{Duration, Instant};
@@ -27,7 +29,18 @@ pub(crate) fn eventually<T>(
             return found;
         }
         assert!(begin.elapsed() < deadline, "{what}: not within {deadline:?}");
-        std::thread::sleep(LOOK_EVERY);
+        // A long wait looks less often, which leaves the processor to the servers.
+        std::thread::sleep((begin.elapsed() / 10).clamp(LOOK_EVERY, 10 * LOOK_EVERY));
+    }
+}
+
+/// Gives all threads of a server the priority of the test, which only root may do. A scrub runs at
+/// the lowest priority, so it takes minutes on a busy machine.
+pub(crate) fn hurry(pid: u32) {
+    let own = rustix::process::getpriority_process(None).expect("a thread has a priority");
+    for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+        let id = task.file_name().to_string_lossy().parse().expect("a thread has a number");
+        rustix::process::setpriority_process(rustix::process::Pid::from_raw(id), own).ok();
     }
 }
 

@@ -4,10 +4,9 @@
 //! it and, if the test is failing, prints its log. Only processes started here are killed.
 
 use std::fs::{self, File, OpenOptions};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
@@ -18,6 +17,7 @@ use tempfile::TempDir;
 
 use super::client::{Client, Reply};
 use super::eventually;
+pub(crate) use super::ports::free_port;
 
 /// The server under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorlited");
@@ -30,21 +30,6 @@ pub(crate) const SOON: Duration = Duration::from_secs(5);
 
 /// Lines of the log shown when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
-
-/// Counter for test ports, which lie below the ephemeral range to avoid client ports.
-static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
-
-/// A port on loopback that was free a moment ago.
-pub(crate) fn free_port() -> u16 {
-    let offset = u16::try_from(std::process::id() % 200).expect("below 200") * 50;
-    loop {
-        let step = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
-        let port = 20_000 + (offset + step) % 12_000;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
-}
 
 /// A readiness probe for the server at an address.
 pub(crate) type Ready = Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>;
@@ -212,6 +197,7 @@ impl Server {
             assert!(status.is_none(), "the server ended with {status:?} instead of starting");
             self.is_ready().then_some(())
         });
+        super::hurry(self.pid());
     }
 
     /// Sets the strace options for later starts. An empty list disables tracing.
@@ -287,7 +273,7 @@ impl Server {
     /// Signals the process to stop and waits for it to exit.
     pub(crate) fn terminate(&mut self, signal: Signal) -> ExitStatus {
         self.signal(signal);
-        let status = self.wait(Duration::from_secs(30));
+        let status = self.wait(Duration::from_secs(60));
         self.process = None;
         status
     }
@@ -450,7 +436,7 @@ pub(crate) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
         if let Some(status) = child.try_wait().expect("a child can be waited for") {
             break status.code();
         }
-        if begin.elapsed() > Duration::from_secs(20) {
+        if begin.elapsed() > Duration::from_secs(60) {
             child.kill().expect("one's own child can be killed");
             child.wait().expect("one's own child can be waited for");
             panic!("{arguments:?} did not end: {}", fs::read_to_string(&err).unwrap_or_default());

@@ -13,10 +13,11 @@ use crate::visitor::Visitor;
 
 const SOON: Duration = Duration::from_secs(60);
 
-fn server() -> (Server, Visitor) {
+/// The authority owns the certificate files, and the server warns when those are gone.
+fn server() -> (Server, Visitor, Authority) {
     let authority = Authority::new();
     let visitor = Visitor::new(&authority, None);
-    (visitor.start(&authority.vouch("server", |_| {}).flags("http")), visitor)
+    (visitor.start(&authority.vouch("server", |_| {}).flags("http")), visitor, authority)
 }
 
 /// Sends bytes and reads until the connection is closed or reset.
@@ -47,7 +48,7 @@ fn hello(record: [u8; 2], version: [u8; 2]) -> Vec<u8> {
 
 #[test]
 fn plain_http_is_told_that_this_port_speaks_https() {
-    let (server, visitor) = server();
+    let (server, visitor, _authority) = server();
     let answer = exchange(server.http(), b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n");
     let answer = String::from_utf8_lossy(&answer);
     assert!(answer.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{answer}");
@@ -66,7 +67,7 @@ fn tls_at_a_plain_port_is_refused() {
 
 #[test]
 fn old_versions_and_garbage_are_refused() {
-    let (server, visitor) = server();
+    let (server, visitor, _authority) = server();
     for version in [[3, 0], [3, 1], [3, 2]] {
         let answer = exchange(server.http(), &hello([3, 1], version));
         // Expect a fatal alert, either protocol_version or handshake_failure.
@@ -92,7 +93,7 @@ fn old_versions_and_garbage_are_refused() {
 
 #[test]
 fn stalled_handshakes_hold_nobody_up_and_are_cut() {
-    let (server, visitor) = server();
+    let (server, visitor, _authority) = server();
     let begin = Instant::now();
     let half = &hello([3, 1], [3, 3])[..30];
     let mut stalled: Vec<TcpStream> = (0..500)
@@ -126,7 +127,7 @@ fn stalled_handshakes_hold_nobody_up_and_are_cut() {
 
 #[test]
 fn a_reply_that_is_cut_has_no_clean_end() {
-    let (mut server, visitor) = server();
+    let (mut server, visitor, _authority) = server();
     let fill = "WITH RECURSIVE c(i) AS (VALUES(1) UNION ALL SELECT i+1 FROM c WHERE i<640) \
                 INSERT INTO t SELECT randomblob(65536) FROM c";
     visitor.post(&server, "/db/execute", &json!(["CREATE TABLE t (x)", fill]));

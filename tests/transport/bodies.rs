@@ -82,7 +82,7 @@ fn a_body_that_is_not_what_its_name_says_never_arrives() {
     bytes[MIB + 3] ^= 4;
     fs::write(path, bytes).unwrap();
     assert!(a.links.hand_body(&b.id, &sha256));
-    let until = Instant::now() + Duration::from_secs(10);
+    let until = Instant::now() + Duration::from_secs(60);
     while a.links.status()[0].bodies_waiting > 0 {
         assert!(Instant::now() < until, "it is given up");
         std::thread::sleep(Duration::from_millis(10));

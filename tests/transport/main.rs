@@ -2,6 +2,8 @@
 
 mod bodies;
 mod messages;
+#[path = "../support/ports.rs"]
+mod ports;
 mod proxy;
 mod raw;
 mod refusals;

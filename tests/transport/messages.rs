@@ -112,7 +112,7 @@ fn ended(to: &Node) -> Told {
 fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
     let (mut a, b) = pair();
     a.write(3, EntryKind::Command, &[b"1", b"2"]);
-    b.ears.delay_millis.store(200, Ordering::Relaxed);
+    b.ears.delay_millis.store(2_000, Ordering::Relaxed);
     assert!(a.append(&b, 0, 2));
     assert!(!a.append(&b, 0, 2), "one is on its way");
     a.wait_for(|told| *told == ended(&b));

@@ -156,16 +156,22 @@ fn bytes_that_are_nothing_are_refused_on_every_path() {
 fn large_messages_are_read_one_at_a_time_and_small_ones_meanwhile() {
     let node = Node::new("a/1");
     let large = Frame::to(&node, raw::APPEND, &[&u64s(&[1, 1, 0, 0]), &entry(5 << 20)]).bytes();
-    let mut slow = TcpStream::connect(&node.address).unwrap();
     let head = format!(
         "POST /raft/message HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n",
         large.len()
     );
-    slow.write_all(&[head.as_bytes(), &large[..5000]].concat()).unwrap();
     let until = Instant::now() + PATIENCE;
-    while raw::post(&node, PATHS[0], &large).status != 503 {
+    // If the second message overtakes the slow one, the slow one is refused and has to start again.
+    let mut slow = loop {
+        let mut slow = TcpStream::connect(&node.address).unwrap();
+        slow.write_all(&[head.as_bytes(), &large[..5000]].concat()).unwrap();
+        std::thread::sleep(Duration::from_millis(200));
+        if raw::post(&node, PATHS[0], &large).status == 503 {
+            break slow;
+        }
+        node.heard();
         assert!(Instant::now() < until, "the first one has its place");
-    }
+    };
     assert_eq!(raw::post(&node, PATHS[0], &beat(&node).bytes()).status, 200);
     slow.write_all(&large[5000..]).unwrap();
     node.wait_for(|told| matches!(told, Told::Message(_, _, entries) if entries.len() == 1));

@@ -108,10 +108,14 @@ fn a_leader_that_steps_down_stops_sending() {
     a.links.snapshot(&b.id, 3, 0);
     b.wait_until(|| b.files() == 1);
     a.links.withdraw();
-    std::thread::sleep(Duration::from_millis(500));
-    let passed = proxy.passed();
-    std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(proxy.passed(), passed);
+    a.wait_until(|| Arc::strong_count(&a.ears.open_states) == 1);
+    // The proxy still passes on the bytes that the kernel has buffered.
+    a.wait_until(|| {
+        let passed = proxy.passed();
+        std::thread::sleep(Duration::from_millis(300));
+        proxy.passed() == passed
+    });
+    assert!(proxy.passed() < 12 * MIB as u64, "{} bytes of 24 MiB", proxy.passed());
     assert!(!a.heard().iter().any(|told| matches!(told, Told::SnapshotEnded(..))));
     assert!(a.links.status()[0].snapshot.is_none());
     assert_eq!(Arc::strong_count(&a.ears.open_states), 1, "the copy is closed");

@@ -21,10 +21,10 @@ use quorlite::transport::{
 use tempfile::TempDir;
 
 /// Long enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A generous limit for operations that would take far longer if broken.
-pub(crate) const SOON: Duration = Duration::from_secs(5);
+pub(crate) const SOON: Duration = Duration::from_secs(15);
 
 pub(crate) const CLUSTER: &str = "c1";
 
@@ -231,7 +231,8 @@ impl Node {
         let own = Arc::new(Own::new(id.to_owned(), secret));
         own.set_cluster(cluster);
         let links = links(&own, log.reader(), &ears);
-        let server = serve("127.0.0.1:0", &own, log.reader(), &ears);
+        let address = format!("127.0.0.1:{}", crate::ports::free_port());
+        let server = serve(&address, &own, log.reader(), &ears);
         let (server, address) = server.expect("it works on this machine");
         Self {
             id: id.to_owned(),

@@ -12,8 +12,8 @@ use serde_json::json;
 use super::{assert_described, fill, folder, names, said, sidecar, spawn, text};
 use crate::program::{PROGRAM, quorlite};
 use crate::support::disk::Disk;
-use crate::support::golden::say;
 use crate::support::server::Server;
+use crate::support::skipping::skip;
 
 /// Number of kill times, spread over the duration of one run.
 const KILLS: u32 = 40;
@@ -72,6 +72,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_kill_at_any_moment_leaves_the_old_backup_or_the_new_one() {
     let scene = Scene::new(12_000);
     let arguments = scene.arguments();
@@ -104,6 +105,7 @@ fn a_kill_at_any_moment_leaves_the_old_backup_or_the_new_one() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn an_interrupt_at_any_moment_leaves_nothing_behind() {
     let scene = Scene::new(12_000);
     let arguments = scene.arguments();
@@ -114,10 +116,15 @@ fn an_interrupt_at_any_moment_leaves_nothing_behind() {
         assert_eq!(spawn(&scene.folder, &arguments).wait().unwrap().code(), Some(0));
         let whole = began.elapsed();
         let mut interrupted = 0;
-        for moment in 0..15 {
+        // If the machine's speed has changed since, more signals come at earlier and later moments.
+        let more = (1..=40).map(|step| whole * step * step / 400);
+        for (moment, delay) in (0..15).map(|step| whole * step / 15).chain(more).enumerate() {
+            if moment >= 15 && interrupted > 3 {
+                break;
+            }
             scene.reset();
             let mut child = spawn(&scene.folder, &arguments);
-            std::thread::sleep(whole * moment / 15);
+            std::thread::sleep(delay);
             let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).unwrap();
             // The client may have exited already.
             kill_process(pid, Signal::INT).ok();
@@ -152,7 +159,7 @@ pub(super) fn has_strace() -> bool {
     probe.args(["-f", "-D", "true"]).stdin(Stdio::null()).stderr(Stdio::null());
     let has = probe.status().is_ok_and(|status| status.success());
     if !has {
-        say("skipped: there is no strace here, or it may not trace");
+        skip("there is no strace here, or it may not trace");
     }
     has
 }
@@ -274,6 +281,7 @@ fn an_old_backup_that_cannot_go_is_told_after_the_new_one() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_full_disk_leaves_the_old_backup_and_its_room() {
     let Some(disk) = Disk::mount(32) else { return };
     let server = Server::fresh();
@@ -307,6 +315,7 @@ fn a_full_disk_leaves_the_old_backup_and_its_room() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn what_must_stay_free_stays_so_while_the_copy_is_looked_into() {
     let Some(disk) = Disk::mount(64) else { return };
     let server = Server::fresh();

@@ -32,6 +32,7 @@ fn peak(child: &mut Child) -> u64 {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_large_database_passes_through_little_memory() {
     let server = Server::fresh();
     for _ in 0..4 {
@@ -123,6 +124,7 @@ fn a_follower_gives_copies_as_fresh_as_they_must_be() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_node_that_dies_in_the_middle_is_replaced_by_another() {
     let mut leader = Options::default().flags(&["-node-id", "1"]).start();
     let join = leader.raft().to_string();

@@ -12,8 +12,8 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use super::{Stalled, folder, names, said, sidecar, spawn, text};
 use crate::program::{PROGRAM, quorlite, quorlite_alone};
 use crate::support::eventually;
-use crate::support::golden::say;
 use crate::support::server::Server;
+use crate::support::skipping::skip;
 
 /// Waits until the partial file is not empty.
 fn await_part(path: &Path) {
@@ -133,7 +133,7 @@ const OTHER: u32 = 12_345;
 #[test]
 fn what_another_user_planted_is_neither_followed_nor_taken_over() {
     if !geteuid().is_root() {
-        return say("skipped: only root can make files of another user");
+        return skip("only root can make files of another user");
     }
     let server = Server::fresh();
     let folder = folder(&server, "shared");

@@ -63,7 +63,7 @@ fn what_changes_nothing_is_asked_again_and_what_does_is_not() {
 fn time_ends_a_request_that_nobody_answers() {
     let home = tempfile::tempdir().unwrap();
     let slow = Fake::start(|_| {
-        std::thread::sleep(Duration::from_secs(2));
+        std::thread::sleep(Duration::from_secs(60));
         Vec::new()
     });
     let run = |command| run(home.path(), &["-p", &port(&slow), "-t", "300ms", command], &[]);

@@ -85,9 +85,8 @@ fn the_command_line_counts_before_the_environment_before_the_file() {
         let ran = run(home.path(), &arguments, environment);
         assert_eq!(ran.expect(), format!("{expected} x\n"), "{arguments:?} {environment:?}");
     }
-    // The variable sets the whole address, so the port in the file is ignored.
-    let ran = run(home.path(), &["leader"], &[(our, "127.0.0.1"), (option, path)]);
-    ran.fails(3, "127.0.0.1:4001");
+    // A variable gives the whole address: the file's port is not that host's.
+    assert_default_port(home.path(), &[(our, "db.example"), (option, path)], &["leader"]);
 }
 
 #[test]
@@ -102,8 +101,7 @@ fn the_file_is_found_where_such_files_are() {
     assert_eq!(run(home.path(), &["leader"], &[]).expect(), "usual x\n");
     assert_eq!(run(home.path(), &["leader"], &[elsewhere]).expect(), "other x\n");
     assert_eq!(run(home.path(), &["leader"], &[("XDG_CONFIG_HOME", "else")]).expect(), "usual x\n");
-    let ran = run(home.path(), &["-t", "1s", "leader"], &[("QUORLITE_CONFIG", "")]);
-    ran.fails(3, "127.0.0.1:4001");
+    assert_default_port(home.path(), &[("QUORLITE_CONFIG", "")], &["-H", "db.example", "leader"]);
     let ran = run(home.path(), &["leader"], &[("QUORLITE_CONFIG", "missing")]);
     ran.fails(8, "cannot read missing");
 }
@@ -300,4 +298,13 @@ fn a_password_is_asked_for_on_a_terminal_and_not_shown() {
     terminal.ends(9);
     assert_eq!(terminal.text().trim_end(), "Password of me:");
     assert_eq!(fake.heads().len(), 1);
+}
+
+/// Checks that the client asks port 4001. A proxy takes the request, because a real node may listen
+/// on that port of this machine.
+fn assert_default_port(home: &Path, variables: &[(&str, &str)], arguments: &[&str]) {
+    let proxy = named("proxy");
+    let url = format!("http://{}", proxy.address);
+    run(home, arguments, &[variables, &[("HTTP_PROXY", &url)]].concat()).expect();
+    assert!(proxy.heads()[0].starts_with("GET http://db.example:4001/"), "{:?}", proxy.heads());
 }

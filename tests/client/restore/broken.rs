@@ -72,6 +72,7 @@ fn an_interrupted_upload_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn an_interrupted_check_leaves_no_scratch_file() {
     let server = server();
     let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
@@ -214,6 +215,7 @@ fn a_copy_that_never_leaves_is_not_unknown() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_full_disk_is_said_whosever_it_is() {
     let (Some(here), Some(there)) = (Disk::mount(16), Disk::mount(64)) else { return };
     let full = Options::default().directory(&there.path().join("node")).start();
@@ -257,6 +259,7 @@ fn resident_peak(child: &mut Child) -> u64 {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_large_restore_takes_little_memory() {
     let server = server();
     let sql = "PRAGMA synchronous=OFF; CREATE TABLE a(id INTEGER PRIMARY KEY, b);
@@ -282,6 +285,7 @@ fn a_large_restore_takes_little_memory() {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_large_dump_takes_little_memory() {
     let server = server();
     let mut text = "BEGIN; CREATE TABLE a(id INTEGER PRIMARY KEY, b, c UNIQUE);\n".to_owned();

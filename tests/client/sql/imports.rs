@@ -26,6 +26,7 @@ fn count(server: &Server, table: &str) -> String {
 }
 
 #[test]
+#[ignore = "long: scripts/check --all runs it"]
 fn a_large_file_goes_in_whole_or_not_at_all() {
     let server = Server::fresh();
     let csv = large();

@@ -82,12 +82,10 @@ fn assert_table_is_complete(server: &Server) {
 }
 
 /// Returns a client for each listener that checks permissions independently.
-fn askers(leader: &Server, follower: &Server) -> [Asker; 3] {
-    [
-        Asker::new(leader.http(), ""),
-        Asker::new(follower.http(), ""),
-        Asker::new(leader.raft(), "/forward"),
-    ]
+fn askers(leader: &Server, follower: &Server) -> impl Iterator<Item = Asker> {
+    let places = [(leader.http(), ""), (follower.http(), ""), (leader.raft(), "/forward")];
+    // Each connects only when its turn comes, because the server closes a silent connection.
+    places.into_iter().map(|(address, prefix)| Asker::new(address, prefix))
 }
 
 fn is_asked(asker: &Asker, path: &str) -> bool {
@@ -120,9 +118,9 @@ fn every_route_asks_for_its_permission_of_everybody_everywhere() {
     assert_table_is_complete(&follower);
 
     let mut cases = 0;
-    for asker in &mut askers(&leader, &follower) {
+    for mut asker in askers(&leader, &follower) {
         for (method, path, needs) in rows() {
-            if !is_asked(asker, path) {
+            if !is_asked(&asker, path) {
                 continue;
             }
             for person in &people {
@@ -156,8 +154,8 @@ fn everybody(
         entries.extend([root(), user("*", "ignored", &[everybodys])]);
         reload(leader, leader_file, &entries, number);
         reload(follower, follower_file, &entries, number);
-        for asker in &mut askers(leader, follower) {
-            let asked: Vec<_> = NEEDS.iter().filter(|row| is_asked(asker, row.1)).collect();
+        for mut asker in askers(leader, follower) {
+            let asked: Vec<_> = NEEDS.iter().filter(|row| is_asked(&asker, row.1)).collect();
             for (method, path, needs) in asked {
                 // A user's own permission combines with the one granted to `*`.
                 for person in people.iter().filter(|one| one.name.starts_with("only ")) {

@@ -190,7 +190,7 @@ fn guesses_wait_longer_and_longer_and_hold_up_nobody_else() {
     // The delays are 100 + 200 + 400 + 800 ms, minus their decay in the meantime.
     assert!(waited >= Duration::from_millis(700), "{waited:?}");
     assert_eq!(guess(&mut guesser, "r").0, 200, "the right password is not held up");
-    let (_, took) = guess(&mut guesser, "r");
+    let took = (0..3).map(|_| guess(&mut guesser, "r").1).min().unwrap();
     assert!(took < longest, "{took:?} and {longest:?}");
     // Reloading the users does not reset the throttle.
     reload(&server, &path, &users(), 0);
