@@ -79,7 +79,9 @@ pub(super) fn assemble<T>(
 
     let copies =
         Copies { orders: wires.orders.clone(), readers: Arc::clone(&readers), board: board() };
-    let gate = Gate { events: wires.events.clone(), board: board(), claims: Arc::clone(&claims) };
+    let consensus = Turns::default();
+    let events = consensus.sender(&wires.events);
+    let gate = Gate { events, board: board(), claims: Arc::clone(&claims) };
     let (links, inbound) = connect(Ends {
         own: Arc::clone(&own),
         log: directory.log.reader(),
@@ -88,7 +90,7 @@ pub(super) fn assemble<T>(
         claims,
     });
     let network = (Arc::clone(&own), links);
-    let consensus = Turns::new(&mut directory, settings, &wires, event_queue, network);
+    consensus.fill(&mut directory, settings, &wires, event_queue, network);
     let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
 
     let doorstep = Doorstep::new(settings.own_member(&identity), identity.clone());

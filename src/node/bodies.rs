@@ -183,7 +183,7 @@ impl Claims {
             self.lock().checked.insert(sha256.to_owned(), stamp);
             return Ok(Some(path));
         }
-        log::error!("{} is damaged: its SHA-256 is another than its name", path.display());
+        log::error!("{} is damaged: its SHA-256 does not match its name", path.display());
         self.bodies.remove(sha256)?;
         Ok(None)
     }

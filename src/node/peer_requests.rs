@@ -12,6 +12,7 @@ use crossbeam_channel::Sender;
 use super::board::Board;
 use super::bodies::Claims;
 use super::cluster::membership::Membership;
+use super::consensus::EventSender;
 use super::handle::backups;
 use super::messages::{Arrival, Copy, Event, Order, Pinned};
 use crate::db::mark::Standing;
@@ -25,34 +26,32 @@ use crate::transport::{
 
 /// Connects the transport to the consensus thread.
 pub(super) struct Gate {
-    pub(super) events: Sender<Event>,
+    pub(super) events: EventSender,
     pub(super) board: Arc<Board>,
     pub(super) claims: Arc<Claims>,
-}
-
-impl Gate {
-    /// Sends an event. The receiver is gone only when the node is stopping.
-    fn tell(&self, event: Event) {
-        drop(self.events.send(event));
-    }
 }
 
 impl Events for Gate {
     fn received(&self, from: &NodeId, message: Message) {
         let from = from.clone();
-        self.tell(Event::Message(Arrival { from, message, entries: Vec::new(), reply: None }));
+        self.events.send(Event::Message(Arrival {
+            from,
+            message,
+            entries: Vec::new(),
+            reply: None,
+        }));
     }
 
     fn append_ended(&self, to: &NodeId) {
-        self.tell(Event::AppendEnded { to: to.clone() });
+        self.events.send(Event::AppendEnded { to: to.clone() });
     }
 
     fn snapshot_ended(&self, to: &NodeId, sent: Option<EntryId>) {
-        self.tell(Event::CopyEnded { to: to.clone(), sent });
+        self.events.send(Event::CopyEnded { to: to.clone(), sent });
     }
 
     fn body_held(&self, to: &NodeId, sha256: &str) {
-        self.tell(Event::BodyHeld { by: to.clone(), sha256: sha256.to_owned() });
+        self.events.send(Event::BodyHeld { by: to.clone(), sha256: sha256.to_owned() });
     }
 
     fn reachable(&self, to: &NodeId) {
@@ -60,11 +59,11 @@ impl Events for Gate {
     }
 
     fn unreachable(&self, to: &NodeId, is_refused: bool) {
-        self.tell(Event::Unreachable { from: to.clone(), is_refused });
+        self.events.send(Event::Unreachable { from: to.clone(), is_refused });
     }
 
     fn removed(&self, _by: &NodeId, membership_index: Index) {
-        self.tell(Event::Removed { index: membership_index });
+        self.events.send(Event::Removed { index: membership_index });
     }
 }
 
@@ -94,7 +93,7 @@ impl Inbox for Gate {
     }
 
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
-        self.tell(Event::Message(Arrival { from, message, entries, reply: Some(reply) }));
+        self.events.send(Event::Message(Arrival { from, message, entries, reply: Some(reply) }));
     }
 
     fn holds_body(&self, sha256: &str) -> bool {
@@ -128,7 +127,7 @@ impl Inbox for Gate {
         match Standing::decode(&snapshot.settings) {
             Some(standing) if standing.applied == snapshot.last => {
                 let copy = Copy { file: snapshot.path, standing };
-                self.tell(Event::Copy { from, term, copy, reply });
+                self.events.send(Event::Copy { from, term, copy, reply });
             }
             _ => {
                 log::error!("{from} has sent a database of another version: it is not used");

@@ -192,9 +192,6 @@ impl Node {
                 copy_folder(&from, &to);
             }
         });
-        // A receiver yields the processor on an empty channel, which is slow on a busy machine.
-        let (reply, _pulse) = bounded(1);
-        running.parts.handle.inner.orders.send(Order::Pulse { reply }).expect("it runs");
         running.parts.writer.turn(Duration::ZERO);
         do_meanwhile(|| ());
         kill_after.is_some() && left.get() == 0

@@ -33,7 +33,7 @@ use crate::os;
 use crate::raft::{Core, Index, NodeId, Ready, Role, Start, Term};
 use crate::stats::{self, Stat};
 
-pub(super) use turns::Turns;
+pub(super) use turns::{EventSender, Turns};
 
 /// Ticks between losing leadership and failing the waiting callers. The next leader usually commits
 /// their writes sooner, and then they get a normal response.
@@ -81,6 +81,8 @@ struct State {
     has_led: bool,
     /// `Event::Stop` was received.
     is_over: bool,
+    /// The consensus thread has started the links.
+    is_running: bool,
     /// This node has asked for the leader's database.
     awaits_copy: bool,
     posted: Option<Posted>,

@@ -283,6 +283,7 @@ mod tests {
         let (events, event_queue) = unbounded();
         let board = Arc::default();
         let claims = Arc::new(Claims::open(&folder.join("bodies"), []).unwrap());
+        let events = crate::node::consensus::Turns::default().sender(&events);
         let gate = Gate { events, board: Arc::clone(&board), claims: Arc::clone(&claims) };
         let readers = Arc::new(Readers::new(&folder.join("db"), 1));
         let copies = Copies { orders: writer.clone(), readers, board: Arc::clone(&board) };

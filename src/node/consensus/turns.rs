@@ -1,15 +1,16 @@
-//! Shares the consensus state between the consensus and writer threads. A turn is one hold of its
-//! lock.
+//! Shares the consensus state between threads. A turn is one hold of its lock.
 //!
-//! The writer proposes its entries directly. Going through the consensus thread would wake two
-//! threads for each small write while the writer waits.
+//! The writer proposes its entries directly. The writer and the network threads also handle their
+//! own events if the lock is free. Otherwise each small write would wake the consensus thread
+//! several times on every node.
 //!
 //! Events are dequeued only under the lock, so they are handled in the order they were sent.
 
-use std::sync::{Arc, Mutex};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Select, TryRecvError};
+use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
 
 use super::Consensus;
 use super::peers::Peers;
@@ -23,23 +24,28 @@ use crate::transport::{Outbound, Own};
 /// Limit on events per turn. Larger batches for one write and sync would not pay off.
 const EVENTS_PER_TURN: usize = 1024;
 
-/// The consensus state, until its thread has ended.
-#[derive(Clone)]
+/// The consensus state, from [`Turns::fill`] until its thread has ended.
+#[derive(Clone, Default)]
 pub(in crate::node) struct Turns(Arc<Mutex<Option<Consensus>>>);
 
 impl Turns {
     /// Builds the consensus state from the contents of the data directory.
-    pub(in crate::node) fn new(
+    pub(in crate::node) fn fill(
+        &self,
         directory: &mut Directory,
         settings: &Settings,
         wires: &Wires,
         events: Receiver<Event>,
         (own, links): (Arc<Own>, Box<dyn Outbound>),
-    ) -> Self {
+    ) {
         let consensus = Consensus::new(directory, settings, wires, events, Peers::new(own, links));
         // Callers may ask for the members before the thread has started.
         consensus.post(false);
-        Self(Arc::new(Mutex::new(Some(consensus))))
+        *os::lock(&self.0) = Some(consensus);
+    }
+
+    pub(in crate::node) fn sender(&self, queue: &Sender<Event>) -> EventSender {
+        EventSender { state: Arc::downgrade(&self.0), queue: queue.clone() }
     }
 
     /// Runs `work` under the lock, or returns `None` after shutdown. It must not wait for the
@@ -63,6 +69,7 @@ impl Turns {
     pub(in crate::node) fn run(&self) {
         let events = self.take(|consensus| {
             consensus.members_changed();
+            consensus.state.is_running = true;
             consensus.events.clone()
         });
         let Some(events) = events else { return };
@@ -80,6 +87,34 @@ impl Turns {
             consensus.peers.stop();
             consensus.order(Order::Stop);
         }
+    }
+}
+
+/// Delivers events to the consensus state, on the caller's thread if possible.
+pub(in crate::node) struct EventSender {
+    /// Weak, because the state owns the links and the links own a sender.
+    state: Weak<Mutex<Option<Consensus>>>,
+    queue: Sender<Event>,
+}
+
+impl EventSender {
+    pub(in crate::node) fn send(&self, event: Event) {
+        if let Some(state) = self.state.upgrade()
+&& let Ok(mut turn) = state.try_lock()
+&& let Some(consensus) = turn.as_mut()
+&& consensus.state.is_running && !consensus.state.is_over
+// An event must not overtake a queued one.
+&& self.queue.is_empty()
+        {
+            let work = AssertUnwindSafe(|| {
+                consensus.step(event);
+                consensus.settle();
+            });
+            // A connection's thread would survive a panic, and leave the state half changed.
+            return catch_unwind(work).unwrap_or_else(|_| os::die("the consensus code panicked"));
+        }
+        // The receiver is gone only when the node is stopping.
+        drop(self.queue.send(event));
     }
 }
 

@@ -21,7 +21,7 @@ const CONTENT: [&str; 5] = ["raft", "db", "bodies", "damage", "identity"];
 /// Moves the directory's content aside and returns instructions for the operator.
 pub fn forget(directory: &Path) -> Result<String, StartError> {
     if !directory.is_dir() {
-        return Err(StartError(format!("{} is no directory", directory.display())));
+        return Err(StartError(format!("{} is not a directory", directory.display())));
     }
     let _lock = DirectoryLock::take(directory).map_err(sentence)?;
     let names: Vec<&str> =

@@ -187,7 +187,8 @@ impl Handle {
 
     fn wait(&self, answer: &AnswerReceiver, wait_max: Duration) -> Result<Answer, ProposeError> {
         let waiting = Waiting::begin();
-        if waiting.is_alone {
+        // A round trip to other nodes takes too long to poll for, and their links need the core.
+        if waiting.is_alone && !self.inner.board.needs().has_others {
             for _ in 0..LOOKS_ALONE {
                 if let Ok(result) = answer.try_recv() {
                     return result;

@@ -57,7 +57,7 @@ pub fn rescue(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
 fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
     let refuse = |text: String| Err(StartError(text));
     if !directory.is_dir() {
-        return refuse(format!("{} is no directory", directory.display()));
+        return refuse(format!("{} is not a directory", directory.display()));
     }
     if fs::symlink_metadata(file).is_ok() {
         return refuse(format!("{} exists already: give a new name", file.display()));

@@ -89,7 +89,8 @@ impl Writer {
             directory;
         let applied = machine.applied();
         let bodies = NamedBodies::new(claims, named_bodies, wires.tasks.clone());
-        let saver = Saver::new(log, applied.index, bodies, orders, wires);
+        let outputs = (consensus.sender(&wires.events), Arc::clone(&wires.board));
+        let saver = Saver::new(log, applied.index, bodies, orders, outputs);
         let writer = Self {
             saver: Arc::new(Mutex::new(saver)),
             board: Arc::clone(&wires.board),

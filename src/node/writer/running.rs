@@ -32,6 +32,10 @@ const REQUESTS_PER_ENTRY: usize = 512;
 /// Limit on entries in flight. New entries are built while earlier ones are synced.
 const ENTRIES_AHEAD_MAX: usize = 16;
 
+/// Waiting requests that justify another entry while one is in flight. Each entry costs a
+/// transaction on every node, so fewer requests are faster if they wait and share the next one.
+const REQUESTS_AHEAD_MIN: usize = 24;
+
 /// Changes above this size go into a detached body, because an entry is in memory several times.
 const CHANGES_IN_ENTRY_MAX: u64 = 4 << 20;
 
@@ -85,7 +89,9 @@ impl Writer {
     }
 
     fn can_run(&self) -> bool {
-        !self.saver().requests.is_empty() && self.is_free()
+        let is_idle = Arc::strong_count(&self.under_way) == 1;
+        let waiting = self.saver().requests.len();
+        waiting >= if is_idle { 1 } else { REQUESTS_AHEAD_MIN } && self.is_free()
     }
 
     /// Whether the writer may run a request now.

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::named_bodies::NamedBodies;
 use super::pace::Pace;
@@ -16,7 +16,8 @@ use super::pending::Pending;
 use crate::command::Command;
 use crate::node::board::Board;
 use crate::node::bodies::discard;
-use crate::node::messages::{Append, Event, Install, Order, Wires};
+use crate::node::consensus::EventSender;
+use crate::node::messages::{Append, Event, Install, Order};
 use crate::node::proposals::{NewEntry, Request};
 use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
@@ -62,7 +63,7 @@ pub(super) struct Saver {
     is_over: bool,
     shortage: Shortage,
     pace: Pace,
-    events: Sender<Event>,
+    events: EventSender,
     board: Arc<Board>,
 }
 
@@ -97,7 +98,7 @@ impl Saver {
         applied: Index,
         bodies: NamedBodies,
         orders: Receiver<Order>,
-        wires: &Wires,
+        (events, board): (EventSender, Arc<Board>),
     ) -> Self {
         Self {
             log,
@@ -116,15 +117,16 @@ impl Saver {
             is_over: false,
             shortage: Shortage::default(),
             pace: Pace::default(),
-            events: wires.events.clone(),
-            board: Arc::clone(&wires.board),
+            events,
+            board,
         }
     }
 
     /// Waits for an order, and takes those that have queued up behind it.
     pub(super) fn await_orders(&mut self, wait_max: Duration) {
         let is_idle = self.unsaved.is_empty() && self.visits.is_empty() && !self.has_new_requests;
-        if is_idle && !self.is_over {
+        // Even without a wait, the channel would yield the processor.
+        if is_idle && !self.is_over && !wait_max.is_zero() {
             match self.orders.recv_timeout(wait_max) {
                 Ok(order) => self.sort(order),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -451,8 +453,7 @@ impl Saver {
         self.tell(Event::AppendFailed { last });
     }
 
-    /// Sends an event. The receiver is gone only when the node is stopping.
     pub(super) fn tell(&self, event: Event) {
-        drop(self.events.send(event));
+        self.events.send(event);
     }
 }
