@@ -188,7 +188,7 @@ impl Run<'_> {
                 is_begun = true;
                 sink.columns(self.columns(row.as_ref()));
             }
-            enough = sink.row(&Fetched(row)).err();
+            enough = Fetched::pass(row, sink).err();
             if enough.is_some() && reads {
                 break;
             }

@@ -33,21 +33,40 @@ pub(in crate::db) trait Sink {
     fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough>;
 }
 
-/// A row borrowed from SQLite.
-pub(in crate::db) struct Fetched<'r, 's>(pub(super) &'r rusqlite::Row<'s>);
+/// Leading columns that are fetched only once, although sinks first measure and then encode them.
+const KEPT_COLUMNS: usize = 16;
 
-impl Fetched<'_, '_> {
+/// A row borrowed from SQLite.
+pub(in crate::db) struct Fetched<'r, 's> {
+    row: &'r rusqlite::Row<'s>,
+    kept: [ValueRef<'r>; KEPT_COLUMNS],
+    payload_bytes: usize,
+}
+
+impl<'r, 's> Fetched<'r, 's> {
+    pub(super) fn pass(row: &'r rusqlite::Row<'s>, sink: &mut dyn Sink) -> Result<(), Enough> {
+        let mut fetched = Self { row, kept: [ValueRef::Null; KEPT_COLUMNS], payload_bytes: 0 };
+        for column in 0..fetched.columns() {
+            let value = row.get_ref_unwrap(column);
+            fetched.payload_bytes += payload_bytes(value);
+            if let Some(kept) = fetched.kept.get_mut(column) {
+                *kept = value;
+            }
+        }
+        sink.row(&fetched)
+    }
+
     pub(in crate::db) fn columns(&self) -> usize {
-        self.0.as_ref().column_count()
+        self.row.as_ref().column_count()
     }
 
     /// Bytes of its texts and blobs.
     pub(in crate::db) fn payload_bytes(&self) -> usize {
-        (0..self.columns()).map(|column| payload_bytes(self.value(column))).sum()
+        self.payload_bytes
     }
 
     fn value(&self, column: usize) -> ValueRef<'_> {
-        self.0.get_ref(column).expect("asked for a column that there is")
+        self.kept.get(column).copied().unwrap_or_else(|| self.row.get_ref_unwrap(column))
     }
 }
 
@@ -57,7 +76,10 @@ impl Row for Fetched<'_, '_> {
             ValueRef::Null => Cell::Null,
             ValueRef::Integer(integer) => Cell::Integer(integer),
             ValueRef::Real(real) => Cell::Real(real),
-            ValueRef::Text(bytes) => Cell::Text(String::from_utf8_lossy(bytes)),
+            // The strict check is several times faster than the lossy one.
+            ValueRef::Text(bytes) => Cell::Text(
+                str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into),
+            ),
             ValueRef::Blob(bytes) => Cell::Blob(bytes),
         }
     }

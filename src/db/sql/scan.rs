@@ -43,6 +43,9 @@ pub(in crate::db) fn is_blank(sql: &str) -> bool {
 /// Whether `sql` must not share a transaction with other requests, because it may end the
 /// transaction, cannot run in one, or changes the connection's state.
 pub fn must_run_alone(sql: &str) -> bool {
+    if !may_be_several(sql) && !mentions_rollback(sql) {
+        return head(sql).is_some_and(|token| is_one_of(token, ALONE));
+    }
     let mut at_start = true;
     solid(sql).any(|token| {
         let starts = std::mem::replace(&mut at_start, is_end(&token));
@@ -53,6 +56,7 @@ pub fn must_run_alone(sql: &str) -> bool {
 /// Whether `sql` sets `journal_mode`, `wal_autocheckpoint`, `synchronous` or `query_only`, or runs
 /// `wal_checkpoint`. Such a request is rejected as a whole.
 pub fn disallowed_pragma(sql: &str) -> bool {
+    let may_be_several = may_be_several(sql);
     let mut tokens = solid(sql);
     let mut at_start = true;
     while let Some(token) = tokens.next() {
@@ -61,8 +65,24 @@ pub fn disallowed_pragma(sql: &str) -> bool {
         }
         // EXPLAIN does not stop a pragma that acts while it is compiled.
         at_start = is_end(&token) || (at_start && is_one_of(token, &["EXPLAIN", "QUERY", "PLAN"]));
+        if !at_start && !may_be_several {
+            break;
+        }
     }
     false
+}
+
+/// Whether text follows a semicolon. If not, the first tokens decide. Reading all tokens of each
+/// statement would take a fifth of the time of a bulk insert.
+fn may_be_several(sql: &str) -> bool {
+    memchr::memchr(b';', sql.as_bytes()).is_some_and(|at| at + 1 < sql.len())
+}
+
+fn mentions_rollback(sql: &str) -> bool {
+    let bytes = sql.as_bytes();
+    let mut ends =
+        memchr::memchr2_iter(b'k', b'K', bytes).filter_map(|at| bytes[..=at].last_chunk::<8>());
+    ends.any(|word| word.eq_ignore_ascii_case(b"ROLLBACK"))
 }
 
 fn is_disallowed<'s>(mut tokens: impl Iterator<Item = Token<'s>>) -> bool {

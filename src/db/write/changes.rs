@@ -126,12 +126,12 @@ fn runs(before: &[u8], after: &[u8]) -> Vec<(usize, usize)> {
         if old == new {
             continue;
         }
-        for at in (0..8).filter(|at| old[*at] != new[*at]) {
-            let at = place * 8 + at;
-            match runs.last_mut() {
-                Some((_, end)) if at - *end <= GAP_MAX => *end = at + 1,
-                _ => runs.push((at, at + 1)),
-            }
+        let changed = u64::from_le_bytes(*old) ^ u64::from_le_bytes(*new);
+        let from = place * 8 + changed.trailing_zeros() as usize / 8;
+        let to = place * 8 + 8 - changed.leading_zeros() as usize / 8;
+        match runs.last_mut() {
+            Some((_, end)) if from - *end <= GAP_MAX => *end = to,
+            _ => runs.push((from, to)),
         }
     }
     runs

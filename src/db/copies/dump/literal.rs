@@ -132,9 +132,12 @@ pub fn push_blob(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Appends two hexadecimal digits a byte.
 pub(super) fn push_digits(out: &mut Vec<u8>, bytes: &[u8]) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    for byte in bytes {
-        let (high, low) = (usize::from(byte >> 4), usize::from(byte & 15));
-        out.extend_from_slice(&[DIGITS[high], DIGITS[low]]);
+    let mut pairs = [[0; 2]; 64];
+    for chunk in bytes.chunks(pairs.len()) {
+        for (pair, byte) in pairs.iter_mut().zip(chunk) {
+            *pair = [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
+        }
+        out.extend_from_slice(pairs[..chunk.len()].as_flattened());
     }
 }
 
@@ -151,12 +154,13 @@ fn push_quoted(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
 }
 
 fn push_inner(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
-    let mut pieces = bytes.split(|byte| *byte == quote);
-    out.extend_from_slice(pieces.next().expect("a split has a first piece"));
-    for piece in pieces {
-        out.extend_from_slice(&[quote, quote]);
-        out.extend_from_slice(piece);
+    let mut copied = 0;
+    for at in memchr::memchr_iter(quote, bytes) {
+        // The quote ends this piece and begins the next one.
+        out.extend_from_slice(&bytes[copied..=at]);
+        copied = at;
     }
+    out.extend_from_slice(&bytes[copied..]);
 }
 
 /// Whether `text` can be written as a simple quoted literal.
@@ -167,8 +171,7 @@ pub(super) fn is_plain(text: &[u8]) -> bool {
 }
 
 fn memory_contains(bytes: &[u8], wanted: u8) -> bool {
-    // The inner loop has no early exit, so the compiler can vectorise it.
-    bytes.chunks(256).any(|chunk| chunk.iter().fold(false, |found, byte| found | (*byte == wanted)))
+    memchr::memchr(wanted, bytes).is_some()
 }
 
 #[cfg(test)]

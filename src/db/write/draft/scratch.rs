@@ -75,10 +75,12 @@ impl Scratch {
         let end = usize::try_from(at).unwrap_or(usize::MAX).saturating_add(bytes.len());
         if self.file.is_none() && end <= MEMORY_BYTES_MAX {
             let from = end - bytes.len();
-            if self.memory.len() < end {
-                self.memory.resize(end, 0);
+            if self.memory.len() < from {
+                self.memory.resize(from, 0);
             }
-            self.memory[from..end].copy_from_slice(bytes);
+            let (over, behind) = bytes.split_at(bytes.len().min(self.memory.len() - from));
+            self.memory[from..from + over.len()].copy_from_slice(over);
+            self.memory.extend_from_slice(behind);
             return Ok(());
         }
         self.file()?.write_all_at(bytes, at)
