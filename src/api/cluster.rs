@@ -94,7 +94,7 @@ pub(super) fn step_down(api: &Api, request: &mut Request<'_>, params: &Params) -
     }
     match api.node.step_down(Some(target.as_str()).filter(|id| !id.is_empty())) {
         Ok(()) if params.has(Flag::Wait) && !is_handed_over(api, params.timeout) => {
-            reply::text(500, "stepdown: nobody else leads yet")
+            reply::text(500, "stepdown: no other node leads yet")
         }
         Ok(()) => reply::empty(200),
         Err(MemberError::Refused(why) | MemberError::Unknown(why)) => {

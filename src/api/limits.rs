@@ -52,4 +52,16 @@ pub(super) fn instructions(time: Duration) -> u64 {
 /// SQLite VM instructions per microsecond of a write's `db_timeout`. All nodes must abort at the
 /// same point, so writes are limited by work instead of time. Current machines run 20 to 100
 /// instructions per microsecond, so the limit is approximate.
-pub(super) const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
+const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_limit_is_an_amount_of_work() {
+        assert_eq!(instructions(Duration::from_millis(1)), 1000 * INSTRUCTIONS_PER_MICROSECOND);
+        assert_eq!(instructions(Duration::from_nanos(1)), 1);
+        assert_eq!(instructions(Duration::MAX), u64::MAX);
+    }
+}

@@ -5,10 +5,10 @@
 //! pragmas that would change the database file outside the node's control.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::body::{self, Form as BodyForm, Submission};
-use super::limits::{INSTRUCTIONS_PER_MICROSECOND, instructions, shorter};
+use super::limits::{instructions, shorter};
 use super::params::{self, Flag, Params};
 use super::remote::{Carried, Task};
 use super::results::{self, Endpoint, Envelope, Form};
@@ -283,16 +283,4 @@ fn count_outcomes(counted: &Counted, endpoint: Endpoint, is_transaction: bool) {
     stats::add(runs, counted.outcomes);
     stats::add(transactions, u64::from(is_transaction));
     stats::add(failures, counted.failures);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_limit_is_an_amount_of_work() {
-        assert_eq!(instructions(Duration::from_millis(1)), 1000 * INSTRUCTIONS_PER_MICROSECOND);
-        assert_eq!(instructions(Duration::from_nanos(1)), 1);
-        assert_eq!(instructions(Duration::MAX), u64::MAX);
-    }
 }

@@ -247,7 +247,7 @@ impl Users {
                 *now = Arc::new(now.followed_by(roster));
             }
             Err(why) => {
-                log::error!("the new file of users is refused, those of before stay: {why}");
+                log::error!("the new file of users is refused, the previous users remain: {why}");
                 seen.refused = Some((os::wall_clock(), why));
             }
         }

@@ -50,7 +50,7 @@ fn ask() -> Result<String, Failure> {
     }
     let password = prompt("Password: ").map_err(failed)?;
     if prompt("The same again: ").map_err(failed)? != password {
-        return Err(Failure::usage("the second one is another than the first"));
+        return Err(Failure::usage("the second one differs from the first"));
     }
     Ok(password)
 }

@@ -85,7 +85,7 @@ fn end() {
         termios::tcsetattr(io::stdin(), OptionalActions::Now, terminal).ok();
     }
     if let Some(path) = &*os::lock(&PUBLISHED) {
-        say(format!("{} is written, but a signal ended what comes after", path.display()));
+        say(format!("{} is written, but a signal interrupted the later steps", path.display()));
     }
     if IN_DOUBT.load(Ordering::Relaxed) > 0 {
         say(

@@ -35,7 +35,7 @@ const FILES: [(&str, &str); 3] = [
          dropped when another is asked for",
     ),
     ("/etc/quorlite/config", "the same for all users, where a user has none"),
-    ("~/.quorlite_history", "what was typed into the shell"),
+    ("~/.quorlite_history", "the shell's history"),
 ];
 
 /// The PASSWORDS section: who can see a password.

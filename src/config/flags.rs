@@ -73,7 +73,7 @@ const TABLE: &[Group] = &[
                 Bytes(4 << 20),
                 "WAL size that triggers a checkpoint; 0: off",
             ),
-            Flag("raft-snap-int", Span("10s"), "Time between looking whether one is due"),
+            Flag("raft-snap-int", Span("10s"), "Interval of the checks for a due snapshot"),
             Flag(
                 "raft-heartbeat-timeout",
                 Span("1s"),
@@ -139,11 +139,11 @@ const TABLE: &[Group] = &[
         &[Flag("raft-leader-lease-timeout", Span("0s"), "Duration of the leader's lease")],
     ),
     Group(
-        NoEffect("what is committed is announced at once"),
+        NoEffect("commits are announced at once"),
         &[Flag("raft-commit-timeout", Span("50ms"), "Time before a commit is announced")],
     ),
     Group(
-        NoEffect("what a node is sent goes as it is"),
+        NoEffect("snapshots are sent uncompressed"),
         &[Flag("compress-snap-transport", Switch(false), "Compress snapshots sent to other nodes")],
     ),
     Group(
@@ -209,7 +209,7 @@ const TABLE: &[Group] = &[
         ],
     ),
     Group(
-        Missing("it looks nobody up; -join names the nodes, also by names that DNS knows"),
+        Missing("it has no discovery; -join names the nodes, also by names that DNS knows"),
         &[
             Flag("disco-mode", Text(""), "How to find nodes: consul-kv, etcd-kv, dns, dns-srv"),
             Flag("disco-key", Text("rqlite"), "Prefix of keys in the discovery service"),

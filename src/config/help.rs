@@ -89,12 +89,12 @@ mod tests {
             "  -cpu-profile string\n    \tFile for a CPU profile\n    \tNot available in this \
              version: it writes no profiles\n",
             "  -fk\n    \tEnforce foreign keys\n",
-            "  -raft-snap-int duration\n    \tTime between looking whether one is due (default \
+            "  -raft-snap-int duration\n    \tInterval of the checks for a due snapshot (default \
              10s)\n",
             "  -raft-shutdown-stepdown\n    \tHand over leadership before stopping (default \
              true)\n",
             "  -raft-commit-timeout duration\n    \tTime before a commit is announced (default \
-             50ms)\n    \tHas no effect: what is committed is announced at once\n",
+             50ms)\n    \tHas no effect: commits are announced at once\n",
         ] {
             assert!(text.contains(golden), "{golden}");
         }

@@ -146,8 +146,8 @@ fn flags_of_the_cluster_reach_their_settings() {
 fn flags_without_effect_are_said_to_have_none() {
     let notices = config("-compress-snap-transport -raft-commit-timeout 1ms data").notices;
     let expected = [
-        "-raft-commit-timeout has no effect: what is committed is announced at once",
-        "-compress-snap-transport has no effect: what a node is sent goes as it is",
+        "-raft-commit-timeout has no effect: commits are announced at once",
+        "-compress-snap-transport has no effect: snapshots are sent uncompressed",
     ];
     assert_eq!(notices, expected);
 }
@@ -253,7 +253,7 @@ fn flags_of_missing_features_end_the_start_with_a_sentence() {
     for (flags, text) in [
         (
             "-disco-mode dns -bootstrap-expect 3",
-            "-disco-mode is not available in this version of quorlite: it looks nobody up; -join \
+            "-disco-mode is not available in this version of quorlite: it has no discovery; -join \
              names the nodes, also by names that DNS knows",
         ),
         (

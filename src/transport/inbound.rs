@@ -125,7 +125,7 @@ impl Inbound {
                 Ok(Some(Answer::Contents(Contents::Removed { index })))
             }
             Known::Stranger => {
-                let text = format!("{} is no member of this cluster", envelope.from);
+                let text = format!("{} is not a member of this cluster", envelope.from);
                 Err(Refusal::new(403, text))
             }
         }

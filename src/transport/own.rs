@@ -134,7 +134,7 @@ impl Own {
         *complained_at = Some(Instant::now());
         let what = if header.is_some() { "another secret" } else { "no secret" };
         log::warn!(
-            "a node at {address} is refused, for it sends {what}: all nodes need the same \
+            "a node at {address} is refused because it sends {what}: all nodes need the same \
              -cluster-secret; while they are restarted one by one, -cluster-secret-also lets in the \
              others"
         );

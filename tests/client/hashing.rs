@@ -45,7 +45,7 @@ fn on_a_terminal_it_is_typed_twice_and_never_shown() {
     terminal.press("sesame\r");
     terminal.expect("The same again: ");
     terminal.press("seesaw\r");
-    terminal.expect("the second one is another than the first");
+    terminal.expect("the second one differs from the first");
     terminal.ends(2);
 }
 

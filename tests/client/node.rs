@@ -165,8 +165,8 @@ fn what_answers_anything_with_200_is_no_node() {
         let all = [&["-p", &port, "-t", "2s", "stepdown", "--wait"], id].concat();
         quorlite_alone(home.path(), &all).run()
     };
-    run(&[]).fails(4, "nobody else leads yet");
-    run(&["new"]).fails(4, "nobody else leads yet");
+    run(&[]).fails(4, "no other node leads yet");
+    run(&["new"]).fails(4, "no other node leads yet");
 }
 
 #[test]

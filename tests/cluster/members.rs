@@ -120,7 +120,7 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
     story.cluster.node_mut(away).recipe.flags = vec!["-cluster-secret".to_owned(), other];
     story.spawn(away);
     eventually("it says so", KNOWN_MAX, || {
-        story.cluster.node(away).said().contains("for it sends another secret").then_some(())
+        story.cluster.node(away).said().contains("because it sends another secret").then_some(())
     });
     story.kill9(away);
     story.cluster.node_mut(away).recipe.flags = vec!["-cluster-secret".to_owned(), file];

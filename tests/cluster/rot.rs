@@ -242,7 +242,7 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
     story.spawn(victim);
     story.cluster.await_all_ready(WORK_MAX);
     let has_said = |what: &str| story.cluster.node(victim).said().contains(what);
-    assert!(has_said("is damaged: its SHA-256 is another than its name"));
+    assert!(has_said("is damaged: its SHA-256 does not match its name"));
     // The body may arrive before the peer's response to the request for it.
     eventually("another hands it over", WORK_MAX, || has_said("hands over body").then_some(()));
     story.end();

@@ -190,7 +190,7 @@ fn a_folder_without_a_node_is_refused() {
     let refusal = |directory: &Path, file: &Path| {
         rescue(directory, file).err().expect("a refusal").to_string()
     };
-    assert!(refusal(&home.path().join("nowhere"), &file).contains("is no directory"));
+    assert!(refusal(&home.path().join("nowhere"), &file).contains("is not a directory"));
     let empty = home.path().join("empty");
     fs::create_dir(&empty).expect("it can be made");
     assert!(refusal(&empty, &file).contains("holds no node's data"));

@@ -76,7 +76,10 @@ fn whoever_does_not_belong_here_is_told_so() {
     }
     *node.ears.known.lock().unwrap() = Known::Stranger;
     let posted = post(&node, &beat(&node));
-    assert_eq!((posted.status, posted.text().as_str()), (403, "x/1 is no member of this cluster"));
+    assert_eq!(
+        (posted.status, posted.text().as_str()),
+        (403, "x/1 is not a member of this cluster")
+    );
     *node.ears.known.lock().unwrap() = Known::Removed { index: 77 };
     assert_eq!(post(&node, &beat(&node)).frame(), (raw::REMOVED, 77));
     let fresh = Node::with("b/1", "", None);

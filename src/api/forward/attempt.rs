@@ -317,7 +317,7 @@ fn words(error: &Error) -> String {
     if let Error::Io(error) = error
         && let Some(why) = tls::is_not_begun(error)
     {
-        return format!("no TLS with it: {why}");
+        return format!("TLS handshake failed: {why}");
     }
     match error {
         Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {

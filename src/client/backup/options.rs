@@ -234,5 +234,5 @@ fn read_age(text: &str) -> Result<Duration, String> {
 
 fn read_count(text: &str) -> Result<usize, String> {
     let count = text.parse().ok().filter(|&count| count > 0);
-    count.ok_or_else(|| "not a number from 1 on".to_owned())
+    count.ok_or_else(|| "not a positive number".to_owned())
 }

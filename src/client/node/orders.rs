@@ -93,7 +93,7 @@ impl Stepdown {
             }
             if began.elapsed() >= time {
                 let text =
-                    "the stepdown was accepted, but nobody else leads yet (see quorlite leader)";
+                    "the stepdown was accepted, but no other node leads yet (see quorlite leader)";
                 return Err(Failure::new(Status::NotReady, text));
             }
             sleep(LOOK_EVERY);

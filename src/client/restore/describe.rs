@@ -98,7 +98,8 @@ impl Description<'_> {
         let differences = self.differences();
         writeln!(output)?;
         if self.found.kind == Kind::Script {
-            let text = "SQL text is added to what is live: it fails if it makes what is there";
+            let text =
+                "SQL text is added to the live database: it fails if it creates an existing table";
             writeln!(output, "{text}")?;
             if let Some(table) = self.obstacle() {
                 writeln!(

@@ -315,7 +315,7 @@ fn hint(failure: Failure) -> Failure {
         return failure;
     }
     let text = format!(
-        "{}, when it is run into an empty database; SQL that changes what is there is for \
+        "{}, when it is run into an empty database; SQL that changes existing tables is for \
          \"quorlite script\"",
         failure.text
     );

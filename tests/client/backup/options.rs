@@ -137,7 +137,7 @@ fn contradictions_are_usage_errors() {
         (&["backup", "-o", path, "--tables", "a"], "--tables"),
         (&["backup", "-o", path, "--fmt", "sql", "--tables", "a,"], "empty"),
         (&["backup", "-o", path, "--keep", "3"], "--keep"),
-        (&["backup", "-o", "x-%Y.db", "--keep", "0"], "from 1 on"),
+        (&["backup", "-o", "x-%Y.db", "--keep", "0"], "a positive number"),
         (&["backup", "-o", path, "--exit-unchanged"], "--if-changed"),
         (&["backup", "-o", path, "--max-age", "3s"], "--max-age"),
         (&["backup", "-o", path, "--max-age", "3s", "--from", "leader"], "--max-age"),

@@ -84,7 +84,7 @@ fn what_is_wrong_is_said_and_nothing_changes() {
 fn text_that_cannot_be_run_names_the_statement() {
     let server = server();
     let before = digest(&server);
-    let hint = "SQL that changes what is there is for \"quorlite script\"";
+    let hint = "SQL that changes existing tables is for \"quorlite script\"";
     for (text, words) in [
         (
             "CREATE TABLE a(b); INSERT INTO a VALUES(1,2);",

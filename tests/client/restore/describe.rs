@@ -177,7 +177,7 @@ a                      2         -
 f                      1         -
 t                      -         1
 
-SQL text is added to what is live: it fails if it makes what is there
+SQL text is added to the live database: it fails if it creates an existing table
 table a: only in the file
 table f: only in the file
 table t: only live

@@ -61,8 +61,8 @@ fn users_change_with_their_file_or_on_a_signal_and_never_to_a_wrong_one() {
     std::fs::write(&path, r#"[{"username":"new","password":"hunter2"},"#).expect("written");
     let why = eventually("it is refused", SOON, refused);
     assert!(why.contains("it is not JSON") && !why.contains("hunter2"), "{why}");
-    assert_eq!(status_of(&server, "new", "n"), 200, "those of before stay");
-    assert!(server.log().contains("the new file of users is refused, those of before stay"));
+    assert_eq!(status_of(&server, "new", "n"), 200, "the previous users remain");
+    assert!(server.log().contains("the new file of users is refused, the previous users remain"));
 
     write(&path, &[root(), user("newer", "n", &["status"])]);
     server.signal(Signal::HUP);
