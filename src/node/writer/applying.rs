@@ -26,6 +26,10 @@ use crate::stats::{self, Stat};
 /// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;
 
+/// Least time between two transactions of a follower. A transaction after each append would delay
+/// the acknowledgement that the leader waits for. Reads at level `none` are up to this much older.
+const FOLLOWER_APPLIES_EVERY: Duration = Duration::from_millis(5);
+
 /// Consecutive I/O errors after which the process exits instead of retrying.
 const TROUBLES_MAX: u32 = 5;
 
@@ -57,6 +61,14 @@ impl Done {
 }
 
 impl Writer {
+    /// How much longer committed entries may wait for others to share their transaction.
+    pub(super) fn apply_delay(&self) -> Duration {
+        if self.board.is_leading() || self.saver().has_visits() {
+            return Duration::ZERO;
+        }
+        FOLLOWER_APPLIES_EVERY.saturating_sub(os::since(self.applied_at))
+    }
+
     /// Whether entries are ready to apply. They can be committed while a statement runs.
     pub(super) fn can_apply(&self) -> bool {
         let is_stalled = self.hold.is_some() || self.retry_at.is_some();
@@ -101,9 +113,9 @@ impl Writer {
     fn apply_next(&mut self, next: Index, entries_max: usize) -> Result<(), Fault> {
         // Take the entries out of the saver, because it may save more while they are applied.
         let mut run = self.saver().take_run(next, entries_max);
-        let began = os::now();
+        self.applied_at = os::now();
         let done = self.apply_run(&run);
-        self.upkeep.note_applying(os::since(began));
+        self.upkeep.note_applying(os::since(self.applied_at));
         let done = done.map(|done| self.finish(done, &mut run));
         self.saver().pending.put_front(run);
         done

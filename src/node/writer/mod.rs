@@ -58,6 +58,8 @@ pub(super) struct Writer {
     troubles: u32,
     /// When to retry an entry that failed to apply.
     retry_at: Option<Instant>,
+    /// When the last transaction of committed entries began.
+    applied_at: Instant,
     pins_at: Vec<PinAt>,
     /// Set while a repair waits for the leader's database.
     hold: Option<Hold>,
@@ -99,6 +101,7 @@ impl Writer {
             troubles: 0,
             machine,
             retry_at: None,
+            applied_at: os::now(),
             pins_at: Vec::new(),
             hold: None,
             skipped,
@@ -134,6 +137,7 @@ impl Writer {
 
     /// Makes a checkpoint and saves the page checksums after the last turn.
     fn end(&mut self) {
+        self.apply_committed();
         self.last_checkpoint();
         self.machine.save_sums();
     }
@@ -144,10 +148,12 @@ impl Writer {
 
     /// Waits up to `wait_max` for orders and processes one batch. Returns true if it was the last.
     pub(super) fn turn(&mut self, wait_max: Duration) -> bool {
-        let wait_max = if self.can_apply() { Duration::ZERO } else { wait_max };
+        let wait_max = if self.can_apply() { wait_max.min(self.apply_delay()) } else { wait_max };
         self.saver().await_orders(wait_max);
         self.save();
-        self.apply_committed();
+        if self.apply_delay().is_zero() {
+            self.apply_committed();
+        }
         self.saver().take_orders();
         self.run_requests();
         loop {

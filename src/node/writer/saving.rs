@@ -169,6 +169,10 @@ impl Saver {
         self.visits.pop_front()
     }
 
+    pub(super) fn has_visits(&self) -> bool {
+        !self.visits.is_empty()
+    }
+
     /// Whether all orders are done and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
         self.is_over && self.unsaved.is_empty() && self.visits.is_empty()
