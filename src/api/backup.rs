@@ -22,7 +22,7 @@ const TERM_HEADER: &str = "X-QUORLITE-RAFT-TERM";
 
 /// Error returned when the `freshness` check fails.
 const STALE: &str =
-    "this node's copy may be staler than freshness allows: ask the leader, or allow more staleness";
+    "this node's copy may be staler than freshness allows: ask the leader, or allow more";
 
 /// Returns a backup for GET, and only its headers for HEAD.
 pub(super) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {

@@ -36,8 +36,6 @@ mod origin;
 mod places;
 mod restore;
 mod run;
-#[cfg(test)]
-mod run_tests;
 mod s3;
 mod schedule;
 mod stage;

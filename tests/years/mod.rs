@@ -9,6 +9,7 @@
 //! * an empty machine restores the newest valid backup on the disk.
 
 mod disks;
+mod rivals;
 mod site;
 mod world;
 

@@ -230,7 +230,7 @@ fn what_cannot_be_a_connection_is_a_usage_error_without_the_password() {
         (&[], &[("RQLITE_HOST", "localhost")], "it should be like http://HOST:PORT"),
         (&[], &[("QUORLITE_HOST", "ftp://db1")], "QUORLITE_HOST is ftp://db1: the scheme"),
         (&[], &[("RQLITE_HOST", "//db1:x")], "the port is not a number"),
-        (&[], &[("QUORLITE_HOST", "http://me:sesame@db1")], "QUORLITE_HOST is db1: a user"),
+        (&[], &[("QUORLITE_HOST", "http://me:sesame@db1")], "QUORLITE_HOST is db1: credentials"),
         (&[], &[("RQLITE_HOST", "me:sesame@db1")], "RQLITE_HOST is db1: there is no //"),
         (&["-H", "http://me:se@sesame@db1"], &[], "db1 is a URL and not a host"),
         (&["-H", "me:sesame@db1:4001"], &[], "db1:4001 is no host"),

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::catalogue::{Catalogue, Entry};
-use super::origin::Origin;
-use super::run::Runner;
-use super::{Board, Context, Stop, config};
+use crate::backup::catalogue::{Catalogue, Entry};
+use crate::backup::origin::Origin;
+use crate::backup::run::Runner;
+use crate::backup::{Board, Context, Stop, config};
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
 use crate::raft::EntryId;
