@@ -66,7 +66,7 @@ impl Links {
                     Ok(peer) => drop(self.peers.insert(id.clone(), peer)),
                     // The next membership change or restart retries this.
                     Err(error) => {
-                        log::error!("cannot start the connection threads for {id}: {error}")
+                        log::error!("cannot start the connection threads for {id}: {error}");
                     }
                 },
             }

@@ -188,7 +188,7 @@ impl Scrub {
         match self.verdict(&comparison) {
             Some(finding) => self.found(&[finding]),
             None if comparison.has_majority(&voters) => {
-                self.handle.inner.board.post_like_majority(true)
+                self.handle.inner.board.post_like_majority(true);
             }
             None => {}
         }
