@@ -18,14 +18,16 @@ const BLOCK_BYTES: usize = 256 << 10;
 /// Compression threads. Two keep up with disk and network and leave cores for the writer.
 const PACKERS: usize = 2;
 
-/// Most blocks that are stored without an attempt, after blocks that did not shrink. Photos and
-/// encrypted data then cost few attempts, and compression resumes within some megabytes of them.
-const UNTRIED_BLOCKS_MAX: u32 = 16;
+/// A sample of a block has this many bytes from each `SAMPLE_EVERY`. It costs a sixteenth of the
+/// block, and a piece is long enough for text to repeat itself.
+const SAMPLE_BYTES: usize = 2 << 10;
+
+/// Not a multiple of the page size, so that the pieces come from different parts of their pages.
+const SAMPLE_EVERY: usize = 33_500;
 
 /// A block to compress and the channel for its result.
 struct Job {
     block: Vec<u8>,
-    is_tried: bool,
     packed: Sender<io::Result<Vec<u8>>>,
 }
 
@@ -44,7 +46,6 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
     let mut under_way = std::collections::VecDeque::new();
     let mut is_over = false;
     let mut is_first = true;
-    let (mut failures, mut untried): (u32, u32) = (0, 0);
     while !is_over || !under_way.is_empty() {
         while !is_over && under_way.len() <= PACKERS {
             let mut block = Vec::with_capacity(BLOCK_BYTES);
@@ -55,21 +56,13 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
             }
             is_first = false;
             let (packed, result) = bounded(1);
-            let is_tried = untried >= failures;
-            untried = if is_tried { 0 } else { untried + 1 };
-            jobs.send(Job { block, is_tried, packed }).map_err(|_| gone())?;
-            under_way.push_back((result, is_tried));
+            jobs.send(Job { block, packed }).map_err(|_| gone())?;
+            under_way.push_back(result);
         }
-        let Some((result, was_tried)) = under_way.pop_front() else {
+        let Some(result): Option<Receiver<io::Result<Vec<u8>>>> = under_way.pop_front() else {
             break;
         };
-        let member = result.recv().map_err(|_| gone())??;
-        if member.len() < BLOCK_BYTES {
-            failures = 0;
-        } else if was_tried {
-            failures = (failures + 1).min(UNTRIED_BLOCKS_MAX);
-        }
-        sink.write_all(&member)?;
+        sink.write_all(&result.recv().map_err(|_| gone())??)?;
     }
     Ok(())
 }
@@ -77,20 +70,27 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
 fn pack_all(queue: &Receiver<Job>) {
     for job in queue {
         // The send fails only if the reader is gone.
-        drop(job.packed.send(pack(&job)));
+        drop(job.packed.send(pack(&job.block)));
     }
 }
 
-/// Makes a gzip member. A block that does not shrink is stored, because it would grow by 5 %.
-fn pack(job: &Job) -> io::Result<Vec<u8>> {
-    let member = |level: Compression| {
-        let mut encoder = GzEncoder::new(Vec::with_capacity(BLOCK_BYTES / 2), level);
-        encoder.write_all(&job.block).and_then(|()| encoder.finish())
-    };
-    match job.is_tried.then(|| member(Compression::fast())).transpose()? {
-        Some(packed) if packed.len() < job.block.len() => Ok(packed),
-        Some(_) | None => member(Compression::none()),
+/// Makes a gzip member. Photos and encrypted data are stored: compressing them is slow and adds 5 %.
+fn pack(block: &[u8]) -> io::Result<Vec<u8>> {
+    let pieces = block.chunks(SAMPLE_EVERY).map(|part| part.get(..SAMPLE_BYTES).unwrap_or(part));
+    let sample = pieces.collect::<Vec<_>>().concat();
+    if member(&sample, Compression::fast())?.len() < sample.len() {
+        let packed = member(block, Compression::fast())?;
+        if packed.len() < block.len() {
+            return Ok(packed);
+        }
     }
+    member(block, Compression::none())
+}
+
+fn member(bytes: &[u8], level: Compression) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::with_capacity(bytes.len() / 2), level);
+    encoder.write_all(bytes)?;
+    encoder.finish()
 }
 
 fn gone() -> io::Error {
@@ -114,7 +114,7 @@ mod tests {
         let mut source = vec![0; 12 * BLOCK_BYTES + 5];
         source.chunks_mut(256).for_each(os::fill_random);
         assert!(packed_bytes(&source) < source.len() + source.len() / 1000);
-        source.resize(60 * BLOCK_BYTES, 0);
-        assert!(packed_bytes(&source) < 24 * BLOCK_BYTES);
+        source.resize(20 * BLOCK_BYTES, 0);
+        assert!(packed_bytes(&source) < 13 * BLOCK_BYTES);
     }
 }
