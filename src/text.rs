@@ -166,7 +166,7 @@ pub struct Malformed(&'static str);
 
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the text is not the {} that it seems", self.0)
+        write!(f, "the text looks like {} but is invalid or truncated", self.0)
     }
 }
 
@@ -240,7 +240,7 @@ mod tests {
     fn broken_utf16_is_refused() {
         let whole = utf16(&sample(), u16::to_le_bytes);
         let error = io::read_to_string(Utf8::new(&whole[..whole.len() - 1])).unwrap_err();
-        assert_eq!(error.to_string(), "the text is not the UTF-16LE that it seems");
+        assert_eq!(error.to_string(), "the text looks like UTF-16LE but is invalid or truncated");
         let alone = [b"a\0".as_slice(), &0xd83d_u16.to_le_bytes(), b"b\0"].concat();
         assert!(io::read_to_string(Utf8::new(&alone[..])).is_err(), "half a letter");
     }

@@ -29,10 +29,9 @@ const ENVIRONMENT: [(&str, &str); 10] = [
 const FILES: [(&str, &str); 3] = [
     (
         "~/.config/quorlite/config",
-        "options of the connection, one a line as on the command line (--host=db1, # comment), \
-         with other files named from where it is; the command line and the environment come \
-         first; its user and password are for the hosts it names, if it names one with --host, and \
-         dropped when another is asked for",
+        "connection options, one per line as on the command line (--host=db1, # comment); paths \
+         are relative to this file; the command line and the environment take precedence; if it \
+         sets --host, its user and password are sent only to the hosts that it names",
     ),
     ("/etc/quorlite/config", "the same for all users, where a user has none"),
     ("~/.quorlite_history", "the shell's history"),

@@ -209,7 +209,7 @@ const TABLE: &[Group] = &[
         ],
     ),
     Group(
-        Missing("it has no discovery; -join names the nodes, also by names that DNS knows"),
+        Missing("it has no discovery; -join lists the nodes, and accepts host names"),
         &[
             Flag("disco-mode", Text(""), "How to find nodes: consul-kv, etcd-kv, dns, dns-srv"),
             Flag("disco-key", Text("rqlite"), "Prefix of keys in the discovery service"),

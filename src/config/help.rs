@@ -15,7 +15,7 @@ Usage: quorlited [flags] DIR
 Without a command, quorlited runs a node whose data is in the directory DIR.
 
 Commands:
-  log      Print the Raft log of a stopped node.
+  log      Print a node's Raft log.
   forget   Move a stopped node's data aside, so that a node that cannot start can rejoin.
   rescue   Copy all of a stopped node's data, including unacknowledged writes, to the new SQLite
            file FILE. Leaves DIR unchanged. Exits with 3 if FILE lacks part of the log.

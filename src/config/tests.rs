@@ -254,7 +254,7 @@ fn flags_of_missing_features_end_the_start_with_a_sentence() {
         (
             "-disco-mode dns -bootstrap-expect 3",
             "-disco-mode is not available in this version of quorlite: it has no discovery; -join \
-             names the nodes, also by names that DNS knows",
+             lists the nodes, and accepts host names",
         ),
         (
             "-cpu-profile x",

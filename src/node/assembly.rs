@@ -63,7 +63,7 @@ pub(super) fn assemble<T>(
     let (identity, claims) = (directory.identity.clone(), Arc::clone(&directory.claims));
     let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
     let (events, event_queue) = bounded(EVENTS_MAX);
-    // The bytes in flight and the number of callers bound this queue.
+    // `Board::admit` limits the writes in this queue, and each other caller waits for its reply.
     let (orders, order_queue) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
     let wires = Wires { events, orders, tasks, board: Arc::default() };

@@ -10,14 +10,14 @@ use crate::node::Handle;
 use crate::os;
 
 /// Finds the leader and forwards requests to it.
-pub(in crate::api) struct Remote {
-    pub(in crate::api) node: Handle,
-    pub(in crate::api) forwarder: Forwarder,
+pub(crate) struct Remote {
+    pub(crate) node: Handle,
+    pub(crate) forwarder: Forwarder,
 }
 
 impl Remote {
     /// Looks up the leader. Waits briefly if this node was elected but cannot serve yet.
-    pub(in crate::api) fn find(&self) -> Lookup {
+    pub(crate) fn find(&self) -> Lookup {
         let began = Instant::now();
         loop {
             if self.node.is_leader() {
@@ -41,7 +41,7 @@ impl Remote {
     }
 
     /// Builds a check that cancels forwarding if the client leaves or the target loses leadership.
-    pub(in crate::api) fn watch(&self, client: Client) -> Watch {
+    pub(crate) fn watch(&self, client: Client) -> Watch {
         let node = self.node.clone();
         let lost_since = Mutex::new(None);
         Arc::new(move |raft_address| {

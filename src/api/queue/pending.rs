@@ -159,7 +159,7 @@ impl Pending {
 }
 
 /// Returns a JSON array without its brackets.
-pub(in crate::api) fn inside(array: &[u8]) -> &[u8] {
+pub(crate) fn inside(array: &[u8]) -> &[u8] {
     let start = array.iter().position(|byte| *byte == b'[').map_or(0, |place| place + 1);
     &array[start..array.len().saturating_sub(1).max(start)]
 }

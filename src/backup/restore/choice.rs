@@ -64,7 +64,8 @@ fn warn_of_others(candidates: &[Candidate]) {
         let names: Vec<&str> = newest.iter().map(|candidate| candidate.name.as_str()).collect();
         log::warn!(
             "the copies are of several clusters, and the newest is restored; the newest of each: {}. To \
-             restore another, name it by \"path\" in sub and begin with an empty data directory",
+             restore another, name it by \"path\" in sub (instead of \"dir\" and \"name\") and \
+             begin with an empty data directory",
             names.join(", ")
         );
     }

@@ -42,7 +42,7 @@ fn bad_files(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("future", patched(good, 18, &[9, 9]), "it needs a later version of SQLite"),
         ("schema format", patched(good, 44, &[0, 0, 0, 99]), "its schema format is 99"),
         ("encrypted", [&[0x80], &noise(20 * 4096)[..]].concat(), no_text),
-        ("utf-16", utf16("CREATE TABLE a(b);")[..5].to_vec(), "not the UTF-16LE that it seems"),
+        ("utf-16", utf16("CREATE TABLE a(b);")[..5].to_vec(), "looks like UTF-16LE but"),
         ("png", [b"\x89PNG\r\n\x1a\n".as_slice(), &noise(900)].concat(), no_text),
         ("latin-1", b"-- caf\xe9\nCREATE TABLE a(b);".to_vec(), "byte 6 is not UTF-8 text"),
         ("nul", b"CREATE TABLE a(b);\0".to_vec(), "byte 18 is not UTF-8 text"),

@@ -75,7 +75,7 @@ pub(super) fn open(import: &Import, source: Source) -> Result<(Reader<Text>, Sam
 /// Looks up an encoding by its WHATWG label (<https://encoding.spec.whatwg.org>).
 pub(super) fn read_encoding(text: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(text.as_bytes())
-        .ok_or_else(|| "not an encoding such as windows-1252, macintosh or shift_jis".to_owned())
+        .ok_or_else(|| "unsupported encoding; try windows-1252, macintosh or shift_jis".to_owned())
 }
 
 /// Whether lines end with a lone carriage return, as on classic Mac OS. Ignores quoted text.
