@@ -5,6 +5,7 @@
 //! * An acknowledged row is on every node that has applied its entry.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use rusqlite::{Connection, OpenFlags};
@@ -38,6 +39,9 @@ impl Laws {
     pub(super) fn check(&mut self, node: &Node) {
         let Some(running) = &node.running else { return };
         let applied = running.parts.writer.applied();
+        let file = std::fs::metadata(running.parts.handle.inner.readers.path());
+        let names = file.expect("the database exists").nlink();
+        assert_eq!(names, 1, "a checkpoint of node {} would change a loaded file", node.place);
         let state = self.ask(node, |connection| {
             let sql =
                 "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";

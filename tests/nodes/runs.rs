@@ -53,7 +53,7 @@ const SEEDS_MAX: u64 = 20;
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_is_found() {
-    for (flaw, first) in [(Flaw::AnswersForVoid, 1), (Flaw::UsedFileStaysBody, 56)] {
+    for (flaw, first) in [(Flaw::AnswersForVoid, 1), (Flaw::UsedFileStaysBody, 1)] {
         plant(Some(flaw));
         let found = (first..first + SEEDS_MAX).find_map(|seed| Some((seed, run(seed).err()?)));
         plant(None);
