@@ -131,7 +131,7 @@ impl Board {
         let inherited = self.inherited.load(Ordering::Acquire);
         let is_applied = lock(&self.disk).applied.index >= inherited;
         // Reads go on while a full disk keeps the writer from applying.
-        if is_applied || self.fault().is_some() {
+        if is_applied || self.fault().is_some_and(|fault| fault.kind == FaultKind::DiskFull) {
             return Ok(());
         }
         self.wait_applied(inherited, wait_max)

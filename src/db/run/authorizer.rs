@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, Result};
 
+use super::released;
+
 /// The kind of connection being guarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Access {
@@ -30,11 +32,12 @@ pub(in crate::db) enum Refusal {
     Internal,
     TransactionControl,
     WriteInQuery,
+    NotUpgraded,
     Unknown,
 }
 
 impl Refusal {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Attach,
         Self::Pragma,
         Self::WritableSchema,
@@ -42,6 +45,7 @@ impl Refusal {
         Self::Internal,
         Self::TransactionControl,
         Self::WriteInQuery,
+        Self::NotUpgraded,
         Self::Unknown,
     ];
 
@@ -62,6 +66,7 @@ impl Refusal {
                 "not authorized: COMMIT and ROLLBACK are not available here"
             }
             Self::WriteInQuery => "attempt to change database via query operation",
+            Self::NotUpgraded => released::REFUSAL,
             Self::Unknown => "not authorized",
         }
     }
@@ -159,6 +164,7 @@ enum Leave {
 #[derive(Default)]
 pub(in crate::db) struct Guard {
     trusted: AtomicBool,
+    strict: AtomicBool,
     grouped: AtomicBool,
     running: AtomicBool,
     virtual_tables: AtomicBool,
@@ -184,6 +190,17 @@ impl Guard {
             }
         }))?;
         Ok(guard)
+    }
+
+    /// Applies the rules of [`released`] from now on. Call it before any user SQL is compiled.
+    pub(in crate::db) fn make_strict(&self, connection: &Connection) -> Result<()> {
+        released::refuse_total_changes(connection)?;
+        self.strict.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    pub(in crate::db) fn is_strict(&self) -> bool {
+        self.strict.load(Ordering::Relaxed)
     }
 
     /// Sets whether everything is allowed, for the server's own statements.
@@ -241,6 +258,9 @@ impl Guard {
         if access == Access::Read {
             return Err(Refusal::WriteInQuery);
         }
+        if self.is_strict() {
+            return Err(Refusal::NotUpgraded);
+        }
         self.soil();
         Ok(())
     }
@@ -251,6 +271,7 @@ impl Guard {
             AuthAction::Pragma { pragma_name, pragma_value } => {
                 self.judge_pragma(access, pragma_name, pragma_value.is_some())
             }
+            _ if self.is_strict() && released::refuses_table(context) => Err(Refusal::NotUpgraded),
             _ => self.judge_other(access, context).map(|()| Leave::Given),
         }
     }
@@ -306,6 +327,12 @@ impl Guard {
             self.deferred.store(true, Ordering::Relaxed);
         }
         match (found.map(|&(_, used)| used), access) {
+            (Some(Use::PassOver | Use::Lend), _)
+                if self.is_strict()
+                    && (sets || name.eq_ignore_ascii_case("case_sensitive_like")) =>
+            {
+                Err(Refusal::NotUpgraded)
+            }
             (Some(Use::PassOver), _) if sets => Ok(Leave::PassedOver),
             (Some(Use::Keep | Use::Lend), Access::Read) if sets => {
                 self.passed_over.store(true, Ordering::Relaxed);

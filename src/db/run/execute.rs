@@ -139,6 +139,7 @@ impl Run<'_> {
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
         if self.guard.is_grouped()
+            && !self.guard.is_strict()
             && let Some(on) = part::foreign_keys(sql)
         {
             // SQLite ignores this pragma in a transaction, so deletes could cascade unexpectedly.

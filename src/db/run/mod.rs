@@ -11,6 +11,7 @@ pub mod meanwhile;
 pub mod outcome;
 mod random;
 pub(super) mod raw;
+mod released;
 pub(super) mod rows;
 mod search;
 pub(super) mod vfs;

@@ -222,13 +222,23 @@ pub struct Statements<'r> {
     line_next: u64,
     /// The line of the first word of the last statement returned.
     line: u64,
+    /// Passes shell commands, NULs and carriage returns on to SQLite, as release `2b47f80` did.
+    pub(in crate::db) is_verbatim: bool,
 }
 
 impl<'r> Statements<'r> {
     /// Starts reading at the current position of `source`.
     pub fn new(source: &'r mut dyn Read) -> Self {
         let (source, splitter) = (Utf8::new(source), Splitter::new());
-        Self { source, splitter, chunk: Vec::new(), at: 0, line_next: 1, line: 1 }
+        Self {
+            source,
+            splitter,
+            chunk: Vec::new(),
+            at: 0,
+            line_next: 1,
+            line: 1,
+            is_verbatim: false,
+        }
     }
 
     /// The 1-based line of the last statement's first word, or of the last error.
@@ -278,6 +288,9 @@ impl<'r> Statements<'r> {
             self.line = self.line_next + count_lines(valid);
             invalid("the script is not UTF-8")
         })?;
+        if self.is_verbatim {
+            return Ok(scan::first_word(&text).map(|_| text));
+        }
         if let Some(at) = text.find('\0') {
             self.line = self.line_next + count_lines(&text.as_bytes()[..at]);
             return Err(invalid("the script contains a NUL character: is it a text file?"));

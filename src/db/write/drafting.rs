@@ -88,6 +88,7 @@ pub enum Written {
 impl StateMachine {
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
+        self.drafting.take_if(|drafting| drafting.is_strict());
         let mut applied = Vec::with_capacity(tasks.len());
         for some in tasks.chunks(TASKS_AT_ONCE) {
             let drafting = self.drafting()?;
@@ -112,6 +113,7 @@ impl StateMachine {
 
     /// Runs a SQL script of any size atomically in the draft.
     pub fn draft_script(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
+        self.drafting.take_if(|drafting| drafting.is_strict());
         let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
         let outcome = self.drafting()?.applier.apply_script(stamp, &mut file);
         let outcome = outcome.inspect_err(|_| self.drafting = None)?;
@@ -229,10 +231,17 @@ impl StateMachine {
         Ok(written)
     }
 
-    /// Returns a draft with no pending batches, for running the SQL of a log entry.
+    /// Returns a draft with no pending batches, for running the SQL of a log entry under the
+    /// rules of the release that wrote such entries.
     pub(in crate::db) fn level_drafting(&mut self) -> Result<&mut Drafting, Fault> {
-        self.drafting.take_if(|drafting| !os::lock(&drafting.draft).is_level());
-        self.drafting()
+        self.drafting
+            .take_if(|drafting| !drafting.is_strict() || !os::lock(&drafting.draft).is_level());
+        let drafting = self.drafting()?;
+        if !drafting.is_strict() {
+            let writer = drafting.applier.writer();
+            writer.guard.make_strict(&writer.connection).map_err(|error| Fault::of(&error))?;
+        }
+        Ok(drafting)
     }
 
     /// Returns the draft, creating one from the current database if needed.
@@ -284,6 +293,10 @@ impl StateMachine {
 }
 
 impl Drafting {
+    fn is_strict(&self) -> bool {
+        self.applier.writer().guard.is_strict()
+    }
+
     pub(in crate::db) fn applier(&mut self) -> &mut Applier {
         &mut self.applier
     }

@@ -70,16 +70,19 @@ impl Applier {
     fn script(&mut self, stamp: Stamp, source: &mut dyn Read) -> Result<StatementResult, Stop> {
         self.start(stamp);
         self.limit_growth(stamp).map_err(Stop::Fault)?;
+        let is_strict = self.writer().guard.is_strict();
         let mut statements = Statements::new(source);
+        statements.is_verbatim = is_strict;
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (version, mut has_added) = (self.schema_version()?, false);
         while let Some(sql) = next(&mut statements)? {
             number += 1;
-            match Part::of(&sql) {
+            match if is_strict { Part::as_released(&sql) } else { Part::of(&sql) } {
                 Part::Begin => is_open = true,
                 Part::Commit => is_open = false,
                 Part::PassedOver => {}
+                Part::ForeignKeys(_) if is_strict && begun => {}
                 Part::ForeignKeys(on) => self.enforce_foreign_keys(on).map_err(Stop::Fault)?,
                 part => {
                     if !begun {

@@ -33,7 +33,19 @@ impl Database {
         database
     }
 
+    /// Runs a script as a leader does that replicates pages.
     fn load(&mut self, script: &str) -> Result<(), String> {
+        let applier = self.machine.drafting().unwrap().applier();
+        let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
+        self.machine.write_draft().unwrap();
+        match outcome.result {
+            StatementResult::Failed(why) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs a script that is an entry of the log.
+    fn replay(&mut self, script: &str) -> Result<(), String> {
         let path = self.folder.path().join("script");
         std::fs::write(&path, script).unwrap();
         let id = EntryId { term: 1, index: self.machine.applied().index + 1 };
@@ -120,8 +132,40 @@ fn nothing_is_stored_of_a_later_entry_that_faults_midway() {
         [1, 3].map(|end| Batch { statements: statements[..end].to_vec(), ..Batch::default() });
     let task =
         |(index, batch)| Task { id: EntryId { term: 1, index }, stamp: Stamp::default(), batch };
-    let tasks: Vec<_> = (2..).zip(&batches).map(task).collect();
+    let tasks: Vec<_> = (1..).zip(&batches).map(task).collect();
     assert_eq!(db.machine.apply(&tasks).unwrap().len(), 1);
     db.machine.apply(&tasks[1..]).unwrap_err();
-    assert_eq!((db.machine.applied().index, db.count("t")), (2, 1));
+    assert_eq!((db.machine.applied().index, db.count("t")), (1, 1));
+}
+
+#[test]
+fn sql_that_the_release_refused_fails_in_the_log_and_works_as_pages() {
+    for refused in [
+        "PRAGMA cache_size=100;",
+        "PRAGMA journal_mode=WAL;",
+        "PRAGMA recursive_triggers=OFF;",
+        "CREATE TEMP TABLE u(a);",
+        "CREATE TABLE u AS SELECT total_changes();",
+        "CREATE TABLE u AS SELECT * FROM pragma_page_count;",
+        "CREATE TABLE u AS SELECT name FROM dbstat;",
+        ".bail on\n",
+        &schema_row("v", "v USING fts3tokenize(simple)"),
+    ] {
+        let script = format!("{refused}INSERT INTO t VALUES(1);");
+        let mut db = Database::with("CREATE TABLE t(a);");
+        assert!(db.replay(&script).is_err(), "{refused}");
+        assert_eq!(db.count("t"), 0, "{refused}");
+        let path = db.folder.path().join("script");
+        let drafted = db.machine.draft_script(Stamp::default(), &path).unwrap();
+        let result = &drafted.applied[0].outcomes[0].result;
+        assert!(matches!(result, StatementResult::Written { rows_affected: 1, .. }), "{refused}");
+    }
+}
+
+#[test]
+fn scripts_that_the_release_took_keep_their_effect_in_the_log() {
+    let mut db = Database::with("CREATE TABLE p(a PRIMARY KEY); CREATE TABLE t(a REFERENCES p);");
+    db.replay("INSERT INTO t VALUES(1); PRAGMA foreign_keys=ON; INSERT INTO t VALUES(2);").unwrap();
+    db.replay("-- a comment\rand more\nINSERT INTO t VALUES(3);").unwrap();
+    assert_eq!(db.count("t"), 3);
 }

@@ -317,7 +317,7 @@ impl Saver {
         let kept = batch.entries.iter().position(|new| new.entry.id.index >= index);
         let unsaved = kept.map(|from| batch.entries.split_off(from)).unwrap_or_default();
         for new in saved.into_iter().chain(unsaved) {
-            new.give_up(&self.board, "another leader took over before it was committed");
+            new.give_up(&self.board, "another leader took over; it may be done yet, or not");
         }
         self.bodies.forget_from(index);
         for (_, sha256) in batch.bodies.extract_if(.., |(named_by, _)| *named_by >= index) {
