@@ -346,6 +346,9 @@ impl Guard {
                 Ok(Leave::Given)
             }
             (Some(_), Access::Read) => Err(Refusal::WriteInQuery),
+            _ if self.is_strict() && name.eq_ignore_ascii_case("writable_schema") => {
+                Err(Refusal::NotUpgraded)
+            }
             _ if name.eq_ignore_ascii_case("writable_schema") => Err(Refusal::WritableSchema),
             _ => Err(Refusal::Pragma),
         }
