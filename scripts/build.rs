@@ -1,4 +1,4 @@
-//! Cargo's build script. It makes the release programs 200 kB smaller by packing their relocations.
+//! Cargo's build script. In the profile `small` it packs the relocations, which saves 200 kB.
 //!
 //! Only glibc 2.36 and newer can load such a program, and old linkers lack the option. So the
 //! script first links and runs an empty program with it.
@@ -12,7 +12,7 @@ const OPTION: &str = "-Wl,-z,pack-relative-relocs";
 fn main() {
     println!("cargo::rerun-if-changed=scripts/build.rs");
     let is_native = variable("HOST") == variable("TARGET");
-    if variable("PROFILE") == "release" && is_native && option_works().unwrap_or(false) {
+    if variable("OPT_LEVEL") == "s" && is_native && option_works().unwrap_or(false) {
         println!("cargo::rustc-link-arg-bins={OPTION}");
     }
 }
