@@ -352,8 +352,9 @@ fn first_starts_can_be_cut_short() {
     let mut server = Options::default().environment(power.environment()).start();
     for turn in 0..environment_number("CRASH_LOOP_FIRST_STARTS", FIRST_STARTS) {
         server.kill9();
-        std::fs::remove_dir_all(server.directory()).expect("one's own folder can be removed");
+        // The strike empties the journal, and needs the folder to undo what is in it.
         power.strike(server.directory(), &mut random);
+        std::fs::remove_dir_all(server.directory()).expect("one's own folder can be removed");
         for _ in 0..=turn % 3 {
             server.spawn();
             kill_within(&mut server, RECOVERS_MILLISECONDS / 2, &mut random);
