@@ -21,7 +21,8 @@ use crate::os;
 /// Files to remove when the program is interrupted.
 static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
-/// A file that is published but not yet reported.
+/// The file that this command has published. It stays set until the exit, because a signal in the
+/// last moment must not look like a failed backup.
 static PUBLISHED: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// The number of writes sent but not yet answered.
@@ -42,11 +43,6 @@ const REMOVALS_MAX: u32 = 100;
 /// A temporary file or folder that is removed on drop or on a signal.
 #[derive(Debug)]
 pub(super) struct Unfinished(PathBuf);
-
-/// While this guard exists, the signal handler reports that the file was written.
-#[derive(Debug)]
-#[must_use]
-pub(super) struct Published(());
 
 /// While this guard exists, the signal handler reports an unknown outcome.
 #[derive(Debug)]
@@ -105,6 +101,11 @@ pub(super) fn note_written(what: String) {
     *os::lock(&WRITTEN) = Some(what);
 }
 
+/// Stops reporting the published file. The shell calls this, because it outlives its commands.
+pub(super) fn forget_published() {
+    *os::lock(&PUBLISHED) = None;
+}
+
 /// Prints to standard error with a timeout.
 fn say(text: String) {
     let (said, is_said) = mpsc::channel();
@@ -152,7 +153,7 @@ impl Unfinished {
         self,
         name: &Path,
         publish: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<(Published, T)> {
+    ) -> io::Result<T> {
         let mut unfinished = os::lock(&UNFINISHED);
         let published = publish();
         if published.is_ok() {
@@ -161,18 +162,12 @@ impl Unfinished {
         }
         // Unlock first, because dropping `self` takes the lock.
         drop(unfinished);
-        published.map(|made| (Published(()), made))
+        published
     }
 
     /// Unregisters the path without removing it.
     pub(super) fn forget(self) {
         os::lock(&UNFINISHED).retain(|path| *path != self.0);
-    }
-}
-
-impl Drop for Published {
-    fn drop(&mut self) {
-        *os::lock(&PUBLISHED) = None;
     }
 }
 

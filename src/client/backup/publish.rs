@@ -23,7 +23,6 @@ use super::aside::{Kept, Old};
 use super::claim::MODE;
 use super::target::{Folder, Part, Place};
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt::Published;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::warn;
 use crate::storage::{copies, durable};
@@ -42,15 +41,9 @@ struct Steps<'a> {
     old_sidecar: &'a Path,
 }
 
-/// A published backup, and the new path of the old file if it was preserved.
-pub(super) struct Placed {
-    pub(super) published: Published,
-    pub(super) kept: Option<PathBuf>,
-}
-
 impl Part {
     /// Durably renames the backup and its sidecar into place. If a step fails after the backup was
-    /// replaced, the error says so.
+    /// replaced, the error says so. Returns the new path of the old file if it was preserved.
     pub(super) fn publish(
         self,
         place: &Place,
@@ -58,7 +51,7 @@ impl Part {
         old: &Old,
         target: &Path,
         sidecar: &Sidecar,
-    ) -> Result<Placed, Failure> {
+    ) -> Result<Option<PathBuf>, Failure> {
         let failed =
             |what: &str, error: &io::Error| Failure::local(format!("cannot {what}"), error);
         let found = fs::symlink_metadata(target).ok();
@@ -94,7 +87,7 @@ impl Part {
         let is_placed = self.unfinished.publish(target, || {
             if found.is_none() { steps.place_first() } else { steps.replace(old) }
         });
-        let (published, (kept, is_described)) =
+        let (kept, is_described) =
             is_placed.map_err(|error| failed(&format!("replace {}", target.display()), &error))?;
         if let Some(kept) = &kept {
             warn(kept.sentence());
@@ -104,7 +97,7 @@ impl Part {
             Failure::local(what, &error)
         })?;
         description.forget();
-        Ok(Placed { published, kept: kept.map(|kept| kept.path) })
+        Ok(kept.map(|kept| kept.path))
     }
 
     /// Returns the mode for the new backup. It inherits the old file's mode only if the owner is

@@ -143,7 +143,7 @@ impl Request<'_> {
         let done = Done { target, head, copied, sequence, took: began.elapsed() };
         let sidecar = self.describe(order, &done);
         part.check_target(&done.target, self.form)?;
-        let placed = part.publish(&order.place, &folder, &old, &done.target, &sidecar)?;
+        let kept = part.publish(&order.place, &folder, &old, &done.target, &sidecar)?;
         drop(folder);
         let mut pruning = Pruning::default();
         let pruned = self.prune(order, cluster.as_deref(), &mut pruning);
@@ -154,10 +154,9 @@ impl Request<'_> {
         if order.telling != Telling::Nothing {
             self.report(order, &done, &sidecar, &pruning);
         }
-        let kept = placed.kept.as_ref().map(|path| path.to_string_lossy());
+        let kept = kept.as_ref().map(|path| path.to_string_lossy());
         let more = json!({ "removed": pruning.removed_as_text(), "kept_aside": kept });
         let printed = print(order, &done.target, &sidecar, more, output);
-        drop(placed.published);
         printed.and(pruned).map_err(|failure| but("written", &done.target, &failure))
     }
 

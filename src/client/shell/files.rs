@@ -100,7 +100,9 @@ fn file(argument: &str, missing: &str) -> Result<PathBuf, Trouble> {
 
 /// Writes a verified backup, or a dump if `sql_of` is set.
 fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Outcome {
-    let copied = backup::to_file(path, sql_of, shell.session).map_err(|failure| {
+    let copied = backup::to_file(path, sql_of, shell.session);
+    crate::client::interrupt::forget_published();
+    let copied = copied.map_err(|failure| {
         let is_refused = failure.status == Status::Unauthorised;
         if is_refused { Failure::new(failure.status, "unauthorized") } else { failure }
     });
