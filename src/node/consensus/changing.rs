@@ -20,6 +20,10 @@ use crate::raft::{EntryKind, Index, NodeId, Refusal};
 /// Limit on queued requests, far above the size of a cluster.
 const WAITING_MAX: usize = 64;
 
+/// A response counts as a sign of life only if it arrives this long after a request to remove a
+/// member. An earlier one may have been on its way when its sender died.
+const IN_FLIGHT_TICKS: u32 = TICKS_PER_ELECTION / 2;
+
 type Reply = Sender<Result<(), MemberError>>;
 
 /// State of queued and running membership changes.
@@ -31,8 +35,8 @@ pub(super) struct Changes {
     handing_over: Option<Reply>,
     /// The last log index at each recent tick, covering one election timeout.
     ends: VecDeque<Index>,
-    /// When the first queued request began waiting to hear from every voter.
-    asked_at: Option<Instant>,
+    /// Ticks for which the first queued request has waited to hear from every voter.
+    waited_ticks: Option<u32>,
     silent_since: BTreeMap<NodeId, Instant>,
     reap_after: ReapAfter,
     moves: Moves,
@@ -50,7 +54,7 @@ impl Changes {
             pending: None,
             handing_over: None,
             ends: VecDeque::new(),
-            asked_at: None,
+            waited_ticks: None,
             silent_since: BTreeMap::new(),
             reap_after,
             moves: Moves::default(),
@@ -58,6 +62,10 @@ impl Changes {
             removed_by: None,
             stops_when_removed,
         }
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.waited_ticks = self.waited_ticks.map(|ticks| ticks.saturating_add(1));
     }
 }
 
@@ -95,7 +103,7 @@ impl Consensus {
             {
                 return;
             }
-            self.changes.asked_at = None;
+            self.changes.waited_ticks = None;
             let Some((request, reply)) = self.changes.waiting.pop_front() else { return };
             let result = match self.next_step(&request) {
                 Err(refused) => Err(MemberError::Refused(refused.to_string())),
@@ -118,15 +126,10 @@ impl Consensus {
     /// Whether every voter has responded or timed out since the first call for this request. A
     /// voter that has just died must not count towards the remaining majority.
     fn knows_who_lives(&mut self) -> bool {
-        let elapsed = self.changes.asked_at.get_or_insert_with(Instant::now).elapsed();
+        let waited = *self.changes.waited_ticks.get_or_insert(0);
         let voters = self.core.configuration().voters().iter();
         let mut others = voters.filter(|id| **id != self.own.node_id());
-        let is_heard = |id: &NodeId| {
-            let silent = self.core.silent_ticks(id);
-            silent.is_some_and(|ticks| self.tick * ticks.saturating_add(1) <= elapsed)
-        };
-        // Add one tick for the tick in progress.
-        elapsed > self.tick * (TICKS_PER_ELECTION + 1) || others.all(is_heard)
+        others.all(|id| self.core.silent_ticks(id).is_none_or(|silent| is_known(silent, waited)))
     }
 
     fn next_step(&self, request: &ChangeRequest) -> Result<Change, changes::Refused> {
@@ -284,7 +287,7 @@ impl Consensus {
             }
         }
         if !is_leader {
-            self.changes.asked_at = None;
+            self.changes.waited_ticks = None;
             let waiting = std::mem::take(&mut self.changes.waiting);
             for (_, reply) in waiting {
                 answer(reply, Err(MemberError::NotLeader));
@@ -383,5 +386,23 @@ impl Consensus {
 fn answer(reply: Option<Reply>, result: Result<(), MemberError>) {
     if let Some(reply) = reply {
         drop(reply.try_send(result));
+    }
+}
+
+/// Whether a voter has proved to be alive or dead after a request has `waited` some ticks.
+fn is_known(silent: u32, waited: u32) -> bool {
+    silent >= TICKS_PER_ELECTION || silent + IN_FLIGHT_TICKS <= waited
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_response_of_a_dead_voter_is_no_sign_of_life() {
+        // The response arrives one tick after the request.
+        let known_after = (0..).find(|silent| is_known(*silent, silent + 1));
+        assert_eq!(known_after, Some(TICKS_PER_ELECTION));
+        assert!(is_known(1, IN_FLIGHT_TICKS + 1), "a voter that keeps responding is alive");
     }
 }

@@ -137,6 +137,7 @@ impl Consensus {
         self.hear_of_introduction();
         self.introduce();
         self.look_after_peers();
+        self.changes.tick();
         self.go_on_with_changes();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
             self.state.gives_up_at = None;
