@@ -1,30 +1,84 @@
-//! Cargo's build script. In the profile `small` it packs the relocations, which saves 200 kB.
+//! Cargo's build script. It compiles SQLite with our options, wherever the build runs.
 //!
-//! Only glibc 2.36 and newer can load such a program, and old linkers lack the option. So the
-//! script first links and runs an empty program with it.
+//! `libsqlite3-sys` takes options only from the environment, which `cargo install` does not set. So
+//! this script compiles that crate's source again. The linker gets our library first and as a
+//! whole, and so never needs the crate's. The crate's feature `in_gecko` would skip its own build,
+//! but then it does not say where the source is.
 
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs, io};
 
-const OPTION: &str = "-Wl,-z,pack-relative-relocs";
+/// rqlite's options and some more, without the prefix `SQLITE_`.
+const SQLITE_OPTIONS: &[&str] = &[
+    "CORE",
+    "DEFAULT_FOREIGN_KEYS=0",
+    "DEFAULT_MEMSTATUS=0",
+    "DEFAULT_RECURSIVE_TRIGGERS=1",
+    "ENABLE_API_ARMOR",
+    "ENABLE_COLUMN_METADATA",
+    "ENABLE_DBPAGE_VTAB",
+    "ENABLE_DBSTAT_VTAB",
+    "ENABLE_FTS3",
+    "ENABLE_FTS3_PARENTHESIS",
+    "ENABLE_FTS5",
+    "ENABLE_GEOPOLY",
+    "ENABLE_LOAD_EXTENSION",
+    "ENABLE_MATH_FUNCTIONS",
+    "ENABLE_PERCENTILE",
+    "ENABLE_PREUPDATE_HOOK",
+    "ENABLE_RTREE",
+    "ENABLE_SESSION",
+    "ENABLE_STAT4",
+    "OMIT_DEPRECATED",
+    "OMIT_SHARED_CACHE",
+    "SOUNDEX",
+    "TEMP_STORE=1",
+    "THREADSAFE=1",
+    "USE_URI",
+];
+
+/// Saves 200 kB in the profile `small`.
+const PACK_RELOCATIONS: &str = "-Wl,-z,pack-relative-relocs";
 
 fn main() {
     println!("cargo::rerun-if-changed=scripts/build.rs");
+    compile_sqlite();
     let is_native = variable("HOST") == variable("TARGET");
-    if variable("OPT_LEVEL") == "s" && is_native && option_works().unwrap_or(false) {
-        println!("cargo::rustc-link-arg-bins={OPTION}");
+    if variable("OPT_LEVEL") == "s" && is_native && can_pack_relocations().unwrap_or(false) {
+        println!("cargo::rustc-link-arg-bins={PACK_RELOCATIONS}");
     }
 }
 
-fn option_works() -> io::Result<bool> {
+fn compile_sqlite() {
+    let source = Path::new(&variable("DEP_SQLITE3_INCLUDE")).join("sqlite3.c");
+    // Level 0 is too slow for the tests. Level 3 makes SQLite much larger and hardly faster.
+    let level = match variable("OPT_LEVEL").as_str() {
+        "0" | "1" => "1",
+        "s" | "z" => "s",
+        _ => "2",
+    };
+    cc::Build::new()
+        .file(source)
+        .flags(SQLITE_OPTIONS.iter().map(|option| format!("-DSQLITE_{option}")))
+        .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
+        .opt_level_str(level)
+        .debug(false)
+        .warnings(false)
+        .link_lib_modifier("+whole-archive")
+        .compile("quorlite_sqlite");
+}
+
+/// Only glibc 2.36 and newer can load such a program, and old linkers lack the option. So this
+/// links and runs an empty program with it.
+fn can_pack_relocations() -> io::Result<bool> {
     let program = Path::new(&variable("OUT_DIR")).join("probe");
     let source = program.with_extension("rs");
     fs::write(&source, "fn main() {}")?;
     let mut rustc = Command::new(variable("RUSTC"));
     rustc.args(variable("CARGO_ENCODED_RUSTFLAGS").split_terminator('\x1f'));
     rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
-    rustc.arg(format!("-Clink-arg={OPTION}")).arg(source).arg("-o").arg(&program);
+    rustc.arg(format!("-Clink-arg={PACK_RELOCATIONS}")).arg(source).arg("-o").arg(&program);
     Ok(rustc.output()?.status.success() && Command::new(program).output()?.status.success())
 }
 

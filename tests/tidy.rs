@@ -79,7 +79,7 @@ const UNSAFE: [&str; 5] =
     ["db/run/vfs.rs", "db/write/draft/file.rs", "db/run/raw.rs", "db/copies/snapshot.rs", "os.rs"];
 
 /// The allowed dependencies. Listing them here makes each addition a deliberate decision.
-const DEPENDENCIES: [&str; 43] = [
+const DEPENDENCIES: [&str; 44] = [
     "argon2",
     "base64",
     "bcrypt",
@@ -95,6 +95,7 @@ const DEPENDENCIES: [&str; 43] = [
     "indicatif",
     "jiff",
     "libc",
+    "libsqlite3-sys",
     "log",
     "md-5",
     "memchr",

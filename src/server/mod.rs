@@ -192,8 +192,8 @@ fn warn(config: &Config) {
     }
     if let Err(missing) = db::connection::check_build() {
         log::warn!(
-            "this binary's SQLite lacks {}: build it with `cargo build --release` in a checkout of \
-             the sources, whose .cargo/config.toml sets what is needed",
+            "this binary's SQLite lacks {}: it was linked with another SQLite than its own; build it \
+             with `cargo build --release` and no linker flags",
             missing.join(", ")
         );
     }
