@@ -100,6 +100,34 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
 }
 
 #[test]
+fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
+    let mut server = with_rows(&FAST);
+    let path = rot::database_in(server.directory());
+    scrub(&server);
+    rot_needle(&server);
+    scrub(&server);
+    assert_known(&server);
+    assert_eq!(rot::flip_text(&path, &NEEDLE.replace("again", "agaio")), 1);
+    scrub(&server);
+    assert!(server.is_ready(), "{}", server.log());
+    server.restart();
+
+    rot_needle(&server);
+    scrub(&server);
+    server.terminate(rustix::process::Signal::TERM);
+    // Without checksums, a scrub takes the wrong bytes for right.
+    std::fs::remove_file(server.directory().join("db/sums")).expect("checksums were kept");
+    server.spawn();
+    eventually("it leads again", Duration::from_secs(60), || {
+        server.try_get("/readyz").filter(|said| said.contains("is damaged"))
+    });
+    for _ in 0..2 {
+        assert_eq!(scrub(&server)["findings"], json!([]));
+        assert_known(&server);
+    }
+}
+
+#[test]
 fn a_page_that_has_changed_by_itself_gets_into_no_copy() {
     let server = with_rows(&FAST);
     let whole = server.get("/db/backup").body.len();

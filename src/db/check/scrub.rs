@@ -12,7 +12,7 @@ use rusqlite::{Connection, ErrorCode};
 use super::soundness;
 use crate::db::copies::snapshot::Snapshot;
 use crate::db::files::page_check::Witness;
-use crate::db::files::wal;
+use crate::db::files::{page_sums, wal};
 
 /// Maximum findings taken from one `quick_check` message.
 const FAULTS_MAX: usize = 20;
@@ -29,6 +29,9 @@ const REST_MAX: Duration = Duration::from_millis(100);
 /// WAL growth in bytes that aborts a table check, because the check blocks checkpoints. The table's
 /// page checksums are verified anyway.
 const WAL_GROWTH_MAX: u64 = 64 << 20;
+
+/// The finding for a page that does not match its checksum.
+const CHANGED: &str = "it has changed, and no transaction wrote it";
 
 /// A read transaction for checking part of the database.
 #[derive(Debug)]
@@ -101,8 +104,9 @@ impl Slice {
                         if !denied? {
                             continue;
                         }
-                        "it has changed, and no transaction wrote it".to_owned()
+                        CHANGED.to_owned()
                     }
+                    Err(error) if spares_file(&error) => return Err(io::Error::other(error)),
                     Err(error) => format!("it cannot be read: {error}"),
                 };
                 findings.push(Finding { page: Some(page), table: None, what });
@@ -112,6 +116,22 @@ impl Slice {
         let pages = behind.saturating_sub(first);
         let bytes = u64::from(pages) * u64::from(page_bytes);
         Ok(Read { pages, bytes, findings, next: (behind <= last).then_some(behind) })
+    }
+
+    /// The checksum that the page should have, if `finding` is about a changed page.
+    pub fn expected_sum(&self, finding: &Finding) -> Option<u32> {
+        self.witness.expected_sum(finding.page.filter(|_| finding.what == CHANGED)?)
+    }
+
+    /// Whether the page exists and has this checksum.
+    pub fn has_sum(&self, page: u32, sum: u32) -> io::Result<bool> {
+        if page > self.pages() {
+            return Ok(false);
+        }
+        self.snapshot.read(|connection| {
+            read_page(connection, page, |bytes| page_sums::sum(bytes) == sum)
+                .map_err(io::Error::other)
+        })
     }
 
     /// Lists the non-virtual tables. An unreadable schema is returned as a finding.
@@ -126,7 +146,10 @@ impl Slice {
                 table: Some("sqlite_schema".to_owned()),
                 what: error.to_string(),
             };
-            Ok(read().map_err(whole))
+            match read() {
+                Err(error) if spares_file(&error) => Err(io::Error::other(error)),
+                tables => Ok(tables.map_err(whole)),
+            }
         })
     }
 
@@ -196,6 +219,15 @@ fn page_named(line: &str) -> Option<u32> {
     named.and_then(|number| number.parse().ok())
 }
 
+/// Whether an error says nothing about the file: SQLite lacks a feature, memory or a lock.
+fn spares_file(error: &rusqlite::Error) -> bool {
+    use ErrorCode::{DatabaseBusy, DatabaseLocked, OperationInterrupted, OutOfMemory};
+    let code = error.sqlite_error_code();
+    // A missing table, function, module or collation has no code of its own.
+    error.to_string().starts_with("no such ")
+        || matches!(code, Some(DatabaseBusy | DatabaseLocked | OperationInterrupted | OutOfMemory))
+}
+
 /// Classifies a check's error as damage or as a reason to skip the table.
 fn judge_error(table: &str, error: &rusqlite::Error) -> Structure {
     let what = error.to_string();
@@ -230,5 +262,17 @@ mod tests {
         assert_eq!(page_named("Tree 2 page 7: btreeInitPage() returns error code 11"), Some(7));
         assert_eq!(page_named("Tree 2 page 7 cell 3: Offset 9 out of range"), Some(7));
         assert_eq!(page_named("row 3 missing from index i"), None);
+    }
+
+    #[test]
+    fn what_sqlite_lacks_is_no_damage() {
+        let connection = Connection::open_in_memory().unwrap();
+        for sql in ["SELECT * FROM absent", "SELECT absent()"] {
+            let error = connection.prepare(sql).unwrap_err();
+            assert!(spares_file(&error), "{error}");
+            assert!(matches!(judge_error("t", &error), Structure::Skipped(_)), "{error}");
+        }
+        let corrupt = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
+        assert!(!spares_file(&rusqlite::Error::SqliteFailure(corrupt, None)));
     }
 }

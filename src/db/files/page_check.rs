@@ -37,6 +37,11 @@ impl Witness {
         &self.name
     }
 
+    /// The checksum that a page of the main file should have.
+    pub(in crate::db) fn expected_sum(&self, page: u32) -> Option<u32> {
+        self.sums.of(page)
+    }
+
     /// Whether the page changed without a transaction writing it. Fails if the WAL is unreadable.
     pub(in crate::db) fn denies(&self, page: u32, bytes: &[u8]) -> io::Result<bool> {
         let unsettled = if let Some(unsettled) = self.unsettled.get() {

@@ -151,6 +151,11 @@ impl Sums {
         }
     }
 
+    /// The known checksum of a page.
+    pub(super) fn of(&self, page: u32) -> Option<u32> {
+        self.lock().at(page).copied().filter(|sum| *sum != UNKNOWN)
+    }
+
     /// Saves the checksums for the current mark, which must be `Whole`. If this fails, they are
     /// recomputed later.
     pub(super) fn save(&self, folder: &Path) -> io::Result<()> {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::doubts::Doubts;
 use crate::storage::durable;
 
 const NAME: &str = "damage";
@@ -15,20 +16,15 @@ const NAME: &str = "damage";
 /// Bytes of the description that are stored.
 const WORDS_MAX: usize = 1000;
 
-/// Advice for the operator of a single node.
-pub(in crate::node) const REMEDY_ALONE: &str = "nobody else has its data: stop it, keep a copy of its data \
-     directory (sqlite3's .recover may save what a backup lacks), and restore a backup into an \
-     empty one";
-
-/// Advice for the operator of a cluster.
-pub(in crate::node) const REMEDY_WITH_OTHERS: &str = "repair it from the others by POST /repair to this \
-     node, or quorlite repair";
-
 /// Records that the file named `database` is damaged.
-pub(in crate::node) fn write(directory: &Path, database: &str, what: &str) -> std::io::Result<()> {
-    let end = what.char_indices().map(|(at, _)| at).find(|at| *at >= WORDS_MAX);
-    let what = &what[..end.unwrap_or(what.len())];
-    let line = json!({"version": 1, "database": database, "what": what}).to_string();
+pub(super) fn write(
+    directory: &Path,
+    database: &str,
+    what: &str,
+    doubts: &Doubts,
+) -> std::io::Result<()> {
+    let (what, doubts) = (shortened(what), doubts.to_json());
+    let line = json!({"version": 1, "database": database, "what": what, "doubts": doubts});
     durable::replace(&path(directory), format!("{line}\n").as_bytes())
 }
 
@@ -44,6 +40,24 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
     }
     clear(directory);
     None
+}
+
+/// Returns the doubts behind the damage `what`. Damage of unknown origin is final.
+pub(super) fn doubts(directory: &Path, database: &str, what: &str) -> Doubts {
+    let recorded = || {
+        let value: Value = serde_json::from_slice(&std::fs::read(path(directory)).ok()?).ok()?;
+        if value["database"] != database || value["what"] != shortened(what) {
+            return None;
+        }
+        // A record without doubts may come from a program whose SQLite could read no page.
+        let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
+        Doubts::from_json(&value["doubts"]).or_else(|| is_unfounded.then(Doubts::default))
+    };
+    recorded().unwrap_or_else(|| Doubts { is_final: true, ..Doubts::default() })
+}
+
+fn shortened(what: &str) -> &str {
+    &what[..what.ceil_char_boundary(WORDS_MAX)]
 }
 
 pub(in crate::node) fn clear(directory: &Path) {
@@ -64,13 +78,29 @@ mod tests {
     fn damage_is_remembered_for_the_file_that_has_it() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path(), "a"), None);
-        write(folder.path(), "a", &"page 7; ".repeat(1000)).unwrap();
+        write(folder.path(), "a", &"page 7; ".repeat(1000), &Doubts::default()).unwrap();
         let known = read(folder.path(), "a").unwrap();
         assert!(known.starts_with("page 7; ") && known.len() <= WORDS_MAX, "{known}");
         std::fs::write(path(folder.path()), "{").unwrap();
         assert!(read(folder.path(), "a").is_some(), "when in doubt it is damaged");
-        write(folder.path(), "a", "x").unwrap();
+        write(folder.path(), "a", "x", &Doubts::default()).unwrap();
         assert_eq!(read(folder.path(), "b"), None);
         assert_eq!(read(folder.path(), "a"), None, "it went with its database");
+    }
+
+    #[test]
+    fn damage_of_unknown_origin_is_final() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path(), "a", "x", &Doubts::default()).unwrap();
+        assert!(!doubts(folder.path(), "a", "x").is_final);
+        assert!(doubts(folder.path(), "a", "what the writer found").is_final);
+        for (what, is_final) in [
+            ("page 1: it has changed", true),
+            ("page 1: it cannot be read: no such table: sqlite_dbpage", false),
+        ] {
+            let record = json!({"version": 1, "database": "a", "what": what});
+            std::fs::write(path(folder.path()), record.to_string()).unwrap();
+            assert_eq!(doubts(folder.path(), "a", what).is_final, is_final, "{what}");
+        }
     }
 }

@@ -12,10 +12,12 @@
 //! | `state` | the thread's status, and the calls that give it tasks |
 //! | `compare` | comparing digests across nodes |
 //! | `damage` | persisting known damage across restarts |
+//! | `doubts` | what a later scrub must show to lift the verdict |
 //! | `repair` | replacing a damaged database with the leader's |
 
 mod compare;
 mod damage;
+mod doubts;
 mod repair;
 mod state;
 
@@ -27,6 +29,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
+use self::doubts::Doubts;
 use self::state::State;
 use super::handle::{Handle, backups};
 use super::joining::neighbours::Neighbours;
@@ -88,6 +91,7 @@ struct Tally {
     bytes: u64,
     findings: Vec<Finding>,
     skipped: Vec<(String, String)>,
+    doubts: Doubts,
 }
 
 pub(in crate::node) fn start(
@@ -186,7 +190,7 @@ impl Scrub {
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let voters: Vec<&str> = voters.map(|member| member.id.as_str()).collect();
         match self.verdict(&comparison) {
-            Some(finding) => self.found(&[finding]),
+            Some(finding) => self.found(&[finding], Doubts { differs: true, ..Doubts::default() }),
             None if comparison.has_majority(&voters) => {
                 self.handle.inner.board.post_like_majority(true);
             }
@@ -266,7 +270,16 @@ impl Scrub {
     /// Rereads a bad page, because faulty memory or cables can cause transient errors.
     fn confirm(&mut self, finding: Finding, tally: &mut Tally) -> Result<(), Ended> {
         let Some(page) = finding.page else { return Ok(()) };
-        let again = self.with_slice(|slice| slice.read(page, 1))?;
+        let (again, expected) = self.with_slice(|slice| {
+            let again = slice.read(page, 1)?;
+            let expected = again.findings.first().and_then(|again| {
+                slice.expected_sum(again).or_else(|| slice.expected_sum(&finding))
+            });
+            Ok((again, expected))
+        })?;
+        if let Some(sum) = expected {
+            tally.doubts.add_page(page, sum);
+        }
         if again.findings.is_empty() {
             log::warn!("{finding}; a second read was correct, so check the memory and cables");
         } else if tally.findings.len() < FINDINGS_MAX {
@@ -282,6 +295,7 @@ impl Scrub {
             Structure::Skipped(why) => tally.skipped.push((table.to_owned(), why)),
             Structure::Checked(found) => {
                 for finding in found {
+                    tally.doubts.tables.insert(table.to_owned());
                     let same = |known: &&mut Finding| {
                         known.page.is_some() && known.page == finding.page && known.table.is_none()
                     };
@@ -342,12 +356,16 @@ impl Scrub {
     }
 
     fn conclude(&mut self, began: Instant, tally: Tally, comparison: Comparison) {
-        let Tally { pages, bytes, mut findings, skipped } = tally;
-        findings.extend(self.verdict(&comparison));
-        if findings.is_empty() {
-            log::info!("the database was scrubbed: {pages} pages, and nothing is wrong");
+        let Tally { pages, bytes, mut findings, skipped, mut doubts } = tally;
+        let difference = self.verdict(&comparison);
+        doubts.differs = difference.is_some();
+        findings.extend(difference);
+        if !findings.is_empty() {
+            self.found(&findings, doubts);
+        } else if let Some(what) = self.handle.inner.board.damage() {
+            self.reconsider(&what, &skipped, &comparison);
         } else {
-            self.found(&findings);
+            log::info!("the database was scrubbed: {pages} pages, and nothing is wrong");
         }
         let (ended, took) = (os::wall_clock(), began.elapsed());
         let report = ScrubReport { ended, took, pages, bytes, findings, skipped, comparison };
@@ -384,18 +402,49 @@ impl Scrub {
         None
     }
 
-    fn found(&self, findings: &[Finding]) {
+    /// Lifts the verdict `what` after a scrub without findings, if that scrub disproves it.
+    fn reconsider(&mut self, what: &str, skipped: &[(String, String)], comparison: &Comparison) {
+        let doubts = damage::doubts(&self.directory, &self.database_name(), what);
+        let has_old_pages = |slice: &Slice| {
+            doubts
+                .pages
+                .iter()
+                .try_fold(true, |all, (page, sum)| Ok(all && slice.has_sum(*page, *sum)?))
+        };
+        let is_disproved =
+            doubts.are_covered(skipped, comparison, self.handle.cluster().members.len())
+                && self.with_slice(has_old_pages).unwrap_or(false);
+        let board = &self.handle.inner.board;
+        // The writer reports its own findings as a fault.
+        if is_disproved && board.fault().is_none() && board.damage().as_deref() == Some(what) {
+            damage::clear(&self.directory);
+            board.post_damage(None);
+            log::warn!("the scrub shows that the damage is gone ({what}); check the hardware");
+        } else if let Some(sentence) = self.handle.damage() {
+            log::error!("the scrub found nothing new, but does not disprove that {sentence}");
+        }
+    }
+
+    fn database_name(&self) -> String {
+        let path = self.handle.inner.readers.path();
+        path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    fn found(&self, findings: &[Finding], new: Doubts) {
         let first: Vec<String> = findings.iter().take(3).map(ToString::to_string).collect();
         let more = findings.len().saturating_sub(first.len());
         let mut what = first.join("; ");
         if more > 0 {
             what += &format!("; and {more} more");
         }
-        let is_news = self.handle.inner.board.damage().as_ref() != Some(&what);
+        let (name, known) = (self.database_name(), self.handle.inner.board.damage());
+        let is_news = known.as_ref() != Some(&what);
+        let mut doubts =
+            known.map(|known| damage::doubts(&self.directory, &name, &known)).unwrap_or_default();
+        doubts.add(new);
         self.handle.inner.board.post_damage(Some(what.clone()));
         let path = self.handle.inner.readers.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if let Err(error) = damage::write(&self.directory, &name, &what) {
+        if let Err(error) = damage::write(&self.directory, &name, &what, &doubts) {
             log::error!("cannot record the damage, so a restart will forget it: {error}");
         }
         if is_news {

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Sender, bounded};
 
 use super::compare::Comparison;
-use super::damage;
 use crate::db::scrub::Finding;
 use crate::node::handle::Handle;
 use crate::node::messages::{Task, TaskReply};
@@ -15,6 +14,15 @@ use crate::os::lock;
 
 /// Capacity of the task queue. Further tasks are refused.
 pub(in crate::node) const TASKS_MAX: usize = 16;
+
+/// Advice for the operator of a single node.
+const REMEDY_ALONE: &str = "nobody else has its data: stop it, keep a copy of its data \
+     directory (sqlite3's .recover may save what a backup lacks), and restore a backup into an \
+     empty one";
+
+/// Advice for the operator of a cluster.
+const REMEDY_WITH_OTHERS: &str = "repair it from the others by POST /repair to this \
+     node, or quorlite repair";
 
 /// The status of scrubs and repairs.
 #[derive(Clone, Debug, Default)]
@@ -80,7 +88,7 @@ impl Handle {
     /// old database remains, unless the message says otherwise.
     pub fn repair(&self, waits: bool) -> Result<(), String> {
         if self.cluster().members.len() < 2 {
-            let why = damage::REMEDY_ALONE;
+            let why = REMEDY_ALONE;
             return Err(format!("this node is alone and cannot be repaired from others; {why}"));
         }
         self.note_repair();
@@ -114,11 +122,8 @@ impl Handle {
     /// Describes any known damage to the database and how to fix it.
     pub fn damage(&self) -> Option<String> {
         let damage = self.inner.board.damage()?;
-        let remedy = if self.cluster().members.len() > 1 {
-            damage::REMEDY_WITH_OTHERS
-        } else {
-            damage::REMEDY_ALONE
-        };
+        let remedy =
+            if self.cluster().members.len() > 1 { REMEDY_WITH_OTHERS } else { REMEDY_ALONE };
         Some(format!("the database of this node is damaged ({damage}); {remedy}"))
     }
 }
