@@ -64,14 +64,16 @@ impl Core {
         }
     }
 
-    /// Gives up leadership and asks the most up-to-date voter to take over.
+    /// Gives up leadership and asks the most up-to-date voter that responds to take over.
     pub fn step_down(&mut self) {
         if !self.is_leader() {
             return;
         }
         let voters = self.peers.iter().filter(|(id, _)| self.configuration().is_voter(id));
-        let best = voters.max_by_key(|(_, progress)| progress.matched).map(|(id, _)| id.clone());
-        if let Some(best) = best {
+        let best = voters.max_by_key(|(_, progress)| {
+            (progress.silent_ticks < self.election_ticks / 2, progress.matched)
+        });
+        if let Some(best) = best.map(|(id, _)| id.clone()) {
             self.send(&best, Payload::TimeoutNow);
         }
         self.become_follower(self.hard_state.term, None);

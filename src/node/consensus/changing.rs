@@ -2,6 +2,7 @@
 //!
 //! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
@@ -33,6 +34,8 @@ pub(super) struct Changes {
     pending: Option<(Index, ChangeRequest, Option<Reply>)>,
     /// The caller waiting for a leadership transfer.
     handing_over: Option<Reply>,
+    /// The voters that this transfer has tried. Empty if the caller named one.
+    tried: Vec<NodeId>,
     /// The last log index at each recent tick, covering one election timeout.
     ends: VecDeque<Index>,
     /// Ticks for which the first queued request has waited to hear from every voter.
@@ -53,6 +56,7 @@ impl Changes {
             waiting: VecDeque::new(),
             pending: None,
             handing_over: None,
+            tried: Vec::new(),
             ends: VecDeque::new(),
             waited_ticks: None,
             silent_since: BTreeMap::new(),
@@ -301,6 +305,13 @@ impl Consensus {
         if !self.core.is_transferring()
             && let Some(reply) = self.changes.handing_over.take()
         {
+            if let Some(next) = self.next_successor()
+                && self.core.transfer(&next).is_ok()
+            {
+                self.changes.tried.push(next);
+                self.changes.handing_over = Some(reply);
+                return;
+            }
             let text = "leadership was not taken over in time; this node goes on leading";
             let result = Err(MemberError::Refused(text.to_owned()));
             answer(Some(reply), if is_leader { result } else { Ok(()) });
@@ -310,7 +321,7 @@ impl Consensus {
     /// Transfers leadership to the named node, or to the most suitable voter.
     pub(super) fn hand_over(&mut self, name: Option<&str>, reply: Reply) {
         let result = self.choose_successor(name).and_then(|to| {
-            self.core.transfer(&to).map_err(|refusal| match refusal {
+            self.core.transfer(&to).map(|()| to).map_err(|refusal| match refusal {
                 Refusal::NotLeader => MemberError::NotLeader,
                 Refusal::Transferring => {
                     MemberError::Refused("leadership transfer in progress".to_owned())
@@ -321,9 +332,25 @@ impl Consensus {
             })
         });
         match result {
-            Ok(()) => self.changes.handing_over = Some(reply),
+            Ok(to) => {
+                self.changes.tried = if name.is_none() { vec![to] } else { Vec::new() };
+                self.changes.handing_over = Some(reply);
+            }
             Err(error) => answer(Some(reply), Err(error)),
         }
+    }
+
+    /// Another voter to try if the chosen one is dead. It looked alive if it had only just died.
+    fn next_successor(&self) -> Option<NodeId> {
+        let tried = &self.changes.tried;
+        if self.responds(tried.last()?) {
+            return None;
+        }
+        self.choose_successor(None).ok().filter(|next| self.responds(next) && !tried.contains(next))
+    }
+
+    fn responds(&self, id: &NodeId) -> bool {
+        self.core.silent_ticks(id).is_some_and(|silent| silent < TICKS_PER_ELECTION / 2)
     }
 
     fn choose_successor(&self, name: Option<&str>) -> Result<NodeId, MemberError> {
@@ -342,11 +369,10 @@ impl Consensus {
         let own = self.own.node_id();
         let voters = members.values().filter(|member| member.is_voter);
         let others = voters.map(Member::node_id).filter(|id| *id != own);
-        // Prefer responsive voters, then the longest log.
+        // Prefer responsive voters, then the longest log, then the latest response.
         let best = others.max_by_key(|id| {
             let silent = self.core.silent_ticks(id).unwrap_or(u32::MAX);
-            let is_live = silent < TICKS_PER_ELECTION / 2;
-            (is_live, self.core.matched(id).unwrap_or(0))
+            (self.responds(id), self.core.matched(id).unwrap_or(0), Reverse(silent))
         });
         best.ok_or_else(|| refused("cannot find peer"))
     }
