@@ -133,7 +133,9 @@ fn json_of(piece: &Piece) -> Value {
             object.insert("request".into(), json!(outline.kind));
             object.insert("time".into(), json!(rfc3339(outline.stamp.unix_milliseconds)));
             object.insert("seed".into(), json!(outline.stamp.seed));
-            object.insert("transaction".into(), json!(outline.transaction));
+            if Command::records_transaction(body) {
+                object.insert("transaction".into(), json!(outline.transaction));
+            }
             object
                 .insert("payload".into(), json_or_text(&String::from_utf8_lossy(outline.payload)));
             let asked = Command::requests(body).unwrap_or_default();

@@ -145,6 +145,11 @@ impl Command {
         Ok(Outline { kind, stamp: stamp(head), transaction, payload })
     }
 
+    /// Whether an entry records if its request asked for a transaction. A page entry does not.
+    pub fn records_transaction(bytes: &[u8]) -> bool {
+        split(bytes).is_ok_and(|(head, _)| !matches!(head[1], KIND_PAGES | KIND_PAGES_IN_BODY))
+    }
+
     /// The SHA-256 of the file in `bodies/` that an entry refers to, if any.
     pub fn body_named_by(bytes: &[u8]) -> Result<Option<String>, BadEntry> {
         let (head, payload) = split(bytes)?;

@@ -278,6 +278,7 @@ fn the_log_can_be_read() {
     }
     assert!(indexes.len() >= 2, "{out}");
     assert!(out.contains("find me"), "{out}");
+    assert!(!out.lines().any(|line| line.contains("find me") && line.contains("transaction")));
     let (code, _, err) = run(&["log", "/nonexistent/directory"]);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains("/nonexistent/directory"), "{err}");
