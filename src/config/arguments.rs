@@ -7,10 +7,13 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use super::Failure;
 use super::flags::{self, Flag, Kind, Standing};
-use super::{Failure, help};
 use crate::duration::Span;
 use crate::size;
+
+/// Wrong letters up to which a flag is suggested. Two swapped letters count as two.
+const TYPOS_MAX: usize = 2;
 
 /// A flag's value.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,10 +82,35 @@ fn bad_syntax(argument: &OsString) -> String {
 }
 
 fn find(name: &str) -> Result<&'static Flag, Failure> {
-    flags::all()
-        .map(|(flag, _)| flag)
-        .find(|flag| flag.0 == name)
-        .ok_or_else(|| misuse(&format!("flag provided but not defined: -{name}")))
+    flags::all().map(|(flag, _)| flag).find(|flag| flag.0 == name).ok_or_else(|| {
+        let hint = nearest(name).map(|flag| format!("\nDid you mean -{flag}?")).unwrap_or_default();
+        misuse(&format!("flag provided but not defined: -{name}{hint}"))
+    })
+}
+
+/// The flag that `name` most likely misspells, shortens or lengthens.
+fn nearest(name: &str) -> Option<&'static str> {
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    let is_near = |(typos, flag): &(usize, &str)| {
+        let is_part = flag.starts_with(&name) || name.starts_with(flag);
+        *typos <= TYPOS_MAX.min(name.len() / 2) || (is_part && name.len() > TYPOS_MAX)
+    };
+    let all = flags::all().map(|(flag, _)| (distance(&name, flag.0), flag.0));
+    all.filter(is_near).min().map(|(_, flag)| flag)
+}
+
+/// How many bytes must be added, removed or replaced to turn one text into the other.
+fn distance(one: &str, other: &str) -> usize {
+    let mut above: Vec<usize> = (0..=other.len()).collect();
+    for letter in one.bytes() {
+        let mut row = vec![above[0] + 1];
+        for (at, wanted) in other.bytes().enumerate() {
+            let replaced = above[at] + usize::from(letter != wanted);
+            row.push(replaced.min(above[at + 1] + 1).min(row[at] + 1));
+        }
+        above = row;
+    }
+    above[other.len()]
 }
 
 fn next_text(given: &mut impl Iterator<Item = OsString>, name: &str) -> Result<String, Failure> {
@@ -116,9 +144,10 @@ fn parse_switch(text: &str) -> Option<bool> {
     }
 }
 
-/// Builds a syntax error with the usage text and exit code 2.
+/// Builds a syntax error with exit code 2. The list of flags would push it off the screen.
 fn misuse(message: &str) -> Failure {
-    Failure { code: 2, text: format!("{message}\n{}", help::usage()) }
+    let text = format!("{message}\nUsage: quorlited [flags] DIR (quorlited -h lists the flags)\n");
+    Failure { code: 2, text }
 }
 
 impl Values {
@@ -232,5 +261,16 @@ mod tests {
         assert_eq!(read("d").unwrap().values.changed().count(), 0, "nothing was changed");
         let changed = read("-fk -raft-snap-int=10s d").unwrap();
         assert_eq!(changed.values.changed().count(), 1, "a default given by hand is none");
+    }
+
+    #[test]
+    fn a_misspelt_flag_gets_a_suggestion() {
+        for name in ["http-adr", "htpt-addr", "HTTP_ADDR", "http-address"] {
+            let text = read(&format!("-{name}")).err().unwrap().text;
+            assert_eq!(text.lines().nth(1), Some("Did you mean -http-addr?"), "{name}");
+            assert_eq!(text.lines().count(), 3, "{text}");
+        }
+        assert_eq!(nearest("bootstrap"), Some("bootstrap-expect"));
+        assert_eq!((nearest("x"), nearest("nonsense")), (None, None));
     }
 }

@@ -107,7 +107,12 @@ fn check_addresses(values: &Values) -> Checked<Addresses> {
 
     let http = parse(http, "HTTP bind address not valid", "HTTP bind address not valid")?;
     let invalid = "HTTP advertised HTTP address not valid";
-    let http_advertised = parse(http_advertised, invalid, invalid)?;
+    let mut http_advertised = parse(http_advertised, invalid, invalid)?;
+    if http.is_unspecified() && values.text("http-adv-addr").is_empty() {
+        let system = rustix::system::uname();
+        let host = public_host(raft_advertised, &system.nodename().to_string_lossy());
+        http_advertised.host = host.unwrap_or(http_advertised.host);
+    }
     ensure(!http_advertised.is_unspecified(), || {
         format!(
             "advertised HTTP address is not routable ({}), specify it via -http-addr or \
@@ -132,6 +137,17 @@ fn check_addresses(values: &Values) -> Checked<Addresses> {
         "advertised HTTP and Raft addresses must differ".to_owned()
     })?;
     Ok(Addresses { http, http_advertised, raft, raft_advertised })
+}
+
+/// The host by which other machines know this one: that of its Raft address, or else its name.
+fn public_host(raft_advertised: &str, machine: &str) -> Option<String> {
+    let candidates = [raft_advertised.parse::<Address>(), format!("{machine}:0").parse()];
+    let is_public = |address: &Address| {
+        // Linux and its distributions give these names to a machine that has none.
+        let is_unnamed = matches!(address.host.as_str(), "" | "(none)" | "localhost.localdomain");
+        !is_unnamed && !address.is_loopback() && !address.is_unspecified()
+    };
+    candidates.into_iter().flatten().find(is_public).map(|address| address.host)
 }
 
 fn has_scheme(text: &str) -> bool {
@@ -239,4 +255,18 @@ fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
 
 fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Checked<()> {
     if holds { Ok(()) } else { Err(otherwise()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_is_advertised_as_a_host_that_others_know() {
+        assert_eq!(public_host("db1:4002", "pi").as_deref(), Some("db1"));
+        assert_eq!(public_host("localhost:4002", "pi").as_deref(), Some("pi"));
+        for machine in ["", "(none)", "localhost"] {
+            assert_eq!(public_host("127.0.0.1:4002", machine), None, "{machine}");
+        }
+    }
 }

@@ -209,7 +209,7 @@ fn inconsistent_flags_end_the_start() {
         ("-http-addr localhost", "HTTP bind address not valid"),
         ("-http-adv-addr a:b", "HTTP advertised HTTP address not valid"),
         (
-            "-http-addr 0.0.0.0:4001",
+            "-http-adv-addr 0.0.0.0:4001",
             "advertised HTTP address is not routable (0.0.0.0), specify it via -http-addr or \
              -http-adv-addr",
         ),
