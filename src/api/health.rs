@@ -26,13 +26,37 @@ fn incoming(api: &Api) -> Option<String> {
     api.node.incoming_copy().map(|copy| format!("[+]store not ready: {copy}"))
 }
 
+/// Names the voters that do not answer, if any.
+fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
+    let cluster = api.node.cluster();
+    let voters: Vec<_> = cluster.members.values().filter(|member| member.is_voter).collect();
+    // The report must reach the caller before the timeout does.
+    let mut missing = api.ask_members(&voters, &cluster, timeout / 2);
+    missing.retain(|_, health| health.version.is_err());
+    let missing: Vec<&str> = missing.into_keys().collect();
+    (!missing.is_empty()).then(|| describe_missing(&missing, voters.len()))
+}
+
+fn describe_missing(missing: &[&str], voters: usize) -> String {
+    let needed = voters / 2 + 1;
+    let advice = if voters - missing.len() >= needed {
+        "the others are enough to elect a leader".to_owned()
+    } else {
+        format!(
+            "a leader needs {needed} of {voters}, so start or reconnect them; if they are gone for \
+             good, list the remaining nodes in raft/peers.json (see \"quorlite help cluster\")"
+        )
+    };
+    format!("[+]voters that do not answer: {}; {advice}", missing.join(", "))
+}
+
 /// Appends one line per check. Returns false at the first failure.
 fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> bool {
     match api.reach_leader(params.timeout) {
         None => {
             report.push("[+]leader does not exist".to_owned());
             // A new node does not know the members before it has the database.
-            report.extend(incoming(api));
+            report.extend(incoming(api).or_else(|| missing_voters(api, params.timeout)));
             return false;
         }
         Some(Err(why)) => {
@@ -92,4 +116,16 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> bool {
         report.push("[+]backup ok".to_owned());
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovery_is_advised_only_without_a_majority() {
+        let lost = describe_missing(&["b", "c"], 4);
+        assert!(lost.contains("b, c; a leader needs 3 of 4") && lost.contains("peers.json"));
+        assert!(!describe_missing(&["b", "c"], 5).contains("peers.json"));
+    }
 }

@@ -19,6 +19,9 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 /// The start of a successful `/readyz` response.
 const NODE_OK: &[u8] = b"[+]node ok";
 
+/// The failed check that a line with its reason may follow.
+const NO_LEADER: &str = "leader does not exist";
+
 /// Help text below the options.
 const EXAMPLE: &str = "\
 Exits with 0 when it is ready, with 4 when it is not, with 3 when it cannot be reached.
@@ -95,7 +98,12 @@ impl Ready {
         }
         let report = answer.bytes()?;
         let report = String::from_utf8_lossy(&report);
-        let last = report.trim_end().lines().last().unwrap_or("the node is not ready");
-        Err(Failure::new(Status::NotReady, last.trim_start_matches("[+]")))
+        let mut lines = report.trim_end().lines().rev().map(|line| line.trim_start_matches("[+]"));
+        let last = lines.next().unwrap_or("the node is not ready");
+        let why = match lines.next() {
+            Some(NO_LEADER) => format!("{NO_LEADER}; {last}"),
+            _ => last.to_owned(),
+        };
+        Err(Failure::new(Status::NotReady, why))
     }
 }
