@@ -100,7 +100,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     queue.stop();
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
-    log::info!("rqlite server stopped");
+    log::info!("Quorlite has stopped; for scripts: rqlite server stopped");
     Ok(())
 }
 

@@ -81,6 +81,9 @@ With -o FILE it is a backup in another form: as \"quorlite backup --fmt sql\", w
 #[command(after_help = BACKUP_HELP)]
 pub(in crate::client) struct Backup {
     /// The file; %Y %m %d %H %M %S in its name are the time (UTC), %% is a %; - is standard output
+    #[arg(value_name = "FILE", conflicts_with = "output")]
+    file: Option<PathBuf>,
+    /// The same as FILE
     #[arg(short, long, value_name = "FILE|-")]
     output: Option<PathBuf>,
     /// The format of the copy
@@ -141,7 +144,7 @@ pub(in crate::client) fn to_file(
 
 impl Backup {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let Some(output) = &self.output else {
+        let Some(output) = self.file.as_ref().or(self.output.as_ref()) else {
             let text = "say where the copy goes: -o FILE, or -o - for standard output";
             return Err(Failure::usage(text));
         };

@@ -90,14 +90,10 @@ pub(super) fn host_of(text: &str) -> Result<String, String> {
     }
     let shown = without_user(text);
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    match text.split_once(':') {
-        _ if text.contains("//") => Err(format!("{shown} is a URL and not a host")),
-        Some((_, port)) if port.parse::<u16>().is_ok() => {
-            Err(format!("{shown} is a host with a port; the port has an option of its own, -p"))
-        }
-        _ if text.chars().all(is_name) => Ok(text.to_owned()),
-        _ => Err(format!("{shown} is no host")),
+    if text.contains("//") {
+        return Err(format!("{shown} is a URL and not a host"));
     }
+    if text.chars().all(is_name) { Ok(text.to_owned()) } else { Err(format!("{shown} is no host")) }
 }
 
 /// Validates `host:port`. An IPv6 address must be in brackets.
@@ -111,7 +107,7 @@ pub(super) fn node_of(text: &str) -> Result<String, String> {
 }
 
 /// Splits host and port. Returns `None` if the port is invalid.
-fn split(text: &str) -> Option<(&str, Option<u16>)> {
+pub(super) fn split(text: &str) -> Option<(&str, Option<u16>)> {
     let end = if text.starts_with('[') {
         text.find(']')? + 1
     } else {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::address::{Audience, PORT, host_of, node_of};
+use super::address::{Audience, PORT, host_of, node_of, split};
 use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[command(next_help_heading = "Connection")]
 #[group(id = "connection")]
 pub(in crate::client) struct Arguments {
-    /// The node's name or address [default: 127.0.0.1]
+    /// The node's name or address, with or without :PORT [default: 127.0.0.1]
     #[arg(short = 'H', long, global = true, value_name = "HOST", value_hint = clap::ValueHint::Hostname)]
     pub(super) host: Option<String>,
     /// The node's port [default: 4001]
@@ -123,6 +123,17 @@ impl fmt::Debug for User {
 }
 
 impl Arguments {
+    /// Turns `-H HOST:PORT` into `-H HOST -p PORT`.
+    pub(super) fn split_host(mut self) -> Result<Arguments, String> {
+        if let Some((host, Some(port))) = self.host.as_deref().and_then(split) {
+            if self.port.is_some_and(|other| other != port) {
+                return Err("-H and -p name different ports; give only one".to_owned());
+            }
+            (self.host, self.port) = (Some(host.to_owned()), Some(port));
+        }
+        Ok(self)
+    }
+
     /// Fills unset options from `weaker`.
     pub(super) fn or(self, weaker: Arguments) -> Arguments {
         let (mut this, mut weaker) = (self, weaker);

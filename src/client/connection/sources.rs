@@ -17,6 +17,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
+use clap::error::ContextKind;
 
 use super::address::{Audience, Form, Place};
 use super::password::{without_user, without_users};
@@ -47,6 +48,7 @@ pub(super) fn complete(
     if given.password_file.is_some() && given.has_password() {
         return Err(Failure::usage("the password is given twice, by -u and by --password-file"));
     }
+    let given = given.split_host().map_err(Failure::usage)?;
     let environment = from_environment(&given)?;
     Ok(merge(given, environment, from_file(terminal)?))
 }
@@ -164,7 +166,10 @@ fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
     // If an option is repeated, the last value wins.
     let found = Line::try_parse_from(all)
         .map_err(|error| Failure::usage(format!("{}: {}", path.display(), sentence(error))))?;
-    let mut found = found.connection;
+    let mut found = found
+        .connection
+        .split_host()
+        .map_err(|why| Failure::usage(format!("{}: {why}", path.display())))?;
     if found.password_file.is_some() && found.has_password() {
         let path = path.display();
         return Err(Failure::usage(format!("{path}: the password is given twice")));
@@ -183,9 +188,10 @@ fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
 
 /// Returns the message of a `clap` error without the usage hints.
 fn sentence(error: clap::Error) -> String {
+    let hint = error.get(ContextKind::SuggestedArg).map(|name| format!("; did you mean {name}?"));
     let text = without_users(error).to_string();
     let first = text.lines().next().unwrap_or_default();
-    first.strip_prefix("error: ").unwrap_or(first).to_owned()
+    first.strip_prefix("error: ").unwrap_or(first).to_owned() + &hint.unwrap_or_default()
 }
 
 /// Splits `--name=value`, `--name value`, `-nvalue`, `-n value` or `--name` into arguments. A value
@@ -236,7 +242,7 @@ mod tests {
     fn errors_name_the_file_and_the_line() {
         for (line, word) in [
             ("host=db1", "an option such as"),
-            ("--hots=db1", "--hots"),
+            ("--hots=db1", "'--hots' found; did you mean --host?"),
             ("--port=x", "invalid value"),
             ("--port", "a value is required"),
             ("--insecure=yes", "unexpected"),
@@ -260,10 +266,24 @@ mod tests {
             ("-H a\n-u me:pw", "-u me:other", true),
             ("-H a\n-u me:pw", "--password-file p", true),
             ("-H a\n-u me:pw", "-u you", true),
+            ("-H a:1\n-u me:pw", "-H a:2", false),
             ("-u me:pw", "-a b:1", true),
         ] {
             let (_, audience) = merge(options(given), Arguments::default(), options(file));
             assert_eq!((audience.has("a"), audience.has("b")), (true, is_for_b), "{file} {given}");
+        }
+    }
+
+    #[test]
+    fn a_host_may_have_a_port() {
+        for (text, host, port) in [
+            ("-H db1:80", "db1", Some(80)),
+            ("-H [::1]:80\n-p 80", "[::1]", Some(80)),
+            ("-H ::1", "::1", None),
+            ("-H fe80::1:80", "fe80::1:80", None),
+        ] {
+            let found = parse(text, Path::new("f")).unwrap();
+            assert_eq!((found.host.as_deref(), found.port), (Some(host), port), "{text}");
         }
     }
 }

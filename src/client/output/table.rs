@@ -34,7 +34,7 @@ pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> i
     }
     for row in &rows.values {
         for (raw, width) in row.iter().zip(&widths) {
-            let text = shown(style, Cell::of(raw).text(style.null_or("<nil>")));
+            let text = shown(style, Cell::of(raw).text(null(style)));
             write!(output, "| {text}")?;
             repeat(output, BLANKS, width - cells(&text) + 1)?;
         }
@@ -49,11 +49,15 @@ fn widths(style: &Style, rows: &Rows<'_>, has_header: bool) -> Vec<usize> {
     let mut widths: Vec<usize> = rows.columns.iter().map(name_width).collect();
     for row in &rows.values {
         for (raw, width) in row.iter().zip(&mut widths) {
-            let text = shown(style, Cell::of(raw).text(style.null_or("<nil>")));
+            let text = shown(style, Cell::of(raw).text(null(style)));
             *width = cells(&text).max(*width);
         }
     }
     widths
+}
+
+fn null(style: &Style) -> &str {
+    style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" })
 }
 
 /// Escapes a value as the style requires.

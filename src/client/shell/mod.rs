@@ -42,7 +42,7 @@ mod script;
 mod statement;
 mod tree;
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use self::options::Options;
 use super::connection::{Answer, Body, Call, Effect, Patience};
@@ -98,9 +98,11 @@ impl<'s> Shell<'s> {
         answer.bytes()?;
         let scheme = self.session.client.settings().scheme.name();
         let node = self.session.client.node();
+        // A script that reads the output may look for rqlite's words.
+        let name = if io::stdout().is_terminal() { "Quorlite shell" } else { "rqlite CLI" };
         writeln!(
             self.session.output,
-            "Welcome to the rqlite CLI.\nEnter \".help\" for usage hints.\n\
+            "Welcome to the {name}.\nEnter \".help\" for usage hints.\n\
              Connected to {scheme}://{node} running version {version}"
         )?;
         Ok(())

@@ -220,7 +220,7 @@ fn what_cannot_be_a_connection_is_a_usage_error_without_the_password() {
         (&["-u", "me:sesame", "-s", "ftp"], &[], "invalid value 'ftp'"),
         (&["-u", "me:sesame", "-t", "5"], &[], "not a duration such as 90s"),
         (&["-u", "me:sesame", "--frob"], &[], "unexpected argument '--frob'"),
-        (&["-H", "db1:4001"], &[(user, "me:sesame")], "an option of its own, -p"),
+        (&["-H", "db1:4001", "-p", "1"], &[(user, "me:sesame")], "different ports"),
         (&["-H", "http://db1"], &[], "is a URL and not a host"),
         (&["-H", "a b"], &[], "a b is no host"),
         (&["-P", "a?b"], &[], "is no path"),

@@ -56,7 +56,7 @@ fn a_statement_goes_on_over_lines_until_it_has_its_end() {
     let server = Server::fresh();
     let mut session = Session::start(&server);
     let banner = format!("Connected to http://{} running version 10\n", server.http());
-    assert!(session.terminal.text().starts_with("Welcome to the rqlite CLI.\n"));
+    assert!(session.terminal.text().starts_with("Welcome to the Quorlite shell.\n"));
     assert!(session.terminal.text().contains(&banner));
     let continued = format!("{:>width$}", "...> ", width = session.prompt.len());
     session.terminal.press("CREATE TABLE t(\r");
