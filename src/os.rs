@@ -17,6 +17,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
 
+/// With this nice increment, a thread gets a third of the time of one that competes with it.
+const YIELDING: i32 = 5;
+
 /// With less memory than this, all threads share one malloc arena.
 const MEMORY_FOR_POOLS: u64 = 2 << 30;
 
@@ -129,6 +132,21 @@ pub fn share_memory_if_little() {
     }
 }
 
+/// Limits the free memory that malloc keeps at the end of each arena, where [`return_memory`] does
+/// not reach it. By default the limit grows with the largest block ever freed, up to 64 MiB.
+pub fn keep_little_free_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    for option in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+        /// Larger than the buffers of backups and ordinary requests, so those are reused.
+        const BYTES: i32 = 1 << 20;
+        #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
+        // SAFETY: takes two numbers; no other thread allocates yet.
+        unsafe {
+            libc::mallopt(option, BYTES);
+        }
+    }
+}
+
 /// The memory limits of a cgroup and its ancestors, given its line in `/proc/self/cgroup`. Limits
 /// hidden by a container are missed.
 fn group_limits(line: &str) -> Vec<u64> {
@@ -210,6 +228,12 @@ pub fn lower_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
         log::warn!("cannot lower the priority of a background thread: {error}");
     }
+}
+
+/// Lets other threads go first, but never starves the calling one. For work that holds a snapshot.
+pub fn yield_priority() {
+    // The work is correct at any priority.
+    rustix::process::nice(YIELDING).ok();
 }
 
 /// Starts a graceful shutdown by raising SIGTERM.

@@ -21,6 +21,9 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 
 const COPY_BYTES: usize = 256 << 10;
 
+/// An upload is synced in steps of this size, so that the disk works while the rest arrives.
+const SYNC_BYTES: u64 = 16 << 20;
+
 /// How long to wait for another load of the same file. Enough for a few gigabytes.
 const SAME_FILE_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -127,6 +130,7 @@ impl Loads {
 
 fn copy(upload: &mut Upload<'_>, staging: &mut Staging) -> Result<(), LoadError> {
     let mut buffer = vec![0; COPY_BYTES];
+    let mut synced = 0;
     loop {
         let count = match upload.read(&mut buffer) {
             Ok(0) => return Ok(()),
@@ -135,6 +139,10 @@ fn copy(upload: &mut Upload<'_>, staging: &mut Staging) -> Result<(), LoadError>
             Err(error) => return Err(refuse(FileError::from(error))),
         };
         staging.write_all(&buffer[..count]).map_err(disk)?;
+        if staging.bytes() - synced >= SYNC_BYTES {
+            synced = staging.bytes();
+            staging.sync_behind().map_err(disk)?;
+        }
     }
 }
 

@@ -6,8 +6,8 @@
 use std::io::{self, Read, Write as _};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use flate2::Compression;
 use flate2::write::GzEncoder;
+use flate2::{Compression, Crc};
 
 use super::pipe::{Pipe, Sink};
 use crate::os;
@@ -18,12 +18,21 @@ const BLOCK_BYTES: usize = 256 << 10;
 /// Compression threads. Two keep up with disk and network and leave cores for the writer.
 const PACKERS: usize = 2;
 
-/// A sample of a block has this many bytes from each `SAMPLE_EVERY`. It costs a sixteenth of the
+/// A sample of a block has this many bytes from each `SAMPLE_EVERY`. It costs 3 % of the
 /// block, and a piece is long enough for text to repeat itself.
-const SAMPLE_BYTES: usize = 2 << 10;
+const SAMPLE_BYTES: usize = 1 << 10;
 
 /// Not a multiple of the page size, so that the pieces come from different parts of their pages.
 const SAMPLE_EVERY: usize = 33_500;
+
+/// A member's header without name and time (RFC 1952, section 2.3).
+const MEMBER_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+
+/// An empty stored block that is marked as the last one.
+const LAST_STORED_BLOCK: [u8; 5] = [1, 0, 0, 0xff, 0xff];
+
+/// Room for the headers and the trailer of a stored member.
+const STORED_OVERHEAD_BYTES: usize = 64;
 
 /// A block to compress and the channel for its result.
 struct Job {
@@ -68,6 +77,7 @@ fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Resul
 }
 
 fn pack_all(queue: &Receiver<Job>) {
+    os::yield_priority();
     for job in queue {
         // The send fails only if the reader is gone.
         drop(job.packed.send(pack(&job.block)));
@@ -78,17 +88,36 @@ fn pack_all(queue: &Receiver<Job>) {
 fn pack(block: &[u8]) -> io::Result<Vec<u8>> {
     let pieces = block.chunks(SAMPLE_EVERY).map(|part| part.get(..SAMPLE_BYTES).unwrap_or(part));
     let sample = pieces.collect::<Vec<_>>().concat();
-    if member(&sample, Compression::fast())?.len() < sample.len() {
-        let packed = member(block, Compression::fast())?;
+    if member(&sample)?.len() < sample.len() {
+        let packed = member(block)?;
         if packed.len() < block.len() {
             return Ok(packed);
         }
     }
-    member(block, Compression::none())
+    Ok(stored_member(block))
 }
 
-fn member(bytes: &[u8], level: Compression) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::with_capacity(bytes.len() / 2), level);
+/// Makes a member of stored blocks (RFC 1951, section 3.2.4), without the cost of a compressor.
+fn stored_member(bytes: &[u8]) -> Vec<u8> {
+    let mut member = Vec::with_capacity(bytes.len() + STORED_OVERHEAD_BYTES);
+    member.extend(MEMBER_HEADER);
+    for part in bytes.chunks(u16::MAX.into()) {
+        let length = u16::try_from(part.len()).expect("a part has this size at most");
+        member.push(0);
+        member.extend(length.to_le_bytes());
+        member.extend((!length).to_le_bytes());
+        member.extend_from_slice(part);
+    }
+    member.extend(LAST_STORED_BLOCK);
+    let mut check = Crc::new();
+    check.update(bytes);
+    member.extend(check.sum().to_le_bytes());
+    member.extend(check.amount().to_le_bytes());
+    member
+}
+
+fn member(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::with_capacity(bytes.len() / 2), Compression::fast());
     encoder.write_all(bytes)?;
     encoder.finish()
 }

@@ -11,6 +11,9 @@ use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 /// Bytes read at a time, while the snapshot is locked: some tens of microseconds of work.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// A caller's buffer of this size holds any page, so it is filled without the chunk.
+const PAGE_BYTES_MAX: usize = 64 << 10;
+
 /// The journal mode written to the copy's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Journal {
@@ -33,7 +36,7 @@ pub struct Pages {
 impl Pages {
     /// Creates the stream and reads the first chunk, so that errors show early.
     pub fn new(snapshot: Snapshot, journal: Journal) -> io::Result<Self> {
-        let chunk = Vec::with_capacity(CHUNK_BYTES.max(snapshot.page_bytes() as usize));
+        let chunk = Vec::new();
         let mut pages = Self { snapshot, journal, next_page: 1, chunk, chunk_at: 0 };
         pages.fill()?;
         Ok(pages)
@@ -51,49 +54,40 @@ impl Pages {
 
     /// Reads the next chunk. The chunk is empty at the end of the database.
     fn fill(&mut self) -> io::Result<()> {
-        let page_bytes = self.snapshot.page_bytes() as usize;
-        let chunk_pages = u32::try_from((CHUNK_BYTES / page_bytes).max(1)).unwrap_or(1);
-        let behind = self.next_page.saturating_add(chunk_pages).min(self.snapshot.pages() + 1);
-        self.chunk.clear();
+        let mut chunk = std::mem::take(&mut self.chunk);
         self.chunk_at = 0;
-        let chunk = &mut self.chunk;
-        let range = self.next_page..behind;
-        let snapshot = &self.snapshot;
-        snapshot.read(|connection| {
-            let sql = "SELECT data FROM sqlite_dbpage WHERE pgno = ?1";
-            let mut statement = connection.prepare_cached(sql).map_err(io::Error::other)?;
-            for page in range {
-                let mut rows = statement.query([page]).map_err(io::Error::other)?;
-                let row = rows.next().map_err(io::Error::other)?;
-                let bytes = row
-                    .map(|row| row.get_ref(0)?.as_blob().map_err(Into::into))
-                    .transpose()
-                    .map_err(|error: rusqlite::Error| io::Error::other(error))?;
-                match bytes {
-                    Some(bytes) if bytes.len() == page_bytes => {
-                        snapshot.check_page(page, bytes)?;
-                        chunk.extend_from_slice(bytes);
-                    }
-                    _ => return Err(io::Error::other(format!("page {page} cannot be read"))),
-                }
-            }
-            Ok(())
-        })?;
+        chunk.resize(CHUNK_BYTES, 0);
+        let count = self.read_whole_pages(&mut chunk)?;
+        chunk.truncate(count);
+        self.chunk = chunk;
+        Ok(())
+    }
+
+    /// Reads as many pages as fit into `buffer`, and returns the number of bytes.
+    fn read_whole_pages(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let page_bytes = self.snapshot.page_bytes() as usize;
+        let fitting = u32::try_from(buffer.len() / page_bytes).unwrap_or(u32::MAX);
+        let pages = fitting.min(self.snapshot.pages() + 1 - self.next_page);
+        let buffer = &mut buffer[..pages as usize * page_bytes];
+        self.snapshot.read_pages(self.next_page, buffer)?;
         if self.next_page == 1 {
             let bytes = match self.journal {
                 Journal::Wal => WAL_BYTES,
                 Journal::Delete => [1, 1],
             };
-            self.chunk[JOURNAL_BYTES_AT..JOURNAL_BYTES_AT + 2].copy_from_slice(&bytes);
+            buffer[JOURNAL_BYTES_AT..JOURNAL_BYTES_AT + 2].copy_from_slice(&bytes);
         }
-        self.next_page = behind;
-        Ok(())
+        self.next_page += pages;
+        Ok(buffer.len())
     }
 }
 
 impl Read for Pages {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.chunk_at == self.chunk.len() && self.next_page <= self.snapshot.pages() {
+            if buffer.len() >= PAGE_BYTES_MAX {
+                return self.read_whole_pages(buffer);
+            }
             self.fill()?;
         }
         let count = buffer.len().min(self.chunk.len() - self.chunk_at);

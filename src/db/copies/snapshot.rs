@@ -18,11 +18,15 @@ use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
 use crate::db::files::page_check::Witness;
 use crate::db::run::fault::Fault;
+use crate::db::run::raw;
 use crate::os;
 use crate::raft::EntryId;
 
 /// Page cache size of a snapshot. It is small because each page is read once.
 const CACHE_KIBIBYTES: i32 = 512;
+
+/// The page at this offset is never used, and SQLite reads it as zeros (fileformat2.html, 1.4).
+const LOCK_BYTE: u32 = 1 << 30;
 
 /// Low disk space aborts a copy only if the WAL is larger than this. Otherwise aborting would free
 /// little, just when a backup may be needed.
@@ -157,6 +161,15 @@ fn open(database: &Path) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
+/// Reads a page through SQLite, which knows its place in the WAL.
+fn select_page(connection: &Connection, page: u32, bytes: &mut [u8]) -> rusqlite::Result<()> {
+    let sql = "SELECT data FROM sqlite_dbpage WHERE pgno = ?1";
+    connection.prepare_cached(sql)?.query_row([page], |row| {
+        bytes.copy_from_slice(row.get_ref(0)?.as_blob()?);
+        Ok(())
+    })
+}
+
 impl Snapshot {
     fn begin(unpinned: Unpinned, at: EntryId, pins: &Pins) -> rusqlite::Result<Self> {
         let Unpinned { connection, purpose } = unpinned;
@@ -183,6 +196,28 @@ impl Snapshot {
     /// Fails if a page does not match its checksum. See [`Witness::check`].
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         self.witness.as_ref().map_or(Ok(()), |witness| witness.check(page, bytes))
+    }
+
+    /// Fills `bytes` with whole pages, from page `first` on, and verifies their checksums.
+    ///
+    /// While the snapshot is open, a checkpoint writes only pages that the snapshot has in the WAL.
+    /// So all others come straight from the main file, in large reads.
+    pub(in crate::db) fn read_pages(&self, first: u32, bytes: &mut [u8]) -> io::Result<()> {
+        let offset = i64::from(first - 1) * i64::from(self.page_bytes);
+        let lock_page = LOCK_BYTE / self.page_bytes + 1;
+        self.read(|connection| {
+            raw::read_main_file(connection, offset, bytes).map_err(io::Error::other)?;
+            for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
+                let is_in_wal = |witness: &Arc<Witness>| witness.is_in_wal(page, self.page_bytes);
+                if page == lock_page || self.witness.as_ref().map_or(Ok(true), is_in_wal)? {
+                    select_page(connection, page, bytes).map_err(|error| {
+                        io::Error::other(format!("page {page} cannot be read: {error}"))
+                    })?;
+                }
+                self.check_page(page, bytes)?;
+            }
+            Ok(())
+        })
     }
 
     /// The last entry included in the snapshot.

@@ -42,16 +42,21 @@ impl Witness {
         self.sums.of(page)
     }
 
-    /// Whether the page changed without a transaction writing it. Fails if the WAL is unreadable.
-    pub(in crate::db) fn denies(&self, page: u32, bytes: &[u8]) -> io::Result<bool> {
+    /// Whether the WAL has a version of the page. If not, the main file has the current one.
+    pub(in crate::db) fn is_in_wal(&self, page: u32, page_bytes: u32) -> io::Result<bool> {
         let unsettled = if let Some(unsettled) = self.unsettled.get() {
             unsettled
         } else {
-            let page_bytes = u32::try_from(bytes.len()).expect("a page has 65,536 bytes at most");
             let found = wal::pages_in(&wal::path_of(&self.path), page_bytes, self.frames)?;
             self.unsettled.get_or_init(|| found)
         };
-        if unsettled.binary_search(&page).is_ok() {
+        Ok(unsettled.binary_search(&page).is_ok())
+    }
+
+    /// Whether the page changed without a transaction writing it. Fails if the WAL is unreadable.
+    pub(in crate::db) fn denies(&self, page: u32, bytes: &[u8]) -> io::Result<bool> {
+        let page_bytes = u32::try_from(bytes.len()).expect("a page has 65,536 bytes at most");
+        if self.is_in_wal(page, page_bytes)? {
             return Ok(false);
         }
         Ok(self.sums.compare(&self.name, page, page_sums::sum(bytes)) == Verdict::Changed)

@@ -175,6 +175,10 @@ pub(super) fn read_frames(path: &Path, header: &Header, from: u32, to: u32) -> i
 
 /// Returns the sorted page numbers found in the first `frames` frames.
 pub(super) fn pages_in(path: &Path, page_bytes: u32, frames: u32) -> io::Result<Vec<u32>> {
+    if frames == 0 {
+        // A load may have removed the file since.
+        return Ok(Vec::new());
+    }
     let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(page_bytes);
     let read = || -> io::Result<Vec<u32>> {
         let file = File::open(path)?;

@@ -131,13 +131,13 @@ pub fn push_blob(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Appends two hexadecimal digits a byte.
 pub(super) fn push_digits(out: &mut Vec<u8>, bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    let mut pairs = [[0; 2]; 64];
-    for chunk in bytes.chunks(pairs.len()) {
-        for (pair, byte) in pairs.iter_mut().zip(chunk) {
-            *pair = [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
-        }
-        out.extend_from_slice(pairs[..chunk.len()].as_flattened());
+    // Arithmetic instead of a table lets the compiler use vector instructions.
+    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'A' - 10 };
+    let start = out.len();
+    out.resize(start + 2 * bytes.len(), 0);
+    for (pair, byte) in out[start..].chunks_exact_mut(2).zip(bytes) {
+        pair[0] = digit(byte >> 4);
+        pair[1] = digit(byte & 15);
     }
 }
 
