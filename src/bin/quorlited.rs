@@ -13,6 +13,7 @@ fn main() -> ExitCode {
     let (code, text) = match Config::from_arguments(std::env::args_os().skip(1)) {
         Ok(Parsed::Start(config)) => {
             os::share_memory_if_little();
+            os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
             match server::run(&config) {
                 Ok(()) => return ExitCode::SUCCESS,

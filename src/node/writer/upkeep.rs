@@ -42,8 +42,8 @@ const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_AT_ONCE;
 /// How long a checkpoint waits for readers. Writes are blocked meanwhile.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// Idle time before memory is returned to the OS. Longer than the pauses of a busy client.
-const QUIET: Duration = Duration::from_secs(2);
+/// Free memory goes back to the OS this long after a write. That takes a few milliseconds.
+const RETURN_MEMORY_AFTER: Duration = Duration::from_secs(2);
 
 /// Minimum age of a read that is cancelled to limit the WAL.
 const READ_AGE_MIN: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ pub(super) struct Upkeep {
     compared_at: Option<Instant>,
     /// The applied index at the last check, used to detect idleness.
     seen_index: Index,
-    quiet_since: Option<Instant>,
+    wrote_at: Option<Instant>,
     /// The scrub thread's task queue.
     tasks: Sender<Task>,
 }
@@ -113,7 +113,7 @@ impl Upkeep {
             repaired_at: None,
             compared_at: None,
             seen_index: checkpoint.index,
-            quiet_since: None,
+            wrote_at: None,
             tasks,
         }
     }
@@ -205,7 +205,7 @@ impl Writer {
         }
         self.upkeep.looked_at = os::now();
         self.pin_due();
-        self.return_memory_when_quiet();
+        self.return_memory();
         self.saver().bodies.end_visits();
         if self.machine.take_alarm() {
             // Let a scrub locate the damage. One that is already running is enough.
@@ -240,13 +240,12 @@ impl Writer {
 
     /// Returns memory that a burst left in the allocator to the OS, which matters on small
     /// machines.
-    fn return_memory_when_quiet(&mut self) {
+    fn return_memory(&mut self) {
         let applied = self.machine.applied().index;
-        if applied != self.upkeep.seen_index {
-            self.upkeep.seen_index = applied;
-            self.upkeep.quiet_since = Some(os::now());
-        } else if self.upkeep.quiet_since.is_some_and(|since| os::since(since) > QUIET) {
-            self.upkeep.quiet_since = None;
+        if std::mem::replace(&mut self.upkeep.seen_index, applied) != applied {
+            self.upkeep.wrote_at.get_or_insert_with(os::now);
+        }
+        if self.upkeep.wrote_at.take_if(|at| os::since(*at) > RETURN_MEMORY_AFTER).is_some() {
             os::return_memory();
         }
     }
