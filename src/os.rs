@@ -20,6 +20,10 @@ const LOWEST_PRIORITY: i32 = 19;
 /// With less memory than this, all threads share one malloc arena.
 const MEMORY_FOR_POOLS: u64 = 2 << 30;
 
+/// The memory that a process can address. On 32 bits the kernel takes up to half of the 4 GiB, and
+/// the stacks of the connections take much of the rest, however much memory the machine has.
+const ADDRESSABLE_BYTES: u64 = if usize::BITS < 64 { 1 << 30 } else { u64::MAX };
+
 /// Exit code after a fatal internal error.
 const DIED: i32 = 70;
 
@@ -106,14 +110,15 @@ pub fn outlive_file_limits() -> io::Result<()> {
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default()).map(drop)
 }
 
-/// The process's memory limit: the least of physical memory, cgroups(7) limits and `ulimit -v`.
+/// The process's memory limit: the least of physical memory, cgroups(7) limits, `ulimit -v` and
+/// the address space.
 pub fn memory_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
     let machine = (machine.totalram as u64).saturating_mul(u64::from(machine.mem_unit));
     let own = getrlimit(Resource::As).current;
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let group = groups.lines().flat_map(group_limits).min();
-    [Some(machine), own, group].into_iter().flatten().min().unwrap_or(u64::MAX)
+    [Some(machine), own, group].into_iter().flatten().fold(ADDRESSABLE_BYTES, u64::min)
 }
 
 /// Limits malloc to one arena if memory is scarce. Otherwise each thread's arena reserves 64 MiB of

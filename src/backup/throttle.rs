@@ -58,7 +58,7 @@ impl<R: Read> Read for Metered<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.keep_pace()?;
         // Read at most a tenth of a second's worth, to keep slow rates smooth.
-        let most = self.rate.map_or(usize::MAX, |rate| usize::try_from(rate / 10).unwrap_or(0));
+        let most = self.rate.and_then(|rate| usize::try_from(rate / 10).ok()).unwrap_or(usize::MAX);
         let length = buffer.len().min(most.max(1));
         let count = self.source.read(&mut buffer[..length])?;
         self.digest.update(&buffer[..count]);

@@ -176,7 +176,7 @@ impl Draft {
 
     /// Bytes of pages that were written since the last batch.
     pub(super) fn written_bytes(&self) -> u64 {
-        (self.written.len() * self.page_bytes) as u64
+        self.written.len() as u64 * self.page_bytes as u64
     }
 
     /// Disk space in bytes needed to apply the current batch: WAL frames plus file growth.
