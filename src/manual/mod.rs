@@ -24,8 +24,9 @@ macro_rules! page {
 }
 
 /// All pages, in the order in which a new user needs them.
-pub static PAGES: [Page; 10] = [
-    page!("start", "Getting started: install, run, first statements"),
+pub static PAGES: [Page; 11] = [
+    page!("start", "Getting started: run a node, first statements"),
+    page!("install", "Services, packages for boards, containers"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
     page!("backups", "Backup and restore, manual and scheduled"),

@@ -1,11 +1,13 @@
-//! Tests the install, uninstall and init scripts in temporary folders, and the systemd unit.
+//! Tests the scripts that install, package and start the server, in temporary folders.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use crate::support::server::{PROGRAM, free_port};
+use crate::support::skipping::skip;
 
 /// Limit for the unit's `systemd-analyze security` exposure score.
 const EXPOSURE_MAX: f64 = 2.0;
@@ -202,14 +204,13 @@ fn the_init_script_starts_and_stops() {
     let is_up = || std::net::TcpStream::connect(("127.0.0.1", http)).is_ok();
     assert_eq!(run(&init, &["status"]).status.code(), Some(3));
     succeed(&init, &["start"]);
-    crate::support::eventually("it serves", std::time::Duration::from_secs(60), || {
-        is_up().then_some(())
-    });
+    crate::support::eventually("it serves", Duration::from_secs(60), || is_up().then_some(()));
     let pid = fs::read_to_string(root.join("pid")).unwrap();
     assert!(succeed(&init, &["status"]).contains(pid.trim()));
     assert!(succeed(&init, &["start"]).contains("runs already"), "twice");
     assert_eq!(fs::metadata(root.join("data")).unwrap().permissions().mode() & 0o777, 0o700);
-    succeed(&init, &["restart"]);
+    // OpenRC calls a script in this way.
+    succeed(&init, &["--lockfd", "4", "restart"]);
     let next = fs::read_to_string(root.join("pid")).unwrap();
     assert_ne!(pid, next);
     let said = succeed(&init, &["stop"]);
@@ -242,4 +243,132 @@ fn a_purge_may_come_later_and_leaves_lost_and_found() {
     succeed(&script("uninstall"), &["--destdir", destdir]);
     succeed(&script("uninstall"), &["--destdir", destdir, "--purge"]);
     assert_eq!(files(scratch.path()), ["var/lib/quorlite/lost+found/1"]);
+}
+
+/// Runs shell commands in `folder`, with the folders `$scripts` and `$programs`. Asserts success.
+fn shell(folder: &Path, commands: &str) -> String {
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", commands]).current_dir(folder).stdin(Stdio::null());
+    shell.env("scripts", script("")).env("programs", programs());
+    let output = shell.output().expect("there is a shell");
+    assert!(output.status.success(), "{commands}: {}", text(&output));
+    text(&output)
+}
+
+/// Whether the machine lacks a tool. The test then counts as skipped.
+fn lacks(tool: &str) -> bool {
+    let is_missing = Command::new(tool).arg("--help").output().is_err();
+    if is_missing {
+        skip(&format!("{tool} is not installed"));
+    }
+    is_missing
+}
+
+/// Fills the folder `tools` with the commands of busybox.
+const LINK_BUSYBOX: &str = "mkdir tools; $(command -v busybox) --install -s tools";
+
+#[test]
+fn uninstall_removes_the_services_of_all_earlier_runs() {
+    let scratch = tempfile::tempdir().unwrap();
+    let commands = r#"
+        for init in systemd openrc none; do
+            "$scripts/install" --destdir $PWD --prefix /opt --bindir-from "$programs" --init $init
+        done
+        grep -x command=/opt/bin/quorlited etc/init.d/quorlite
+        "$scripts/uninstall" --destdir $PWD --prefix /opt --purge"#;
+    shell(scratch.path(), commands);
+    assert_eq!(files(scratch.path()), [""; 0]);
+}
+
+#[test]
+fn programs_that_do_not_run_are_not_installed() {
+    let scratch = tempfile::tempdir().unwrap();
+    let commands = r#"
+        echo 'exit 126' >quorlited
+        chmod +x quorlited
+        ! "$scripts/install" --destdir $PWD --bindir-from ."#;
+    let said = shell(scratch.path(), commands);
+    assert!(said.contains("quorlited does not run on this machine"), "{said}");
+    assert_eq!(files(scratch.path()), ["quorlited"]);
+}
+
+#[test]
+fn programs_older_than_the_source_are_built_again() {
+    if lacks("busybox") {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let root = scratch.path();
+    shell(root, LINK_BUSYBOX);
+    let checkout = r#"
+        mkdir -p src target/release
+        cp -r "$scripts" scripts
+        touch -t 202001010000 src/lib.rs scripts/* target/release/quorlite target/release/quorlited
+        chmod +x target/release/*"#;
+    shell(root, checkout);
+    let install = "PATH=$PWD/tools scripts/install --dry-run --destdir $PWD";
+    assert!(!shell(root, install).contains("cargo"));
+    shell(root, "touch -t 202001020000 src/lib.rs");
+    let said = shell(root, &format!("! {install}"));
+    assert!(said.contains("older than the source"), "{said}");
+    symlink("true", root.join("tools/cargo")).unwrap();
+    let said = shell(root, install);
+    assert!(said.starts_with("+ cargo build --release"), "{said}");
+}
+
+#[test]
+fn stop_gives_up_on_a_process_that_cannot_be_killed() {
+    let scratch = tempfile::tempdir().unwrap();
+    // The shell plays the server. The configuration replaces two commands by ones that only report.
+    let commands = r#"
+        sed 's|^config=.*|config=./conf|' "$scripts/quorlite.init" >init
+        echo $$ >pid
+        echo 'program=sh pidfile=pid stop_max=2 kill_max=1
+            kill() { [ $1 = -0 ] || echo kill $1; }
+            sleep() { echo sleep $1; }' >conf
+        sh init restart || echo status $?"#;
+    let said = shell(scratch.path(), commands);
+    let steps = "kill -TERM\nsleep 1\nsleep 1\nkill -KILL\nsleep 1\nstatus 1\n";
+    assert!(said.starts_with(steps) && said.contains("cannot be killed"), "{said}");
+    assert!(scratch.path().join("pid").exists(), "the next start must know the process");
+}
+
+#[test]
+fn the_deb_is_whole_and_the_tarball_installs_with_busybox() {
+    if lacks("busybox") || lacks("dpkg-deb") {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let root = scratch.path();
+    // Compression takes the time, so the client is stripped and a small program plays the server.
+    let pack = r#"
+        strip -o quorlite "$programs/quorlite"
+        cp /bin/true quorlited
+        DPKG_DEB_COMPRESSOR_LEVEL=0 "$scripts/package" --bindir-from . --output .
+        dpkg-deb --raw-extract *.deb deb
+        cd deb
+        md5sum --check DEBIAN/md5sums
+        grep '^ExecStart=/usr/bin/quorlited ' lib/systemd/system/quorlite.service"#;
+    shell(root, pack);
+    let version = shell(root, "dpkg-deb --field *.deb Version");
+    assert_eq!(version.trim(), env!("CARGO_PKG_VERSION"));
+    let control = ["conffiles", "control", "md5sums", "postinst", "postrm", "prerm"];
+    assert_eq!(files(&root.join("deb/DEBIAN")), control);
+    let kept = fs::read_to_string(root.join("deb/DEBIAN/conffiles")).unwrap();
+    assert_eq!(kept, "/etc/init.d/quorlite\n/etc/quorlite/quorlited.conf\n");
+    assert!(!root.join("deb/var").exists(), "dpkg must not own the data directory");
+
+    let other = if cfg!(target_arch = "arm") { "i386" } else { "armhf" };
+    let said = shell(root, &format!(r#"! "$scripts/package" --bindir-from . --output . {other}"#));
+    assert!(said.contains("is not a program for"), "{said}");
+
+    shell(root, LINK_BUSYBOX);
+    let life = "
+        PATH=$PWD/tools
+        tar -xzf *.tar.gz
+        sh quorlite-*/install --destdir $PWD/board
+        board/usr/local/bin/quorlite --version
+        sh quorlite-*/uninstall --destdir $PWD/board --purge";
+    shell(root, life);
+    assert_eq!(files(&root.join("board")), [""; 0]);
 }
