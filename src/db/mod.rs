@@ -50,7 +50,7 @@ pub mod state_machine;
 mod write;
 
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
-pub use copies::{compress, copy, dump, pages, snapshot, vacuum};
+pub use copies::{compress, copy, delta, dump, pages, snapshot, vacuum};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};

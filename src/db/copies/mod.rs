@@ -1,7 +1,8 @@
-//! Snapshots, and the copies made from them: pages, files, SQL dumps and gzip.
+//! Snapshots, and the copies made from them: pages, files, deltas, SQL dumps and gzip.
 
 pub mod compress;
 pub mod copy;
+pub mod delta;
 pub mod dump;
 pub mod pages;
 mod pipe;

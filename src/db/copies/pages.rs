@@ -36,13 +36,22 @@ pub struct Pages {
 impl Pages {
     /// Creates the stream and reads the first chunk, so that errors show early.
     pub fn new(snapshot: Snapshot, journal: Journal) -> io::Result<Self> {
-        let chunk = Vec::new();
-        let mut pages = Self { snapshot, journal, next_page: 1, chunk, chunk_at: 0 };
-        pages.fill()?;
+        Self::starting_at(snapshot, journal, 0)
+    }
+
+    /// Like `new`, but leaves out the first `offset` bytes.
+    pub fn starting_at(snapshot: Snapshot, journal: Journal, offset: u64) -> io::Result<Self> {
+        let (offset, page_bytes) = (offset.min(snapshot.bytes()), u64::from(snapshot.page_bytes()));
+        let next_page = u32::try_from(offset / page_bytes).expect("it lies in the snapshot") + 1;
+        let mut pages = Self { snapshot, journal, next_page, chunk: Vec::new(), chunk_at: 0 };
+        if next_page <= pages.snapshot.pages() {
+            pages.fill()?;
+            pages.chunk_at = usize::try_from(offset % page_bytes).expect("it lies in a page");
+        }
         Ok(pages)
     }
 
-    /// Length of the whole stream.
+    /// Length of the whole database.
     pub fn length(&self) -> u64 {
         self.snapshot.bytes()
     }
