@@ -7,12 +7,16 @@
 //! With `noleader` this node serves the backup, and `freshness` bounds its staleness as for a read
 //! at level none. A node refuses until it has applied the entries that its log held at startup,
 //! unless the request has `incomplete`.
+//!
+//! The response has no `Accept-Ranges`. That header makes download tools ask for parts without
+//! `If-Range`, which `range` refuses.
 
 use super::params::{self, Flag, Params};
 use super::remote::{Carried, Task};
-use super::{Api, behind, reply};
+use super::{Api, behind, range, reply};
+use crate::db::pages::Journal;
 use crate::http::{Content, Method, Reply, Request};
-use crate::node::{BackupHead, Format};
+use crate::node::{Backup, BackupHead, Format};
 use crate::stats::{self, Stat};
 
 /// Header with the index of the last entry in the backup.
@@ -27,13 +31,22 @@ const STALE: &str =
 /// Returns a backup for GET, and only its headers for HEAD.
 pub(super) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     let Some(format) = format(params) else { return reply::text(400, "invalid backup format") };
+    serve(api, request, params, Carried::AsSent(&[]), |request| copy(api, request, params, &format))
+}
+
+/// Runs `here` if this node may make the copy. Otherwise forwards or refuses the request.
+pub(super) fn serve(
+    api: &Api,
+    request: &mut Request<'_>,
+    params: &Params,
+    body: Carried<'_>,
+    here: impl FnOnce(&mut Request<'_>) -> Reply,
+) -> Reply {
     if params.has(Flag::NoLeader) {
         if params.freshness.is_some_and(|freshness| api.node.is_fresh(freshness).is_err()) {
             return reply::text(503, STALE);
         }
-    } else if let Some(answer) =
-        api.elsewhere(request, params, Carried::AsSent(&[]), Task::Transfer)
-    {
+    } else if let Some(answer) = api.elsewhere(request, params, body, Task::Backup) {
         return answer;
     }
     let behind = api.node.unapplied_since_start();
@@ -41,7 +54,7 @@ pub(super) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> R
         return reply::text(503, &refusal(behind, api.node.has_leader()));
     }
     let unapplied = api.node.unapplied();
-    let mut reply = copy(api, request, params, &format);
+    let mut reply = here(request);
     behind::note(&mut reply, unapplied);
     reply
 }
@@ -49,39 +62,70 @@ pub(super) fn backup(api: &Api, request: &mut Request<'_>, params: &Params) -> R
 /// Serves the backup from this node's database.
 fn copy(api: &Api, request: &Request<'_>, params: &Params, format: &Format) -> Reply {
     let compress = params.has(Flag::Compress);
-    let is_head = request.method == Method::Head;
-    if let Some(known) = request.header("If-None-Match") {
-        match api.node.backup_head(format, compress) {
-            Ok(head) if matches_tag(known, &head.tag) => {
-                return described(304, &head, Content::Empty, api);
-            }
-            Ok(_) => {}
-            Err(error) => return api.fail(error.into(), request, params),
-        }
+    if let Some(answer) = unchanged(api, request, params, format) {
+        return answer;
     }
-    let content_type = content_type(format);
-    let mut reply = if is_head {
-        match api.node.backup_head(format, compress) {
-            Ok(head) => {
-                let source = Box::new(std::io::empty());
-                described(200, &head, Content::Stream { length: head.length, source }, api)
-            }
-            Err(error) => return api.fail(error.into(), request, params),
-        }
+    let backup = if request.method == Method::Head {
+        api.node.backup_head(format, compress).map(|BackupHead { id, tag, length }| Backup {
+            id,
+            tag,
+            length,
+            source: Box::new(std::io::empty()),
+        })
+    } else if let Some(answer) = range::part(api, request, params, format) {
+        return answer;
     } else {
-        match api.node.backup(format, compress) {
-            Ok(backup) => {
-                stats::add(Stat::NumBackups, 1);
-                api.note_backup();
-                let content = Content::Stream { length: backup.length, source: backup.source };
-                let head = BackupHead { id: backup.id, tag: backup.tag, length: backup.length };
-                described(200, &head, content, api)
-            }
-            Err(error) => return api.fail(error.into(), request, params),
-        }
+        api.node.backup(format, compress).inspect(|_| count(api))
     };
-    reply.headers.push(("Content-Type", content_type.into()));
+    match backup {
+        Ok(backup) => sent(api, backup, format),
+        Err(error) => api.fail(error.into(), request, params),
+    }
+}
+
+/// Answers an `If-None-Match`. Returns `None` if the client needs the backup.
+pub(super) fn unchanged(
+    api: &Api,
+    request: &Request<'_>,
+    params: &Params,
+    format: &Format,
+) -> Option<Reply> {
+    let known = request.header("If-None-Match")?;
+    match api.node.backup_head(format, params.has(Flag::Compress)) {
+        Ok(head) => {
+            matches_tag(known, &head.tag).then(|| described(304, &head, Content::Empty, api))
+        }
+        Err(error) => Some(api.fail(error.into(), request, params)),
+    }
+}
+
+/// Records a backup for `/status` and `/metrics`.
+pub(super) fn count(api: &Api) {
+    stats::add(Stat::NumBackups, 1);
+    api.note_backup();
+}
+
+/// Builds the response that streams a backup.
+pub(super) fn sent(api: &Api, backup: Backup, format: &Format) -> Reply {
+    let Backup { id, tag, length, source } = backup;
+    let head = BackupHead { id, tag, length };
+    let mut reply = described(200, &head, Content::Stream { length, source }, api);
+    reply.headers.push(("Content-Type", content_type(format).into()));
     reply
+}
+
+/// Returns the journal mode of a format that consists of the database's own pages.
+pub(super) fn journal(format: &Format) -> Option<Journal> {
+    match format {
+        Format::Binary => Some(Journal::Wal),
+        Format::Delete => Some(Journal::Delete),
+        Format::Vacuum | Format::Sql { .. } => None,
+    }
+}
+
+/// Returns the length of an uncompressed backup that consists of the database's own pages.
+pub(super) fn length_of(backup: &Backup) -> u64 {
+    backup.length.expect("a snapshot knows the number of its pages")
 }
 
 /// Builds the error for a backup that would lack `count` unapplied entries.
@@ -101,7 +145,7 @@ fn refusal(count: u64, has_leader: bool) -> String {
 }
 
 /// Returns the requested format, or `None` if `vacuum` is combined with a non-binary one.
-fn format(params: &Params) -> Option<Format> {
+pub(super) fn format(params: &Params) -> Option<Format> {
     match (params.format, params.has(Flag::Vacuum)) {
         (params::Format::Binary, false) => Some(Format::Binary),
         (params::Format::Binary, true) => Some(Format::Vacuum),

@@ -49,14 +49,17 @@ pub(super) fn load(api: &Api, request: &mut Request<'_>, params: &Params) -> Rep
         take(api, request, &start, Accept::FileOrText)
     };
     match answer {
-        Ok(answer) => {
-            stats::add(Stat::NumLoads, 1);
-            let seconds = started.elapsed().as_secs_f64();
-            let envelope = Envelope { seconds, ..Envelope::default() };
-            api.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)))
-        }
+        Ok(answer) => loaded(api, &answer, started, params),
         Err(error) => api.fail(error.into(), request, params),
     }
+}
+
+/// Counts a finished load and builds its response.
+pub(super) fn loaded(api: &Api, answer: &Answer, started: Instant, params: &Params) -> Reply {
+    stats::add(Stat::NumLoads, 1);
+    let envelope = Envelope { seconds: started.elapsed().as_secs_f64(), ..Envelope::default() };
+    let form = form(Endpoint::Execute, params);
+    api.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)))
 }
 
 /// Replaces the database of a single-node cluster.

@@ -12,6 +12,7 @@
 //! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request` |
 //! | `analyze` | `/db/sql` |
 //! | `backup`, `digest`, `load` | `/db/backup`; `/db/digest`; `/db/load`, `/boot` |
+//! | `delta`, `range` | `/db/delta`, `/db/checksums`, `/db/patch`; parts of a backup |
 //! | `remote`, `forward` | forwarding to the leader |
 //! | `peers` | probing other nodes |
 //! | `cluster` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap` |
@@ -32,6 +33,7 @@ mod behind;
 mod body;
 mod cluster;
 mod dates;
+mod delta;
 mod digest;
 mod dispatch;
 mod errors;
@@ -49,6 +51,7 @@ mod metrics;
 mod params;
 mod peers;
 mod queue;
+mod range;
 mod remote;
 mod reply;
 mod results;

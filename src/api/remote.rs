@@ -19,8 +19,10 @@ pub(super) enum Task {
     Data(Form),
     /// A cluster management request.
     Small,
-    /// A database upload or download.
+    /// A database upload.
     Transfer,
+    /// A download of the database or of a part of it. It changes nothing, whatever its method.
+    Backup,
 }
 
 /// The state of the body to forward.
@@ -62,7 +64,7 @@ impl Api {
         let terms = Terms {
             timeout: params.timeout,
             retries: params.retries,
-            is_transfer: matches!(task, Task::Transfer),
+            is_transfer: matches!(task, Task::Transfer | Task::Backup),
             watch: Some(self.remote.watch(client)),
         };
         let outgoing = Outgoing { method, path, query, headers };
@@ -108,7 +110,7 @@ impl Api {
                 };
                 match task {
                     Task::Data(form) => self.fail_results(lost, request, params, form),
-                    Task::Small | Task::Transfer => self.fail(lost, request, params),
+                    Task::Small | Task::Transfer | Task::Backup => self.fail(lost, request, params),
                 }
             }
         }
@@ -140,8 +142,8 @@ fn unauthorised(request: &Request<'_>, task: Task) -> Reply {
         Task::Data(Form { endpoint: Endpoint::Execute, .. }) => "Execute",
         Task::Data(Form { endpoint: Endpoint::Query, .. }) => "query",
         Task::Data(Form { endpoint: Endpoint::Request, .. }) => "Request",
-        Task::Transfer if request.method == Method::Post => "load",
-        Task::Transfer => "backup",
+        Task::Transfer => "load",
+        Task::Backup => "backup",
         Task::Small if request.method == Method::Delete => "remove",
         Task::Small => "stepdown",
     };
@@ -151,7 +153,7 @@ fn unauthorised(request: &Request<'_>, task: Task) -> Reply {
 /// Whether a request is read-only, and so always safe to retry.
 fn changes_nothing(method: &Method, task: Task) -> bool {
     let is_query = matches!(task, Task::Data(Form { endpoint: Endpoint::Query, .. }));
-    is_query || matches!(method, Method::Get | Method::Head)
+    is_query || matches!(task, Task::Backup) || matches!(method, Method::Get | Method::Head)
 }
 
 /// Builds the redirect URL, keeping the path and query unchanged.

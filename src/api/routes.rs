@@ -8,7 +8,7 @@ use Path::{Exact, Prefix};
 use super::params::Params;
 use super::reply::{JSON, PLAIN};
 use super::{
-    Api, analyze, backup, cluster, digest, health, load, metrics, reply, scrub, sql, status,
+    Api, analyze, backup, cluster, delta, digest, health, load, metrics, reply, scrub, sql, status,
 };
 use crate::auth;
 use crate::http::{Content, Method, Reply, Request};
@@ -113,6 +113,9 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/sql"), Permission::Query, analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Get, Prefix("/db/backup"), Permission::Backup, backup::backup, Some(Stat::Backups), None),
     route(Head, Prefix("/db/backup"), Permission::Backup, backup::backup, None, None),
+    route(Post, Exact("/db/delta"), Permission::Backup, delta::delta, Some(Stat::Backups), None),
+    route(Get, Exact("/db/checksums"), Permission::Backup, delta::checksums, None, None),
+    route(Post, Exact("/db/patch"), Permission::Load, delta::patch, Some(Stat::Loads), Some(JSON)),
     route(Get, Prefix("/db/digest"), Permission::Backup, digest::digest, Some(Stat::Digests), Some(JSON)),
     route(Post, Prefix("/db/load"), Permission::Load, load::load, Some(Stat::Loads), Some(PLAIN)),
     route(Post, Exact("/boot"), Permission::Load, load::boot, Some(Stat::Boots), None),
@@ -141,6 +144,9 @@ const FORWARDED: &[Path] = &[
     Prefix("/db/query"),
     Prefix("/db/request"),
     Prefix("/db/backup"),
+    Exact("/db/delta"),
+    Exact("/db/checksums"),
+    Exact("/db/patch"),
     Prefix("/db/load"),
     Prefix("/remove"),
     Exact("/leader"),

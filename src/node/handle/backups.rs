@@ -101,6 +101,28 @@ impl Backups {
         Ok(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) })
     }
 
+    /// Pins a snapshot and streams its pages from byte `offset` on, if all nodes have these pages.
+    pub(super) fn start_at(
+        &self,
+        writer: &Sender<Order>,
+        journal: Journal,
+        offset: u64,
+    ) -> Result<Option<Backup>, BackupError> {
+        let slot = self.slot()?;
+        let Pinned { snapshot, standing } = self.pin(writer)?;
+        if standing.chain.is_none() {
+            return Ok(None);
+        }
+        let format = match journal {
+            Journal::Wal => Format::Binary,
+            Journal::Delete => Format::Delete,
+        };
+        let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
+        let tag = self.tag(&standing, &format, false);
+        let source = Pages::starting_at(snapshot, journal, offset).map_err(failed)?;
+        Ok(Some(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) }))
+    }
+
     /// Pins a snapshot for a digest, either now or `at` an index with a deadline.
     pub(super) fn pin_for_digest(
         &self,

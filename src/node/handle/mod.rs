@@ -38,6 +38,7 @@ use crate::command::{Batch, Command, Stamp, Statement, Work};
 use crate::db::connection::Pragmas;
 use crate::db::fault::FaultKind;
 use crate::db::outcome::{Rows, StatementResult};
+use crate::db::pages::Journal;
 use crate::db::readers::{Gone, QueryOptions, Readers};
 use crate::raft::Index;
 
@@ -222,6 +223,20 @@ impl Handle {
     pub fn backup(&self, format: &Format, compress: bool) -> Result<Backup, BackupError> {
         self.refuse_damaged()?;
         self.inner.backups.start(&self.inner.orders, format, compress)
+    }
+
+    /// Like [`Self::backup`], but the source begins at byte `offset` of the database file. The
+    /// length is that of the whole file.
+    ///
+    /// Returns `None` until the nodes have compared their pages. Nodes that each ran the SQL of an
+    /// entry can have different bytes under one tag.
+    pub fn backup_from(
+        &self,
+        journal: Journal,
+        offset: u64,
+    ) -> Result<Option<Backup>, BackupError> {
+        self.refuse_damaged()?;
+        self.inner.backups.start_at(&self.inner.orders, journal, offset)
     }
 
     /// Returns a backup's metadata without making the backup.

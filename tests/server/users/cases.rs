@@ -24,7 +24,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 ];
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 31] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -33,6 +33,9 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
     ("POST", "/db/sql", &["query"]),
     ("GET", "/db/backup", &["backup"]),
     ("HEAD", "/db/backup", &["backup"]),
+    ("POST", "/db/delta", &["backup"]),
+    ("GET", "/db/checksums", &["backup"]),
+    ("POST", "/db/patch", &["load"]),
     ("GET", "/db/digest", &["backup"]),
     ("POST", "/db/load", &["load"]),
     ("POST", "/boot", &["load"]),
@@ -56,11 +59,14 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 8] = [
+pub(super) const FORWARDED: [&str; 11] = [
     "/db/execute",
     "/db/query",
     "/db/request",
     "/db/backup",
+    "/db/delta",
+    "/db/checksums",
+    "/db/patch",
     "/db/load",
     "/remove",
     "/leader",
