@@ -14,10 +14,10 @@ use crate::client::connection::Answer;
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
 
-const BUFFER_BYTES: usize = 256 << 10;
+pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
 /// Bytes used to detect the file type: the size of a database header.
-const START_BYTES: usize = 100;
+pub(super) const START_BYTES: usize = 100;
 
 /// Bytes kept to check the end of a dump.
 const END_BYTES: usize = 16;
@@ -29,12 +29,16 @@ const DIGEST_HEADERS: [&str; 3] = ["repr-digest", "content-digest", "digest"];
 pub(super) struct Copied {
     pub(super) bytes: u64,
     pub(super) sha256: [u8; 32],
+    /// The bytes of the checksums and the delta, if a delta made the copy.
+    pub(super) transferred: Option<u64>,
 }
 
 /// Why a download failed.
 pub(super) enum Broken {
     /// The transfer broke off after this many bytes were written. A retry may succeed.
     Cut(u64, String),
+    /// A delta did not give the backup. A whole transfer may succeed.
+    Misfit(String),
     Failed(Failure),
 }
 
@@ -88,7 +92,7 @@ pub(super) fn copy(
         let text = "the copy is cut short: SQL text of a server ends with COMMIT;";
         return Err(Broken::Failed(bad(text.to_owned())));
     }
-    let copied = Copied { bytes, sha256: hash.finalize().into() };
+    let copied = Copied { bytes, sha256: hash.finalize().into(), transferred: None };
     copied.check(form, &start, &digests).map_err(Broken::Failed)?;
     Ok(copied)
 }
@@ -113,7 +117,7 @@ fn bad(text: String) -> Failure {
 }
 
 /// Fills the buffer unless the end comes first.
-fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
+pub(super) fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match reader.read(&mut buffer[filled..]) {

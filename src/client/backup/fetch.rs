@@ -9,6 +9,7 @@ use indicatif::DecimalBytes;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
+use super::delta::Base;
 use super::download::{self, Broken, Copied};
 use super::run::FileOrder;
 use super::source::Form;
@@ -64,6 +65,8 @@ pub(super) struct Request<'a> {
     pub(super) target: String,
     /// The read level that sees the same data as the backup. `None` is the server's default.
     pub(super) level: Option<&'static str>,
+    /// The old copy, while the request asks for a delta.
+    pub(super) base: Option<Base>,
 }
 
 impl Request<'_> {
@@ -94,15 +97,28 @@ impl Request<'_> {
         let headers: Vec<_> =
             known.map(|tag| ("If-None-Match", tag.to_owned())).into_iter().collect();
         let answer_max = if self.form.vacuum { VACUUM_MAX } else { ANSWER_MAX };
-        let answer = self.client.send(Call {
+        let call = Call {
             method: "GET",
             target: &self.target,
             headers: &headers,
             body: Body::Empty,
             effect: Effect::None,
             patience: Patience::Moving(answer_max),
-        })?;
-        let answer = answer.successful()?;
+        };
+        let answer = match &self.base {
+            None => self.client.send(call),
+            Some(base) => self.client.send(Call {
+                method: "POST",
+                target: &self.target.replacen("db/backup", "db/delta", 1),
+                body: Body::Stream(&mut || base.checksums()),
+                ..call
+            }),
+        };
+        if let Some(why) = self.base.as_ref().and_then(|base| base.obstacle(&answer)) {
+            self.give_up_delta(why);
+            return self.ask(known);
+        }
+        let answer = answer?.successful()?;
         match answer.status {
             200 | 304 if self.is_bounded && answer.header(INDEX_HEADER).is_none() => {
                 let text = "the server has no bound on backup age (--max-age): it is no quorlited";
@@ -152,6 +168,10 @@ impl Request<'_> {
                     self.terminal.remark(text);
                 }
                 Err(Broken::Cut(_, why)) => return Err(cut(&why)),
+                Err(Broken::Misfit(why)) => {
+                    self.give_up_delta(why);
+                    continue;
+                }
                 Err(Broken::Failed(failure)) => return Err(failure),
             }
             attempt += 1;
@@ -180,7 +200,10 @@ impl Request<'_> {
             }
             file.write_all(piece).map_err(failed)
         };
-        download::copy(answer, self.form, self.terminal, &mut write)
+        match &self.base {
+            Some(base) => self.patch(base, answer, order, &mut write),
+            None => download::copy(answer, self.form, self.terminal, &mut write),
+        }
     }
 
     fn head(&self, answer: &Answer, taken_at: OffsetDateTime) -> Head {
@@ -211,7 +234,7 @@ fn now() -> OffsetDateTime {
 }
 
 /// Checks that `bytes` fit on the disk and leave `--min-free` free.
-fn check_room(order: &FileOrder, bytes: u64) -> Result<(), Failure> {
+pub(super) fn check_room(order: &FileOrder, bytes: u64) -> Result<(), Failure> {
     let folder = order.place.folder();
     let what = || format!("cannot tell the free space of the disk of {}", order.place.shown());
     let free = os::free_bytes(folder).map_err(|error| Failure::local(what(), &error))?;

@@ -8,6 +8,7 @@
 //! | options  | command-line options and their conflicts         |
 //! | source   | the format and the source node                   |
 //! | download | checks of length, digest and first bytes         |
+//! | delta    | builds the backup from an old one                |
 //! | target   | the destination, its lock and the temporary file |
 //! | aside    | preserves files that must not be overwritten     |
 //! | publish  | renames the backup into place                    |
@@ -23,6 +24,7 @@
 
 mod aside;
 mod claim;
+mod delta;
 mod download;
 mod fetch;
 mod keep;

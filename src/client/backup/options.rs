@@ -92,6 +92,9 @@ pub(in crate::client) struct Backup {
     /// Rebuild the copy without free pages, which takes longer
     #[arg(long)]
     vacuum: bool,
+    /// Transfer only the pages that FILE lacks; with a pattern, those that the newest backup lacks
+    #[arg(long, conflicts_with_all = ["vacuum", "compress"])]
+    delta: bool,
     /// With --fmt sql: only these tables, with their indexes and triggers
     #[arg(long, value_name = "TABLE,...", value_delimiter = ',')]
     tables: Vec<String>,
@@ -129,6 +132,7 @@ pub(in crate::client) fn to_file(
         if_changed: false,
         exit_unchanged: false,
         verify: true,
+        delta: false,
         telling: Telling::Nothing,
     };
     let form = Form { format, vacuum: false, compress: false, tables };
@@ -154,7 +158,15 @@ impl Backup {
             compress: self.options.compress,
             tables: self.tables.clone(),
         };
-        run::run(&self.options.order(form, output)?, session)
+        if self.delta && (self.fmt == Format::Sql || output == Path::new("-")) {
+            let text = "--delta builds on an old database file: use -o FILE, and no --fmt sql";
+            return Err(Failure::usage(text));
+        }
+        let mut order = self.options.order(form, output)?;
+        if let Output::File(file) = &mut order.output {
+            file.delta = self.delta;
+        }
+        run::run(&order, session)
     }
 }
 
@@ -223,6 +235,7 @@ impl Options {
             if_changed: self.if_changed,
             exit_unchanged: self.exit_unchanged,
             verify: !self.no_verify,
+            delta: false,
             telling: if self.json { Telling::LineAndObject } else { Telling::Line },
         }))
     }

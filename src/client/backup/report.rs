@@ -64,11 +64,14 @@ impl Request<'_> {
         pruning: &Pruning,
     ) {
         let index = sidecar.raft_index().map(|index| format!("raft index {index}, "));
+        let delta =
+            done.copied.transferred.map(|bytes| format!("{} transferred, ", DecimalBytes(bytes)));
         let took = Duration::from_millis(u64::try_from(done.took.as_millis()).unwrap_or(u64::MAX));
         self.terminal.remark(format!(
-            "{}: {}, {}{}, {}{}",
+            "{}: {}, {}{}{}, {}{}",
             done.target.display(),
             DecimalBytes(done.copied.bytes),
+            delta.unwrap_or_default(),
             index.unwrap_or_default(),
             if order.verify { "verified" } else { "not verified" },
             Span::from(took),

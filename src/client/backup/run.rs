@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::aside::Old;
+use super::delta::Base;
 use super::download::{self, Broken};
 use super::fetch::{ATTEMPTS, Request, cut, no_such_table};
 use super::report::{Done, in_words, print};
@@ -20,7 +21,8 @@ use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
 use crate::client::terminal::Terminal;
 use crate::db::upload::Kind;
-use crate::storage::copies;
+use crate::os;
+use crate::storage::{copies, durable};
 
 /// The validated options of a backup.
 pub(super) struct Order {
@@ -46,6 +48,8 @@ pub(super) struct FileOrder {
     pub(super) if_changed: bool,
     pub(super) exit_unchanged: bool,
     pub(super) verify: bool,
+    /// Whether to transfer only what the old copy lacks.
+    pub(super) delta: bool,
     pub(super) telling: Telling,
 }
 
@@ -83,6 +87,7 @@ pub(super) fn run(order: &Order, session: &mut Session) -> Result<(), Failure> {
         is_bounded: order.age_max.is_some(),
         level: order.from.as_ref().and_then(Origin::level),
         target: order.request(),
+        base: None,
     };
     match &order.output {
         Output::Stdout => {
@@ -105,7 +110,7 @@ impl Request<'_> {
             match download::copy(&mut answer, self.form, terminal, &mut write) {
                 Ok(_) => break,
                 Err(Broken::Cut(0, _)) if attempt < ATTEMPTS => {}
-                Err(Broken::Cut(_, why)) => return Err(cut(&why)),
+                Err(Broken::Cut(_, why) | Broken::Misfit(why)) => return Err(cut(&why)),
                 Err(Broken::Failed(failure)) => return Err(failure),
             }
         }
@@ -123,20 +128,22 @@ impl Request<'_> {
             None
         };
         let etag = known.as_ref().and_then(|(_, sidecar)| sidecar.etag());
+        if order.delta {
+            match Base::find(&order.place, self.form) {
+                Ok(base) => self.base = Some(base),
+                Err(why) => self.give_up_delta(why),
+            }
+        }
         let Some((head, copied)) = self.download(&mut part, order, etag)? else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
             return self.unchanged(order, &path, &sidecar, output);
         };
-        if order.verify {
-            self.verify(&part, order)?;
-        }
         let target = order.place.target(head.taken_at);
         // Hash the old file before taking the lock.
-        let look = |target: &Path| Old::look(target, head.cluster(), self.terminal);
-        let mut old = look(&target);
+        let mut old = self.examine(&part, order, &target, head.cluster())?;
         let folder = Folder::lock(order.place.folder());
         if old.has_changed() {
-            old = look(&target);
+            old = Old::look(&target, head.cluster(), self.terminal);
         }
         let cluster = head.cluster().map(str::to_owned);
         let sequence = Shelf::read(&order.place)?.next_sequence();
@@ -155,7 +162,10 @@ impl Request<'_> {
             self.report(order, &done, &sidecar, &pruning);
         }
         let kept = kept.as_ref().map(|path| path.to_string_lossy());
-        let more = json!({ "removed": pruning.removed_as_text(), "kept_aside": kept });
+        let mut more = json!({ "removed": pruning.removed_as_text(), "kept_aside": kept });
+        if order.delta {
+            more["delta_bytes"] = json!(done.copied.transferred);
+        }
         let printed = print(order, &done.target, &sidecar, more, output);
         printed.and(pruned).map_err(|failure| but("written", &done.target, &failure))
     }
@@ -179,6 +189,31 @@ impl Request<'_> {
         print(order, path, sidecar, more, output)?;
         pruned.map_err(|failure| but("unchanged", path, &failure))?;
         if order.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
+    }
+
+    /// Verifies the new file and looks at the old one.
+    fn examine(
+        &self,
+        part: &Part,
+        order: &FileOrder,
+        target: &Path,
+        cluster: Option<&str>,
+    ) -> Result<Old, Failure> {
+        let verify = || if order.verify { self.verify(part, order) } else { Ok(()) };
+        if self.base.is_none() {
+            return verify().map(|()| Old::look(target, cluster, self.terminal));
+        }
+        // After a delta, these steps and the sync take most of the time. So they run side by side.
+        let failed = |error| Failure::local("cannot finish the copy", &error);
+        let (file, path) = (part.file.try_clone().map_err(failed)?, part.path().to_owned());
+        let syncing =
+            os::spawn("sync", move || durable::sync_open(&file, &path)).map_err(failed)?;
+        let (target, cluster) = (target.to_owned(), cluster.map(str::to_owned));
+        let look = move || Old::look(&target, cluster.as_deref(), Terminal { is_quiet: true });
+        let looking = os::spawn("old-copy", look).map_err(failed)?;
+        verify()?;
+        syncing.join().expect("a sync returns its errors").map_err(failed)?;
+        Ok(looking.join().expect("a look at a file has no errors"))
     }
 
     /// Checks every page of a database, or runs every statement of a dump.

@@ -107,16 +107,22 @@ impl<'a> Shelf<'a> {
         used.max().unwrap_or(0).saturating_add(1)
     }
 
+    /// Returns the path of the newest backup, which may be damaged.
+    pub(super) fn newest_path(&self) -> Option<PathBuf> {
+        self.newest().map(|backup| backup.path.clone())
+    }
+
+    fn newest(&self) -> Option<&Shelved> {
+        self.backups.iter().max_by_key(|backup| (backup.sidecar.sequence(), backup.modified))
+    }
+
     /// Returns the newest backup if it is intact and, with `verify`, was verified.
     pub(super) fn newest_whole(
         &self,
         verify: bool,
         terminal: Terminal,
     ) -> Option<(PathBuf, Sidecar)> {
-        let newest = self
-            .backups
-            .iter()
-            .max_by_key(|backup| (backup.sidecar.sequence(), backup.modified))?;
+        let newest = self.newest()?;
         let is_whole = if verify {
             newest.sidecar.is_verified() && newest.is_described(terminal)
         } else {

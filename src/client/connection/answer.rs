@@ -43,6 +43,11 @@ impl Answer {
         self.header("content-length")?.parse().ok()
     }
 
+    /// Whether the server does not know the requested endpoint.
+    pub(in crate::client) fn lacks_route(&self) -> bool {
+        matches!(self.status, 404 | 405 | 501)
+    }
+
     /// Streams the body. A body shorter than its announced length causes an error.
     pub(in crate::client) fn reader(&mut self) -> impl Read + '_ {
         self.body.as_reader()

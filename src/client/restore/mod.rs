@@ -6,11 +6,13 @@
 //! |----------|-------------------------------------------|
 //! | source   | the input file or stream                  |
 //! | upload   | sends it and interprets the response      |
+//! | delta    | sends only the pages that differ          |
 //! | live     | summarises the live database              |
 //! | compare  | compares the file with the live database  |
 //! | describe | the `--dry-run` report                    |
 
 mod compare;
+mod delta;
 mod describe;
 mod live;
 mod source;
@@ -67,6 +69,9 @@ pub(super) struct Restore {
     /// With --dry-run: do not contact the server
     #[arg(long, requires = "dry_run")]
     offline: bool,
+    /// Send only the pages that the live database lacks
+    #[arg(long, conflicts_with = "dry_run")]
+    delta: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -123,7 +128,8 @@ impl Restore {
         let kind = self.common.confirm(&source, found, session)?;
         let started = Instant::now();
         let way = Way { target: "db/load", verb: "restored" };
-        let sent = upload::send(&mut session.client, way.target, &source, session.terminal)?;
+        let send = if self.delta { delta::send } else { upload::send };
+        let sent = send(&mut session.client, way.target, &source, session.terminal)?;
         let bytes = sent.bytes;
         let written = written(sent, &source, kind)?;
         let done = Done { way, bytes, written, kind, started };

@@ -31,7 +31,11 @@ pub(super) fn send(
     source: &Source,
     terminal: Terminal,
 ) -> Result<Sent, Failure> {
-    let sent = transfer(client, target, source, b"", terminal)?;
+    accepted(transfer(client, target, source, b"", terminal)?, source)
+}
+
+/// Fails if the server refused the upload of `source`.
+pub(super) fn accepted(sent: Sent, source: &Source) -> Result<Sent, Failure> {
     let answer = judge(sent.answer).map_err(|failure| explain(failure, source))?;
     // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {

@@ -2,9 +2,11 @@
 
 mod clusters;
 mod crashes;
+mod deltas;
 mod lies;
 mod loads;
 mod options;
+mod ranges;
 mod retention;
 mod runs;
 mod survivor;

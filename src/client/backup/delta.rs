@@ -1,0 +1,126 @@
+//! `backup --delta`: builds the new backup from an old one and the pages that differ.
+//!
+//! The old file is only read. It needs no sidecar and may be damaged, because the server's SHA-256
+//! proves the result. Where a delta cannot work, a sentence says why and a whole transfer follows.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _, Seek as _};
+use std::path::PathBuf;
+
+use time::OffsetDateTime;
+
+use super::download::{self, BUFFER_BYTES, Broken, Copied, START_BYTES};
+use super::fetch::{Request, check_room};
+use super::run::FileOrder;
+use super::shelf::Shelf;
+use super::source::Form;
+use super::target::Place;
+use crate::client::connection::{Answer, Opened};
+use crate::client::failure::{Failure, Status};
+use crate::db::delta::{self, Patched};
+
+/// The old copy that a delta builds on.
+pub(super) struct Base {
+    path: PathBuf,
+    file: File,
+    bytes: u64,
+}
+
+impl Base {
+    /// Opens the target, or the newest backup of a pattern. An error says why there is no base.
+    pub(super) fn find(place: &Place, form: &Form) -> Result<Base, String> {
+        let path = if place.pattern.has_fields() {
+            Shelf::read(place).map_err(|failure| failure.text)?.newest_path()
+        } else {
+            Some(place.target(OffsetDateTime::UNIX_EPOCH)).filter(|path| path.exists())
+        };
+        let path = path.ok_or_else(|| format!("there is no old copy {}", place.shown()))?;
+        let unreadable = |error| format!("cannot read {}: {error}", path.display());
+        let file = File::open(&path).map_err(unreadable)?;
+        let bytes = file.metadata().map_err(unreadable)?.len();
+        let mut start = Vec::new();
+        (&file).take(START_BYTES as u64).read_to_end(&mut start).map_err(unreadable)?;
+        if !form.may_begin_with(&start) {
+            return Err(format!("{} is no plain SQLite file", path.display()));
+        }
+        Ok(Base { path, file, bytes })
+    }
+
+    /// Opens the body of the request.
+    pub(super) fn checksums(&self) -> io::Result<Opened> {
+        let sums = delta::checksums(self.rewound()?, self.bytes);
+        Ok((Box::new(sums), Some(delta::checksums_bytes(self.bytes))))
+    }
+
+    /// Says why a whole transfer must follow this response, if it must.
+    pub(super) fn obstacle(&self, answer: &Result<Answer, Failure>) -> Option<String> {
+        match answer {
+            Ok(answer) if answer.lacks_route() => Some("the server has no deltas".to_owned()),
+            // A proxy may limit the size of a request.
+            Ok(answer) if answer.status == 413 => {
+                Some(format!("the server answered the checksums with {}", answer.line()))
+            }
+            Err(failure) if failure.status == Status::LocalFile => {
+                Some(format!("{}: {failure}", self.path.display()))
+            }
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    fn rewound(&self) -> io::Result<File> {
+        let mut file = self.file.try_clone()?;
+        file.rewind().map(|()| file)
+    }
+}
+
+impl Request<'_> {
+    /// Makes the next request ask for the whole database.
+    pub(super) fn give_up_delta(&mut self, why: impl Display) {
+        self.base = None;
+        self.terminal.remark(format_args!("{why}, so the whole database is copied"));
+    }
+
+    /// Passes the new backup to `write` in chunks. On error the written bytes are no valid backup.
+    pub(super) fn patch(
+        &self,
+        base: &Base,
+        answer: &mut Answer,
+        order: &FileOrder,
+        write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<Copied, Broken> {
+        let name = base.path.display();
+        let broken = |error: io::Error| match error.kind() {
+            ErrorKind::InvalidData => {
+                Broken::Misfit(format!("the delta does not fit {name} ({error})"))
+            }
+            _ => Broken::Cut(0, error.to_string()),
+        };
+        let old = base.rewound().map_err(broken)?;
+        let mut new = Patched::new(old, answer.reader()).map_err(broken)?;
+        let bytes = new.length();
+        check_room(order, bytes).map_err(Broken::Failed)?;
+        let progress = self.terminal.progress("copying", Some(bytes));
+        let (mut buffer, mut start) = (vec![0; BUFFER_BYTES], Vec::new());
+        let sha256 = loop {
+            let count = download::fill(&mut new, &mut buffer).map_err(broken)?;
+            start.extend_from_slice(&buffer[..count.min(START_BYTES - start.len())]);
+            write(&buffer[..count]).map_err(Broken::Failed)?;
+            progress.add(count as u64);
+            if let Some(sha256) = new.sha256() {
+                break sha256;
+            }
+        };
+        drop(progress);
+        if !self.form.may_begin_with(&start) || self.form.length_fault(&start, bytes).is_some() {
+            return Err(Broken::Misfit("the delta gives no complete SQLite file".to_owned()));
+        }
+        if new.delta_bytes() >= bytes {
+            self.terminal.remark(format_args!(
+                "{name} has nothing in common with the database, so the whole database was copied"
+            ));
+        }
+        let transferred = Some(delta::checksums_bytes(base.bytes) + new.delta_bytes());
+        Ok(Copied { bytes, sha256, transferred })
+    }
+}
