@@ -24,6 +24,7 @@
 //! | `query/` | the pool of read connections |
 //! | `files/` | mark, WAL, page checksums, checkpoints, recovery |
 //! | `copies/` | snapshots and backup formats |
+//! | `diff/` | the differences between two files, and their SQL |
 //! | `check/` | checks of uploads; the scrub |
 //!
 //! # Invariants
@@ -39,6 +40,7 @@
 
 mod check;
 mod copies;
+pub mod diff;
 mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -50,7 +52,7 @@ pub mod state_machine;
 mod write;
 
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
-pub use copies::{compress, copy, dump, pages, snapshot, vacuum};
+pub use copies::{compress, copy, dump, pages, previous, snapshot, vacuum};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};

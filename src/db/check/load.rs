@@ -165,7 +165,7 @@ fn find_table_of_pages(connection: &Connection) -> rusqlite::Result<Option<Strin
     Ok(None)
 }
 
-fn immutable_uri(path: &Path) -> String {
+pub(in crate::db) fn immutable_uri(path: &Path) -> String {
     use std::os::unix::ffi::OsStrExt as _;
     let mut uri = "file:".to_owned();
     for byte in path.as_os_str().as_bytes() {

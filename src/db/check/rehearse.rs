@@ -40,6 +40,15 @@ pub fn rehearse(source: &mut dyn Read, path: &Path) -> Result<(), RehearsalError
     applier
         .unguarded(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))
         .map_err(|error| Fault::of(&error))?;
+    run(applier, source)
+}
+
+/// Runs a script in a scratch copy of a database. Discard all its [`files`] afterwards.
+pub fn rehearse_on_copy(source: &mut dyn Read, path: &Path) -> Result<(), RehearsalError> {
+    run(Applier::open(path, WriterSettings::default(), Interrupter::default())?, source)
+}
+
+fn run(mut applier: Applier, source: &mut dyn Read) -> Result<(), RehearsalError> {
     let now = os::wall_clock().as_millis();
     let stamp = Stamp {
         unix_milliseconds: i64::try_from(now).unwrap_or(i64::MAX),

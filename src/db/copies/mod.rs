@@ -5,5 +5,6 @@ pub mod copy;
 pub mod dump;
 pub mod pages;
 mod pipe;
+pub mod previous;
 pub mod snapshot;
 pub mod vacuum;

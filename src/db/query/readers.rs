@@ -13,6 +13,7 @@ use std::{error, fmt};
 use super::reading::Reader;
 use super::watch::Watch;
 use crate::command::Statement;
+use crate::db::check::load::immutable_uri;
 use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::Outcome;
@@ -126,6 +127,11 @@ impl Readers {
             epoch: Instant::now(),
         });
         Self { shared }
+    }
+
+    /// Creates a pool for a file that nobody writes. SQLite then creates nothing beside it.
+    pub fn of_closed(path: &Path) -> Self {
+        Self::new(Path::new(&immutable_uri(path)), 0)
     }
 
     /// Borrows a connection for a set of queries. `gone` is polled to detect a disconnect.

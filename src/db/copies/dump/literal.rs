@@ -9,7 +9,7 @@ use rusqlite::types::ValueRef;
 /// The `expect` message for writes to a `Vec<u8>`, which cannot fail.
 const ENDLESS: &str = "a Vec takes all";
 
-pub(super) fn push_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
+pub(in crate::db) fn push_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     match value {
         ValueRef::Null => out.extend_from_slice(b"NULL"),
         ValueRef::Integer(number) => push_integer(out, number),

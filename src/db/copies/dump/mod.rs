@@ -23,14 +23,13 @@ use std::io::{self, Write as _};
 use rusqlite::Connection;
 
 use self::literal::{push_value, quote_name};
-use self::module::Rows;
 use self::plan::{Element, Plan, Virtual};
 use self::rows::{Form, write_rows};
 use super::pipe::{Pipe, Sink};
 use super::snapshot::Snapshot;
 
-pub(in crate::db) use module::Module;
 pub(crate) use module::Shadows;
+pub(in crate::db) use module::{Module, Rows};
 
 /// Which tables a dump holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

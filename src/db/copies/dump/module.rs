@@ -48,7 +48,7 @@ pub(in crate::db) struct Module {
 
 /// How rows of a virtual table get into a dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Rows {
+pub(in crate::db) enum Rows {
     /// Through INSERTs.
     Own,
     /// The index is rebuilt from the named table.
@@ -72,7 +72,7 @@ impl Module {
         Some(Self { name, arguments })
     }
 
-    pub(super) fn rows(&self) -> Rows {
+    pub(in crate::db) fn rows(&self) -> Rows {
         match self.name.as_str() {
             "fts4" | "fts5" => match self.option("content") {
                 None => Rows::Own,
@@ -86,7 +86,7 @@ impl Module {
         }
     }
 
-    fn shadow_suffixes(&self) -> Vec<&'static str> {
+    pub(in crate::db) fn shadow_suffixes(&self) -> Vec<&'static str> {
         let (mut suffixes, has_sizes) = match self.name.as_str() {
             "fts3" => (vec!["segments", "segdir", "stat"], false),
             "fts4" => (vec!["segments", "segdir", "stat"], self.option("matchinfo").is_none()),

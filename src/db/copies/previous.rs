@@ -1,0 +1,87 @@
+//! Reads the database that the last load replaced.
+//!
+//! The mark names its file, and nothing writes to that file. It keeps its WAL if a reader held up
+//! the last checkpoint.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::pages::{Journal, Pages};
+use super::snapshot::{self, Limits, Pins};
+use crate::db::files::mark::{Mark, Stamp};
+use crate::db::files::wal;
+use crate::raft::EntryId;
+use crate::storage::durable;
+
+/// A snapshot of this file holds up no writer.
+const NO_LIMITS: Limits =
+    Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
+
+/// The previous database, open for reading. A later load does not disturb it.
+pub struct Previous {
+    /// The name of its file, which changes with every load.
+    pub name: String,
+    /// Its length, and when it was last written.
+    pub stamp: Stamp,
+    /// Its bytes as one file.
+    pub file: Box<dyn Read>,
+}
+
+impl Previous {
+    /// Opens the previous database in `folder`. Returns `None` if none is kept.
+    pub fn open(folder: &Path) -> io::Result<Option<Self>> {
+        let Some(path) = path_in(folder)? else { return Ok(None) };
+        let previous = Self::at(&path).map_err(|error| durable::at(&path, &error))?;
+        // A load writes the mark before it removes the WAL, so an equal mark rules that out.
+        if path_in(folder)? != Some(path) {
+            return Err(io::Error::other("another load has just replaced it"));
+        }
+        Ok(Some(previous))
+    }
+
+    fn at(path: &Path) -> io::Result<Self> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let wal = wal::path_of(path);
+        let logged = fs::exists(&wal)?.then(|| Stamp::of(&wal)).transpose()?;
+        let Some(logged) = logged.filter(|logged| logged.bytes > 0) else {
+            return Ok(Self { name, stamp: Stamp::of(path)?, file: Box::new(File::open(path)?) });
+        };
+        let snapshot = snapshot::connect(path)
+            .and_then(|unpinned| unpinned.pin(EntryId::default(), &Pins::new(NO_LIMITS)))
+            .map_err(|fault| io::Error::other(fault.to_string()))?;
+        let stamp = Stamp { bytes: snapshot.bytes(), ..logged };
+        Ok(Self { name, stamp, file: Box::new(Pages::new(snapshot, Journal::Wal)?) })
+    }
+}
+
+/// An operator may have deleted the file to free space.
+fn path_in(folder: &Path) -> io::Result<Option<PathBuf>> {
+    let mark = Mark::read(folder).map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(mark.undo.map(|name| folder.join(name)).filter(|path| path.exists()))
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::Connection;
+    use rusqlite::config::DbConfig;
+
+    use super::*;
+
+    #[test]
+    fn pages_that_stayed_in_the_wal_are_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, copy) = (folder.path().join("old"), folder.path().join("copy"));
+        let old = Connection::open(&path).unwrap();
+        old.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
+        old.execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE t AS SELECT 7 a").unwrap();
+        drop(old);
+        fs::remove_file(wal::shared_memory_of(&path)).unwrap();
+        let mut previous = Previous::at(&path).unwrap();
+        let bytes = io::copy(&mut previous.file, &mut File::create(&copy).unwrap()).unwrap();
+        assert_eq!(bytes, previous.stamp.bytes);
+        let copy = Connection::open(copy).unwrap();
+        assert_eq!(copy.query_row("SELECT a FROM t", [], |row| row.get(0)), Ok(7));
+    }
+}

@@ -1,0 +1,212 @@
+//! Pairs the rows of a table in two files, and counts or writes their differences.
+//!
+//! Two rows are a pair if their keys have the same types and bytes. All deletions come before all
+//! insertions. A row whose unique value changes is deleted and inserted, so rows can swap values.
+
+use std::io::Write;
+
+use rusqlite::Row;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+
+use super::error::DiffError;
+use super::table::{KeyPart, Table};
+use crate::db::copies::dump::literal::push_value;
+
+/// Keys kept as examples of each kind of difference. They fit on a line or two.
+const KEYS_MAX: usize = 5;
+
+/// Characters kept of such a key. It is enough for a UUID or an email address.
+const KEY_CHARACTERS_MAX: usize = 60;
+
+/// How the rows of a table differ.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Rows that only the second file has.
+    pub added: Tally,
+    /// Rows that only the first file has.
+    pub removed: Tally,
+    /// Rows that differ in a column that both files have.
+    pub changed: Tally,
+}
+
+/// A number of rows, with examples.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// How many rows there are.
+    pub rows: u64,
+    /// The keys of the first few, as SQL. Long keys are cut.
+    pub keys: Vec<String>,
+}
+
+/// A pass over one table. Its rows hold the key, then `columns`, then the row id or NULL.
+struct Scan<'t> {
+    table: &'t Table<'t>,
+    other: Option<&'t Table<'t>>,
+    key: Vec<KeyPart>,
+    columns: Vec<&'t String>,
+}
+
+/// Counts the differences. A missing table has no rows.
+pub(super) fn count(old: Option<&Table<'_>>, new: Option<&Table<'_>>) -> Result<Counts, DiffError> {
+    let mut counts = Counts::default();
+    if let Some(scan) = old.map(|old| Scan::new(old, new)) {
+        scan.run(|row, pair| {
+            match pair {
+                None => scan.note(row, &mut counts.removed),
+                Some(pair) if scan.changes(row, pair).next().is_some() => {
+                    scan.note(row, &mut counts.changed);
+                }
+                Some(_) => {}
+            }
+            Ok(())
+        })?;
+    }
+    if let Some(scan) = new.map(|new| Scan::new(new, old)) {
+        scan.run(|row, pair| {
+            if pair.is_none() {
+                scan.note(row, &mut counts.added);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(counts)
+}
+
+/// Writes the statements that turn `old` into `new`. Both must have the same definition.
+pub(super) fn write(
+    old: Option<&Table<'_>>,
+    new: &Table<'_>,
+    out: &mut dyn Write,
+) -> Result<(), DiffError> {
+    if let Some(scan) = old.map(|old| Scan::new(old, Some(new))) {
+        scan.run(|row, pair| {
+            let statement = match pair.filter(|pair| scan.can_update(row, pair)) {
+                None => format!("DELETE FROM {}", new.name),
+                Some(pair) if scan.changes(row, pair).next().is_none() => return Ok(()),
+                Some(pair) => {
+                    let set = |(at, column)| format!("{column}={}", literal(pair, at));
+                    let sets: Vec<String> = scan.changes(row, pair).map(set).collect();
+                    format!("UPDATE {} SET {}", new.name, sets.join(","))
+                }
+            };
+            Ok(writeln!(out, "{statement}{};", filter(&scan.key, |at| literal(row, at)))?)
+        })?;
+    }
+    let scan = Scan::new(new, old);
+    scan.run(|row, pair| match pair {
+        Some(pair) if scan.can_update(row, pair) => Ok(()),
+        Some(_) | None => Ok(writeln!(out, "{};", scan.insert(row))?),
+    })
+}
+
+impl<'t> Scan<'t> {
+    fn new(table: &'t Table<'t>, other: Option<&'t Table<'t>>) -> Self {
+        let other = other.filter(|other| !table.key_towards(other).is_empty());
+        let towards = other.unwrap_or(table);
+        let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
+        Self { table, other, key: table.key_towards(towards), columns }
+    }
+
+    /// Visits each row, with its pair in the other table.
+    fn run(
+        &self,
+        mut visit: impl FnMut(&Row<'_>, Option<&Row<'_>>) -> Result<(), DiffError>,
+    ) -> Result<(), DiffError> {
+        let lookup = self.other.map(|other| {
+            let key = other.key_towards(self.table);
+            other.connection.prepare(&(self.select(other, &key) + &filter(&key, |_| "?".into())))
+        });
+        let mut lookup = lookup.transpose()?;
+        let sql = self.select(self.table, &self.key) + " NOT INDEXED";
+        let mut all = self.table.connection.prepare(&sql)?;
+        let mut rows = all.query([])?;
+        while let Some(row) = rows.next()? {
+            let Some(lookup) = &mut lookup else {
+                visit(row, None)?;
+                continue;
+            };
+            for at in 0..self.key.len() {
+                lookup.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(row.get_ref(at)?))?;
+            }
+            let is_pair = |pair: &&Row<'_>| (0..self.key.len()).all(|at| is_same(row, pair, at));
+            visit(row, lookup.raw_query().next()?.filter(is_pair))?;
+        }
+        Ok(())
+    }
+
+    fn select(&self, table: &Table<'_>, key: &[KeyPart]) -> String {
+        let columns = key.iter().map(|part| &part.column).chain(self.columns.iter().copied());
+        let list = columns.map(String::as_str).chain([table.rowid.unwrap_or("NULL")]);
+        format!("SELECT {} FROM {}", list.collect::<Vec<_>>().join(","), table.name)
+    }
+
+    /// The places and names of the columns in which a pair differs.
+    fn changes(&self, row: &Row<'_>, pair: &Row<'_>) -> impl Iterator<Item = (usize, &'t String)> {
+        let columns = (self.key.len()..).zip(self.columns.iter().copied());
+        columns.filter(|(at, _)| !is_same(row, pair, *at))
+    }
+
+    /// Both passes must agree, so the indexes of both files count.
+    fn can_update(&self, row: &Row<'_>, pair: &Row<'_>) -> bool {
+        let tables = || self.other.into_iter().chain([self.table]);
+        self.changes(row, pair).all(|(_, column)| !tables().any(|one| one.unique.contains(column)))
+    }
+
+    fn insert(&self, row: &Row<'_>) -> String {
+        let Table { name, rowid, resolves_conflicts, .. } = self.table;
+        let end = self.key.len() + self.columns.len();
+        let mut columns: Vec<&str> = self.columns.iter().map(|column| column.as_str()).collect();
+        let mut values: Vec<String> = (self.key.len()..end).map(|at| literal(row, at)).collect();
+        if let Some(rowid) = rowid {
+            let id = literal(row, end);
+            let is_free = self.other.is_none() || self.key[0].column == *rowid;
+            columns.push(rowid);
+            // Other tables may refer to the row id, so the row keeps it unless it is taken.
+            values.push(if is_free {
+                id
+            } else {
+                format!("nullif({id},(SELECT {rowid} FROM {name} WHERE {rowid}={id}))")
+            });
+        }
+        let verb = if *resolves_conflicts { "INSERT OR ABORT" } else { "INSERT" };
+        format!("{verb} INTO {name}({}) VALUES({})", columns.join(","), values.join(","))
+    }
+
+    fn note(&self, row: &Row<'_>, tally: &mut Tally) {
+        tally.rows += 1;
+        if tally.keys.len() == KEYS_MAX || self.key.is_empty() {
+            return;
+        }
+        let mut key = (0..self.key.len()).map(|at| literal(row, at)).collect::<Vec<_>>().join(",");
+        if let Some((end, _)) = key.char_indices().nth(KEY_CHARACTERS_MAX) {
+            key = format!("{}...", &key[..end]);
+        }
+        tally.keys.push(if self.key.len() > 1 { format!("({key})") } else { key });
+    }
+}
+
+/// The WHERE clause for one key. Without a key, no row has a pair, so it may match all.
+fn filter(key: &[KeyPart], value: impl Fn(usize) -> String) -> String {
+    let test = |(at, part): (usize, &KeyPart)| {
+        let word = if at == 0 { "WHERE" } else { "AND" };
+        format!(" {word} {}={}{}", part.column, value(at), part.collate)
+    };
+    key.iter().enumerate().map(test).collect()
+}
+
+fn is_same(row: &Row<'_>, pair: &Row<'_>, at: usize) -> bool {
+    match (row.get_ref_unwrap(at), pair.get_ref_unwrap(at)) {
+        (ValueRef::Real(one), ValueRef::Real(other)) => one.to_bits() == other.to_bits(),
+        (one, other) => one == other,
+    }
+}
+
+fn literal(row: &Row<'_>, at: usize) -> String {
+    literal_of(row.get_ref_unwrap(at))
+}
+
+pub(super) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
+    let mut text = Vec::new();
+    push_value(&mut text, value.into());
+    String::from_utf8(text).expect("other bytes are written in hexadecimal")
+}

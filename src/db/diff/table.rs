@@ -1,0 +1,128 @@
+//! Reads what a comparison must know of a table: its columns, its key and its unique indexes.
+
+use rusqlite::{Connection, Result};
+
+use super::schema::{Element, Schema};
+use crate::db::copies::dump::literal::quote_name;
+
+/// Aliases for the row id. A column with the same name hides an alias.
+const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+
+/// A table in one file. All names are quoted for SQL.
+pub(super) struct Table<'s> {
+    pub(super) connection: &'s Connection,
+    pub(super) name: String,
+    /// The columns that take a value. Generated columns follow from them.
+    pub(super) columns: Vec<String>,
+    /// The primary key. It is empty if there is none, or if a row has NULL in it.
+    pub(super) key: Vec<KeyPart>,
+    /// The name of the row id, if there is one and no column holds it.
+    pub(super) rowid: Option<&'static str>,
+    /// The columns that an UPDATE may not set, because another row may still hold the new value.
+    pub(super) unique: Vec<String>,
+    /// Whether a constraint says ON CONFLICT, and so may drop a row silently.
+    pub(super) resolves_conflicts: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct KeyPart {
+    pub(super) column: String,
+    /// A COLLATE clause, or nothing. The key's collation may differ from the column's.
+    pub(super) collate: String,
+}
+
+impl<'s> Table<'s> {
+    pub(super) fn read(schema: &'s Schema, element: &Element) -> Result<Self> {
+        let connection = &schema.connection;
+        let names = |filter: &str| -> Result<Vec<String>> {
+            let sql =
+                format!("SELECT name FROM pragma_table_xinfo(?1) WHERE {filter} ORDER BY cid");
+            let name = |row: &rusqlite::Row<'_>| Ok(quote_name(&row.get::<_, String>(0)?));
+            connection.prepare(&sql)?.query_map([&element.name], name)?.collect()
+        };
+        let all = names("1")?;
+        let is_free =
+            |id: &&str| !all.iter().any(|name| name.eq_ignore_ascii_case(&quote_name(id)));
+        let mut table = Self {
+            connection,
+            name: quote_name(&element.name),
+            // The language id of FTS4 is the only hidden column that holds data.
+            columns: names("hidden=0 OR hidden=1 AND name NOT IN (?1,'rank','docid','__langid')")?,
+            key: Vec::new(),
+            rowid: ROWID_NAMES.into_iter().find(is_free),
+            unique: Vec::new(),
+            resolves_conflicts: element.has_word("conflict"),
+        };
+        if element.module.is_some() {
+            table.unique = all;
+        } else {
+            table.read_indexes(element)?;
+        }
+        let declared = names(if element.is_of_module("rtree") { "cid=0" } else { "pk" })?;
+        if let ([], [id]) = (&table.key[..], &declared[..]) {
+            table.key = vec![KeyPart::plain(id)];
+            table.rowid = None;
+        } else if table.has_null_key()? {
+            table.key.clear();
+        }
+        Ok(table)
+    }
+
+    fn read_indexes(&mut self, element: &Element) -> Result<()> {
+        let sql = "SELECT coalesce(x.name, ''), x.coll, i.origin = 'pk', i.partial
+                   FROM pragma_index_list(?1) i, pragma_index_xinfo(i.name) x
+                   WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
+        let mut statement = self.connection.prepare(sql)?;
+        let mut rows = statement.query([&element.name])?;
+        while let Some(row) = rows.next()? {
+            let column = quote_name(&row.get::<_, String>(0)?);
+            let (is_key, is_partial): (bool, bool) = (row.get(2)?, row.get(3)?);
+            if is_key {
+                let mut part = KeyPart::plain(&column);
+                if element.has_word("collate") {
+                    part.collate = format!(" COLLATE {}", quote_name(&row.get::<_, String>(1)?));
+                }
+                self.key.push(part);
+            }
+            // A condition, an expression or a generated column may depend on any column.
+            if is_partial || !self.columns.contains(&column) {
+                self.unique.clone_from(&self.columns);
+            }
+            self.unique.push(column);
+        }
+        let sql = "SELECT wr FROM pragma_table_list(?1)";
+        if self.connection.query_row(sql, [&element.name], |row| row.get(0))? {
+            self.rowid = None;
+        }
+        Ok(())
+    }
+
+    /// SQLite allows any number of rows with NULL in their key (SQLite: quirks.html).
+    fn has_null_key(&self) -> Result<bool> {
+        let tests = self.key.iter().map(|part| format!("{} IS NULL", part.column));
+        let tests = tests.collect::<Vec<_>>().join(" OR ");
+        let sql = format!("SELECT 1 FROM {} WHERE {tests}", self.name);
+        Ok(!self.key.is_empty() && self.connection.prepare(&sql)?.exists([])?)
+    }
+
+    /// What identifies a row of this table in `other`. It is empty if nothing does.
+    pub(super) fn key_towards(&self, other: &Self) -> Vec<KeyPart> {
+        let columns = |table: &Self| -> Vec<String> {
+            table.key.iter().map(|part| part.column.to_ascii_lowercase()).collect()
+        };
+        if !self.key.is_empty() && columns(self) == columns(other) {
+            return self.key.clone();
+        }
+        other.rowid.and(self.rowid).map(KeyPart::plain).into_iter().collect()
+    }
+
+    pub(super) fn has(&self, column: &str) -> bool {
+        self.columns.iter().any(|own| own.eq_ignore_ascii_case(column))
+    }
+}
+
+impl KeyPart {
+    fn plain(column: &str) -> Self {
+        Self { column: column.to_owned(), collate: String::new() }
+    }
+}
