@@ -12,6 +12,8 @@
 //! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request` |
 //! | `analyze` | `/db/sql` |
 //! | `backup`, `digest`, `load` | `/db/backup`; `/db/digest`; `/db/load`, `/boot` |
+//! | `undo` | `/db/undo` |
+//! | `offline` | `/db/query` on a file, for the client |
 //! | `remote`, `forward` | forwarding to the leader |
 //! | `peers` | probing other nodes |
 //! | `cluster` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap` |
@@ -46,6 +48,7 @@ mod limits;
 mod load;
 mod memory;
 mod metrics;
+mod offline;
 mod params;
 mod peers;
 mod queue;
@@ -58,6 +61,7 @@ mod scrub;
 mod sql;
 mod status;
 mod table;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -82,6 +86,7 @@ use crate::tls::Caller;
 
 pub use hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use limits::Limits;
+pub(crate) use offline::query_file;
 pub use queue::{QueueSettings, QueueThread};
 
 /// Value of `X-RQLITE-VERSION`: the major rqlite version whose API is implemented.

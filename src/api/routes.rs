@@ -8,7 +8,7 @@ use Path::{Exact, Prefix};
 use super::params::Params;
 use super::reply::{JSON, PLAIN};
 use super::{
-    Api, analyze, backup, cluster, digest, health, load, metrics, reply, scrub, sql, status,
+    Api, analyze, backup, cluster, digest, health, load, metrics, reply, scrub, sql, status, undo,
 };
 use crate::auth;
 use crate::http::{Content, Method, Reply, Request};
@@ -115,6 +115,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Head, Prefix("/db/backup"), Permission::Backup, backup::backup, None, None),
     route(Get, Prefix("/db/digest"), Permission::Backup, digest::digest, Some(Stat::Digests), Some(JSON)),
     route(Post, Prefix("/db/load"), Permission::Load, load::load, Some(Stat::Loads), Some(PLAIN)),
+    route(Get, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
+    route(Post, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
     route(Post, Exact("/boot"), Permission::Load, load::boot, Some(Stat::Boots), None),
     route(Post, Exact("/snapshot"), Permission::Snapshot, cluster::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
@@ -142,6 +144,7 @@ const FORWARDED: &[Path] = &[
     Prefix("/db/request"),
     Prefix("/db/backup"),
     Prefix("/db/load"),
+    Exact("/db/undo"),
     Prefix("/remove"),
     Exact("/leader"),
     Exact("/clock"),

@@ -11,6 +11,7 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 use super::Handle;
 use crate::command::{Statement, Work};
 use crate::db::outcome::Receiver;
+use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
 use crate::node::board::{Board, NotApplied};
 use crate::node::messages::Event;
@@ -73,6 +74,17 @@ impl Handle {
                 })
             }
         }
+    }
+
+    /// Opens the database that the last committed load replaced, if this leader keeps it.
+    pub fn previous(&self, wait_max: Duration) -> Result<Option<Previous>, ReadError> {
+        // A new leader may not have applied the last load yet.
+        let index = self.read_index(wait_max)?;
+        self.inner.board.wait_applied(index, wait_max).map_err(not_applied)?;
+        let database = self.inner.readers.path();
+        Previous::open(database.parent().expect("the database is in a folder")).map_err(|error| {
+            ReadError::Unavailable(format!("cannot open the previous database: {error}"))
+        })
     }
 
     /// Returns the commit index after a majority has confirmed this node's leadership.

@@ -24,7 +24,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 ];
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 30] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -35,6 +35,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
     ("HEAD", "/db/backup", &["backup"]),
     ("GET", "/db/digest", &["backup"]),
     ("POST", "/db/load", &["load"]),
+    ("GET", "/db/undo", &["load"]),
+    ("POST", "/db/undo", &["load"]),
     ("POST", "/boot", &["load"]),
     ("POST", "/snapshot", &["snapshot"]),
     ("POST", "/scrub", &["snapshot"]),
@@ -56,12 +58,13 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 28] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 8] = [
+pub(super) const FORWARDED: [&str; 9] = [
     "/db/execute",
     "/db/query",
     "/db/request",
     "/db/backup",
     "/db/load",
+    "/db/undo",
     "/remove",
     "/leader",
     "/clock",
