@@ -37,7 +37,10 @@ const LAYERS: [(&str, &[&str]); 21] = [
     ("auth", &["os", "text"]),
     (
         "client",
-        &["auth", "db", "duration", "manual", "os", "proxy", "size", "storage", "text", "tls"],
+        &[
+            "api", "auth", "db", "duration", "manual", "os", "proxy", "size", "storage", "text",
+            "tls",
+        ],
     ),
     ("os", &[]),
     ("proxy", &[]),

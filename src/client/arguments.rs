@@ -7,7 +7,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use super::failure::STATUSES;
 use super::hashing::HashPassword;
-use super::{backup, bench, connection, node, restore, sql};
+use super::{backup, bench, connection, diff, node, restore, sql};
 use crate::manual;
 
 /// Talks to a quorlited (or rqlited) node.
@@ -52,6 +52,10 @@ pub(super) enum Command {
     Restore(restore::Restore),
     /// Replace the database of a single node with a SQLite file
     Boot(restore::Boot),
+    /// Bring back the database that the last restore of a whole file replaced
+    Undo(restore::Undo),
+    /// Compare two databases: files, or the live one
+    Diff(diff::Diff),
     /// Print the node's status
     Status(node::Status),
     /// Print the nodes of the cluster

@@ -44,11 +44,11 @@ pub(super) struct Found {
     /// Header fields of the database at `contents`.
     pub(super) form: Form,
     /// The name used in messages.
-    name: String,
+    pub(super) name: String,
     /// The database, or the scratch database built from the file.
-    contents: PathBuf,
+    pub(super) contents: PathBuf,
     /// Scratch files, removed on drop.
-    _scratch: Vec<Unfinished>,
+    pub(super) scratch: Vec<Unfinished>,
 }
 
 /// Verifies a whole file, using the folder `scratch` for temporary files.
@@ -67,7 +67,7 @@ pub(super) fn check_leaving(
     terminal: Terminal,
 ) -> Result<Found, Failure> {
     let room = Room { folder: scratch.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
-    check_in(&path.display().to_string(), path, room, terminal)
+    check_in(&path.display().to_string(), path, room, Depth::Pages, terminal)
 }
 
 /// Like `check`, but calls the file `name` in messages.
@@ -78,10 +78,22 @@ pub(super) fn check_as(
     terminal: Terminal,
 ) -> Result<Found, Failure> {
     let room = Room { folder: scratch.to_owned(), reserve: FREE_BYTES_MIN };
-    check_in(name, path, room, terminal)
+    check_in(name, path, room, Depth::Pages, terminal)
 }
 
-fn check_in(name: &str, path: &Path, room: Room, terminal: Terminal) -> Result<Found, Failure> {
+/// Like `check_as`, but checks only the header and the length of a database.
+pub(super) fn skim(name: &str, path: &Path, terminal: Terminal) -> Result<Found, Failure> {
+    let room = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
+    check_in(name, path, room, Depth::Header, terminal)
+}
+
+fn check_in(
+    name: &str,
+    path: &Path,
+    room: Room,
+    depth: Depth,
+    terminal: Terminal,
+) -> Result<Found, Failure> {
     let unreadable = |error: &io::Error| Failure::local(format!("cannot read {name}"), error);
     let file = File::open(path).map_err(|error| unreadable(&error))?;
     let metadata = file.metadata().map_err(|error| unreadable(&error))?;
@@ -89,7 +101,7 @@ fn check_in(name: &str, path: &Path, room: Room, terminal: Terminal) -> Result<F
         let text = format!("cannot read {name}: it is no file");
         return Err(Failure::new(Status::LocalFile, text));
     }
-    let checks = Checks { name, path, room, terminal, bytes: metadata.len() };
+    let checks = Checks { name, path, room, depth, terminal, bytes: metadata.len() };
     checks.run(file).map_err(|error| explain(name, error))
 }
 
@@ -152,12 +164,20 @@ fn explain(name: &str, bad: Bad) -> Failure {
     }
 }
 
+/// How much of a database is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    Header,
+    Pages,
+}
+
 /// The check of one file.
 struct Checks<'a> {
     name: &'a str,
     path: &'a Path,
     /// The scratch folder and its disk space reserve.
     room: Room,
+    depth: Depth,
     terminal: Terminal,
     bytes: u64,
 }
@@ -240,7 +260,7 @@ impl Checks<'_> {
             form,
             name: self.name.to_owned(),
             contents,
-            _scratch: scratch,
+            scratch,
         }
     }
 
@@ -268,6 +288,9 @@ impl Checks<'_> {
     }
 
     fn check_pages(&self, path: &Path) -> Result<(), Bad> {
+        if self.depth == Depth::Header {
+            return Ok(());
+        }
         let waiting = self.terminal.waiting("checking");
         let warnings = load::check(path, || true)?;
         drop(waiting);

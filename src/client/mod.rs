@@ -1,7 +1,7 @@
 //! The client: one-shot commands for scripts, and an interactive shell.
 //!
 //! It uses only the HTTP API, so it works with any compatible server. It shares the server's code
-//! for checking files and splitting SQL, so both sides agree about a file.
+//! for checking and querying files and for splitting SQL, so both sides agree.
 //!
 //! Data goes to standard output and messages go to standard error. The exit status gives the
 //! outcome.
@@ -23,7 +23,9 @@
 //! | `interrupt`  | signal handling and temporary files                             |
 //! | `sql`        | query, execute, script, schema, tables, import                  |
 //! | `backup`     | backup and dump                                                 |
-//! | `restore`    | restore and boot                                                |
+//! | `restore`    | restore, boot and undo                                          |
+//! | `diff`       | diff                                                            |
+//! | `local`      | a backup or the live database as a plain SQLite file            |
 //! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub |
 //! | `hashing`    | hash-password                                                   |
 //! | `bench`      | benchmarks                                                      |
@@ -34,10 +36,12 @@ mod arguments;
 mod backup;
 mod bench;
 mod connection;
+mod diff;
 mod failure;
 mod hashing;
 mod inspect;
 mod interrupt;
+mod local;
 mod manual;
 mod node;
 mod output;
@@ -146,6 +150,8 @@ fn text_of(command: &Command) -> Result<Option<Vec<u8>>, Failure> {
         | Command::Dump(_)
         | Command::Restore(_)
         | Command::Boot(_)
+        | Command::Undo(_)
+        | Command::Diff(_)
         | Command::Status(_)
         | Command::Nodes(_)
         | Command::Ready(_)
@@ -172,6 +178,8 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Dump(asked) => asked.run(session),
         Command::Restore(asked) => asked.run(session),
         Command::Boot(asked) => asked.run(session),
+        Command::Undo(asked) => asked.run(session),
+        Command::Diff(asked) => asked.run(session),
         Command::Status(asked) => asked.run(session),
         Command::Nodes(asked) => asked.run(session),
         Command::Ready(asked) => asked.run(session),

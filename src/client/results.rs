@@ -38,6 +38,11 @@ impl Received {
         Ok(Received { bytes: answer.bytes()?, effect })
     }
 
+    /// Wraps the response to a query of a local file.
+    pub(super) fn of_local(bytes: Vec<u8>) -> Received {
+        Received { bytes, effect: Effect::None }
+    }
+
     /// Parses the results. Maps a top-level error to its exit status.
     pub(super) fn results(&self) -> Result<Results<'_>, Failure> {
         let Ok(said) = Results::read(&self.bytes) else { return Err(self.odd(ODD)) };

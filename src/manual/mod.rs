@@ -24,11 +24,12 @@ macro_rules! page {
 }
 
 /// All pages, in the order in which a new user needs them.
-pub static PAGES: [Page; 10] = [
+pub static PAGES: [Page; 11] = [
     page!("start", "Getting started: install, run, first statements"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
     page!("backups", "Backup and restore, manual and scheduled"),
+    page!("compare", "Query and compare backups, get a table back, undo a restore"),
     page!("users", "Users, permissions, TLS and the cluster's secret"),
     page!("operations", "Service, disks, limits, monitoring, upgrades"),
     page!("api", "The HTTP API: all endpoints and parameters"),

@@ -1,4 +1,4 @@
-//! The `restore` and `boot` commands.
+//! The `restore`, `boot` and `undo` commands.
 //!
 //! Before a file is sent, it must pass the server's checks locally and match its sidecar, if any.
 //!
@@ -9,14 +9,20 @@
 //! | live     | summarises the live database              |
 //! | compare  | compares the file with the live database  |
 //! | describe | the `--dry-run` report                    |
+//! | question | asks before data is overwritten           |
+//! | table    | `restore --table`                         |
+//! | undo     | the `undo` command                        |
 
 mod compare;
 mod describe;
 mod live;
+mod question;
 mod source;
+mod table;
+mod undo;
 mod upload;
 
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -28,13 +34,14 @@ use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
+use super::local::Local;
 use super::results::{Outcome, Received};
-use super::screen;
 use super::session::Session;
 use super::sidecar::Sidecar;
 use crate::db::upload::Kind;
 
 pub(super) use source::Source;
+pub(super) use undo::Undo;
 pub(super) use upload::transfer;
 
 /// Help text below the options of `restore`.
@@ -67,6 +74,9 @@ pub(super) struct Restore {
     /// With --dry-run: do not contact the server
     #[arg(long, requires = "dry_run")]
     offline: bool,
+    /// Restore only this table, after showing what changes; may be repeated
+    #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
+    tables: Vec<String>,
     #[command(flatten)]
     common: Common,
 }
@@ -115,6 +125,11 @@ struct Done {
 
 impl Restore {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if !self.tables.is_empty() {
+            let Common { yes, json, .. } = self.common;
+            let tables = table::Tables { names: &self.tables, dry_run: self.dry_run, yes, json };
+            return tables.restore(&Local::verified(&self.file, session.terminal)?, session);
+        }
         let source = Source::of(&self.file)?;
         if self.dry_run {
             return self.describe(&source, session);
@@ -213,12 +228,7 @@ impl Common {
         found: Option<Found>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
-        if io::stdin().is_terminal() && !source.is_stdin() && !self.yes {
-            if !io::stderr().is_terminal() {
-                let text = "nobody can be asked whether to go on, as standard error is no \
-                            terminal; --yes goes on without asking";
-                return Err(Failure::usage(text));
-            }
+        if !source.is_stdin() && !self.yes && question::has_listener()? {
             ask(source, found.as_ref(), session)?;
         }
         Ok(found.map(|found| found.kind))
@@ -267,15 +277,7 @@ fn ask(source: &Source, found: Option<&Found>, session: &mut Session) -> Result<
         // An unverified file may be SQL or a database.
         None => format!("This puts {name} into the database of {node}{live}, or replaces it."),
     };
-    // An error on stderr cannot be reported.
-    write!(io::stderr(), "{} Go on? [y/N] ", screen::message(what)).ok();
-    let mut answer = String::new();
-    let read = io::stdin().lock().read_line(&mut answer);
-    read.map_err(|error| Failure::local("cannot read the terminal", &error))?;
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Status::Interrupted, "nothing was changed")),
-    }
+    question::ask(&what)
 }
 
 /// Parses the response and returns the changes made by SQL text.

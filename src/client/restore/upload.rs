@@ -15,7 +15,7 @@ use crate::client::terminal::{Progress, Terminal, Waiting};
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
-const WORK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const WORK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An upload that was answered.
 pub(in crate::client) struct Sent {

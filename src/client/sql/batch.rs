@@ -1,7 +1,9 @@
 //! Collects statements and their line numbers for one request.
 
+use crate::api::query_file;
 use crate::client::connection::Effect;
-use crate::client::failure::Failure;
+use crate::client::failure::{Failure, Status};
+use crate::client::local::Local;
 use crate::client::results::Received;
 use crate::client::session::Session;
 
@@ -59,6 +61,18 @@ impl Batch {
         };
         let answer = session.client.post(&target, &self.body, effect)?;
         Received::of(answer, effect)
+    }
+
+    /// Like `send`, but runs the batch as queries of a file.
+    pub(super) fn query(
+        &mut self,
+        file: &Local,
+        parameters: &[String],
+    ) -> Result<Received, Failure> {
+        self.body.push(b']');
+        let answer = query_file(&file.path, &parameters.join("&"), &self.body);
+        let bad = |why| Failure::new(Status::BadFile, format!("{}: {why}", file.name));
+        answer.map(Received::of_local).map_err(bad)
     }
 
     pub(super) fn clear(&mut self) {

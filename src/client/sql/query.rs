@@ -1,5 +1,7 @@
 //! `query`: SQL that reads.
 
+use std::path::PathBuf;
+
 use super::batch::Batch;
 use super::levels::Levels;
 use super::parameters::Parameters;
@@ -7,6 +9,7 @@ use super::printing::{self, Printing};
 use super::source;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
+use crate::client::local::Local;
 use crate::client::session::Session;
 
 /// Help text below the options.
@@ -17,6 +20,7 @@ Several statements are printed one after the other; PARAM is for a single one.
   quorlite query 'SELECT name FROM users WHERE zip = ?' 01234
   quorlite query --named 'SELECT :a || :b' a=x b=y
   quorlite query --json-params 'SELECT ? IS NULL, hex(?)' null '[0,255]'
+  quorlite query --in backup.db.gz 'SELECT count(*) FROM users'
   echo 'SELECT * FROM users' | quorlite query --format csv > users.csv
 ";
 
@@ -25,6 +29,10 @@ Several statements are printed one after the other; PARAM is for a single one.
 pub(in crate::client) struct Query {
     /// The statement; - or nothing reads it from standard input
     sql: Option<String>,
+    /// Query this backup instead of a server: a SQLite file or a dump, packed or not
+    #[arg(long = "in", value_name = "FILE")]
+    #[arg(conflicts_with_all = ["level", "freshness", "freshness_strict"])]
+    file: Option<PathBuf>,
     #[command(flatten)]
     parameters: Parameters,
     #[command(flatten)]
@@ -40,7 +48,10 @@ impl Query {
         self.levels.add_to(&mut asked)?;
         self.printing.add_to(&mut asked);
         let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
-        let received = batch.send(session, "db/query", &asked, Effect::None)?;
+        let received = match &self.file {
+            Some(file) => batch.query(&Local::unverified(file, session.terminal)?, &asked)?,
+            None => batch.send(session, "db/query", &asked, Effect::None)?,
+        };
         let results = received.results_of(batch.len())?;
         printing::print_all(session, &style, &results, batch.len(), |session, _, done| {
             printing::print_seconds(session, done.seconds);

@@ -52,4 +52,6 @@ fn a_follower_passes_a_restore_on() {
     let boot = ["boot", path.to_str().expect("it is UTF-8")];
     quorlite(&nodes[0], &boot).run().fails(1, "not single-node: on a cluster use");
     assert_eq!(agreed(&nodes), after);
+    quorlite(follower, &["undo"]).run().expect();
+    assert_eq!(agreed(&nodes), before);
 }

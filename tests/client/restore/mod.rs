@@ -4,7 +4,10 @@ mod asking;
 mod bad;
 mod broken;
 mod cluster;
+mod comparing;
 mod describe;
+mod tables;
+mod undo;
 
 use std::fs;
 use std::io::Write as _;

@@ -1,0 +1,111 @@
+//! Provides a database as a plain SQLite file on this machine.
+//!
+//! `query --in`, `diff` and `restore --table` get their files only here, so they need not know
+//! where a database came from.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::connection::{Body, Call, Effect, Patience};
+use super::failure::{Failure, Status};
+use super::inspect::{self, Found};
+use super::interrupt::Unfinished;
+use super::session::Session;
+use super::sidecar::Sidecar;
+use super::terminal::Terminal;
+
+/// The argument that means the cluster's database. A file of this name is `./live`.
+const LIVE: &str = "live";
+
+/// How long a server may take to begin a copy. rqlite first writes the whole copy to its disk.
+const ANSWER_MAX: Duration = Duration::from_secs(600);
+
+const COPY_BYTES: usize = 256 << 10;
+
+/// A closed SQLite file.
+pub(super) struct Local {
+    /// The name used in messages.
+    pub(super) name: String,
+    pub(super) path: PathBuf,
+    /// Temporary files, removed on drop.
+    scratch: Vec<Unfinished>,
+}
+
+impl Local {
+    /// Opens a command-line argument: `live`, or a file.
+    pub(super) fn named(argument: &Path, session: &mut Session) -> Result<Local, Failure> {
+        if argument.as_os_str() == LIVE {
+            return Local::live(session);
+        }
+        Local::verified(argument, session.terminal)
+    }
+
+    /// Opens a database or a dump, packed or not, and checks it as a restore does.
+    pub(super) fn verified(path: &Path, terminal: Terminal) -> Result<Local, Failure> {
+        refuse_stream(path)?;
+        Sidecar::proven(path, terminal)?;
+        inspect::check(path, &inspect::scratch_folder(), terminal).map(Local::of)
+    }
+
+    /// Like `verified`, but does not read every page, so a small query of a large file is quick.
+    pub(super) fn unverified(path: &Path, terminal: Terminal) -> Result<Local, Failure> {
+        refuse_stream(path)?;
+        inspect::skim(&path.display().to_string(), path, terminal).map(Local::of)
+    }
+
+    /// Copies the leader's database into a temporary file.
+    pub(super) fn live(session: &mut Session) -> Result<Local, Failure> {
+        let call = Call {
+            method: "GET",
+            target: "db/backup",
+            headers: &[],
+            body: Body::Empty,
+            effect: Effect::None,
+            patience: Patience::Moving(ANSWER_MAX),
+        };
+        let mut answer = session.client.send(call)?.successful()?;
+        let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
+        let progress = session.terminal.progress("copying", answer.length());
+        let (mut reader, mut buffer) = (answer.reader(), vec![0; COPY_BYTES]);
+        loop {
+            let count = match reader.read(&mut buffer) {
+                Ok(0) => break,
+                Ok(count) => count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => {
+                    let text =
+                        format!("the copy of the database was cut short: {error}; try again");
+                    return Err(Failure::new(Status::Unreachable, text));
+                }
+            };
+            file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
+            progress.add(count as u64);
+        }
+        drop(progress);
+        let mut local = Local::of(inspect::skim(LIVE, copy.path(), session.terminal)?);
+        local.scratch.push(copy);
+        Ok(local)
+    }
+
+    fn of(found: Found) -> Local {
+        Local { name: found.name, path: found.contents, scratch: found.scratch }
+    }
+}
+
+fn refuse_stream(path: &Path) -> Result<(), Failure> {
+    let is_pipe = path.metadata().is_ok_and(|found| found.file_type().is_fifo());
+    if is_pipe || path.as_os_str() == "-" {
+        let text = "this command cannot read a database from a pipe; save it in a file first";
+        return Err(Failure::usage(text));
+    }
+    Ok(())
+}
+
+/// The failure for a temporary file that cannot be written.
+pub(super) fn unwritable(file: &Unfinished, error: &io::Error) -> Failure {
+    let path = file.path().display();
+    let text = format!("cannot write {path}: {error}; set TMPDIR to a folder with room");
+    Failure::new(Status::LocalFile, text)
+}

@@ -1,0 +1,100 @@
+//! `restore --table` changes what its preview showed, or nothing.
+
+use super::{digest, put_database, restore};
+use crate::program::quorlite;
+use crate::pseudo::Pseudo;
+use crate::support::server::Server;
+
+const SHOP: &str = "
+    CREATE TABLE users (id INTEGER PRIMARY KEY AUTOINCREMENT, name UNIQUE);
+    CREATE TABLE orders (user REFERENCES Users ON DELETE CASCADE);
+    CREATE TABLE log (what);
+    CREATE INDEX by_length ON users(length(name));
+    CREATE VIRTUAL TABLE search USING fts5(name, content=users);
+    CREATE TRIGGER noted AFTER INSERT ON users BEGIN INSERT INTO log VALUES(new.name); END;
+    INSERT INTO users(name) VALUES('ann'), ('bob'), ('cy');
+    INSERT INTO orders VALUES(1), (2), (99);";
+
+const NAMES: &str = "SELECT group_concat(id || name ORDER BY id) FROM users";
+
+fn shop() -> Server {
+    let server = Server::fresh();
+    put_database(&server, "file", SHOP);
+    restore(&server, &["file"]).expect();
+    server
+}
+
+/// Starts the client on a terminal, and waits for its question.
+pub(super) fn asked(server: &Server, words: &[&str]) -> Pseudo {
+    let node = server.http().to_string();
+    let mut terminal = Pseudo::start(server.scratch(), &[&["-H", &node], words].concat());
+    terminal.expect("Go on? [y/N]");
+    terminal
+}
+
+#[test]
+fn a_table_comes_back_without_triggers_and_cascades() {
+    let server = shop();
+    for damage in [
+        &["DELETE FROM users"][..],
+        &["DROP TABLE users"],
+        &["PRAGMA foreign_keys=ON", "UPDATE users SET name = name || '!'"],
+        &["ALTER TABLE users ADD c"],
+    ] {
+        server.execute(damage);
+        let preview = restore(&server, &["--table", "USERS", "--dry-run", "file"]).expect();
+        assert!(preview.starts_with("table users: "), "{preview}");
+        assert_eq!(restore(&server, &["--table", "users", "file"]).expect(), preview);
+        quorlite(&server, &["diff", "file", "live"]).run().fails(0, "no differences");
+        assert_eq!(server.value("SELECT rowid FROM search('bob')"), 2);
+    }
+    assert_eq!(server.value("PRAGMA foreign_keys"), 1);
+    server.execute(&["CREATE TABLE newer(a)"]);
+    restore(&server, &["--table", "newer", "file"]).fails(1, "there is no table newer in file");
+}
+
+#[test]
+fn no_row_becomes_an_orphan() {
+    let server = shop();
+    server.execute(&[
+        "INSERT INTO users(name) VALUES('di')",
+        "UPDATE orders SET user = 4 WHERE user = 1",
+        "DELETE FROM users WHERE id = 1",
+    ]);
+    let before = digest(&server);
+    for (table, way) in [("users", "--yes"), ("orders", "--yes"), ("users", "--dry-run")] {
+        let ran = restore(&server, &["--table", table, way, "file"]);
+        assert_eq!(ran.status, Some(1), "{ran:?}");
+        assert!(ran.stderr.contains("a row of orders would have no parent in Users"), "{ran:?}");
+    }
+    assert_eq!(digest(&server), before);
+    restore(&server, &["--table", "users", "--table", "orders", "file"]).expect();
+    restore(&server, &["--table", "users", "file"]).fails(0, "no differences");
+    server.execute(&["INSERT INTO users(name) VALUES('ed')"]);
+    assert_eq!(server.value(NAMES), "1ann,2bob,3cy,5ed");
+}
+
+#[test]
+fn writes_after_the_preview_stay_or_stop_the_restore() {
+    let server = shop();
+    let (delete, alter) = ("DELETE FROM users WHERE id = 3", "ALTER TABLE users ADD c");
+    let insert = "INSERT INTO users(name) VALUES('di')";
+    let (changed, in_the_way) = ("has changed since the preview", "is in the way");
+    for (damage, meanwhile, typed, status, words, names) in [
+        (delete, insert, "y\n", 0, "restored users", "1ann,2bob,3cy,4di"),
+        (delete, insert, "n\n", 9, "nothing was changed", "1ann,2bob,4di"),
+        (delete, "INSERT INTO users VALUES(3, 'di')", "y\n", 1, in_the_way, "1ann,2bob,3di"),
+        (delete, alter, "y\n", 1, changed, "1ann,2bob"),
+        (alter, insert, "y\n", 1, changed, "1ann,2bob,3cy,4di"),
+        (insert, "INSERT INTO orders VALUES(4)", "y\n", 1, "no parent", "1ann,2bob,3cy,4di"),
+    ] {
+        restore(&server, &["file"]).expect();
+        server.execute(&[damage]);
+        let mut terminal = asked(&server, &["restore", "--table", "users", "file"]);
+        server.execute(&[meanwhile]);
+        terminal.press(typed);
+        terminal.expect(words);
+        terminal.ends(status);
+        assert_eq!(server.value(NAMES), names);
+    }
+}
