@@ -6,5 +6,6 @@ pub mod delta;
 pub mod dump;
 pub mod pages;
 mod pipe;
+pub mod previous;
 pub mod snapshot;
 pub mod vacuum;

@@ -24,7 +24,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 ];
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 31] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 33] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -38,6 +38,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 31] = [
     ("POST", "/db/patch", &["load"]),
     ("GET", "/db/digest", &["backup"]),
     ("POST", "/db/load", &["load"]),
+    ("GET", "/db/undo", &["load"]),
+    ("POST", "/db/undo", &["load"]),
     ("POST", "/boot", &["load"]),
     ("POST", "/snapshot", &["snapshot"]),
     ("POST", "/scrub", &["snapshot"]),
@@ -59,7 +61,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 31] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 11] = [
+pub(super) const FORWARDED: [&str; 12] = [
     "/db/execute",
     "/db/query",
     "/db/request",
@@ -68,6 +70,7 @@ pub(super) const FORWARDED: [&str; 11] = [
     "/db/checksums",
     "/db/patch",
     "/db/load",
+    "/db/undo",
     "/remove",
     "/leader",
     "/clock",
