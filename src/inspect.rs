@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::command::{Asked, Command};
+use crate::command::{Asked, Command, split_user};
 use crate::raft::EntryKind;
 use crate::storage::Kind;
 use crate::storage::inspect::{self, Condition, Piece, Record};
@@ -91,7 +91,7 @@ fn content_of(record: &Record) -> Option<String> {
                 let asked = Command::requests(body).unwrap_or_default();
                 let payloads: Vec<&[u8]> = match asked.len() {
                     0 | 1 => vec![outline.payload],
-                    _ => asked.iter().map(|asked| asked.payload.as_slice()).collect(),
+                    _ => asked.iter().map(|asked| split_user(&asked.payload).0).collect(),
                 };
                 format!(
                     "{} {} seed={:x} {}",
@@ -153,7 +153,7 @@ fn json_of(piece: &Piece) -> Value {
 
 /// A request, with the rows that each of its statements changed; null for one that failed.
 fn request_to_json(asked: &Asked) -> Value {
-    let payload = json_or_text(&String::from_utf8_lossy(&asked.payload));
+    let payload = json_or_text(&String::from_utf8_lossy(split_user(&asked.payload).0));
     json!({ "payload": payload, "rows": asked.outcomes })
 }
 

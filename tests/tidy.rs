@@ -22,7 +22,10 @@ const LAYERS: [(&str, &[&str]); 21] = [
     ("db", &["command", "raft", "stats", "storage", "text", "os"]),
     (
         "backup",
-        &["db", "duration", "node", "os", "proxy", "size", "stats", "storage", "text", "tls"],
+        &[
+            "command", "db", "duration", "node", "os", "proxy", "raft", "size", "stats", "storage",
+            "text", "tls",
+        ],
     ),
     ("http", &["os", "tls"]),
     ("transport", &["command", "http", "os", "raft", "stats", "storage", "tls"]),
@@ -38,8 +41,8 @@ const LAYERS: [(&str, &[&str]); 21] = [
     (
         "client",
         &[
-            "api", "auth", "db", "duration", "manual", "os", "proxy", "size", "storage", "text",
-            "tls",
+            "api", "auth", "backup", "db", "duration", "manual", "os", "proxy", "size", "storage",
+            "text", "tls",
         ],
     ),
     ("os", &[]),

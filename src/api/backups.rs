@@ -43,6 +43,9 @@ impl Api {
     fn backup_age(&self) -> Age {
         if self.node.is_leader() {
             let board = self.settings.backups.as_ref();
+            if let Some(alarm) = board.and_then(Board::alarm) {
+                return Err(alarm);
+            }
             let age = board.map(Board::verified_age);
             return named(age.is_some(), age.flatten());
         }
@@ -63,6 +66,9 @@ impl Api {
         let answer = self.ask_node(&leader.raft_address, "backups", &json!({}));
         let answer =
             answer.map_err(|why| format!("cannot get the backup age from the leader: {why}"))?;
+        if let Some(alarm) = answer["alarm"].as_str() {
+            return Err(alarm.to_owned());
+        }
         let age = answer["verified_age_ms"].as_u64().map(Duration::from_millis);
         named(answer["configured"] == true, age)
     }

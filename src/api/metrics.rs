@@ -154,6 +154,7 @@ fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
         ),
     ];
     all.extend(ages.into_iter().filter_map(|(name, help, age)| Some((name, help, age?.as_secs()))));
+    all.extend(api.settings.backups.iter().flat_map(Board::archive_gauges));
     all
 }
 

@@ -11,6 +11,7 @@
 //! | `routes` | the routing table; `/`, `/debug/pprof` |
 //! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request` |
 //! | `analyze` | `/db/sql` |
+//! | `history` | `/db/history` |
 //! | `backup`, `digest`, `load` | `/db/backup`; `/db/digest`; `/db/load`, `/boot` |
 //! | `delta`, `range` | `/db/delta`, `/db/checksums`, `/db/patch`; parts of a backup |
 //! | `undo` | `/db/undo` |
@@ -44,6 +45,7 @@ pub mod forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod health;
+mod history;
 mod hosts;
 mod json;
 mod limits;

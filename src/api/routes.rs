@@ -8,7 +8,8 @@ use Path::{Exact, Prefix};
 use super::params::Params;
 use super::reply::{JSON, PLAIN};
 use super::{
-    Api, analyze, backup, cluster, delta, digest, health, load, metrics, reply, scrub, sql, status, undo,
+    Api, analyze, backup, cluster, delta, digest, health, history, load, metrics, reply, scrub,
+    sql, status, undo,
 };
 use crate::auth;
 use crate::http::{Content, Method, Reply, Request};
@@ -124,6 +125,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/snapshot"), Permission::Snapshot, cluster::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
     route(Post, Exact("/repair"), Permission::Snapshot, scrub::repair, None, Some(JSON)),
+    route(Get, Exact("/db/history"), Permission::Backup, history::history, None, Some(JSON)),
     route(Post, Exact("/reap"), Permission::Snapshot, cluster::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), Permission::Remove, cluster::remove, None, None),
     route(Get, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),

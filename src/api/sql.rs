@@ -14,7 +14,8 @@ use super::remote::{Carried, Task};
 use super::results::{self, Endpoint, Envelope, Form};
 use super::rows::{Answering, Counted};
 use super::{Api, behind, reply};
-use crate::command::{Batch, Statement};
+use crate::auth::{Credentials, Needed, Permission, Verdict};
+use crate::command::{Batch, Statement, with_user};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
@@ -148,10 +149,12 @@ impl Api {
                 .map_or(0, instructions),
         };
         let wait_max = self.settings.apply_timeout;
+        let signed = self.writing_user(request).map(|user| with_user(&payload, &user));
+        let recorded = signed.as_ref().unwrap_or(&payload);
         let answer = if params.has(Flag::UseReserve) {
-            self.node.execute_from_reserve(batch, &payload, wait_max)
+            self.node.execute_from_reserve(batch, recorded, wait_max)
         } else {
-            self.node.execute(batch, &payload, wait_max)
+            self.node.execute(batch, recorded, wait_max)
         };
         match answer {
             Ok(answer) => self.results(&answer, params, call),
@@ -159,6 +162,16 @@ impl Api {
                 self.retry_elsewhere(request, params, &payload, call.form)
             }
             Err(error) => self.fail_results(error.into(), request, params, call.form),
+        }
+    }
+
+    /// The sender of an admitted write. If everybody may write, nobody has verified the name.
+    fn writing_user(&self, request: &Request<'_>) -> Option<Vec<u8>> {
+        let (users, needed) = (self.settings.users.as_ref()?, Needed::All(&[Permission::Execute]));
+        let anybody = users.check(&Credentials::None, request.peer.ip(), needed);
+        match (anybody, Credentials::read(request.headers_named("Authorization"))) {
+            (Verdict::Refused, Credentials::Basic { name, .. }) => Some(name),
+            _ => None,
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
+use super::archive::status::Status;
 use super::catalogue::{Catalogue, Entry, moment};
 use crate::duration;
 use crate::os;
@@ -45,6 +46,8 @@ struct State {
     /// Milliseconds since 1970.
     running_since: Option<i64>,
     shrunk: Option<String>,
+    /// `None` if the log is not archived.
+    archive: Option<Status>,
 }
 
 /// How old a copy is.
@@ -106,6 +109,30 @@ impl Board {
         look(&mut os::lock(&self.0))
     }
 
+    pub(super) fn begin_archive(&self) {
+        self.with(|state| state.archive = Some(Status::default()));
+    }
+
+    /// Reads or changes the archive's status. Returns the default if there is no archive.
+    pub(super) fn archive<T: Default>(&self, look: impl FnOnce(&mut Status) -> T) -> T {
+        self.with(|state| state.archive.as_mut().map(look).unwrap_or_default())
+    }
+
+    /// Says why the archive does not protect the newest writes.
+    pub fn alarm(&self) -> Option<String> {
+        self.archive(|log| log.alarm())
+    }
+
+    /// The archive's names, help texts and values for `/metrics`.
+    pub fn archive_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+        self.archive(|log| log.gauges())
+    }
+
+    /// The size of the database in the newest copy.
+    pub(super) fn newest_bytes(&self) -> u64 {
+        self.with(|state| state.newest.as_ref().map_or(0, |newest| newest.bytes))
+    }
+
     /// Updates the status from a freshly read catalogue.
     pub(super) fn read(&self, catalogue: &Catalogue) {
         self.with(|state| {
@@ -120,6 +147,7 @@ impl Board {
     }
 
     pub(super) fn kept(&self, catalogue: &Catalogue) {
+        self.archive(|log| log.note_copies(catalogue));
         self.with(|state| {
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
@@ -224,6 +252,9 @@ impl Board {
                 put("last_bytes", json!(newest.bytes));
                 put("last_stored_bytes", json!(newest.stored_bytes));
                 put("last_sha256", json!(newest.sha256));
+            }
+            if let Some(log) = &state.archive {
+                put("log", log.to_json());
             }
             Value::Object(all)
         })

@@ -24,6 +24,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::db::start::Start;
+
 /// The version of the format.
 const VERSION: u64 = 1;
 
@@ -57,6 +59,8 @@ pub(super) struct Entry {
     pub(super) tables: BTreeMap<String, u64>,
     /// Name of the compression format.
     pub(super) packed: String,
+    /// The timeline of the archive, and where its log continues this copy.
+    pub(super) start: Option<(String, Start)>,
 }
 
 impl Entry {
@@ -265,11 +269,12 @@ fn entry(value: &Value) -> Option<Entry> {
         is_verified: value["verified"] == true,
         tables: tables.filter_map(|(name, rows)| Some((name.clone(), rows.as_u64()?))).collect(),
         packed: text("packed").unwrap_or_default(),
+        start: text("timeline").zip(Start::from_json(&value["start"])),
     })
 }
 
 fn to_json(entry: &Entry) -> Value {
-    json!({
+    let mut value = json!({
         "name": entry.name,
         "sequence": entry.sequence,
         "state": if entry.is_taken { "taken" } else { "begun" },
@@ -285,7 +290,12 @@ fn to_json(entry: &Entry) -> Value {
         "verified": entry.is_verified,
         "tables": entry.tables,
         "packed": entry.packed,
-    })
+    });
+    if let Some((timeline, start)) = &entry.start {
+        value["timeline"] = json!(timeline);
+        value["start"] = start.to_json();
+    }
+    value
 }
 
 /// Formats a time as RFC 3339.

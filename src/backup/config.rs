@@ -1,7 +1,8 @@
 //! Parses the `-auto-backup` file: rqlite's format with extensions.
 //!
 //! rqlite's fields: `version`, `type`, `interval`, `no_compress`, `timestamp`, `vacuum`, `sub`.
-//! Extensions: `schedule`, `keep`, `verify`, `min_free`, `max_rate`, `compress`, and type `exec`.
+//! Extensions: `schedule`, `keep`, `verify`, `min_free`, `max_rate`, `compress`, `log`, `prove`,
+//! and type `exec`.
 //! Unknown fields are rejected, so that a typo cannot silently disable a backup.
 
 use std::path::Path;
@@ -38,7 +39,7 @@ pub(super) enum Due {
 }
 
 /// All backup settings except the target.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Plan {
     pub(super) due: Due,
     pub(super) pack: Pack,
@@ -52,6 +53,17 @@ pub(super) struct Plan {
     pub(super) min_free: u64,
     /// Upload limit in bytes per second.
     pub(super) max_rate: Option<u64>,
+    pub(super) log: Option<LogPlan>,
+}
+
+/// The settings of the archive.
+#[derive(Clone)]
+pub(super) struct LogPlan {
+    pub(super) every: Duration,
+    pub(super) proves: bool,
+    /// The target's type and settings. The archive's thread has connections of its own.
+    pub(super) kind: String,
+    pub(super) sub: Fields,
 }
 
 impl Plan {
@@ -93,7 +105,7 @@ pub(super) fn parse(
         return Err("invalid version".to_owned());
     }
     let kind = fields.word("type")?;
-    let plan = Plan {
+    let mut plan = Plan {
         due: due(&mut fields)?,
         pack: pack(&mut fields)?,
         timestamp: fields.flag("timestamp")?.unwrap_or(false),
@@ -102,8 +114,21 @@ pub(super) fn parse(
         keep: fields.take("keep").map(Keep::parse).transpose()?,
         min_free: fields.bytes("min_free")?.unwrap_or(MIN_FREE_DEFAULT),
         max_rate: fields.bytes("max_rate")?.filter(|rate| *rate > 0),
+        log: None,
     };
-    let target = places::target(&kind, fields.object("sub", "in sub")?, context)?;
+    let sub = fields.object("sub", "in sub")?;
+    let target = places::target(&kind, sub.clone(), context)?;
+    match (fields.duration("log")?, fields.flag("prove")?) {
+        (None, None) => {}
+        (None, Some(_)) => {
+            return Err("prove needs a log to prove: add \"log\": \"10s\"".to_owned());
+        }
+        (Some(every), proves) => {
+            fit_to_log(&mut plan)?;
+            places::store(&kind, sub.clone(), &context.stop)?;
+            plan.log = Some(LogPlan { every, proves: proves.unwrap_or(true), kind, sub });
+        }
+    }
     fields.finish()?;
     if plan.keep.is_some() && !plan.timestamp {
         return Err("keep needs \"timestamp\": true, or each copy replaces the one before".into());
@@ -112,6 +137,21 @@ pub(super) fn parse(
         return Err("keep needs a way to remove copies: give sub a \"remove\" command".to_owned());
     }
     Ok((plan, target))
+}
+
+/// Makes sure that the copies suit an archive.
+fn fit_to_log(plan: &mut Plan) -> Result<(), String> {
+    if !plan.timestamp {
+        return Err("log needs \"timestamp\": true, or each copy would erase the past".to_owned());
+    }
+    if plan.vacuum {
+        return Err("log cannot be applied to vacuumed copies: leave out vacuum".to_owned());
+    }
+    if let Some(keep) = &mut plan.keep {
+        // With one copy, the moment before a mistake would be gone as soon as the next is taken.
+        keep.count = keep.count.max(2);
+    }
+    Ok(())
 }
 
 fn due(fields: &mut Fields) -> Result<Due, String> {

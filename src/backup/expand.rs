@@ -13,7 +13,7 @@ use serde_json::Value;
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Names of fields that hold commands, at any depth.
-const COMMANDS: [&str; 2] = ["command", "remove"];
+const COMMANDS: [&str; 3] = ["command", "fetch", "remove"];
 
 /// How to expand `${NAME}` when it is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

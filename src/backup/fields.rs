@@ -11,6 +11,7 @@ use crate::duration::Span;
 use crate::size;
 
 /// The unread fields of an object. Names are case-insensitive, as in Go.
+#[derive(Clone)]
 pub(super) struct Fields {
     /// The object's location for error messages, such as "in sub".
     place: &'static str,

@@ -41,7 +41,7 @@ const PROBE: &str = "touch";
 const METADATA: &str = "METADATA.json";
 
 /// Permissions of copies, which are as sensitive as the database.
-const MODE: u32 = 0o600;
+pub(super) const MODE: u32 = 0o600;
 
 /// Permissions of the folder, if the node creates it.
 const FOLDER_MODE: u32 = 0o755;
@@ -376,7 +376,7 @@ fn always() -> Result<(), String> {
 }
 
 /// Opens a regular file for reading, without following a symlink or blocking on a FIFO.
-fn open(path: &Path) -> io::Result<File> {
+pub(super) fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }

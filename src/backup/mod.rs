@@ -17,8 +17,11 @@
 //! | `file`, `exec`, `s3` | the targets: a folder, a command, a bucket |
 //! | `naming` | renaming files in a folder that several clusters share |
 //! | `restore` | loading a copy into a new cluster |
+//! | `archive` | the log between the copies; restoring any moment |
+//! | `store`, `file_store` | the archive's access to a target |
 //! | `board` | status and metrics |
 
+mod archive;
 mod board;
 mod catalogue;
 mod config;
@@ -26,6 +29,7 @@ mod exec;
 mod expand;
 mod fields;
 mod file;
+mod file_store;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod keep;
@@ -39,6 +43,7 @@ mod run;
 mod s3;
 mod schedule;
 mod stage;
+mod store;
 mod target;
 mod thread;
 mod throttle;
@@ -55,6 +60,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+pub use archive::moment::{Moment, Point, local_time, parse_time};
+pub use archive::place::ArchiveError;
+pub use archive::reader::Archive;
+pub use archive::rebuild::Step;
 pub use board::{Board, Gauges};
 pub use exec::Keeper;
 pub use places::{open_source, open_target};
@@ -80,6 +89,9 @@ impl Configured {
         let context = Context { folder: folder.to_owned(), stop: Stop::default() };
         let (plan, target) = config::read(path, &context)?;
         let board = Board::new(target.describe(), plan.rhythm());
+        if plan.log.is_some() {
+            board.begin_archive();
+        }
         Ok(Self { plan, target, context, board })
     }
 
@@ -88,14 +100,23 @@ impl Configured {
         self.board.clone()
     }
 
+    /// Makes the node keep its whole log until the archive knows which part it needs.
+    pub fn keep_log(&self, node: &Handle) {
+        if self.plan.log.is_some() {
+            node.keep_log_after(0);
+        }
+    }
+
     /// Probes the target and starts the backup thread. Fails only if the thread cannot be spawned.
     pub fn start(mut self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
-        self.target.attach(peers);
+        self.target.attach(Arc::clone(&peers));
         if let Err(why) = self.target.probe() {
             log::warn!("automatic backups have nowhere to go yet: {why}");
             self.board.failed(&why);
         }
-        thread::start(Runner {
+        let archiving =
+            archive::thread::start(&self.plan, &self.context.folder, &node, peers, &self.board)?;
+        let runner = Runner {
             plan: self.plan,
             target: self.target,
             origin: Box::new(node),
@@ -107,7 +128,8 @@ impl Configured {
             proven: BTreeMap::new(),
             sent_tag: None,
             staged: None,
-        })
+        };
+        thread::start(runner, archiving)
     }
 }
 
@@ -115,6 +137,8 @@ impl Configured {
 pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
     let mut answer = keeper.answer(question);
     answer["configured"] = json!(board.is_some());
+    answer["alarm"] = json!(board.and_then(Board::alarm));
+    answer["archived"] = json!(board.and_then(|board| board.archive(|log| Some(log.archived))));
     let age = board.and_then(Board::verified_age);
     answer["verified_age_ms"] = json!(age.map(|age| u64::try_from(age.as_millis()).ok()));
     answer

@@ -63,6 +63,6 @@ impl Origin for Handle {
     }
 
     fn pin(&self) -> Result<Content, String> {
-        Self::pin(self)
+        self.take_loaded().map_or_else(|| Self::pin(self), Ok)
     }
 }

@@ -1,15 +1,19 @@
 //! Builds targets and sources from their configuration, without connecting to them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::exec::Exec;
+use super::exec::store::Commands;
 use super::fields::Fields;
 use super::file::Folder;
-use super::restore::config;
+use super::file_store::FileStore;
+use super::restore::{config, file};
 use super::s3;
-use super::target::{Context, Source, Target};
+use super::store::Store;
+use super::target::{Context, Source, Stop, Target};
 
 /// The error for type `gcs`. Google's native API needs a service account and its own library.
 pub(super) const NO_GCS: &str = "type gcs is not there: use type s3 with the S3-compatible interface of \
@@ -29,6 +33,17 @@ pub(super) fn target(
         "file" => Ok(Box::new(Folder::new(sub, context)?)),
         "exec" => Ok(Box::new(Exec::new(sub, context)?)),
         "s3" => s3::target(sub, context),
+        "gcs" => Err(NO_GCS.to_owned()),
+        _ => Err(format!("unsupported storage type \"{kind}\": file, exec or s3 is needed")),
+    }
+}
+
+/// Builds the archive's access to a target.
+pub(super) fn store(kind: &str, sub: Fields, stop: &Stop) -> Result<Arc<dyn Store>, String> {
+    match kind {
+        "file" => Ok(Arc::new(FileStore::new(&file::path(sub)?))),
+        "exec" => Ok(Arc::new(Commands::new(sub, stop)?)),
+        "s3" => s3::store(sub, stop.clone()),
         "gcs" => Err(NO_GCS.to_owned()),
         _ => Err(format!("unsupported storage type \"{kind}\": file, exec or s3 is needed")),
     }

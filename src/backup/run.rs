@@ -82,7 +82,8 @@ impl Runner {
             };
         }
         let now = self.origin.content_tag();
-        if !self.origin.is_damaged() && self.is_unchanged(catalogue, &now)? {
+        let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.needs_copy());
+        if !is_needed && self.is_unchanged(catalogue, &now)? {
             return Ok(self.skip(catalogue, &now));
         }
         let content = self.origin.pin()?;
@@ -90,7 +91,7 @@ impl Runner {
         // Remove expired copies first, so that they do not make the disk space check fail.
         self.clear_old(catalogue);
         let mut staged = self.staged(content, catalogue)?;
-        if self.is_known(&staged, catalogue)? {
+        if !is_needed && self.is_known(&staged, catalogue)? {
             self.sent_tag = Some(staged.tag.clone());
             return Ok(self.skip(catalogue, &staged.tag));
         }
@@ -245,6 +246,7 @@ impl Runner {
             is_verified: staged.is_verified,
             tables: staged.tables.clone(),
             packed: self.plan.pack.name().to_owned(),
+            start: self.board.archive(|log| log.timeline()).zip(staged.start.clone()),
         };
         self.update(catalogue, |now| now.begin(begun.clone()))?;
         let copy = Copy {
@@ -405,6 +407,9 @@ impl Runner {
         let old: Vec<Entry> = keep.removable(catalogue).into_iter().cloned().collect();
         for entry in old {
             let name = entry.name.clone();
+            if self.board.archive(|log| log.refuses_removal(&name)) {
+                continue;
+            }
             if !self.is_stored(&entry).unwrap_or(true) {
                 log::warn!("an old backup was modified, so it is not removed: {name}");
                 removed.push(name);

@@ -15,6 +15,7 @@ use super::target::Stop;
 use super::throttle::hexadecimal;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::Snapshot;
+use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};
 use crate::node::Content;
 use crate::os;
@@ -44,6 +45,8 @@ pub(super) struct Staged {
     pub(super) is_verified: bool,
     /// Rows of each table, if it was verified.
     pub(super) tables: BTreeMap<String, u64>,
+    /// Where the log continues the copy, if the log is archived.
+    pub(super) start: Option<Start>,
 }
 
 /// Where the copy comes from.
@@ -115,6 +118,8 @@ pub(super) fn stage(
     let (index, term, bytes) = (snapshot.at().index, snapshot.at().term, snapshot.bytes());
     let taken_at = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
     let (sha256, is_verified, tables) = (None, plan.verify, BTreeMap::new());
+    let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &|| !stop.is_set()));
+    let start = start.transpose().map_err(sentence)?;
     if !plan.verify && !plan.vacuum {
         let pages = Pages::new(snapshot, Journal::Delete).map_err(sentence)?;
         let database = Database::Pinned(Some(pages));
@@ -128,6 +133,7 @@ pub(super) fn stage(
             sha256,
             is_verified,
             tables,
+            start,
         });
     }
     check_room(&snapshot, plan, folder)?;
@@ -138,7 +144,7 @@ pub(super) fn stage(
     let bytes = file.metadata().map_err(sentence)?.len();
     let sha256 = Some(digest(&mut file, stop).map_err(sentence)?);
     let database = Database::File(file);
-    Ok(Staged { database, tag, index, term, taken_at, bytes, sha256, is_verified, tables })
+    Ok(Staged { database, tag, index, term, taken_at, bytes, sha256, is_verified, tables, start })
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
+use super::archive::thread::Archiving;
 use super::board::Board;
 use super::catalogue::Catalogue;
 use super::run::{Outcome, Runner};
@@ -20,11 +21,15 @@ const DRIFT_MAX: u64 = 10_000;
 /// Maximum interval between checks of leadership and the wall clock.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
+/// The same while the archive is being opened. No write can be restored before the first copy.
+const OPENING_LOOK_EVERY: Duration = Duration::from_millis(50);
+
 /// The running thread; dropping this ends it.
 pub struct Thread {
     stop: Stop,
     ended: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
+    _archiving: Option<Archiving>,
 }
 
 impl Thread {
@@ -46,11 +51,11 @@ impl Drop for Thread {
     }
 }
 
-pub(super) fn start(runner: Runner) -> io::Result<Thread> {
+pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<Thread> {
     let (ended, end) = bounded::<()>(0);
     let stop = runner.stop.clone();
     let thread = os::spawn("backup", move || Timed::new(runner).run(&end))?;
-    Ok(Thread { stop, ended: Some(ended), thread: Some(thread) })
+    Ok(Thread { stop, ended: Some(ended), thread: Some(thread), _archiving: archiving })
 }
 
 /// A runner with its timetable.
@@ -94,7 +99,13 @@ impl Timed {
         if !is_due {
             return LOOK_EVERY;
         }
-        if self.table.is_due(self.now()) {
+        if self.board.archive(|log| log.is_opening()) {
+            return OPENING_LOOK_EVERY;
+        }
+        // After a failure, the timetable decides when to try again.
+        let is_needed =
+            self.board.gauges().failures == 0 && self.board.archive(|log| log.needs_copy());
+        if self.table.is_due(self.now()) || is_needed {
             self.take_one();
         }
         let now = self.now();

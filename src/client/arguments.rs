@@ -7,6 +7,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use super::failure::STATUSES;
 use super::hashing::HashPassword;
+use super::history::History;
 use super::{backup, bench, connection, diff, node, restore, sql};
 use crate::manual;
 
@@ -44,6 +45,8 @@ pub(super) enum Command {
     Tables(sql::Tables),
     /// Insert the rows of a CSV file into a table
     Import(sql::Import),
+    /// List the statements that changed the database
+    History(History),
     /// Copy the live database into a file and verify the copy
     Backup(backup::Backup),
     /// Write the database as SQL text

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::failure::{Failure, Status};
 use super::local::Local;
+use super::past::Origin;
 use super::session::Session;
 use super::terminal::Terminal;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number, Purpose, Tally};
@@ -14,7 +15,8 @@ use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number,
 /// Help text below the options.
 const DETAILS: &str = "\
 A and B are each a SQLite file, a dump, or the word live for the database of the cluster. A file may
-be packed with gzip or zstd. The exit status is 0 whether or not they differ.
+be packed with gzip or zstd. at:TIME and before:ENTRY are moments of the archive of --from.
+The exit status is 0 whether or not they differ.
 
   quorlite diff monday.db live
   quorlite diff old.db new.db --sql --table users
@@ -39,11 +41,14 @@ pub(super) struct Diff {
     /// Print the differences as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    origin: Origin,
 }
 
 impl Diff {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (old, new) = (Local::named(&self.old, session)?, Local::named(&self.new, session)?);
+        let old = Local::named(&self.old, &self.origin, session)?;
+        let new = Local::named(&self.new, &self.origin, session)?;
         let comparison = compare([&old, &new], &self.tables, Purpose::Exact, session.terminal)?;
         if self.sql {
             comparison.write_sql(&mut session.output)?;

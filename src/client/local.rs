@@ -12,9 +12,11 @@ use super::connection::{Body, Call, Effect, Patience};
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
+use super::past::{Origin, State};
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::Terminal;
+use crate::backup::Moment;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
 const LIVE: &str = "live";
@@ -34,12 +36,29 @@ pub(super) struct Local {
 }
 
 impl Local {
-    /// Opens a command-line argument: `live`, or a file.
-    pub(super) fn named(argument: &Path, session: &mut Session) -> Result<Local, Failure> {
+    /// Opens a command-line argument: `live`, `at:TIME`, `before:ENTRY`, or a file.
+    pub(super) fn named(
+        argument: &Path,
+        origin: &Origin,
+        session: &mut Session,
+    ) -> Result<Local, Failure> {
         if argument.as_os_str() == LIVE {
             return Local::live(session);
         }
-        Local::verified(argument, session.terminal)
+        let moment = match argument.to_str().and_then(|text| text.split_once(':')) {
+            Some(("at", time)) => Moment::parse(time),
+            Some(("before", entry)) => entry.parse().map(Moment::Before).map_err(|_| {
+                format!("\"{entry}\" is no entry: quorlite history lists their numbers")
+            }),
+            _ => return Local::verified(argument, session.terminal),
+        };
+        Local::past(&origin.locate(moment.map_err(Failure::usage)?, session.terminal)?)
+    }
+
+    /// Builds a state of an archive, or finds it in the cache.
+    pub(super) fn past(state: &State) -> Result<Local, Failure> {
+        let (path, scratch) = state.cached()?;
+        Ok(Local { name: state.point.to_string(), path, scratch: scratch.into_iter().collect() })
     }
 
     /// Opens a database or a dump, packed or not, and checks it as a restore does.

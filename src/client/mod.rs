@@ -25,6 +25,8 @@
 //! | `backup`     | backup and dump                                                 |
 //! | `restore`    | restore, boot and undo                                          |
 //! | `diff`       | diff                                                            |
+//! | `history`    | history                                                         |
+//! | `past`       | the database of a moment of an archive                          |
 //! | `local`      | a backup or the live database as a plain SQLite file            |
 //! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub |
 //! | `hashing`    | hash-password                                                   |
@@ -39,12 +41,14 @@ mod connection;
 mod diff;
 mod failure;
 mod hashing;
+mod history;
 mod inspect;
 mod interrupt;
 mod local;
 mod manual;
 mod node;
 mod output;
+mod past;
 mod restore;
 mod results;
 mod saved;
@@ -146,6 +150,7 @@ fn text_of(command: &Command) -> Result<Option<Vec<u8>>, Failure> {
         | Command::Schema(_)
         | Command::Tables(_)
         | Command::Import(_)
+        | Command::History(_)
         | Command::Backup(_)
         | Command::Dump(_)
         | Command::Restore(_)
@@ -173,6 +178,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Script(asked) => asked.run(session),
         Command::Schema(asked) => asked.run(session),
         Command::Tables(asked) => asked.run(session),
+        Command::History(asked) => asked.run(session),
         Command::Import(asked) => asked.run(session),
         Command::Backup(asked) => asked.run(session),
         Command::Dump(asked) => asked.run(session),

@@ -70,7 +70,7 @@ impl Terminal {
     /// Shows a spinner with the elapsed time, under the same conditions as `progress`.
     pub(super) fn waiting(self, what: &'static str) -> Waiting {
         let progress = self.progress(what, None);
-        let Some(bar) = progress.0.clone() else { return Waiting(None) };
+        let Some(bar) = progress.0.clone() else { return Waiting(None, None) };
         let style = ProgressStyle::with_template("{msg} {spinner} {elapsed}");
         bar.set_style(style.expect("the template is right").tick_chars(SPINNER));
         let (over, is_over) = mpsc::channel::<Infallible>();
@@ -81,13 +81,22 @@ impl Terminal {
         };
         // If the thread cannot start, continue without a spinner.
         let drawing = os::spawn("waiting", draw).ok();
-        Waiting(drawing.map(|drawing| (over, drawing)))
+        Waiting(drawing.map(|drawing| (over, drawing)), Some(bar))
     }
 }
 
 /// A spinner that is cleared on drop.
 #[derive(Debug)]
-pub(super) struct Waiting(Option<(Sender<Infallible>, JoinHandle<()>)>);
+pub(super) struct Waiting(Option<(Sender<Infallible>, JoinHandle<()>)>, Option<ProgressBar>);
+
+impl Waiting {
+    /// Replaces the text beside the spinner.
+    pub(super) fn say(&self, text: String) {
+        if let Some(bar) = &self.1 {
+            bar.set_message(text);
+        }
+    }
+}
 
 impl Drop for Waiting {
     fn drop(&mut self) {

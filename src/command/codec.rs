@@ -132,7 +132,7 @@ impl Command {
                 let asked = payload.get(end + 4..).unwrap_or_default();
                 let length = payload.get(end..end + 4).map_or(0, length);
                 let kind = if head[2] & FLAG_RETURNS_ROWS == 0 { "execute" } else { "request" };
-                let payload = asked.get(..length).unwrap_or_default();
+                let payload = pages::split_user(asked.get(..length).unwrap_or_default()).0;
                 return Ok(Outline { kind, stamp: stamp(head), transaction: false, payload });
             }
             KIND_BEGIN => {
@@ -142,7 +142,7 @@ impl Command {
             kind => return Err(BadEntry::Kind(kind)),
         };
         let transaction = head[2] & FLAG_TRANSACTION != 0;
-        Ok(Outline { kind, stamp: stamp(head), transaction, payload })
+        Ok(Outline { kind, stamp: stamp(head), transaction, payload: pages::split_user(payload).0 })
     }
 
     /// Whether an entry records if its request asked for a transaction. A page entry does not.

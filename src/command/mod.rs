@@ -23,12 +23,13 @@ mod body;
 mod codec;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+pub mod history;
 mod pages;
 mod parameter;
 
 pub use body::{BadBody, parse_statements, parse_statements_up_to};
 pub use codec::{BadEntry, HEAD_LENGTH, Outline, restamp};
-pub use pages::{Asked, Changes, Pages, PagesEntry};
+pub use pages::{Asked, Changes, Pages, PagesEntry, split_user, with_user};
 
 /// One SQL value, as SQLite stores it.
 #[derive(Clone, Debug, PartialEq)]

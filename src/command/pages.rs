@@ -52,7 +52,7 @@ pub struct Pages {
 /// A request and its results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
-    /// The request's JSON, possibly truncated.
+    /// The request's JSON, possibly truncated, and its sender: see [`split_user`].
     pub payload: Vec<u8>,
     /// Rows that each statement changed; `None` for one that failed.
     pub outcomes: Vec<Option<u64>>,
@@ -99,8 +99,11 @@ impl PagesEntry<'_> {
             }
         }
         for request in self.requests {
-            let length = request.payload.len().min(REQUEST_BYTES_MAX);
-            put_bytes(&mut bytes, &request.payload[..length]);
+            let (json, user) = request.payload.split_at(split_user(&request.payload).0.len());
+            let json = &json[..json.len().min(REQUEST_BYTES_MAX)];
+            put_length(&mut bytes, json.len() + user.len());
+            bytes.extend_from_slice(json);
+            bytes.extend_from_slice(user);
             put_length(&mut bytes, request.outcomes.len());
             for rows in &request.outcomes {
                 let rows = rows.map_or(-1, |rows| i64::try_from(rows).unwrap_or(i64::MAX));
@@ -109,6 +112,18 @@ impl PagesEntry<'_> {
         }
         bytes
     }
+}
+
+/// Appends the sender's name to a request's JSON, behind a zero byte. JSON holds no such byte, and
+/// every release ignores what follows the array.
+pub fn with_user(json: &[u8], user: &[u8]) -> Vec<u8> {
+    [json, &[0], user].concat()
+}
+
+/// Splits a recorded request into its JSON and its sender's name.
+pub fn split_user(payload: &[u8]) -> (&[u8], Option<&[u8]>) {
+    memchr::memchr(0, payload)
+        .map_or((payload, None), |at| (&payload[..at], Some(&payload[at + 1..])))
 }
 
 fn put_length(bytes: &mut Vec<u8>, length: usize) {

@@ -52,7 +52,7 @@ pub mod state_machine;
 mod write;
 
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
-pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, vacuum};
+pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};

@@ -246,7 +246,8 @@ impl StateMachine {
     pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
         let connection = connection.to(&self.marked.database())?;
         let witness = self.witness()?;
-        connection.pin(self.standing.applied, &self.pins).map(|pinned| pinned.witnessed(witness))
+        let pinned = connection.pin(self.standing.applied, &self.pins)?;
+        Ok(pinned.witnessed(witness, self.standing.clone()))
     }
 
     /// Like `pin`, but for one slice of a corruption scan.

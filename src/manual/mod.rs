@@ -24,12 +24,13 @@ macro_rules! page {
 }
 
 /// All pages, in the order in which a new user needs them.
-pub static PAGES: [Page; 13] = [
+pub static PAGES: [Page; 14] = [
     page!("start", "Getting started: run a node, first statements"),
     page!("install", "Services, packages for boards, containers"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
     page!("backups", "Backup and restore, manual and scheduled"),
+    page!("archive", "Going back in time: history, restore to any moment"),
     page!("compare", "Query and compare backups, get a table back, undo a restore"),
     page!("deltas", "Slow links: transfer only what changed, resume a download"),
     page!("users", "Users, permissions, TLS and the cluster's secret"),

@@ -82,9 +82,10 @@ pub(super) fn assemble<T>(
     let consensus = Turns::default();
     let events = consensus.sender(&wires.events);
     let gate = Gate { events, board: board(), claims: Arc::clone(&claims) };
+    let log = directory.log.reader();
     let (links, inbound) = connect(Ends {
         own: Arc::clone(&own),
-        log: directory.log.reader(),
+        log: log.clone(),
         gate: Arc::new(gate),
         copies: Arc::new(copies),
         claims,
@@ -98,8 +99,18 @@ pub(super) fn assemble<T>(
     let identity = Identity { id: identity.id, directory: settings.directory.clone() };
     let scrub = ScrubHandle { tasks, state: Arc::default() };
     post_damage(&board, &readers.path(), &settings.directory);
-    let inner =
-        Inner { events, orders, board, readers, backups, loads, scrub, identity, writer_pragmas };
+    let inner = Inner {
+        events,
+        orders,
+        board,
+        readers,
+        backups,
+        loads,
+        log,
+        scrub,
+        identity,
+        writer_pragmas,
+    };
     let handle = Handle { inner: Arc::new(inner) };
     let parts = Parts { consensus, writer, handle, own, doorstep, scrub_tasks, interrupter, lock };
     Ok((parts, inbound))

@@ -12,6 +12,7 @@ use super::cluster::membership::Membership;
 use super::copying::Copying;
 use super::requests::ReadError;
 use super::status::{DiskStatus, ReadFaults};
+use super::unarchived::Unarchived;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::readers::ReadError as QueryError;
 use crate::os::{self, lock};
@@ -75,6 +76,7 @@ pub(super) struct Board {
     leader_heard_at: AtomicU64,
     needs: Mutex<Needs>,
     copying: Copying,
+    unarchived: Unarchived,
     is_stopping: AtomicBool,
     /// A backup must be restored before writes are accepted.
     is_restoring: AtomicBool,
@@ -308,6 +310,10 @@ impl Board {
 
     pub(super) fn needs(&self) -> Needs {
         *lock(&self.needs)
+    }
+
+    pub(super) fn unarchived(&self) -> &Unarchived {
+        &self.unarchived
     }
 
     pub(super) fn copying(&self) -> &Copying {

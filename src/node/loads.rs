@@ -90,6 +90,10 @@ impl Loads {
         self.claims.path_of(sha256).is_some()
     }
 
+    pub(super) fn path_of(&self, sha256: &str) -> Option<PathBuf> {
+        self.claims.path_of(sha256)
+    }
+
     /// Stores and validates a whole upload. Returns `None` if it is empty.
     pub(super) fn stage(
         &self,

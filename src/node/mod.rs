@@ -36,6 +36,8 @@
 //! | `scrub/` | finding and repairing corruption |
 //! | `directory/`, `assembly`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue/` | exporting a stopped node's data as one SQLite file |
+//! | `replay` | applying entries outside a running node |
+//! | `unarchived` | the entries that the archive still needs |
 //! | `peer_requests` | turning peers' requests into events |
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
 //! | `copying` | database transfers and the log entries they need |
@@ -81,12 +83,14 @@ mod maintenance;
 mod messages;
 mod peer_requests;
 mod proposals;
+mod replay;
 mod requests;
 mod rescue;
 mod scrub;
 mod settings;
 mod start;
 mod status;
+mod unarchived;
 mod writer;
 
 #[cfg(test)]
@@ -104,6 +108,7 @@ pub use handle::reads::Reading;
 pub use handle::restoring::Restored;
 pub use joining::calls::Reach;
 pub use joining::neighbours::Neighbours;
+pub use replay::{BodyOf, Replay, Unapplied};
 pub use requests::{
     Accept, Allowance, Answer, Backup, BackupError, BackupHead, Content, DigestError, Format,
     Freshness, Level, LoadError, MemberError, ProposeError, Query, ReadError,

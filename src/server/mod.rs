@@ -76,6 +76,9 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;
     let api = Arc::new(api);
     let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api)?;
+    if let Some(backups) = &parts.backups {
+        backups.keep_log(&node.handle());
+    }
     let others = Arc::new(Others { node: node.handle(), api: Arc::clone(&api) });
     let server = listener.start("api", api).map_err(sentence)?;
     node.join(&settings).map_err(sentence)?;
@@ -96,8 +99,8 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     drop(restore);
     node.hand_over();
     server.shutdown(GRACE);
-    drop(backups);
     queue.stop();
+    drop(backups);
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
     log::info!("Quorlite has stopped; for scripts: rqlite server stopped");

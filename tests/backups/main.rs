@@ -7,6 +7,7 @@ mod faults;
 #[expect(dead_code, reason = "other test programs use the rest of it")]
 mod support;
 
+mod archive;
 mod bucket;
 mod clocks;
 mod clusters;

@@ -7,6 +7,7 @@
 mod child;
 mod shared;
 mod shell;
+pub(super) mod store;
 mod words;
 
 use std::io::Read;
@@ -48,6 +49,8 @@ impl Exec {
         let place = given.as_ref().map(Value::to_string).unwrap_or_default();
         let store = command("command", given)?;
         let remove = command("remove", sub.take("remove"))?;
+        // Only the archive reads files.
+        command("fetch", sub.take("fetch"))?;
         let timeout = sub.duration("timeout")?;
         let name = sub.text("name")?.filter(|name| !name.is_empty());
         sub.finish()?;

@@ -25,7 +25,7 @@ const PIECES_MAX: usize = 4;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A command that writes the copy.
-pub(super) struct Output {
+pub(in crate::backup) struct Output {
     words: Vec<String>,
     timeout: Duration,
     stop: Stop,
@@ -57,11 +57,26 @@ impl Source for Output {
     }
 
     fn open(&mut self) -> Result<Option<Box<dyn Read + Send>>, String> {
+        self.start(None).map(Some)
+    }
+}
+
+impl Output {
+    pub(in crate::backup) fn of(words: Vec<String>, timeout: Duration, stop: Stop) -> Self {
+        Self { words, timeout, stop }
+    }
+
+    /// Starts the command, with one more variable in its environment if given.
+    pub(in crate::backup) fn start(
+        &self,
+        variable: Option<(&str, String)>,
+    ) -> Result<Box<dyn Read + Send>, String> {
         let name = self.words[0].clone();
         let failed = |error: io::Error| format!("{name} cannot be started: {error}");
         let (words, stderr) = Words::listen().map_err(failed)?;
         let mut child = Command::new(&name)
             .args(&self.words[1..])
+            .envs(variable)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(stderr)
@@ -82,7 +97,7 @@ impl Source for Output {
         };
         let read = move || stdout.into_iter().for_each(|stdout| carry(stdout, &send));
         os::spawn("restore-read", read).map_err(failed)?;
-        Ok(Some(Box::new(stream)))
+        Ok(Box::new(stream))
     }
 }
 

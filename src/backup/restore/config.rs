@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::command::Output;
 use super::file::File;
+use crate::backup::archive::moment::Moment;
+use crate::backup::archive::place::Place;
 use crate::backup::expand::{self, Lookup};
 use crate::backup::fields::Fields;
-use crate::backup::places::NO_GCS;
+use crate::backup::places::{self, NO_GCS};
 use crate::backup::s3;
 use crate::backup::target::{Source, Stop};
 use crate::text;
@@ -20,9 +22,18 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The restore settings.
 pub(in crate::backup) struct Plan {
-    pub(super) source: Box<dyn Source>,
+    pub(super) wanted: Wanted,
     /// Whether the node starts empty if no copy can be fetched.
     pub(super) continues_on_failure: bool,
+}
+
+/// The database to restore.
+pub(super) enum Wanted {
+    /// The newest good copy.
+    Copy(Box<dyn Source>),
+    /// A moment of an archive, on the named timeline. A time that seems to be in the future must
+    /// not keep a node with data from starting, so its error waits until the moment is needed.
+    Moment(Place, Option<String>, Result<Moment, String>),
 }
 
 /// Reads the file and expands variables from the process environment.
@@ -49,9 +60,18 @@ pub(in crate::backup) fn parse(
     let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
     let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
     let sub = fields.object("sub", "in sub")?;
+    let moment = match (fields.text("at")?, fields.count("before")?) {
+        (Some(_), Some(_)) => return Err("at and before exclude each other".to_owned()),
+        (Some(at), None) => Some(Moment::parse(&at)),
+        (None, before) => before.map(|entry| Ok(Moment::Before(entry))),
+    };
+    let timeline = if moment.is_some() { fields.text("timeline")? } else { None };
     fields.finish()?;
-    let source = source(&kind, sub, timeout, stop)?;
-    Ok(Plan { source, continues_on_failure })
+    let wanted = match moment {
+        Some(moment) => Wanted::Moment(Place(places::store(&kind, sub, stop)?), timeline, moment),
+        None => Wanted::Copy(source(&kind, sub, timeout, stop)?),
+    };
+    Ok(Plan { wanted, continues_on_failure })
 }
 
 /// Builds the source of this type from its part of the configuration.

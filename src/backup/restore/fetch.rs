@@ -21,14 +21,14 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 const COPY_BYTES: usize = 256 << 10;
 
 /// Why a copy is not restored.
-struct Unfit {
-    why: String,
+pub(in crate::backup) struct Unfit {
+    pub(in crate::backup) why: String,
     /// Whether the cause is a read error, bad content or a local problem.
-    fault: Fault,
+    pub(in crate::backup) fault: Fault,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+pub(in crate::backup) enum Fault {
     Reading,
     Content,
     Node,
@@ -69,6 +69,21 @@ fn stage(
     sha256: Option<String>,
     stop: &Stop,
 ) -> Result<u64, Unfit> {
+    let bytes = download(stream, path, sha256, stop)?;
+    let stop = stop.clone();
+    for warning in load::check_stranger(path, move || !stop.is_set())? {
+        log::warn!("the database to restore is intact, but: {warning}");
+    }
+    Ok(bytes)
+}
+
+/// Unpacks a stored copy into `path` and compares its SHA-256.
+pub(in crate::backup) fn download(
+    stream: Box<dyn Read + Send>,
+    path: &Path,
+    sha256: Option<String>,
+    stop: &Stop,
+) -> Result<u64, Unfit> {
     let own = |why: String| Unfit { why, fault: Fault::Node };
     let failed = |error: io::Error| own(durable::at(path, &error).to_string());
     let folder = path.parent().map(PathBuf::from).unwrap_or_default();
@@ -101,10 +116,6 @@ fn stage(
         return Err(Unfit { why, fault: Fault::Content });
     }
     durable::sync_open(&file, path).map_err(|error| own(error.to_string()))?;
-    let stop = stop.clone();
-    for warning in load::check_stranger(path, move || !stop.is_set())? {
-        log::warn!("the database to restore is intact, but: {warning}");
-    }
     Ok(bytes)
 }
 

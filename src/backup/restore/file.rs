@@ -18,18 +18,23 @@ pub(super) struct File {
     choice: Option<Choice>,
 }
 
+/// Reads the configured path of a copy.
+pub(in crate::backup) fn path(mut sub: Fields) -> Result<PathBuf, String> {
+    let path = match (sub.text("dir")?, sub.text("name")?) {
+        (Some(folder), Some(name)) => Path::new(&folder).join(name),
+        (None, None) => PathBuf::from(sub.needed_text("path")?),
+        _ => return Err("dir and name must both be given in sub, or path".to_owned()),
+    };
+    sub.finish()?;
+    if !path.is_absolute() {
+        return Err("the path in sub must be absolute".to_owned());
+    }
+    Ok(path)
+}
+
 impl File {
-    pub(super) fn new(mut sub: Fields) -> Result<Self, String> {
-        let path = match (sub.text("dir")?, sub.text("name")?) {
-            (Some(folder), Some(name)) => Path::new(&folder).join(name),
-            (None, None) => PathBuf::from(sub.needed_text("path")?),
-            _ => return Err("dir and name must both be given in sub, or path".to_owned()),
-        };
-        sub.finish()?;
-        if !path.is_absolute() {
-            return Err("the path in sub must be absolute".to_owned());
-        }
-        Ok(Self { path, choice: None })
+    pub(super) fn new(sub: Fields) -> Result<Self, String> {
+        Ok(Self { path: path(sub)?, choice: None })
     }
 
     fn choose(&self) -> Result<Choice, String> {

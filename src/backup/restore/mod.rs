@@ -16,17 +16,21 @@
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
 
 pub(super) mod choice;
-mod command;
+pub(super) mod command;
 pub(super) mod config;
 pub(super) mod fetch;
-mod file;
+pub(super) mod file;
 mod install;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::target::Stop;
+use self::config::Wanted;
+use super::archive::moment::Moment;
+use super::archive::reader::Archive;
+use super::archive::rebuild::Step;
+use super::target::{Source, Stop};
 use crate::node::Handle;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
@@ -42,6 +46,9 @@ const DONE: &str = "restore.done";
 
 /// File name of the completely fetched copy.
 const COPY: &str = "copy";
+
+/// The folder in which a moment of an archive is built.
+const SCRATCH: &str = "scratch";
 
 /// Entries that show that a data directory has been used.
 const USED: [&str; 3] = ["identity", "raft", "db"];
@@ -86,14 +93,16 @@ impl Restore {
         restore.fetch(plan, stop)
     }
 
-    fn fetch(self, mut plan: config::Plan, stop: &Stop) -> Result<Option<Self>, String> {
-        let place = plan.source.describe();
-        log::info!("auto-restore: fetching {place}");
-        match fetch::fetch(plan.source.as_mut(), &self.copy(), stop) {
-            Ok(bytes) => {
+    fn fetch(self, plan: config::Plan, stop: &Stop) -> Result<Option<Self>, String> {
+        let fetched = match plan.wanted {
+            Wanted::Copy(mut source) => self.fetch_copy(source.as_mut(), stop),
+            Wanted::Moment(place, timeline, moment) => moment.and_then(|moment| {
+                self.rebuild(&Archive::choose(&place, timeline.as_deref(), moment, stop)?, moment)
+            }),
+        };
+        match fetched {
+            Ok(()) => {
                 stats::add(Stat::DownloadsOk, 1);
-                let place = plan.source.describe();
-                log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
                 Ok(Some(self))
             }
             Err(why) => {
@@ -106,6 +115,26 @@ impl Restore {
                 Ok(None)
             }
         }
+    }
+
+    fn fetch_copy(&self, source: &mut dyn Source, stop: &Stop) -> Result<(), String> {
+        log::info!("auto-restore: fetching {}", source.describe());
+        let (bytes, place) = (fetch::fetch(source, &self.copy(), stop)?, source.describe());
+        log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
+        Ok(())
+    }
+
+    fn rebuild(&self, archive: &Archive, moment: Moment) -> Result<(), String> {
+        let text = |error: io::Error| error.to_string();
+        let (point, _) = archive.locate(moment)?;
+        log::info!("auto-restore: building the state after {point} from the archive");
+        let scratch = self.folder.join(SCRATCH);
+        sweep(&scratch).and_then(|()| durable::create_folder(&scratch)).map_err(text)?;
+        let built = archive.rebuild(point.entry, &scratch, &mut |step| match step {
+            Step::Skipped(why) => log::error!("{why}; an older one is tried"),
+            Step::Reached(point) => log::debug!("auto-restore: at {point}"),
+        })?;
+        durable::rename(&built, &self.copy()).and_then(|()| sweep(&scratch)).map_err(text)
     }
 
     /// Starts a thread that loads the copy once this node leads, unless the cluster has data by

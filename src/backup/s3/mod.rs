@@ -8,7 +8,7 @@
 //! | `settings`, `credentials` | the configuration; finding keys outside it |
 //! | `object` | copies and their catalogue as objects |
 //! | `upload`, `parts` | uploading one copy; part sizes |
-//! | `source` | downloading an object |
+//! | `source` | downloading an object; the archive's files |
 //! | `client` | signing, sending and retrying a request |
 //! | `failure`, `xml` | error responses; XML parsing |
 
@@ -26,9 +26,11 @@ mod upload;
 mod upload_tests;
 mod xml;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::fields::Fields;
+use super::store::Store;
 use super::target::{Context, Source, Stop, Target};
 
 /// Builds an S3 backup target.
@@ -44,4 +46,9 @@ pub(super) fn source(
 ) -> Result<Box<dyn Source>, String> {
     let settings = settings::Settings::new(sub)?;
     Ok(Box::new(source::Download::new(settings, silence_max, stop)?))
+}
+
+/// Builds the archive's access to a bucket.
+pub(super) fn store(sub: Fields, stop: Stop) -> Result<Arc<dyn Store>, String> {
+    Ok(Arc::new(source::Download::new(settings::Settings::new(sub)?, client::SILENCE_MAX, stop)?))
 }

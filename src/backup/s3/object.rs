@@ -225,13 +225,17 @@ impl Target for Bucket {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), String> {
-        let key = self.key(name);
-        let asked = self.asked("remove", &key);
-        match self.client.send(&Call::new(&asked, Method::Delete, Some(&key))) {
-            Err(failure) if failure.kind != Kind::Missing || failure.code == "NoSuchBucket" => {
-                Err(failure.text)
-            }
-            Ok(_) | Err(_) => Ok(()),
+        remove(&self.client, &self.key(name))
+    }
+}
+
+/// Removes an object. Succeeds if it is missing.
+pub(super) fn remove(client: &Client, key: &str) -> Result<(), String> {
+    let asked = format!("cannot remove {}", client.settings().place(key));
+    match client.send(&Call::new(&asked, Method::Delete, Some(key))) {
+        Err(failure) if failure.kind != Kind::Missing || failure.code == "NoSuchBucket" => {
+            Err(failure.text)
         }
+        Ok(_) | Err(_) => Ok(()),
     }
 }

@@ -8,10 +8,12 @@ use rusty_s3::Method;
 
 use super::client::{Answer, Call, Client};
 use super::failure::{Failure, Kind};
-use super::object::CATALOGUE_BYTES_MAX;
+use super::object::{self, CATALOGUE_BYTES_MAX};
 use super::settings::Settings;
+use super::upload::{Object, Upload};
 use crate::backup::catalogue::CATALOGUE;
 use crate::backup::restore::choice::Choice;
+use crate::backup::store::Store;
 use crate::backup::target::{Source, Stop};
 
 /// Maximum number of consecutive resumes without progress.
@@ -67,25 +69,14 @@ impl Source for Download {
         let mut found = None;
         while let Some(candidate) = choice.first() {
             let key = self.beside(&candidate.name);
-            found = self.get(&key)?.map(|answer| (key, answer));
+            found = self.request(&key)?.map(|answer| (key, answer));
             if found.is_some() {
                 break;
             }
             choice.pass_missing();
         }
         self.choice = Some(choice);
-        let Some((key, answer)) = found else { return Ok(None) };
-        let asked = format!("cannot read {}", self.client.settings().place(&key));
-        Ok(Some(Box::new(Stream {
-            client: Arc::clone(&self.client),
-            key,
-            asked,
-            tag: answer.header("etag").map(str::to_owned),
-            length: answer.length(),
-            read: 0,
-            body: Box::new(answer.into_reader()),
-            continued: 0,
-        })))
+        Ok(found.map(|(key, answer)| self.stream(key, answer)))
     }
 
     fn sha256(&self) -> Option<String> {
@@ -100,7 +91,7 @@ impl Source for Download {
 
 impl Download {
     /// Starts a download; `None` if the object does not exist.
-    fn get(&self, key: &str) -> Result<Option<Answer>, String> {
+    fn request(&self, key: &str) -> Result<Option<Answer>, String> {
         let asked = format!("cannot read {}", self.client.settings().place(key));
         match self.client.send(&Call::new(&asked, Method::Get, Some(key))) {
             Err(failure) if failure.kind == Kind::Missing && failure.code != "NoSuchBucket" => {
@@ -108,6 +99,20 @@ impl Download {
             }
             answer => answer.map(Some).map_err(|failure| failure.text),
         }
+    }
+
+    fn stream(&self, key: String, answer: Answer) -> Box<dyn Read + Send> {
+        let asked = format!("cannot read {}", self.client.settings().place(&key));
+        Box::new(Stream {
+            client: Arc::clone(&self.client),
+            key,
+            asked,
+            tag: answer.header("etag").map(str::to_owned),
+            length: answer.length(),
+            read: 0,
+            body: Box::new(answer.into_reader()),
+            continued: 0,
+        })
     }
 
     /// The key of another copy.
@@ -121,7 +126,7 @@ impl Download {
     /// Reads the catalogue. Tolerates 403 and 404, because the keys may allow reading only the
     /// copy.
     fn choose(&self) -> Result<Choice, String> {
-        let name = self.key.rsplit_once('/').map_or(self.key.as_str(), |(_, name)| name);
+        let name = self.name();
         let key = format!("{}{CATALOGUE}", self.key);
         let asked = format!("cannot read {}", self.client.settings().place(&key));
         let answer = match self.client.send(&Call::new(&asked, Method::Get, Some(&key))) {
@@ -139,6 +144,29 @@ impl Download {
         let bytes = bytes.map_err(|error| format!("{asked}: {error}"))?;
         let place = self.client.settings().place(&key);
         Choice::new(name, Some(&bytes)).map_err(|why| format!("{place}: {why}"))
+    }
+}
+
+impl Store for Download {
+    fn name(&self) -> &str {
+        self.key.rsplit_once('/').map_or(&self.key, |(_, name)| name)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Box<dyn Read + Send>>, String> {
+        let key = self.beside(name);
+        Ok(self.request(&key)?.map(|answer| self.stream(key, answer)))
+    }
+
+    fn put(&self, name: &str, source: &mut dyn Read) -> Result<(), String> {
+        let key = self.beside(name);
+        let asked = format!("cannot store {}", self.client.settings().place(&key));
+        let object = Object { key: &key, headers: &[], condition: None, bytes: None };
+        let upload = Upload { client: &self.client, object, asked: &asked };
+        upload.run(source).map(drop).map_err(|failure| failure.text)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), String> {
+        object::remove(&self.client, &self.beside(name))
     }
 }
 

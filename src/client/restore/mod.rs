@@ -25,7 +25,7 @@ mod undo;
 mod upload;
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use serde_json::{Value, json};
@@ -37,6 +37,7 @@ use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
 use super::local::Local;
+use super::past::Past;
 use super::results::{Outcome, Received};
 use super::session::Session;
 use super::sidecar::Sidecar;
@@ -68,8 +69,15 @@ goes on.";
 #[command(after_help = RESTORE_HELP)]
 pub(super) struct Restore {
     /// The file; `-` is standard input, which only the server checks
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before"])]
+    #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    past: Past,
+    /// Write the archived state to this new file, and leave the cluster alone
+    #[arg(short, long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
+    output: Option<PathBuf>,
     /// Describe the file and how it differs from the live database; change nothing
     #[arg(long, conflicts_with_all = ["no_verify", "yes"])]
     dry_run: bool,
@@ -130,12 +138,31 @@ struct Done {
 
 impl Restore {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let Some(state) = self.past.locate(session.terminal)? else {
+            return self
+                .restore(self.file.as_ref().expect("it is required without a moment"), session);
+        };
+        let Some(output) = &self.output else {
+            let (file, _scratch) = state.build(&inspect::scratch_folder())?;
+            return self.restore(&file, session);
+        };
+        state.write(output)?;
+        if self.common.json {
+            let (file, point) = (output.to_string_lossy(), state.point);
+            let object = json!({ "file": file, "entry": point.entry, "unix_ms": point.time });
+            writeln!(session.output, "{object}")?;
+        }
+        session.terminal.remark(format_args!("{}: written and verified", output.display()));
+        Ok(())
+    }
+
+    fn restore(&self, file: &Path, session: &mut Session) -> Result<(), Failure> {
         if !self.tables.is_empty() {
             let Common { yes, json, .. } = self.common;
             let tables = table::Tables { names: &self.tables, dry_run: self.dry_run, yes, json };
-            return tables.restore(&Local::verified(&self.file, session.terminal)?, session);
+            return tables.restore(&Local::verified(file, session.terminal)?, session);
         }
-        let source = Source::of(&self.file)?;
+        let source = Source::of(file)?;
         if self.dry_run {
             return self.describe(&source, session);
         }

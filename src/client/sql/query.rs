@@ -10,6 +10,7 @@ use super::source;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::local::Local;
+use crate::client::past::Past;
 use crate::client::session::Session;
 
 /// Help text below the options.
@@ -26,13 +27,16 @@ Several statements are printed one after the other; PARAM is for a single one.
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
+#[command(group = clap::ArgGroup::new("local").args(["file", "at", "before"])
+    .conflicts_with_all(["level", "freshness", "freshness_strict"]))]
 pub(in crate::client) struct Query {
     /// The statement; - or nothing reads it from standard input
     sql: Option<String>,
     /// Query this backup instead of a server: a SQLite file or a dump, packed or not
     #[arg(long = "in", value_name = "FILE")]
-    #[arg(conflicts_with_all = ["level", "freshness", "freshness_strict"])]
     file: Option<PathBuf>,
+    #[command(flatten)]
+    past: Past,
     #[command(flatten)]
     parameters: Parameters,
     #[command(flatten)]
@@ -48,9 +52,12 @@ impl Query {
         self.levels.add_to(&mut asked)?;
         self.printing.add_to(&mut asked);
         let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
-        let received = match &self.file {
-            Some(file) => batch.query(&Local::unverified(file, session.terminal)?, &asked)?,
-            None => batch.send(session, "db/query", &asked, Effect::None)?,
+        let received = match (&self.file, self.past.locate(session.terminal)?) {
+            (_, Some(state)) => batch.query(&Local::past(&state)?, &asked)?,
+            (Some(file), None) => {
+                batch.query(&Local::unverified(file, session.terminal)?, &asked)?
+            }
+            (None, None) => batch.send(session, "db/query", &asked, Effect::None)?,
         };
         let results = received.results_of(batch.len())?;
         printing::print_all(session, &style, &results, batch.len(), |session, _, done| {

@@ -8,4 +8,5 @@ pub mod pages;
 mod pipe;
 pub mod previous;
 pub mod snapshot;
+pub mod start;
 pub mod vacuum;

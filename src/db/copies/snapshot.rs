@@ -16,6 +16,7 @@ use std::{fmt, io};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
+use crate::db::files::mark::Standing;
 use crate::db::files::page_check::Witness;
 use crate::db::run::fault::Fault;
 use crate::db::run::raw;
@@ -87,7 +88,7 @@ pub struct Pins {
 pub struct Snapshot {
     pin: Arc<Pin>,
     pins: Pins,
-    at: EntryId,
+    standing: Standing,
     page_bytes: u32,
     pages: u32,
     /// Verifies page checksums, if set.
@@ -184,11 +185,13 @@ impl Snapshot {
             connection: Mutex::new(Some(connection)),
         });
         pins.lock().push(Arc::clone(&pin));
-        Ok(Self { pin, pins: pins.clone(), at, page_bytes, pages, witness: None })
+        let standing = Standing { applied: at, ..Standing::default() };
+        Ok(Self { pin, pins: pins.clone(), standing, page_bytes, pages, witness: None })
     }
 
-    /// Enables checksum verification of copied pages.
-    pub(in crate::db) fn witnessed(mut self, witness: Arc<Witness>) -> Self {
+    /// Enables checksum verification of copied pages, and completes the position in the log.
+    pub(in crate::db) fn witnessed(mut self, witness: Arc<Witness>, standing: Standing) -> Self {
+        self.standing = standing;
         self.witness = Some(witness);
         self
     }
@@ -222,7 +225,12 @@ impl Snapshot {
 
     /// The last entry included in the snapshot.
     pub fn at(&self) -> EntryId {
-        self.at
+        self.standing.applied
+    }
+
+    /// The position in the log.
+    pub fn standing(&self) -> &Standing {
+        &self.standing
     }
 
     /// Bytes of a page.

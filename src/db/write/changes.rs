@@ -58,7 +58,7 @@ impl Chain {
 }
 
 /// Zeroes the node-specific fields of page 1.
-pub(super) fn without_counters(number: u32, page: &mut [u8]) {
+pub(in crate::db) fn without_counters(number: u32, page: &mut [u8]) {
     if number == 1 {
         for range in COUNTERS {
             page[range].fill(0);

@@ -171,7 +171,7 @@ impl Backups {
     }
 
     /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
-    fn content_tag(&self, changed: EntryId, seed: u64) -> String {
+    pub(super) fn content_tag(&self, changed: EntryId, seed: u64) -> String {
         let cluster = self.board.with_raft(|view| view.membership.cluster.clone());
         let EntryId { term, index } = changed;
         if seed == 0 {

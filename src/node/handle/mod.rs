@@ -6,6 +6,7 @@
 mod admission;
 pub(super) mod backups;
 pub(super) mod digest;
+mod entries;
 pub(super) mod liveness;
 pub(super) mod reads;
 pub(super) mod report;
@@ -41,6 +42,7 @@ use crate::db::outcome::{Rows, StatementResult};
 use crate::db::pages::Journal;
 use crate::db::readers::{Gone, QueryOptions, Readers};
 use crate::raft::Index;
+use crate::storage::Reader;
 
 /// How often a waiting caller checks whether its proposal has stalled.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -82,6 +84,7 @@ pub(super) struct Inner {
     pub(super) readers: Arc<Readers>,
     pub(super) backups: Backups,
     pub(super) loads: Loads,
+    pub(super) log: Reader,
     pub(super) scrub: ScrubHandle,
     pub(super) identity: Identity,
     /// The write connection's pragmas at startup. Later entries may change some of them.

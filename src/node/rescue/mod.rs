@@ -7,25 +7,21 @@
 //! The data directory is only read. `scratch` copies its files, because opening SQLite or the log
 //! writes to them. `replay` applies the log to the copied database.
 
-mod replay;
 mod scratch;
 
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use self::replay::Replay;
 use self::scratch::Scratch;
-use super::directory::{StartError, sentence};
+use super::directory::{StartError, sentence, skipped};
+use super::replay::{Replay, Unapplied};
 use crate::db::load;
-use crate::db::replace;
-use crate::db::snapshot::Limits;
-use crate::db::state_machine::{Options, StateMachine};
 use crate::raft::Index;
+use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
-use crate::storage::{copies, durable};
+use crate::storage::{Log, copies, durable};
 
 /// Permissions of the file: databases are private.
 const MODE: u32 = 0o600;
@@ -33,8 +29,7 @@ const MODE: u32 = 0o600;
 /// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 
-/// Checkpoint timeout. The copy has no readers to wait for.
-const PATIENCE: Duration = Duration::from_secs(1);
+const READ_BYTES: usize = 4 << 20;
 
 /// The result of a rescue.
 pub struct Rescued {
@@ -88,27 +83,19 @@ fn with_ending(file: &Path, ending: &str) -> PathBuf {
 /// Builds the output file from the scratch copy.
 fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, StartError> {
     let (log, flaw) = scratch.open_log()?;
-    let backup_limits =
-        Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-    let options = Options { directory: scratch.database(), readers_max: 0, backup_limits };
-    let mut machine = StateMachine::open(&options).map_err(sentence)?;
-    let checkpoint = machine.applied();
+    let mut replay = Replay::open(&scratch.database()).map_err(StartError)?;
+    let checkpoint = replay.machine().applied();
     let stopped = if log.term_at(checkpoint.index) == Some(checkpoint.term) {
-        Replay::new(directory, scratch, &mut machine)?.run(&log)?
-    } else if machine.standing().begins_log || flaw.is_some() {
+        apply_all(&mut replay, &log, directory)?
+    } else if replay.machine().standing().begins_log || flaw.is_some() {
         // Either a leader's database replaced the whole log, or too little of the log is left.
         None
     } else {
         let (first, last) = (log.start().index + 1, log.last().index);
         Some(format!("The log has entries {first} to {last}, which do not follow the checkpoint"))
     };
-    let done = machine.checkpoint(PATIENCE).map_err(sentence)?;
-    if !done.complete {
-        return Err(StartError("SQLite did not checkpoint the whole WAL: try again".to_owned()));
-    }
-    let applied = machine.applied();
-    let database = machine.readers().path();
-    drop(machine);
+    let applied = replay.machine().applied();
+    let database = replay.finish().map_err(StartError)?;
     let warnings = finish(&database, file)?;
     let troubles = stopped.into_iter().chain(flaw);
     let troubles: Vec<String> =
@@ -117,9 +104,38 @@ fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, St
     Ok(Rescued { text, is_whole: troubles.is_empty() })
 }
 
+/// Applies entries until one fails, and returns the reason for that failure. Returns `Err` if the
+/// problem is the output disk rather than an entry.
+fn apply_all(
+    replay: &mut Replay,
+    log: &Log,
+    directory: &Path,
+) -> Result<Option<String>, StartError> {
+    replay.skipped = skipped::read(&directory.join("raft")).map_err(StartError)?;
+    let folder = directory.join("bodies");
+    // `Bodies::open` would create a missing directory.
+    let bodies = folder.is_dir().then(|| Bodies::open(&folder)).transpose().map_err(sentence)?;
+    let body_of = |sha256: &str| {
+        let bodies = bodies.as_ref().filter(|bodies| bodies.is_whole(sha256).unwrap_or(false));
+        let path = bodies.and_then(|bodies| bodies.path_of(sha256));
+        path.ok_or_else(|| format!("the file bodies/{sha256} that it needs is missing or damaged"))
+    };
+    let next = |replay: &mut Replay| replay.machine().applied().index + 1;
+    while next(replay) <= log.last().index {
+        let entries = log.entries(next(replay), READ_BYTES).map_err(sentence)?;
+        match replay.apply(&entries, &body_of) {
+            Ok(()) => {}
+            Err(Unapplied::Disk(why)) => return Err(StartError(why)),
+            Err(why) => {
+                return Ok(Some(format!("Entry {} cannot be applied: {why}", next(replay))));
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// Checks and syncs the database, then renames it to `file`. Returns the check's warnings.
 fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
-    replace::end_wal_mode(database).map_err(sentence)?;
     let warnings = load::check(database, || true).map_err(|error| {
         StartError(format!("{} is not written, since it would be damaged: {error}", file.display()))
     })?;

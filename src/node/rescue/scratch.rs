@@ -62,11 +62,6 @@ impl Scratch {
         self.folder.join(DATABASE)
     }
 
-    /// Returns a path in the scratch directory.
-    pub(super) fn beside(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
-    }
-
     /// Opens the log, truncating it at the first damage. Also returns a description of the damage.
     pub(super) fn open_log(&self) -> Result<(Log, Option<String>), StartError> {
         let folder = self.folder.join(LOG);

@@ -10,7 +10,7 @@ use crossbeam_channel::Sender;
 use super::Writer;
 use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::db::fault::{Fault, FaultKind};
-use crate::db::snapshot::Unpinned;
+use crate::db::snapshot::{self, Unpinned};
 use crate::node::bodies::discard;
 use crate::node::messages::{Order, Pinned, Task};
 use crate::os;
@@ -58,6 +58,9 @@ const TAIL_BYTES: u64 = 64 << 20;
 /// Log size up to which entries are kept for responsive members that lag.
 const TAIL_BYTES_FOR_LIVE: u64 = 512 << 20;
 
+/// Log size up to which entries are kept for the archive: a day of 30 small writes a second.
+const TAIL_BYTES_FOR_ARCHIVE: u64 = 512 << 20;
+
 /// Interval between attempts to repair a diverged database.
 const REPAIR_EVERY: Duration = Duration::from_mins(1);
 
@@ -92,8 +95,9 @@ pub(super) struct Upkeep {
     repaired_at: Option<Instant>,
     /// When a comparison was last requested.
     compared_at: Option<Instant>,
-    /// The applied index at the last check, used to detect idleness.
+    /// The applied index at the last check.
     seen_index: Index,
+    /// The first write since memory was returned.
     wrote_at: Option<Instant>,
     /// The scrub thread's task queue.
     tasks: Sender<Task>,
@@ -167,7 +171,8 @@ impl Writer {
             Order::Checkpoint { trailing, reply } => {
                 let is_due = self.machine.applied() > self.upkeep.checkpoint;
                 let result = if is_due {
-                    let trailing = trailing.max(self.tail_for_copies());
+                    let trailing =
+                        trailing.max(self.tail_for_copies()).max(self.tail_for_archive());
                     self.checkpoint(trailing, Duration::ZERO).map(|_| true)
                 } else {
                     Ok(false)
@@ -206,6 +211,7 @@ impl Writer {
         self.upkeep.looked_at = os::now();
         self.pin_due();
         self.return_memory();
+        self.board.unarchived().expire(self.board.is_leading());
         self.saver().bodies.end_visits();
         if self.machine.take_alarm() {
             // Let a scrub locate the damage. One that is already running is enough.
@@ -297,14 +303,14 @@ impl Writer {
     fn tail(&self) -> u64 {
         let needs = self.board.needs();
         if !needs.has_others {
-            return 0;
+            return self.tail_for_archive();
         }
         let applied = self.machine.applied().index;
         let missing = |held: Option<Index>| held.map_or(0, |held| applied.saturating_sub(held));
         let bytes = self.saver().log.bytes_on_disk();
         let live = if bytes < TAIL_BYTES_FOR_LIVE { missing(needs.held_by_live) } else { 0 };
         let all = if bytes < TAIL_BYTES { missing(needs.held_by_all).max(TAIL_ENTRIES) } else { 0 };
-        live.max(all).max(self.tail_for_copies())
+        live.max(all).max(self.tail_for_copies()).max(self.tail_for_archive())
     }
 
     /// Returns how many entries to keep for members that are receiving a copy. Returns 0 if the
@@ -313,6 +319,20 @@ impl Writer {
         let has_room = self.board.room().free_bytes >= self.machine.pins().free_bytes_min();
         let from = self.board.copying().kept_from().filter(|_| has_room);
         from.map_or(0, |from| self.machine.applied().index.saturating_sub(from))
+    }
+
+    /// Returns how many entries to keep for the archive, and for the history of recent writes.
+    fn tail_for_archive(&self) -> u64 {
+        let Some(archived) = self.board.unarchived().archived() else { return 0 };
+        let bodies = os::folder_bytes(self.saver().bodies.claims().folder().folder());
+        let (log, room) = (self.saver().log.bytes_on_disk(), self.board.room().free_bytes);
+        // The last archived entry shows the next leader that its log continues the archive.
+        let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;
+        match log + bodies {
+            ..TAIL_BYTES => unarchived.max(TAIL_ENTRIES),
+            bytes if log < TAIL_BYTES_FOR_ARCHIVE && bytes < room => unarchived,
+            _ => 0,
+        }
     }
 
     /// Like `tail` when space is low. Covers only responsive members, and none if the disk is full.
@@ -333,6 +353,15 @@ impl Writer {
 
     /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
     pub(super) fn after_load(&mut self, id: EntryId) {
+        let (unarchived, log) = (self.board.unarchived(), self.saver().log.reader());
+        unarchived.save(&log, id.index, &self.saver().bodies.claims().folder());
+        if unarchived.archived().is_some() && self.board.is_leading() {
+            let connection = snapshot::connect(&self.machine.readers().path());
+            match connection.and_then(|connection| self.machine.pin(connection)) {
+                Ok(snapshot) => unarchived.post_loaded(snapshot),
+                Err(fault) => log::warn!("cannot pin the loaded database for a backup: {fault}"),
+            }
+        }
         self.compact(id, 0);
     }
 

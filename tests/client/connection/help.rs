@@ -8,13 +8,14 @@ use crate::support::server::{Server, free_port};
 
 use super::run;
 
-const COMMANDS: [&str; 26] = [
+const COMMANDS: [&str; 27] = [
     "query",
     "execute",
     "script",
     "schema",
     "tables",
     "import",
+    "history",
     "backup",
     "dump",
     "restore",

@@ -24,7 +24,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 ];
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 33] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 34] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -37,6 +37,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 33] = [
     ("GET", "/db/checksums", &["backup"]),
     ("POST", "/db/patch", &["load"]),
     ("GET", "/db/digest", &["backup"]),
+    ("GET", "/db/history", &["backup"]),
     ("POST", "/db/load", &["load"]),
     ("GET", "/db/undo", &["load"]),
     ("POST", "/db/undo", &["load"]),

@@ -1,0 +1,272 @@
+//! Finds timelines, moments and statements in an archive.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::index::{Base, Index, is_name};
+use super::log_file::{command_of, time_of};
+use super::moment::{Moment, Point, local_time};
+use super::place::{ArchiveError, Found, Place};
+use crate::backup::fields::Fields;
+use crate::backup::target::Stop;
+use crate::backup::{expand, places};
+use crate::command::history;
+use crate::storage::Entry;
+use crate::text;
+
+/// One timeline of an archive, as it was when it was opened.
+pub struct Archive {
+    pub(super) place: Place,
+    pub(super) index: Index,
+    pub(super) stop: Stop,
+}
+
+impl Archive {
+    /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
+    /// `timeline`, it takes the one that was being written at the `moment`.
+    pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
+        let stop = Stop::default();
+        let read = || {
+            let text = text::read(file).map_err(|error| error.to_string())?;
+            let value = expand::parse(&text, &|name| std::env::var(name).ok())?;
+            let mut fields = Fields::new("in the file", value)?;
+            places::store(&fields.word("type")?, fields.object("sub", "in sub")?, &stop)
+        };
+        let store = read().map_err(|why| {
+            let file = file.display();
+            ArchiveError::Usage(format!("cannot use {file} as the file of -auto-backup: {why}"))
+        })?;
+        Self::choose(&Place(store), timeline, moment, &stop)
+    }
+
+    pub(in crate::backup) fn choose(
+        place: &Place,
+        timeline: Option<&str>,
+        moment: Moment,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
+        let names = match timeline {
+            Some(name) if is_name(name) => vec![name.to_owned()],
+            Some(name) => return Err(ArchiveError::Usage(format!("{name} is no timeline's name"))),
+            None => place.timelines()?,
+        };
+        let mut all = Vec::new();
+        for name in &names {
+            match place.index(name)? {
+                Ok(index) if index.bases.is_empty() => {}
+                Ok(index) => all.push(Self { place: place.clone(), index, stop: stop.clone() }),
+                Err(why) => {
+                    return Err(ArchiveError::Damaged(format!(
+                        "{why}. Name another line of {} with --timeline, or give one of the copies \
+                         to quorlite restore",
+                        place.path("timelines")
+                    )));
+                }
+            }
+        }
+        check_successive(&all)?;
+        let is_later = |it: &mut Self| matches!(moment, Moment::At(at) if it.first().time > at);
+        while all.len() > 1 && all.pop_if(is_later).is_some() {}
+        all.pop().ok_or_else(|| {
+            ArchiveError::Damaged(format!(
+                "the target has no archive {} with a copy. One begins when the file of \
+                 -auto-backup has \"log\": \"10s\"",
+                place.path("")
+            ))
+        })
+    }
+
+    /// The name of the timeline. Together with an entry it identifies a state.
+    pub fn timeline(&self) -> &str {
+        &self.index.timeline
+    }
+
+    /// The oldest state.
+    fn first(&self) -> Point {
+        point_of(&self.index.bases[0])
+    }
+
+    /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
+    pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
+        let is_within = |entry: u64, time: Option<i64>| match moment {
+            Moment::Latest => true,
+            Moment::At(at) => time.is_none_or(|time| time <= at),
+            Moment::Before(before) => entry < before,
+        };
+        let bases = &self.index.bases;
+        let Some(base) = bases.iter().rposition(|base| is_within(base.entry(), Some(base.time)))
+        else {
+            let first = self.first();
+            return Err(ArchiveError::Usage(format!(
+                "that moment is before the first copy. The oldest state is {first}: get it with \
+                 --before {}",
+                first.entry + 1
+            )));
+        };
+        let (mut reached, has_later) = (point_of(&bases[base]), base + 1 < bases.len());
+        let is_exact = |reached: Point| moment == Moment::Before(reached.entry + 1);
+        let mut cursor = self.after(reached.entry)?;
+        while !is_exact(reached) {
+            let entries = match cursor.next()? {
+                Some(Ok(entries)) => entries,
+                Some(Err(why)) => return Err(self.stopped(&why, reached)),
+                None if has_later => return Err(self.stopped(&cursor.why_missing(), reached)),
+                None if matches!(moment, Moment::Before(_)) => {
+                    return Err(ArchiveError::Usage(format!(
+                        "the archive ends at {reached}. Wait until the leader has sent more, or \
+                         get that state with --at latest"
+                    )));
+                }
+                None => return Ok((reached, true)),
+            };
+            for entry in entries {
+                let time = time_of(&entry);
+                if !is_within(entry.id.index, time) {
+                    return Ok((reached, false));
+                }
+                reached = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
+            }
+        }
+        Ok((reached, false))
+    }
+
+    /// Explains that the log cannot be followed beyond `reached`, and names the nearest states.
+    pub(super) fn stopped(&self, why: &str, reached: Point) -> ArchiveError {
+        let way = |point: Point| format!("{point}: get it with --before {}", point.entry + 1);
+        let next = self.index.bases.iter().find(|base| base.entry() > reached.entry);
+        let next = next.map(|base| format!(". The next one is {}", way(point_of(base))));
+        let (last, next) = (way(reached), next.unwrap_or_default());
+        ArchiveError::Damaged(format!("{why}. The last good moment is {last}{next}"))
+    }
+
+    /// Returns a cursor over the entries behind `entry`.
+    pub(super) fn after(&self, entry: u64) -> Result<Cursor<'_>, ArchiveError> {
+        let (mut low, mut high) = (0, self.index.file_count());
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            match self.place.entries(&self.index, middle)? {
+                Ok(entries) if entries[0].id.index <= entry + 1 => low = middle,
+                // An early start only costs time.
+                Ok(_) | Err(_) => high = middle,
+            }
+        }
+        Ok(Cursor { archive: self, position: low, last: entry, flaw: None })
+    }
+
+    /// Hands the statements to `visit`, newest first, until it returns false. Where entries are
+    /// missing, `visit` gets a sentence.
+    pub fn history(
+        &self,
+        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
+    ) -> Result<(), ArchiveError> {
+        let mut before = None;
+        for position in (0..self.index.file_count()).rev() {
+            let entries = self.place.entries(&self.index, position)?.unwrap_or_else(|why| {
+                visit(Err(why));
+                Vec::new()
+            });
+            for entry in entries.iter().rev() {
+                let index = entry.id.index;
+                match before {
+                    Some(before) if index >= before => continue,
+                    Some(before) if index + 1 < before => {
+                        visit(Err(format!("entries {} to {} are missing", index + 1, before - 1)));
+                    }
+                    Some(_) | None => {}
+                }
+                before = Some(index);
+                let changes = command_of(entry).map(|body| history::changes(index, body));
+                if !changes.into_iter().flatten().all(|change| visit(Ok(change))) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The time of the newest state, as far as it can be read.
+    fn last_time(&self) -> Result<i64, ArchiveError> {
+        let copied = self.index.bases.last().map_or(0, |base| base.time);
+        for position in (0..self.index.file_count()).rev() {
+            let entries = self.place.entries(&self.index, position)?.unwrap_or_default();
+            if let Some(time) = entries.iter().rev().find_map(time_of) {
+                return Ok(time.max(copied));
+            }
+        }
+        Ok(copied)
+    }
+}
+
+/// Fails if two timelines were written at the same time, because only the user can choose one.
+fn check_successive(all: &[Archive]) -> Result<(), ArchiveError> {
+    for [old, new] in all.array_windows() {
+        if old.last_time()? > new.first().time {
+            let mut lines = String::new();
+            for one in all {
+                let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
+                lines += &format!("\n  {}  from {from} to {to}", one.timeline());
+            }
+            return Err(ArchiveError::Usage(format!(
+                "several clusters have written to this place at the same time. Choose one with \
+                 --timeline:{lines}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn point_of(base: &Base) -> Point {
+    Point { entry: base.entry(), time: base.time }
+}
+
+/// Reads entries in order, each once, a file at a time.
+pub(super) struct Cursor<'a> {
+    archive: &'a Archive,
+    position: usize,
+    /// The last entry that was returned.
+    last: u64,
+    /// Why a file was skipped. It matters only if no later file has the next entry.
+    flaw: Option<String>,
+}
+
+impl Cursor<'_> {
+    /// Returns the next entries, or why they are missing. `None` at the end of the archive.
+    pub(super) fn next(&mut self) -> Result<Option<Found<Vec<Entry>>>, ArchiveError> {
+        let Archive { place, index, stop } = self.archive;
+        while self.position < index.file_count() {
+            if stop.is_set() {
+                return Err(ArchiveError::Local("the node is stopping".to_owned()));
+            }
+            self.position += 1;
+            match place.entries(index, self.position - 1)? {
+                Err(why) => self.flaw = self.flaw.take().or(Some(why)),
+                Ok(entries) if entries[0].id.index > self.last + 1 => {
+                    return Ok(Some(Err(self.why_missing())));
+                }
+                Ok(mut entries) => {
+                    self.flaw = None;
+                    entries.retain(|entry| entry.id.index > self.last);
+                    if let Some(last) = entries.last() {
+                        self.last = last.id.index;
+                        return Ok(Some(Ok(entries)));
+                    }
+                }
+            }
+        }
+        let is_cut = self.flaw.is_some() || index.break_between(self.last, self.last + 1).is_some();
+        Ok(is_cut.then(|| Err(self.why_missing())))
+    }
+
+    /// Says why the next entry is not there.
+    pub(super) fn why_missing(&self) -> String {
+        let index = &self.archive.index;
+        if self.last < index.expired {
+            return "\"keep\" has removed the log of that time".to_owned();
+        }
+        match index.break_between(self.last, self.last + 1).filter(|found| !found.is_load) {
+            Some(gap) => format!("entries {} to {} were never archived", gap.first, gap.last),
+            None => self.flaw.clone().unwrap_or(format!("entry {} is missing", self.last + 1)),
+        }
+    }
+}

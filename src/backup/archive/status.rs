@@ -1,0 +1,143 @@
+//! The state that the archive's thread shares with the backup thread, `/status` and `/metrics`.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::index::{Base, Index};
+use crate::backup::catalogue::Catalogue;
+use crate::{duration, os};
+
+#[derive(Debug, Default)]
+pub(in crate::backup) struct Status {
+    /// The index as it is stored. `None` unless this node writes the archive.
+    pub(super) index: Option<Index>,
+    /// The copies in the catalogue with their timelines. `None` until the catalogue is read.
+    copies: Option<Vec<(String, Base)>>,
+    /// The copies that retention is removing.
+    leaving: Vec<String>,
+    /// The last entry in the archive.
+    pub(in crate::backup) archived: u64,
+    /// The node's applied entry at the last look.
+    pub(super) applied: u64,
+    /// Since when entries have been waiting, or the target has not answered.
+    pub(super) behind_since: Option<Instant>,
+    pub(super) error: Option<String>,
+    /// Why the last proof could not be tried.
+    pub(super) unproven: Option<String>,
+}
+
+impl Status {
+    pub(in crate::backup) fn note_copies(&mut self, catalogue: &Catalogue) {
+        let copies = catalogue.taken().filter_map(|copy| {
+            let (timeline, start) = copy.start.clone()?;
+            // A database that no request has reached has no time of its own.
+            let time = if start.standing.clock == 0 { copy.taken_at } else { start.standing.clock };
+            let (name, sha256) = (copy.name.clone(), copy.stored_sha256.clone());
+            Some((timeline, Base { name, time, sha256, start, proof: None }))
+        });
+        self.copies = Some(copies.collect());
+        self.leaving.clear();
+    }
+
+    /// The catalogue's copies of a timeline, if the catalogue is known.
+    pub(super) fn copies_of(&self, timeline: &str) -> Option<Vec<Base>> {
+        let own = self.copies.as_ref()?.iter().filter(|(of, _)| of == timeline);
+        Some(own.map(|(_, base)| base.clone()).collect())
+    }
+
+    /// Whether the catalogue has this copy, and retention has not begun to remove it.
+    pub(super) fn lists(&self, base: &Base) -> bool {
+        let is_it = |copy: &Base| copy.name == base.name && copy.start == base.start;
+        self.copies.iter().flatten().any(|(_, copy)| is_it(copy))
+            && !self.leaving.contains(&base.name)
+    }
+
+    pub(in crate::backup) fn timeline(&self) -> Option<String> {
+        self.index.as_ref().map(|index| index.timeline.clone())
+    }
+
+    /// Whether the timeline will be known in a moment. A copy without one is of no use to the log.
+    pub(in crate::backup) fn is_opening(&self) -> bool {
+        self.index.is_none() && self.error.is_none()
+    }
+
+    /// Whether no copy lies behind the last break, so that the newest entries cannot be restored.
+    pub(in crate::backup) fn needs_copy(&self) -> bool {
+        let Some(index) = &self.index else { return false };
+        let needed = index.breaks.last().map_or(0, |found| found.last).max(index.expired);
+        let mut copies = self.copies.iter().flatten();
+        !copies.any(|(timeline, base)| *timeline == index.timeline && base.entry() >= needed)
+    }
+
+    /// Asks whether retention may remove a copy. Restores and the next proof need the newest one
+    /// that the index has.
+    pub(in crate::backup) fn refuses_removal(&mut self, name: &str) -> bool {
+        let newest = self.index.as_ref().and_then(|index| index.bases.last());
+        let is_needed = newest.is_some_and(|base| base.name == name);
+        self.leaving.extend((!is_needed).then(|| name.to_owned()));
+        is_needed
+    }
+
+    fn proof(&self) -> Option<(&str, &Result<(), String>)> {
+        let mut bases = self.index.as_ref()?.bases.iter().rev();
+        bases.find_map(|base| Some((base.name.as_str(), base.proof.as_ref()?)))
+    }
+
+    fn gaps(&self) -> Vec<[u64; 2]> {
+        let breaks = self.index.iter().flat_map(|index| &index.breaks);
+        breaks.filter(|found| !found.is_load).map(|gap| [gap.first, gap.last]).collect()
+    }
+
+    fn lag(&self) -> Duration {
+        self.behind_since.map(os::since).unwrap_or_default()
+    }
+
+    /// Says why the archive does not protect the newest writes.
+    pub(in crate::backup) fn alarm(&self) -> Option<String> {
+        if let Some((_, Err(why))) = self.proof() {
+            return Some(format!("the archive has failed its proof: {why}"));
+        }
+        if let Some(why) = &self.error {
+            return Some(format!(
+                "the log is not archived since {} s: {why}",
+                self.lag().as_secs()
+            ));
+        }
+        let last = self.index.as_ref()?.breaks.last()?;
+        let text = "the archive has a gap, and no copy has been taken since";
+        (!last.is_load && self.needs_copy()).then(|| text.to_owned())
+    }
+
+    pub(in crate::backup) fn to_json(&self) -> Value {
+        let proven = self.proof().filter(|(_, proof)| proof.is_ok());
+        let newest = self.index.as_ref().and_then(|index| index.bases.last());
+        json!({
+            "timeline": self.timeline(),
+            "last_entry": self.archived,
+            "last_copy_entry": newest.map(Base::entry),
+            "lag_entries": self.applied.saturating_sub(self.archived),
+            "lag": duration::print(self.lag()),
+            "gaps": self.gaps(),
+            "proven": proven.map(|(name, _)| name),
+            "not_proven_because": self.unproven,
+            "alarm": self.alarm(),
+        })
+    }
+
+    /// Names, help texts and values for `/metrics`.
+    pub(in crate::backup) fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let (entries, gaps) = (self.applied.saturating_sub(self.archived), self.gaps().len());
+        let has_failed = self.proof().is_some_and(|(_, proof)| proof.is_err());
+        vec![
+            ("archive_lag_entries", "Applied entries that the archive lacks.", entries),
+            (
+                "archive_lag_seconds",
+                "How long the oldest of them has waited.",
+                self.lag().as_secs(),
+            ),
+            ("archive_gaps", "Ranges of entries that were never archived.", gaps as u64),
+            ("archive_proof_failed", "1 if the archive failed its last proof.", has_failed.into()),
+        ]
+    }
+}

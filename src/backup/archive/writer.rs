@@ -1,0 +1,270 @@
+//! Writes one run of an archive: sends entries, keeps the index, and removes expired files.
+//!
+//! Each step can be repeated after an error. A body is stored before its entry, a run is in the
+//! index before its first file, and a break is in the index before the entries behind it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::index::{Base, Break, Index, Run};
+use super::log_file::{self, NEWER, ZSTD_LEVEL, body_of, is_load};
+use super::place::Place;
+use crate::backup::origin::Origin;
+use crate::backup::target::Stop;
+use crate::backup::throttle::Metered;
+use crate::node::Handle;
+use crate::os;
+use crate::storage::Entry;
+
+/// A file is no longer replaced once it has this many unpacked bytes.
+const FULL_BYTES: usize = 1 << 20;
+
+/// A backlog is sent in files of about this size, which bounds the memory of writer and readers.
+const FILE_BYTES_MAX: usize = 4 << 20;
+
+/// The index is saved after this many files. Readers find the others by trying their names.
+const FILES_PER_INDEX: usize = 16;
+
+/// Files that are removed in one step, so that sending never waits long.
+const REMOVED_AT_ONCE: usize = 32;
+
+/// How long a new leader waits for its own writer before it tries again.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
+
+pub(super) struct Writer {
+    place: Place,
+    node: Handle,
+    stop: Stop,
+    term: u64,
+    index: Index,
+    /// The index as the target has it.
+    saved: Index,
+    /// The last entry that the target has, or that a recorded gap covers.
+    archived: u64,
+    /// The unpacked content of the last file, until it is full.
+    open: Vec<u8>,
+    /// The value of `index.expired` for which all files are removed.
+    cleared: u64,
+    /// Copies that the catalogue has forgotten although they exist.
+    uncatalogued: BTreeSet<String>,
+}
+
+impl Writer {
+    /// Begins a run behind the last entry of this cluster's timeline, or begins a timeline.
+    pub(super) fn open(place: &Place, node: &Handle, stop: &Stop) -> Result<Self, String> {
+        let term = Origin::confirm_lead(node)?;
+        // The archive may have entries that a new leader has not applied yet.
+        node.wait_applied(APPLY_WAIT_MAX)?;
+        let prefix = format!("{}-", node.cluster_name());
+        let own = place.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
+        let resumed = own.map(|timeline| resume(place, node, &timeline)).transpose()?.flatten();
+        let (mut index, archived) = resumed.unwrap_or_else(|| {
+            let timeline = format!("{prefix}{:08x}", os::random_u64() >> 32);
+            let applied = node.progress().1;
+            (Index { timeline, expired: applied, ..Index::default() }, applied)
+        });
+        index.runs.retain(|run| !run.files.is_empty());
+        let name = format!("{:020}-{:016x}", archived + 1, os::random_u64());
+        index.runs.push(Run { name, files: 0..0 });
+        let mut writer = Self {
+            place: place.clone(),
+            node: node.clone(),
+            stop: stop.clone(),
+            term,
+            index,
+            saved: Index::default(),
+            archived,
+            open: Vec::new(),
+            cleared: 0,
+            uncatalogued: BTreeSet::new(),
+        };
+        writer.save().map(|()| writer)
+    }
+
+    pub(super) fn index(&self) -> &Index {
+        &self.index
+    }
+
+    pub(super) fn saved(&self) -> &Index {
+        &self.saved
+    }
+
+    pub(super) fn archived(&self) -> u64 {
+        self.archived
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Whether the index has gone, as when the target's disk was exchanged.
+    pub(super) fn is_orphaned(&self) -> bool {
+        self.place.has_index(&self.index.timeline) == Ok(false)
+    }
+
+    fn save(&mut self) -> Result<(), String> {
+        if self.index == self.saved {
+            return Ok(());
+        }
+        if !self.saved.runs.is_empty() && self.is_orphaned() {
+            return Err("the index of the archive is gone".to_owned());
+        }
+        if Origin::confirm_lead(&self.node)? != self.term {
+            return Err("leadership has changed".to_owned());
+        }
+        self.place.put_index(&self.index)?;
+        self.saved = self.index.clone();
+        Ok(())
+    }
+
+    /// Stores one file with the next entries up to `last`, or records that they are gone.
+    pub(super) fn send(&mut self, last: u64) -> Result<(), String> {
+        let (mut content, mut reached) = (self.open.clone(), self.archived);
+        while reached < last && content.len() < FILE_BYTES_MAX {
+            let entries = self.node.applied_entries(reached + 1, FULL_BYTES)?;
+            let first = entries.first().map_or(last + 1, |entry| entry.id.index);
+            if first > reached + 1 {
+                if reached > self.archived {
+                    break;
+                }
+                self.note(Break { first: reached + 1, last: first - 1, is_load: false })?;
+                (self.archived, self.open) = (first - 1, Vec::new());
+                return Ok(());
+            }
+            for entry in &entries {
+                reached = entry.id.index;
+                let is_load = is_load(entry);
+                if is_load || !self.send_body(entry)? {
+                    self.note(Break { first: reached, last: reached, is_load })?;
+                }
+                log_file::push(&mut content, entry);
+            }
+        }
+        let packed = zstd::bulk::compress(&content, ZSTD_LEVEL).map_err(|it| it.to_string())?;
+        let run = self.index.runs.last_mut().expect("a writer has a run");
+        let number = run.files.end - u32::from(!self.open.is_empty());
+        self.place.put(&run.file(number), &packed)?;
+        run.files.end = number + 1;
+        self.archived = reached;
+        self.open = if content.len() < FULL_BYTES { content } else { Vec::new() };
+        // The first file is recorded at once, so that its loss does not look like an idle cluster.
+        let is_first = self.saved.runs.last().is_some_and(|run| run.files.end == 0);
+        let is_due = self.index.file_count() >= self.saved.file_count() + FILES_PER_INDEX;
+        if is_first || is_due { self.save() } else { Ok(()) }
+    }
+
+    /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
+    fn send_body(&self, entry: &Entry) -> Result<bool, String> {
+        let Some(sha256) = body_of(entry) else { return Ok(true) };
+        let Some(file) = self.node.open_body(&sha256) else { return Ok(false) };
+        let mut body = Metered::new(file, None, self.stop.clone());
+        let packed = zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL);
+        let path = self.place.body_path(&self.index.timeline, entry);
+        self.place.0.put(&path, &mut packed.map_err(|error| error.to_string())?)?;
+        Ok(body.finish()?.1 == sha256)
+    }
+
+    fn note(&mut self, found: Break) -> Result<(), String> {
+        if !found.is_load && !self.index.breaks.contains(&found) {
+            let Break { first, last, .. } = found;
+            log::warn!("entries {first} to {last} are gone and were not archived: a copy is due");
+        }
+        self.index.breaks.retain(|known| known.first != found.first);
+        self.index.breaks.push(found);
+        self.index.breaks.sort_by_key(|known| known.last);
+        self.save()
+    }
+
+    /// Adds the catalogue's new copies to the index, and forgets the removed ones.
+    pub(super) fn follow_catalogue(&mut self, copies: &[Base]) -> Result<(), String> {
+        let names =
+            |all: &[Base]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
+        for copy in copies {
+            // The name of a removed copy may be used again.
+            let is_it = |base: &Base| base.name == copy.name && base.start == copy.start;
+            if !self.index.bases.iter().any(is_it) {
+                self.index.forget_base(&copy.name);
+                self.index.bases.push(copy.clone());
+                self.index.bases.sort_by_key(Base::entry);
+            }
+        }
+        for name in &(&names(&self.index.bases) - &names(copies)) - &self.uncatalogued {
+            if self.place.open(&name)?.is_some() {
+                self.uncatalogued.insert(name);
+            } else {
+                self.index.forget_base(&name);
+            }
+        }
+        if self.index.bases == self.saved.bases { Ok(()) } else { self.save() }
+    }
+
+    /// Records the result of a proof. [`Self::follow_catalogue`] saves it.
+    pub(super) fn note_proof(&mut self, new: &Base, proof: Result<(), String>) {
+        if let Some(base) = self.index.bases.iter_mut().find(|base| *base == new) {
+            if let Err(why) = &proof {
+                log::error!("the archive has failed its proof: {why}");
+            }
+            base.proof = Some(proof);
+        }
+    }
+
+    /// Removes some files that hold only expired entries. The last file always stays.
+    pub(super) fn remove_expired(&mut self) -> Result<(), String> {
+        let expired = self.saved.expired;
+        if self.cleared == expired {
+            return Ok(());
+        }
+        let (mut position, mut removed) = (0, 0);
+        while position + 1 < self.index.file_count() && removed < REMOVED_AT_ONCE {
+            position += 1;
+            // A file that cannot be read goes with the next expired one.
+            let Ok(entries) = self.place.entries(&self.index, position - 1)? else { continue };
+            if entries.iter().any(|entry| entry.id.index > expired) {
+                break;
+            }
+            for entry in entries.iter().filter(|entry| body_of(entry).is_some()) {
+                self.place.0.remove(&self.place.body_path(&self.index.timeline, entry))?;
+            }
+            for _ in 0..std::mem::take(&mut position) {
+                let name = self.index.file(0).expect("it was just read");
+                self.place.0.remove(&self.place.path(&name))?;
+                self.index.forget_first_file();
+                removed += 1;
+            }
+        }
+        if removed < REMOVED_AT_ONCE {
+            self.cleared = expired;
+        }
+        self.save()
+    }
+}
+
+/// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
+fn resume(place: &Place, node: &Handle, timeline: &str) -> Result<Option<(Index, u64)>, String> {
+    let index = match place.index(timeline)? {
+        Ok(index) => index,
+        Err(why) if why.ends_with(NEWER) => return Err(why),
+        Err(why) => {
+            log::error!("{why}: the archive begins a new timeline");
+            return Ok(None);
+        }
+    };
+    let mut last = None;
+    for position in (0..index.file_count()).rev() {
+        match place.entries(&index, position)? {
+            Ok(mut entries) => {
+                last = entries.pop();
+                break;
+            }
+            Err(why) => log::error!("{why}: its entries are sent again if this node has them"),
+        }
+    }
+    let archived = last.as_ref().map_or(index.expired, |last| last.id.index);
+    let newest = index.bases.last().map_or(0, Base::entry).max(archived);
+    let own = node.applied_entries(archived, 0)?.into_iter().find(|own| own.id.index == archived);
+    if newest > node.progress().1 || own.zip(last).is_some_and(|(own, last)| own != last) {
+        log::warn!("this cluster's data was set back: the archive begins a new timeline");
+        return Ok(None);
+    }
+    Ok(Some((index, archived)))
+}

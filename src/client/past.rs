@@ -1,0 +1,175 @@
+//! Makes the database of a past moment from an archive.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use super::failure::{Failure, Status};
+use super::inspect;
+use super::interrupt::Unfinished;
+use super::terminal::{Terminal, warn};
+use crate::backup::{Archive, ArchiveError, Moment, Point, Step};
+use crate::os;
+use crate::storage::copies;
+
+/// The variable that stands in for `--from`.
+const VARIABLE: &str = "QUORLITE_ARCHIVE";
+
+/// States that stay in the cache. A diff needs two.
+const CACHED_MAX: usize = 2;
+
+/// Permissions of files and folders: databases are private.
+const FILE_MODE: u32 = 0o600;
+const FOLDER_MODE: u32 = 0o700;
+
+/// The options that name an archive.
+#[derive(Debug, clap::Args)]
+pub(super) struct Origin {
+    /// The file of -auto-backup that names the archive
+    #[arg(long, value_name = "CONFIG")]
+    from: Option<PathBuf>,
+    /// The timeline, if several clusters have written to that place
+    #[arg(long, value_name = "NAME")]
+    timeline: Option<String>,
+}
+
+/// The options that name a moment of an archive.
+#[derive(Debug, clap::Args)]
+pub(super) struct Past {
+    #[command(flatten)]
+    origin: Origin,
+    /// The archived state at a time: '2026-12-18 10:42', '1 hour ago' or latest
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    at: Option<Moment>,
+    /// The archived state just before an entry of the history
+    #[arg(long, value_name = "ENTRY", conflicts_with = "at")]
+    before: Option<u64>,
+}
+
+/// A moment that was found in an archive.
+pub(super) struct State {
+    archive: Archive,
+    pub(super) point: Point,
+    terminal: Terminal,
+}
+
+impl Origin {
+    pub(super) fn is_given(&self) -> bool {
+        self.from.is_some() || self.timeline.is_some()
+    }
+
+    pub(super) fn open(&self, moment: Moment) -> Result<Archive, Failure> {
+        let file = self.from.clone().or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
+        let file = file.ok_or_else(|| {
+            Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
+        })?;
+        Ok(Archive::open(&file, self.timeline.as_deref(), moment)?)
+    }
+
+    /// Finds a moment, and says which entry it is.
+    pub(super) fn locate(&self, moment: Moment, terminal: Terminal) -> Result<State, Failure> {
+        let waiting = terminal.waiting("searching the archive");
+        let archive = self.open(moment)?;
+        let (point, is_end) = archive.locate(moment)?;
+        drop(waiting);
+        let end = if is_end { ", where the archive ends" } else { "" };
+        terminal.remark(format_args!("the state after {point}{end}"));
+        Ok(State { archive, point, terminal })
+    }
+}
+
+impl Past {
+    /// Finds the moment; `None` if the options ask for none.
+    pub(super) fn locate(&self, terminal: Terminal) -> Result<Option<State>, Failure> {
+        match self.at.or(self.before.map(Moment::Before)) {
+            Some(moment) => self.origin.locate(moment, terminal).map(Some),
+            None if self.origin.is_given() => {
+                Err(Failure::usage("name a moment: --at TIME, --at latest or --before ENTRY"))
+            }
+            None => Ok(None),
+        }
+    }
+}
+
+impl State {
+    /// Builds the database in a temporary folder within `folder`. Returns its file and that folder.
+    pub(super) fn build(&self, folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
+        let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
+        let failed =
+            |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+        let make = || DirBuilder::new().mode(FOLDER_MODE).create(&path);
+        let (scratch, ()) = Unfinished::made(&path, make).map_err(failed)?;
+        let (waiting, last) = (self.terminal.waiting("fetching the copy"), self.point.entry);
+        let built = self.archive.rebuild(last, &path, &mut |step| match step {
+            Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
+            Step::Reached(at) => waiting.say(format!("at {at}, {} to go", last - at.entry)),
+        })?;
+        let file = path.join(format!("entry-{last}.db"));
+        fs::set_permissions(&built, Permissions::from_mode(FILE_MODE)).map_err(failed)?;
+        fs::rename(&built, &file).map_err(failed)?;
+        Ok((file, scratch))
+    }
+
+    /// Writes the database to a new file.
+    pub(super) fn write(&self, file: &Path) -> Result<(), Failure> {
+        let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
+        if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
+            let text = format!("{} exists already: give a new name", found.display());
+            return Err(Failure::new(Status::LocalFile, text));
+        }
+        let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
+        let file = std::path::absolute(file).map_err(failed)?;
+        let (built, _scratch) = self.build(file.parent().unwrap_or(&file))?;
+        copies::rename_new(&built, &file).map_err(failed)
+    }
+
+    /// Returns the database from the user's cache, and builds it there first if needed. Without a
+    /// cache, it also returns the temporary folder that holds the file.
+    pub(super) fn cached(&self) -> Result<(PathBuf, Option<Unfinished>), Failure> {
+        let Some(folder) = cache() else {
+            let (file, scratch) = self.build(&inspect::scratch_folder())?;
+            return Ok((file, Some(scratch)));
+        };
+        let file = folder.join(format!("{}-{}.db", self.archive.timeline(), self.point.entry));
+        let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
+        if !file.exists() {
+            make_room(&folder).map_err(failed)?;
+            let (built, _scratch) = self.build(&folder)?;
+            fs::rename(built, &file).map_err(failed)?;
+        }
+        let now = std::time::UNIX_EPOCH + os::wall_clock();
+        fs::File::open(&file).and_then(|used| used.set_modified(now)).map_err(failed)?;
+        Ok((file, None))
+    }
+}
+
+/// Creates the cache's folder, if the user has a place for one.
+fn cache() -> Option<PathBuf> {
+    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+    let all = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
+    let folder = all.join("quorlite/states");
+    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&folder).ok().map(|()| folder)
+}
+
+/// Removes the states that were used least recently, so that one more fits.
+fn make_room(folder: &Path) -> io::Result<()> {
+    let files = fs::read_dir(folder)?.flatten().filter(|found| found.path().is_file());
+    let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
+    files.sort_by_cached_key(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
+    files.iter().rev().skip(CACHED_MAX - 1).try_for_each(|file| copies::remove(file))
+}
+
+impl From<ArchiveError> for Failure {
+    fn from(error: ArchiveError) -> Self {
+        match error {
+            ArchiveError::Usage(text) => Self::usage(text),
+            ArchiveError::Target(text) => Self::new(Status::Unreachable, text),
+            ArchiveError::Damaged(text) => Self::new(Status::BadFile, text),
+            ArchiveError::Local(text) => {
+                let way = "Make room, or build the state on another disk with restore -o FILE";
+                Self::new(Status::LocalFile, format!("{text}. Nothing was changed. {way}"))
+            }
+        }
+    }
+}

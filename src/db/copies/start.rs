@@ -1,0 +1,79 @@
+//! The facts that let log entries be applied to a copy of the database.
+
+use std::fs::OpenOptions;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::snapshot::Snapshot;
+use crate::db::files::header::HEADER_BYTES;
+use crate::db::files::mark::Standing;
+use crate::db::write::changes::without_counters;
+
+/// Pages that are hashed at a time: 4 MiB at the largest page size.
+const PAGES_AT_ONCE: u32 = 64;
+
+/// The state of the database when a copy was taken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Start {
+    /// The position in the log.
+    pub standing: Standing,
+    /// The file header. SQLite's backup API changes it, and entries expect the original.
+    header: [u8; HEADER_BYTES],
+    /// The [`digest`] of the pages.
+    pub digest: String,
+}
+
+impl Start {
+    /// Reads the whole snapshot. Cancels if `goes_on` returns false.
+    pub fn of(snapshot: &Snapshot, goes_on: &dyn Fn() -> bool) -> io::Result<Self> {
+        let mut page = vec![0; snapshot.page_bytes() as usize];
+        snapshot.read_pages(1, &mut page)?;
+        Ok(Self {
+            standing: Standing { membership: String::new(), ..snapshot.standing().clone() },
+            header: *page.first_chunk().expect("a page is longer than the header"),
+            digest: digest(snapshot, goes_on)?,
+        })
+    }
+
+    /// Gives an unpacked copy the header that the database had.
+    pub fn restore_header(&self, copy: &Path) -> io::Result<()> {
+        OpenOptions::new().write(true).open(copy)?.write_all_at(&self.header, 0)
+    }
+
+    /// The form in which it is stored.
+    pub fn to_json(&self) -> Value {
+        let standing: Value = serde_json::from_slice(&self.standing.encode()).expect("it is JSON");
+        json!({"standing": standing, "header": STANDARD.encode(self.header), "digest": self.digest})
+    }
+
+    /// Parses the output of [`Self::to_json`].
+    pub fn from_json(value: &Value) -> Option<Self> {
+        Some(Self {
+            standing: Standing::decode(value["standing"].to_string().as_bytes())?,
+            header: STANDARD.decode(value["header"].as_str()?).ok()?.try_into().ok()?,
+            digest: value["digest"].as_str()?.to_owned(),
+        })
+    }
+}
+
+/// Returns the SHA-256 of all pages in base64, without the counters that differ between nodes.
+pub fn digest(snapshot: &Snapshot, goes_on: &dyn Fn() -> bool) -> io::Result<String> {
+    let (mut digest, mut bytes) = (Sha256::new(), Vec::new());
+    for first in (1..=snapshot.pages()).step_by(PAGES_AT_ONCE as usize) {
+        if !goes_on() {
+            return Err(io::Error::other("the node is stopping"));
+        }
+        let pages = PAGES_AT_ONCE.min(snapshot.pages() - first + 1);
+        bytes.resize((pages * snapshot.page_bytes()) as usize, 0);
+        snapshot.read_pages(first, &mut bytes)?;
+        without_counters(first, &mut bytes);
+        digest.update(&bytes);
+    }
+    Ok(STANDARD.encode(digest.finalize()))
+}

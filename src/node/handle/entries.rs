@@ -1,0 +1,86 @@
+//! Gives the archive and the history access to the applied part of the log.
+
+use std::fs::File;
+
+use serde_json::Value;
+
+use super::Handle;
+use crate::command::history;
+use crate::node::requests::Content;
+use crate::raft::{EntryKind, Index};
+use crate::storage::{Entry, ReadError};
+
+/// A page of the history ends after this many entries or statements, which bounds its memory.
+const HISTORY_PAGE: usize = 100;
+
+impl Handle {
+    /// Returns consecutive applied entries of about `bytes_max` bytes. They begin at `from`, or
+    /// later if the node no longer has that entry. Empty if it has none.
+    pub fn applied_entries(&self, mut from: Index, bytes_max: usize) -> Result<Vec<Entry>, String> {
+        let applied = self.inner.board.disk().applied.index;
+        let mut entries = loop {
+            match self.inner.log.entries(from, bytes_max) {
+                Ok(entries) => break entries,
+                Err(ReadError::Absent { .. }) => break Vec::new(),
+                Err(ReadError::Compacted { start }) => {
+                    match self.inner.board.unarchived().saved_from(from) {
+                        Some(entry) if entry.id.index <= start.index => break vec![entry],
+                        _ => from = start.index + 1,
+                    }
+                }
+                Err(error) => return Err(error.to_string()),
+            }
+        };
+        entries.retain(|entry| entry.id.index <= applied);
+        Ok(entries)
+    }
+
+    /// Opens the detached body of an entry, if the node still has it.
+    pub fn open_body(&self, sha256: &str) -> Option<File> {
+        let file = self.inner.loads.path_of(sha256).and_then(|path| File::open(path).ok());
+        file.or_else(|| self.inner.board.unarchived().saved_body(sha256))
+    }
+
+    /// Asks the node to keep the entries after `archived`, as far as its disk allows.
+    pub fn keep_log_after(&self, archived: Index) {
+        self.inner.board.unarchived().post_archived(archived);
+    }
+
+    /// Whether the entries up to a load wait in memory, where a crash would lose them.
+    pub fn has_unarchived_load(&self) -> bool {
+        self.inner.board.unarchived().saved_from(0).is_some()
+    }
+
+    /// The current Raft term.
+    pub fn term(&self) -> u64 {
+        self.inner.board.with_raft(|view| view.term)
+    }
+
+    /// Takes the database as a recent load left it, if the node has pinned one for the archive.
+    pub fn take_loaded(&self) -> Option<Content> {
+        let snapshot = self.inner.board.unarchived().take_loaded()?;
+        let standing = snapshot.standing();
+        let tag = self.inner.backups.content_tag(standing.changed, standing.changed_seed);
+        Some(Content { snapshot, tag })
+    }
+
+    /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
+    /// whether the log still has it.
+    pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
+        let mut next = last.min(self.inner.board.disk().applied.index);
+        let mut changes = Vec::new();
+        for _ in 0..HISTORY_PAGE {
+            match self.inner.log.read(next) {
+                Ok(entry) if entry.kind != EntryKind::Command => {}
+                Ok(entry) => changes.extend(history::changes(next, &entry.body)),
+                Err(ReadError::Compacted { .. }) => return Ok((changes, next, false)),
+                Err(error) => return Err(error.to_string()),
+            }
+            next -= 1;
+            if changes.len() >= HISTORY_PAGE {
+                break;
+            }
+        }
+        Ok((changes, next, true))
+    }
+}

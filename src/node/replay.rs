@@ -1,0 +1,178 @@
+//! Applies log entries to a database outside a running node: for a rescue, or from an archive.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs::{self, File};
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::directory::skipped;
+use crate::command::{Changes, Command, Pages, Stamp, Work};
+use crate::db::apply::Task;
+use crate::db::drafting::{PagesTask, Written};
+use crate::db::fault::{Fault, FaultKind};
+use crate::db::replace;
+use crate::db::snapshot::Limits;
+use crate::db::state_machine::{Options, StateMachine};
+use crate::raft::{EntryId, EntryKind, Index};
+use crate::storage::{Entry, durable};
+
+/// Page entries that may share a transaction. More would hardly save time.
+const ENTRIES_AT_ONCE: usize = 1024;
+
+/// The WAL is copied into the database at this size, which limits the disk space of a replay.
+const WAL_BYTES_MAX: u64 = 128 << 20;
+
+/// Why an entry was not applied.
+#[derive(Debug)]
+pub enum Unapplied {
+    /// The entry can never be applied to this database.
+    Entry(String),
+    /// The local disk is full or has failed.
+    Disk(String),
+}
+
+/// Returns the verified file of the detached body with this SHA-256.
+pub type BodyOf<'a> = &'a dyn Fn(&str) -> Result<PathBuf, String>;
+
+/// A database in a scratch folder, which no other thread uses.
+pub struct Replay {
+    machine: StateMachine,
+    pub(super) skipped: BTreeSet<Index>,
+}
+
+impl Replay {
+    /// Opens the database in `folder`, or creates an empty one.
+    pub fn open(folder: &Path) -> Result<Self, String> {
+        let backup_limits =
+            Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
+        let options = Options { directory: folder.to_owned(), readers_max: 0, backup_limits };
+        let machine = StateMachine::open(&options).map_err(|error| error.to_string())?;
+        Ok(Self { machine, skipped: BTreeSet::new() })
+    }
+
+    /// The database and its position in the log.
+    pub fn machine(&mut self) -> &mut StateMachine {
+        &mut self.machine
+    }
+
+    /// Applies the next entries. After an error, all entries before the failing one are applied.
+    pub fn apply(&mut self, mut entries: &[Entry], body_of: BodyOf<'_>) -> Result<(), Unapplied> {
+        while let Some(first) = entries.first() {
+            // A shared transaction that fails changes nothing, and one entry alone shows the reason.
+            let count = match self.write_together(entries) {
+                Ok(count @ 1..) => count,
+                Ok(0) | Err(_) => self.apply_one(first, body_of).map(|()| 1)?,
+            };
+            entries = &entries[count..];
+            if self.machine.wal()?.to_copy > WAL_BYTES_MAX {
+                self.machine.checkpoint(Duration::ZERO)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the database and returns its file, which then stands alone.
+    pub fn finish(mut self) -> Result<PathBuf, String> {
+        let done = self.machine.checkpoint(Duration::ZERO).map_err(|fault| fault.to_string())?;
+        if !done.complete {
+            return Err("SQLite did not checkpoint the whole WAL: try again".to_owned());
+        }
+        let database = self.machine.readers().path();
+        drop(self);
+        replace::end_wal_mode(&database).map_err(|error| error.to_string())?;
+        Ok(database)
+    }
+
+    /// Writes the leading entries that hold their pages themselves. Returns how many it wrote.
+    fn write_together(&mut self, entries: &[Entry]) -> Result<usize, Unapplied> {
+        let mut run: Vec<_> = entries.iter().take(ENTRIES_AT_ONCE).map_while(own_pages).collect();
+        let mut tasks: Vec<PagesTask<'_>> = run
+            .iter_mut()
+            .map(|(id, stamp, pages, changes)| PagesTask { id: *id, stamp: *stamp, pages, changes })
+            .collect();
+        let written = self.machine.write_pages(&mut tasks)?;
+        check(&written).map(|()| written.len())
+    }
+
+    fn apply_one(&mut self, entry: &Entry, body_of: BodyOf<'_>) -> Result<(), Unapplied> {
+        let id = entry.id;
+        if entry.kind != EntryKind::Command {
+            self.machine.skip(id, None);
+            return Ok(());
+        }
+        let Command { stamp, work } =
+            Command::decode(&entry.body).map_err(|error| Unapplied::Entry(error.to_string()))?;
+        let body_of = |sha256: &str| body_of(sha256).map_err(Unapplied::Entry);
+        match &work {
+            _ if skipped::names(&self.skipped, id.index, &work) => {
+                self.machine.skip(id, Some(stamp));
+            }
+            Work::Read => self.machine.skip(id, Some(stamp)),
+            Work::Batch(batch) => drop(self.machine.apply(&[Task { id, stamp, batch }])?),
+            Work::Load { only_if_empty: true, .. } if !self.machine.is_empty()? => {
+                self.machine.skip(id, Some(stamp));
+            }
+            Work::Load { sha256, .. } => {
+                // Copy the body, because it becomes the database and gets modified.
+                let copy = self.machine.folder().with_file_name(sha256);
+                fs::copy(body_of(sha256)?, &copy)
+                    .map_err(|error| Fault::unwritable(&durable::at(&copy, &error)))?;
+                // An invalid database file changes nothing, as on every node.
+                let replaced = self.machine.replace(id, stamp, &copy);
+                fs::remove_file(&copy).ok();
+                drop(replaced?);
+            }
+            Work::Script { sha256 } => {
+                drop(self.machine.run_script(id, stamp, &body_of(sha256)?)?)
+            }
+            Work::Begin { changed, pages } => {
+                check(&[self.machine.begin_pages(id, stamp, (*changed, *pages))?])?;
+            }
+            Work::Pages(Pages { changes: Changes::Here(_), .. }) => {
+                self.write_together(std::slice::from_ref(entry))?;
+            }
+            Work::Pages(pages @ Pages { changes: Changes::InBody(sha256), .. }) => {
+                let file = File::open(body_of(sha256)?);
+                let changes = &mut BufReader::new(file.map_err(|error| Fault::unreadable(&error))?);
+                check(&self.machine.write_pages(&mut [PagesTask {
+                    id,
+                    stamp,
+                    pages,
+                    changes,
+                }])?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decodes an entry if it holds its changed pages itself.
+fn own_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
+    let command = (entry.kind == EntryKind::Command).then(|| Command::decode(&entry.body))?.ok()?;
+    let Work::Pages(pages) = command.work else { return None };
+    let Changes::Here(range) = pages.changes.clone() else { return None };
+    Some((entry.id, command.stamp, pages, &entry.body[range]))
+}
+
+fn check(written: &[Written]) -> Result<(), Unapplied> {
+    if written.contains(&Written::Differs) {
+        return Err(Unapplied::Entry("the entry was made from a different database".to_owned()));
+    }
+    Ok(())
+}
+
+impl From<Fault> for Unapplied {
+    fn from(fault: Fault) -> Self {
+        let is_of_disk = fault.kind == FaultKind::DiskFull || fault.needs_restart;
+        if is_of_disk { Self::Disk(fault.to_string()) } else { Self::Entry(fault.to_string()) }
+    }
+}
+
+impl fmt::Display for Unapplied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Entry(text) | Self::Disk(text)) = self;
+        f.write_str(text)
+    }
+}

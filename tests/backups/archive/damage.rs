@@ -1,0 +1,76 @@
+//! Archives with missing, damaged and foreign files.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{
+    after, applied, archiving, assert_refused, await_archived, await_log, contents, fields,
+    fill_file, log_files, restored,
+};
+use crate::shelf::{Shelf, status};
+
+#[test]
+fn a_bad_log_file_names_the_last_good_moment() {
+    let shelf = Shelf::new();
+    let mut server = archiving(&shelf.config(&fields()));
+    let (good, state) = (fill_file(&server), contents(&server));
+    fill_file(&server);
+    fill_file(&server);
+    server.kill9();
+    let files = log_files(&shelf);
+    let [first, whole] = [0, 1].map(|at| fs::read(&files[at]).unwrap());
+    let mut flipped = whole.clone();
+    flipped[5000] ^= 1;
+    let way = format!("--before {}", good + 1);
+    for (bytes, why) in
+        [(&flipped[..], "damaged"), (&whole[..900], "cut short"), (&first, "another file")]
+    {
+        fs::write(&files[1], bytes).unwrap();
+        assert_refused(restored(&shelf, &["--at", "latest"]), 7, &[why, &way]);
+    }
+    fs::remove_file(&files[1]).unwrap();
+    assert_refused(restored(&shelf, &["--at", "latest"]), 7, &["is missing", &way]);
+    assert_eq!(after(&shelf, good), Ok(state));
+}
+
+#[test]
+fn the_proof_finds_a_hole_and_an_older_copy_replaces_a_bad_one() {
+    let (shelf, mut more) = (Shelf::new(), fields());
+    let mut server = archiving(&shelf.config(&more));
+    fill_file(&server);
+    fill_file(&server);
+    server.kill9();
+    fs::remove_file(&log_files(&shelf)[0]).unwrap();
+    more["interval"] = json!("100ms");
+    shelf.config(&more);
+    server.start();
+    await_log(&server, "an alarm", |log| log["alarm"].to_string().contains("failed its proof"));
+    assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 503);
+    assert!(server.get("/metrics").text().contains("\nquorlite_archive_proof_failed 1"));
+
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    let log = await_log(&server, "a proof", |log| log["proven"].is_string());
+    let (entry, state) = (applied(&server), contents(&server));
+    server.kill9();
+    fs::write(shelf.folder().join(log["proven"].as_str().unwrap()), "spoilt").unwrap();
+    assert_eq!(after(&shelf, entry), Ok(state));
+}
+
+#[test]
+fn two_clusters_at_one_place_are_never_mixed() {
+    let shelf = Shelf::new();
+    let config = shelf.config(&fields());
+    let servers = [archiving(&config), archiving(&config)];
+    for server in servers.iter().rev() {
+        server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+        await_archived(server);
+    }
+    for server in &servers {
+        let timeline = status(server)["log"]["timeline"].take();
+        let timeline = timeline.as_str().unwrap();
+        assert_refused(restored(&shelf, &["--at", "latest"]), 2, &["--timeline", timeline]);
+        let found = restored(&shelf, &["--at", "latest", "--timeline", timeline]);
+        assert_eq!(found, Ok(contents(server)));
+    }
+}

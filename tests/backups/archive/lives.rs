@@ -1,0 +1,85 @@
+//! The archive across leaders, restarts, outages of the target, and retention.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{
+    after, applied, archiving, assert_refused, await_archived, await_copy, await_log, contents,
+    fields, fill_file, log_files,
+};
+use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::support::eventually;
+use crate::support::server::{Options, Server};
+
+#[test]
+fn the_next_leader_sends_what_a_missing_target_did_not_get() {
+    let shelf = Shelf::new();
+    let config = shelf.config(&fields());
+    let mut first = archiving(&config);
+    let join = first.raft().to_string();
+    let others = ["2", "3"].map(|id| {
+        Options::default().flags(&["-node-id", id, "-join", &join, "-auto-backup", &config]).start()
+    });
+    eventually("all vote", WAIT_MAX, || {
+        (first.get("/nodes").text().matches("\"voter\":true").count() == 3).then_some(())
+    });
+    await_archived(&first);
+    fs::rename(shelf.folder(), shelf.beside("away")).unwrap();
+    first.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    let (entry, state) = (applied(&first), contents(&first));
+    await_log(&first, "an alarm", |log| log["alarm"].is_string());
+    for node in &others {
+        eventually("it has the entry", WAIT_MAX, || (applied(node) >= entry).then_some(()));
+        node.post_bytes("/snapshot", b"");
+    }
+    first.kill9();
+    fs::rename(shelf.beside("away"), shelf.folder()).unwrap();
+    let writes = |node: &&Server| status(node)["log"]["timeline"].is_string();
+    let leader = eventually("another archives", WAIT_MAX, || others.iter().find(writes));
+    await_archived(leader);
+    assert_eq!(status(leader)["log"]["gaps"], json!([]));
+    assert_eq!(after(&shelf, entry), Ok(state));
+}
+
+#[test]
+fn entries_that_are_gone_become_a_gap_with_a_copy_behind_it() {
+    let shelf = Shelf::new();
+    let config = shelf.config(&fields());
+    let mut server = archiving(&config);
+    let good = await_archived(&server);
+    server.kill9();
+    server.change_flags(&[]);
+    server.start();
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    let lost = applied(&server);
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    server.post_bytes("/snapshot", b"");
+    // The cut of the log reaches the disk with the next write.
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    server.kill9();
+    server.change_flags(&["-auto-backup", &config]);
+    server.start();
+    await_copy(&server, lost);
+    assert_eq!(status(&server)["log"]["gaps"], json!([[good + 1, lost + 1]]));
+    assert_refused(after(&shelf, lost), 7, &["never archived", "The next one is"]);
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    assert_eq!(after(&shelf, await_archived(&server)), Ok(contents(&server)));
+}
+
+#[test]
+fn the_log_goes_with_the_copies_that_need_it() {
+    let (shelf, mut more) = (Shelf::new(), fields());
+    (more["interval"], more["keep"]) = (json!("100ms"), json!(2));
+    let server = archiving(&shelf.config(&more));
+    let entries = [(); 4].map(|()| {
+        let entry = fill_file(&server);
+        await_copy(&server, entry);
+        entry
+    });
+    eventually("one file is left", WAIT_MAX, || (log_files(&shelf).len() == 1).then_some(()));
+    let newest = status(&server)["last_name"].take();
+    await_log(&server, "that file is enough", |log| log["proven"] == newest);
+    assert_refused(after(&shelf, entries[0]), 2, &["before the first copy"]);
+    assert_eq!(after(&shelf, entries[3]), Ok(contents(&server)));
+}

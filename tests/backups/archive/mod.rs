@@ -1,0 +1,104 @@
+//! The archive: every moment can be restored, and damage never yields a wrong state.
+
+mod damage;
+mod lives;
+mod moments;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+
+use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::support::server::{Options, Server};
+use crate::support::{database, eventually};
+
+/// The fields that turn the archive on. Copies are taken only when the archive needs them.
+fn fields() -> Value {
+    json!({ "log": "50ms", "timestamp": true, "interval": "1000h" })
+}
+
+/// Starts a server with a table `t`, and waits until its writes can be restored.
+fn archiving(config: &str) -> Server {
+    let server = Options::default().flags(&["-auto-backup", config]).start();
+    server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
+    await_copy(&server, 0);
+    server
+}
+
+fn await_log(server: &Server, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    eventually(what, WAIT_MAX, || Some(status(server)["log"].take()).filter(&holds))
+}
+
+fn await_copy(server: &Server, entry: u64) {
+    await_log(server, "a copy", |log| log["last_copy_entry"].as_u64() >= Some(entry));
+}
+
+/// Waits until the archive has all writes so far, and returns the last entry.
+fn await_archived(server: &Server) -> u64 {
+    let entry = applied(server);
+    await_log(server, "the entries are archived", |log| {
+        log["last_entry"].as_u64() >= Some(entry) && log["alarm"].is_null()
+    });
+    entry
+}
+
+fn applied(server: &Server) -> u64 {
+    server.get("/db/digest").json()["index"].as_u64().expect("an index")
+}
+
+/// The schema and all rows of a node.
+fn contents(server: &Server) -> Vec<String> {
+    let path = server.scratch().join("live.db");
+    fs::write(&path, server.get("/db/backup?fmt=delete&noleader").body).expect("it is written");
+    database::contents(&path)
+}
+
+/// Runs the client on the shelf's archive. Returns its status, standard output and standard error.
+fn client(shelf: &Shelf, words: &[&str]) -> (i32, String, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorlite"));
+    command.args(words).env("QUORLITE_ARCHIVE", shelf.beside("backup.json")).stdin(Stdio::null());
+    let ran = command.env("XDG_CACHE_HOME", shelf.beside("cache")).output().expect("it runs");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    (ran.status.code().expect("it exits"), text(&ran.stdout), text(&ran.stderr))
+}
+
+/// Restores a moment into a file. Returns its contents, or the status and the message.
+fn restored(shelf: &Shelf, moment: &[&str]) -> Result<Vec<String>, (i32, String)> {
+    let path = shelf.beside("restored.db");
+    fs::remove_file(&path).ok();
+    let words = [&["restore", "-o", path.to_str().expect("it is text")], moment].concat();
+    let (status, _, said) = client(shelf, &words);
+    assert_eq!(path.exists(), status == 0, "{said}");
+    if status == 0 { Ok(database::contents(&path)) } else { Err((status, said)) }
+}
+
+fn after(shelf: &Shelf, entry: u64) -> Result<Vec<String>, (i32, String)> {
+    restored(shelf, &["--before", &(entry + 1).to_string()])
+}
+
+#[track_caller]
+fn assert_refused(result: Result<Vec<String>, (i32, String)>, status: i32, words: &[&str]) {
+    let (found, said) = result.map(drop).expect_err("it is refused");
+    assert!(found == status && words.iter().all(|word| said.contains(word)), "{found}: {said}");
+}
+
+/// The archive's log files, in order.
+fn log_files(shelf: &Shelf) -> Vec<PathBuf> {
+    let all = fs::read_dir(shelf.folder().join("b.gz.log")).expect("there is an archive").flatten();
+    let logs = all.filter(|file| file.file_name().to_string_lossy().starts_with("0000000000"));
+    let mut files: Vec<PathBuf> = logs.map(|file| file.path()).collect();
+    files.sort();
+    files
+}
+
+/// Fills a log file without leaving a large row, and returns the file's last entry.
+fn fill_file(server: &Server) -> u64 {
+    server.execute(&[
+        "INSERT INTO t VALUES(0, randomblob(1200000))",
+        "INSERT INTO t DEFAULT VALUES",
+        "DELETE FROM t WHERE id = 0",
+    ]);
+    await_archived(server)
+}

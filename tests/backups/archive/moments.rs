@@ -1,0 +1,139 @@
+//! Restores, queries and the history of an intact archive.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::{
+    after, applied, archiving, assert_refused, await_archived, await_copy, client, contents,
+    fields, restored,
+};
+use crate::bucket::Bucket;
+use crate::restore;
+use crate::shelf::Shelf;
+use crate::support::server::Options;
+use crate::support::{Random, environment_number};
+
+#[test]
+fn every_entry_of_a_mixed_workload_is_restored_as_it_was() {
+    let shelf = Shelf::new();
+    let server = archiving(&shelf.config(&fields()));
+    server.execute(&[
+        "CREATE VIRTUAL TABLE f USING fts5(v)",
+        "CREATE TRIGGER a AFTER INSERT ON t BEGIN INSERT INTO f VALUES(datetime('subsec')); END",
+    ]);
+    let (mut random, mut states) = (Random(1), Vec::new());
+    let mut file = server.get("/db/backup").body;
+    for turn in 0..environment_number("ARCHIVE_ENTRIES", 24) {
+        match if turn < 12 { turn } else { random.below(30) } {
+            1 => server.execute(&[&format!("CREATE TABLE t{turn} AS SELECT random() FROM t")]),
+            2 => server.execute(&["UPDATE t SET v = randomblob(900) WHERE id % 3 = 1"]),
+            // These changes travel as a detached body.
+            3 if turn == 3 => server.execute(&[
+                "INSERT INTO t VALUES(0, randomblob(9000000))",
+                "DELETE FROM t WHERE id = 0",
+            ]),
+            4 => server.execute(&["VACUUM"]),
+            5 | 8 => {
+                let old = std::mem::replace(&mut file, server.get("/db/backup").body);
+                assert_eq!(server.post_bytes("/db/load", &old).status(), 200);
+                let loaded = applied(&server);
+                states.push((loaded, contents(&server)));
+                server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+                await_copy(&server, loaded);
+            }
+            6 => drop(server.post_bytes("/db/load", b"INSERT INTO t DEFAULT VALUES;")),
+            7 => drop(server.post_bytes("/snapshot", b"")),
+            9 => server.execute(&["DELETE FROM t WHERE random() > 0"]),
+            _ => server.execute(&["INSERT INTO t DEFAULT VALUES"]),
+        }
+        states.push((applied(&server), contents(&server)));
+    }
+    await_archived(&server);
+    for (entry, state) in states {
+        assert_eq!(after(&shelf, entry), Ok(state), "entry {entry}");
+    }
+}
+
+#[test]
+fn a_delete_is_found_looked_behind_and_taken_back() {
+    let shelf = Shelf::new();
+    let (config, users) = (shelf.config(&fields()), shelf.beside("users.json"));
+    fs::write(&users, r#"[{"username": "ann", "password": "p", "perms": ["all"]}]"#).unwrap();
+    let flags = ["-auto-backup", &config, "-auth", users.to_str().unwrap()];
+    let server = Options::default().flags(&flags).login("ann", "p").start();
+    server.execute(&["CREATE TABLE t AS SELECT 'fiona' v", "CREATE TABLE other(a)"]);
+    await_copy(&server, 0);
+    let before = contents(&server);
+    server.execute(&["DELETE FROM t"]);
+    server.execute(&["INSERT INTO other VALUES(1)"]);
+    await_archived(&server);
+    let host = server.http().to_string();
+    let run = |words: &[&str]| {
+        let (status, output, said) =
+            client(&shelf, &[words, &["-H", &host, "-u", "ann:p"]].concat());
+        assert_eq!(status, 0, "{words:?}: {said}");
+        output
+    };
+    let found = run(&["history", "--json", "--grep", "delete", "--since", "1h"]);
+    assert_eq!(found, run(&["history", "--json", "--table", "t", "-n", "1", "--from", &config]));
+    let found: Value = serde_json::from_str(&found).unwrap();
+    assert_eq!(
+        json!([found["sql"], found["user"], found["rows"]]),
+        json!(["DELETE FROM t", "ann", 1])
+    );
+    let (entry, time) = (&found["entry"].to_string(), found["time"].as_str().unwrap());
+    assert!(run(&["query", "--before", entry, "SELECT v FROM t"]).contains("fiona"));
+    assert!(!run(&["query", "--at", time, "SELECT v FROM t"]).contains("fiona"));
+    assert!(run(&["diff", "--sql", "live", &format!("before:{entry}")]).contains("fiona"));
+    run(&["restore", "--table", "t", "--before", entry]);
+    assert_eq!(server.query("SELECT v, a FROM t, other"), json!([["fiona", 1]]));
+    run(&["restore", "--before", entry]);
+    assert_eq!(contents(&server), before);
+
+    assert_refused(restored(&shelf, &["--at", "2001-01-01"]), 2, &["before the first copy"]);
+    assert_refused(restored(&shelf, &["--at", "2999-01-01"]), 2, &["in the future"]);
+}
+
+/// Archives some writes at a target, and starts a new cluster from its log.
+fn go_through(kind: &str, sub: &Value) {
+    let (shelf, mut more) = (Shelf::new(), fields());
+    (more["type"], more["sub"]) = (json!(kind), sub.clone());
+    let server = archiving(&shelf.config(&more));
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    let (entry, state) = (await_archived(&server), contents(&server));
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    await_archived(&server);
+    assert_eq!(restored(&shelf, &["--at", "latest"]), Ok(contents(&server)), "{kind}");
+    assert_refused(after(&shelf, 999), 2, &["the archive ends at"]);
+    let config = json!({ "type": kind, "sub": sub, "before": entry + 1 });
+    let [flag, path] = restore::flags(server.scratch(), &config);
+    assert_eq!(contents(&Options::default().flags(&[&flag, &path]).start()), state, "{kind}");
+}
+
+#[test]
+fn commands_hold_an_archive() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = format!("{}/$QUORLITE_BACKUP_NAME", folder.path().display());
+    let command = format!("cat > {file}.part && mv {file}.part {file}");
+    go_through(
+        "exec",
+        &json!({ "command": command, "fetch": format!("[ ! -e {file} ] || cat {file}") }),
+    );
+}
+
+#[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn a_bucket_holds_an_archive_with_one_request_for_a_write() {
+    let bucket = Bucket::start();
+    go_through("s3", &bucket.sub("a/db.gz"));
+    let (shelf, mut more) = (Shelf::new(), fields());
+    (more["type"], more["sub"]) = (json!("s3"), bucket.sub("counted.gz"));
+    let server = archiving(&shelf.config(&more));
+    let requests = [(); 4].map(|()| {
+        server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+        await_archived(&server);
+        bucket.door.count(&["counted.gz.log"])
+    });
+    assert_eq!(requests[3] - requests[1], 2);
+}
