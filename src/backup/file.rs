@@ -25,8 +25,8 @@ use super::catalogue::CATALOGUE;
 use super::fields::Fields;
 use super::memory::{Fact, Memory, mount_of};
 use super::naming;
-use super::stage;
 use super::target::{Context, Copy, Found, Seen, Stop, Target};
+use super::throttle;
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::{copies, durable};
@@ -290,7 +290,7 @@ impl Target for Folder {
 
     fn digest(&mut self, name: &str) -> Result<Option<String>, String> {
         let path = self.path(name);
-        let read = open(&path).and_then(|mut file| stage::digest(&mut file, &self.stop));
+        let read = open(&path).and_then(|mut file| throttle::digest(&mut file, &self.stop));
         read.map(Some).map_err(|error| durable::at(&path, &error).to_string())
     }
 

@@ -8,11 +8,9 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
-
 use super::config::{Pack, Plan};
 use super::target::Stop;
-use super::throttle::hexadecimal;
+use super::throttle::digest;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
@@ -24,9 +22,6 @@ use crate::storage::durable;
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
-
-/// Buffer size for hashing.
-const READ_BYTES: usize = 256 << 10;
 
 /// A copy that is ready to be sent.
 pub(super) struct Staged {
@@ -195,24 +190,6 @@ fn check_room(snapshot: &Snapshot, plan: &Plan, folder: &Path) -> Result<(), Str
         ));
     }
     Ok(())
-}
-
-/// Computes the file's SHA-256 and rewinds it.
-pub(super) fn digest(file: &mut File, stop: &Stop) -> io::Result<String> {
-    let mut digest = Sha256::new();
-    let mut buffer = vec![0; READ_BYTES];
-    loop {
-        let count = file.read(&mut buffer)?;
-        if count == 0 {
-            break;
-        }
-        if stop.is_set() {
-            return Err(io::Error::other("the node is stopping"));
-        }
-        digest.update(&buffer[..count]);
-    }
-    file.rewind()?;
-    Ok(hexadecimal(&digest.finalize()))
 }
 
 fn pack(source: impl Read + Send + 'static, bytes: u64, pack: Pack) -> Result<Source, String> {

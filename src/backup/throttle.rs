@@ -1,7 +1,8 @@
 //! Counts, hashes and rate-limits an upload stream, and aborts it on shutdown.
 
 use std::fmt::Write as _;
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, Read, Seek as _};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,9 @@ use super::target::Stop;
 
 /// Maximum interval between checks for shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
+
+/// Buffer size for hashing.
+const READ_BYTES: usize = 256 << 10;
 
 pub(super) struct Metered<R> {
     source: R,
@@ -66,6 +70,24 @@ impl<R: Read> Read for Metered<R> {
         self.is_over = count == 0 && !buffer.is_empty();
         Ok(count)
     }
+}
+
+/// Computes the file's SHA-256 and rewinds it.
+pub(super) fn digest(file: &mut File, stop: &Stop) -> io::Result<String> {
+    let mut digest = Sha256::new();
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        let count = file.read(&mut buffer)?;
+        if count == 0 {
+            break;
+        }
+        if stop.is_set() {
+            return Err(io::Error::other("the node is stopping"));
+        }
+        digest.update(&buffer[..count]);
+    }
+    file.rewind()?;
+    Ok(hexadecimal(&digest.finalize()))
 }
 
 /// The bytes of a digest as `sha256sum` prints them.

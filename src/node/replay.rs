@@ -125,7 +125,7 @@ impl Replay {
                 drop(replaced?);
             }
             Work::Script { sha256 } => {
-                drop(self.machine.run_script(id, stamp, &body_of(sha256)?)?)
+                drop(self.machine.run_script(id, stamp, &body_of(sha256)?)?);
             }
             Work::Begin { changed, pages } => {
                 check(&[self.machine.begin_pages(id, stamp, (*changed, *pages))?])?;
