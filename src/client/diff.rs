@@ -84,7 +84,7 @@ pub(super) fn compare(
         let DiffError::NoTable(_) = error else { return error.into() };
         let place = match purpose {
             Purpose::Exact => format!("{} or {}", old.name, new.name),
-            Purpose::Restore => new.name.clone(),
+            Purpose::Restore | Purpose::Missing => new.name.clone(),
         };
         Failure::refused(format!(
             "{error} in {place}; \"quorlite restore --dry-run FILE\" lists the tables of a file"

@@ -90,6 +90,9 @@ pub(super) struct Restore {
     /// Restore only this table, after showing what changes; may be repeated
     #[arg(long = "table", value_name = "NAME", conflicts_with_all = ["offline", "no_verify"])]
     tables: Vec<String>,
+    /// With --table: only add the rows that are gone, and keep newer rows and changes
+    #[arg(long, requires = "tables")]
+    only_missing: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -139,12 +142,16 @@ struct Done {
 impl Restore {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let Some(state) = self.past.locate(session.terminal)? else {
-            return self
-                .restore(self.file.as_ref().expect("it is required without a moment"), session);
+            let file = self.file.as_ref().expect("it is required without a moment");
+            return self.restore(file, file.display().to_string(), session);
         };
         let Some(output) = &self.output else {
             let (file, _scratch) = state.build(&inspect::scratch_folder())?;
-            return self.restore(&file, session);
+            return self.restore(
+                &file,
+                format!("the state after entry {}", state.point.entry),
+                session,
+            );
         };
         state.write(output)?;
         if self.common.json {
@@ -156,13 +163,21 @@ impl Restore {
         Ok(())
     }
 
-    fn restore(&self, file: &Path, session: &mut Session) -> Result<(), Failure> {
+    fn restore(&self, file: &Path, name: String, session: &mut Session) -> Result<(), Failure> {
         if !self.tables.is_empty() {
             let Common { yes, json, .. } = self.common;
-            let tables = table::Tables { names: &self.tables, dry_run: self.dry_run, yes, json };
-            return tables.restore(&Local::verified(file, session.terminal)?, session);
+            let tables = table::Tables {
+                names: &self.tables,
+                dry_run: self.dry_run,
+                only_missing: self.only_missing,
+                yes,
+                json,
+            };
+            let mut local = Local::verified(file, session.terminal)?;
+            local.name = name;
+            return tables.restore(&local, session);
         }
-        let source = Source::of(file)?;
+        let source = Source::of(file)?.named(name);
         if self.dry_run {
             return self.describe(&source, session);
         }

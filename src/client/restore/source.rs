@@ -20,6 +20,7 @@ pub(in crate::client) enum Source {
 /// A file and its identity, to ensure that the file sent is the file verified.
 pub(in crate::client) struct Kept {
     path: PathBuf,
+    name: String,
     /// Held open so that the inode number is not reused.
     _file: File,
     mark: Mark,
@@ -65,18 +66,26 @@ impl Source {
         if found.is_dir() {
             return Err(io::Error::other("it is a folder"));
         }
+        let name = path.display().to_string();
         if found.is_file() {
             let mark = Mark::of(&found);
-            return Ok(Source::File(Kept { path: path.to_owned(), _file: file, mark }));
+            return Ok(Source::File(Kept { path: path.to_owned(), name, _file: file, mark }));
         }
-        let name = path.display().to_string();
         Ok(Source::Stream(Stream::new(name, false, Box::new(file))))
+    }
+
+    /// Gives a file another name in messages.
+    pub(super) fn named(self, name: String) -> Source {
+        match self {
+            Source::File(kept) => Source::File(Kept { name, ..kept }),
+            Source::Stream(_) => self,
+        }
     }
 
     /// The name used in messages.
     pub(in crate::client) fn name(&self) -> String {
         match self {
-            Source::File(kept) => kept.path.display().to_string(),
+            Source::File(kept) => kept.name.clone(),
             Source::Stream(stream) => stream.name.clone(),
         }
     }

@@ -14,6 +14,7 @@ use crate::client::interrupt::Unfinished;
 use crate::client::local::{self, Local};
 use crate::client::results::Received;
 use crate::client::session::Session;
+use crate::client::terminal::warn;
 use crate::client::{diff, inspect};
 use crate::db::diff::{Comparison, DiffError, Purpose};
 use crate::db::rehearse::{self, RehearsalError};
@@ -22,6 +23,7 @@ use crate::db::rehearse::{self, RehearsalError};
 pub(super) struct Tables<'a> {
     pub(super) names: &'a [String],
     pub(super) dry_run: bool,
+    pub(super) only_missing: bool,
     pub(super) yes: bool,
     pub(super) json: bool,
 }
@@ -30,14 +32,21 @@ impl Tables<'_> {
     pub(super) fn restore(&self, file: &Local, session: &mut Session) -> Result<(), Failure> {
         let asks = !self.dry_run && !self.yes && question::has_listener()?;
         let live = Local::live(session)?;
-        let comparison =
-            diff::compare([&live, file], self.names, Purpose::Restore, session.terminal)?;
+        let purpose = if self.only_missing { Purpose::Missing } else { Purpose::Restore };
+        let comparison = diff::compare([&live, file], self.names, purpose, session.terminal)?;
         if self.json {
             writeln!(session.output, "{}", diff::json(&comparison))?;
         } else {
             diff::write(&comparison, &mut session.output)?;
         }
         session.output.flush()?;
+        if comparison.spared_rows > 0 {
+            warn(format_args!(
+                "rows that stay as they are now, because they have changed or a newer row has \
+                 their key: {}; quorlite diff shows them",
+                comparison.spared_rows
+            ));
+        }
         if comparison.is_empty() {
             session.terminal.remark("no differences; nothing was changed");
             return Ok(());

@@ -21,6 +21,8 @@ pub struct Comparison {
     pub differences: Vec<Difference>,
     /// The header fields that differ. It is empty if tables were selected.
     pub pragmas: Vec<(&'static str, Number)>,
+    /// Rows that differ under the same key, and that [`Purpose::Missing`] leaves as they are.
+    pub spared_rows: u64,
 }
 
 /// What the SQL of a comparison is for.
@@ -31,6 +33,8 @@ pub enum Purpose {
     /// It runs on a database in use, of which the first file is a copy. It checks foreign keys,
     /// and it lowers no AUTOINCREMENT counter. The second file must have the selected tables.
     Restore,
+    /// Like `Restore`, but it only adds the rows whose keys the first file lacks.
+    Missing,
 }
 
 /// A table, index, view or trigger that differs.
@@ -84,8 +88,18 @@ impl Comparison {
         if let Some(name) = tables.iter().find(|name| !exists(name)) {
             return Err(DiffError::NoTable(name.clone()));
         }
-        let mut all = Self { old, new, purpose, differences: Vec::new(), pragmas: Vec::new() };
+        let mut all = Self {
+            old,
+            new,
+            purpose,
+            differences: Vec::new(),
+            pragmas: Vec::new(),
+            spared_rows: 0,
+        };
         all.differences = all.compare_elements(tables)?;
+        if purpose == Purpose::Missing {
+            all.keep_additions()?;
+        }
         for pragma in PRAGMAS.into_iter().filter(|_| tables.is_empty()) {
             let sql = format!("PRAGMA {pragma}");
             let (old, new) = (all.old.number(&sql)?, all.new.number(&sql)?);
@@ -97,6 +111,25 @@ impl Comparison {
     /// Whether nothing differs.
     pub fn is_empty(&self) -> bool {
         self.differences.is_empty() && self.pragmas.is_empty()
+    }
+
+    fn keep_additions(&mut self) -> Result<(), DiffError> {
+        for one in &mut self.differences {
+            if matches!(one.change(), Change::Removed | Change::Redefined) {
+                let Difference { kind, name, .. } = one;
+                return Err(DiffError::Unreadable(format!(
+                    "{kind} {name} is new or has another definition now, so the old rows may not \
+                 fit; leave out --only-missing, or copy them with quorlite query"
+                )));
+            }
+            if let Some(rows) = &mut one.rows {
+                self.spared_rows += rows.changed.rows;
+                *rows = Counts { added: rows.added.clone(), ..Counts::default() };
+            }
+        }
+        let adds_rows = |one: &Difference| one.rows.iter().any(|rows| rows.added.rows > 0);
+        self.differences.retain(|one| one.change() == Change::Added || adds_rows(one));
+        Ok(())
     }
 
     fn compare_elements(&self, tables: &[String]) -> Result<Vec<Difference>, DiffError> {
@@ -128,7 +161,7 @@ impl Comparison {
             counter.old = self.old.counter(&element.name)?;
             counter.new = self.new.counter(&element.name)?;
         }
-        if self.purpose == Purpose::Restore {
+        if self.purpose != Purpose::Exact {
             counter.new = counter.new.max(counter.old);
         }
         let [old_sql, new_sql] = [old, new].map(|side| side.map(|side| side.sql.clone()));

@@ -99,6 +99,19 @@ pub(super) fn write(
     })
 }
 
+/// Writes the statements that add the rows of `new` whose keys `old` lacks.
+pub(super) fn write_missing(
+    old: Option<&Table<'_>>,
+    new: &Table<'_>,
+    out: &mut dyn Write,
+) -> Result<(), DiffError> {
+    let scan = Scan::new(new, old);
+    scan.run(|row, pair| match pair {
+        Some(_) => Ok(()),
+        None => Ok(writeln!(out, "{};", scan.insert(row))?),
+    })
+}
+
 impl<'t> Scan<'t> {
     fn new(table: &'t Table<'t>, other: Option<&'t Table<'t>>) -> Self {
         let other = other.filter(|other| !table.key_towards(other).is_empty());

@@ -21,7 +21,7 @@ impl Comparison {
     /// no COMMIT.
     pub fn write_sql(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
-        if self.purpose == Purpose::Restore {
+        if self.purpose != Purpose::Exact {
             self.write_guards_before(out)?;
         }
         for kind in ["trigger", "view", "index", "table"] {
@@ -45,7 +45,7 @@ impl Comparison {
         for (pragma, number) in &self.pragmas {
             writeln!(out, "PRAGMA {pragma}={};", number.new)?;
         }
-        if self.purpose == Purpose::Restore {
+        if self.purpose != Purpose::Exact {
             self.write_guards_after(out)?;
         }
         Ok(writeln!(out, "COMMIT;")?)
@@ -78,7 +78,9 @@ impl Comparison {
         match new.rows() {
             Rows::Own => {
                 let old = kept.map(|old| Table::read(&self.old, old)).transpose()?;
-                rows::write(old.as_ref(), &Table::read(&self.new, new)?, out)?;
+                let is_whole = self.purpose != Purpose::Missing;
+                let write = if is_whole { rows::write } else { rows::write_missing };
+                write(old.as_ref(), &Table::read(&self.new, new)?, out)?;
             }
             Rows::Unreadable if kept.is_some() || self.new.number(&has_rows)? != 0 => {
                 let why = "it is an index without content, so its rows cannot be written as SQL";
@@ -94,7 +96,9 @@ impl Comparison {
             let rows = format!("FROM sqlite_sequence WHERE name={name}");
             match self.purpose {
                 Purpose::Exact => writeln!(out, "DELETE {rows};")?,
-                Purpose::Restore => writeln!(out, "DELETE {rows} AND seq<{counter};")?,
+                Purpose::Restore | Purpose::Missing => {
+                    writeln!(out, "DELETE {rows} AND seq<{counter};")?
+                }
             }
             let insert = format!("INSERT INTO sqlite_sequence SELECT {name},{counter}");
             if counter != 0 {

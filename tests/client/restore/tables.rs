@@ -98,3 +98,22 @@ fn writes_after_the_preview_stay_or_stop_the_restore() {
         assert_eq!(server.value(NAMES), names);
     }
 }
+
+#[test]
+fn missing_rows_come_back_beside_newer_ones() {
+    let server = shop();
+    server.execute(&[
+        "PRAGMA foreign_keys=ON",
+        "DELETE FROM users WHERE id = 1",
+        "UPDATE users SET name = 'rob' WHERE id = 2",
+        "INSERT INTO users(name) VALUES('di')",
+        "INSERT INTO orders VALUES(4)",
+    ]);
+    let words = ["--table", "users", "--table", "orders", "--only-missing", "file"];
+    restore(&server, &words).expect();
+    assert_eq!(server.value(NAMES), "1ann,2rob,3cy,4di");
+    assert_eq!(server.value("SELECT group_concat(user) FROM orders"), "1,2,99,4");
+    restore(&server, &words).fails(0, "their key: 1");
+    server.execute(&["ALTER TABLE users ADD c"]);
+    restore(&server, &words).fails(7, "another definition");
+}
