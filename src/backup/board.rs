@@ -177,6 +177,7 @@ impl Board {
     }
 
     pub(super) fn succeeded(&self) {
+        self.archive(|log| log.has_backup_failed = false);
         self.with(|state| {
             state.failures = 0;
             state.last_error = None;
@@ -184,6 +185,7 @@ impl Board {
     }
 
     pub(super) fn failed(&self, why: &str) {
+        self.archive(|log| log.has_backup_failed = true);
         self.with(|state| {
             state.failures = state.failures.saturating_add(1);
             state.last_error = Some(why.to_owned());

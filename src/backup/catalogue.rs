@@ -61,6 +61,8 @@ pub(super) struct Entry {
     pub(super) packed: String,
     /// The timeline of the archive, and where its log continues this copy.
     pub(super) start: Option<(String, Start)>,
+    /// Taken outside the timetable, after a load or a gap. It does not count for `keep`.
+    pub(super) is_extra: bool,
 }
 
 impl Entry {
@@ -211,10 +213,12 @@ impl Catalogue {
         self.entries.push(entry);
     }
 
-    /// Gives the newest copy a newer tag that stands for the same content.
+    /// Gives the newest copy a newer tag that stands for the same content. It takes the place of
+    /// a scheduled copy, so it is no longer extra.
     pub(super) fn confirm(&mut self, tag: &str) {
         if let Some(newest) = self.entries.iter_mut().rfind(|entry| entry.is_taken) {
             tag.clone_into(&mut newest.tag);
+            newest.is_extra = false;
         }
     }
 
@@ -270,6 +274,7 @@ fn entry(value: &Value) -> Option<Entry> {
         tables: tables.filter_map(|(name, rows)| Some((name.clone(), rows.as_u64()?))).collect(),
         packed: text("packed").unwrap_or_default(),
         start: text("timeline").zip(Start::from_json(&value["start"])),
+        is_extra: value["extra"] == true,
     })
 }
 
@@ -294,6 +299,7 @@ fn to_json(entry: &Entry) -> Value {
     if let Some((timeline, start)) = &entry.start {
         value["timeline"] = json!(timeline);
         value["start"] = start.to_json();
+        value["extra"] = json!(entry.is_extra);
     }
     value
 }

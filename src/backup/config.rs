@@ -23,6 +23,9 @@ const VERSION_MAX: u64 = 1;
 /// Default number of bytes to leave free on each disk that a backup writes to.
 const MIN_FREE_DEFAULT: u64 = 64 << 20;
 
+/// A shorter `log` is a number without its unit, which counts as nanoseconds.
+const LOG_EVERY_MIN: Duration = Duration::from_millis(10);
+
 /// The compression format of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pack {
@@ -122,6 +125,9 @@ pub(super) fn parse(
         (None, None) => {}
         (None, Some(_)) => {
             return Err("prove needs a log to prove: add \"log\": \"10s\"".to_owned());
+        }
+        (Some(every), _) if every < LOG_EVERY_MIN => {
+            return Err("log is too short: give a duration with its unit, such as \"10s\"".into());
         }
         (Some(every), proves) => {
             fit_to_log(&mut plan)?;

@@ -55,7 +55,7 @@ impl Keep {
 
     /// The copies to remove, oldest first. Never includes the newest or the newest verified copy.
     pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<&'c Entry> {
-        let newest_first: Vec<&Entry> = catalogue.taken().rev().collect();
+        let newest_first: Vec<&Entry> = catalogue.taken().rev().filter(|it| !it.is_extra).collect();
         let mut kept = BTreeSet::new();
         let spared = [catalogue.newest(), catalogue.newest_verified()];
         kept.extend(spared.into_iter().flatten().map(|entry| entry.sequence));
@@ -73,7 +73,15 @@ impl Keep {
                 }
             }
         }
-        catalogue.taken().filter(|entry| !kept.contains(&entry.sequence)).collect()
+        // An extra copy stays as long as the log around it: until a gap opens among the others.
+        let is_old = |entry: &&Entry| !kept.contains(&entry.sequence);
+        let unbroken = newest_first.iter().position(is_old).and_then(|at| at.checked_sub(1));
+        let log_from = unbroken.map_or(0, |at| newest_first[at].sequence);
+        catalogue
+            .taken()
+            .filter(is_old)
+            .filter(|it| !it.is_extra || it.sequence < log_from)
+            .collect()
     }
 }
 

@@ -82,8 +82,12 @@ impl Runner {
             };
         }
         let now = self.origin.content_tag();
-        let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.needs_copy());
+        let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.wants_copy());
         if !is_needed && self.is_unchanged(catalogue, &now)? {
+            if catalogue.newest().is_some_and(|newest| newest.is_extra) {
+                self.update(catalogue, |catalogue| catalogue.confirm(&now))?;
+                self.clear_old(catalogue);
+            }
             return Ok(self.skip(catalogue, &now));
         }
         let content = self.origin.pin()?;
@@ -247,6 +251,7 @@ impl Runner {
             tables: staged.tables.clone(),
             packed: self.plan.pack.name().to_owned(),
             start: self.board.archive(|log| log.timeline()).zip(staged.start.clone()),
+            is_extra: self.board.archive(|log| log.is_unscheduled),
         };
         self.update(catalogue, |now| now.begin(begun.clone()))?;
         let copy = Copy {

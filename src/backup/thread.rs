@@ -105,8 +105,9 @@ impl Timed {
         // After a failure, the timetable decides when to try again.
         let is_needed =
             self.board.gauges().failures == 0 && self.board.archive(|log| log.needs_copy());
-        if self.table.is_due(self.now()) || is_needed {
-            self.take_one();
+        let is_scheduled = self.table.is_due(self.now());
+        if is_scheduled || is_needed {
+            self.take_one(is_scheduled || self.board.gauges().kept == 0);
         }
         let now = self.now();
         let wait = self.table.wait(now);
@@ -141,7 +142,7 @@ impl Timed {
     }
 
     fn resume(&mut self, catalogue: &Catalogue) {
-        let newest = catalogue.newest().map(|newest| newest.taken_at);
+        let newest = catalogue.taken().rfind(|it| !it.is_extra).map(|newest| newest.taken_at);
         self.table.resume(newest, self.now());
     }
 
@@ -161,9 +162,13 @@ impl Timed {
         }
     }
 
-    fn take_one(&mut self) {
+    /// An unscheduled backup leaves the timetable alone, or frequent loads would put it off.
+    fn take_one(&mut self, is_scheduled: bool) {
         let now = self.now();
-        self.table.start(now);
+        self.board.archive(|log| log.is_unscheduled = !is_scheduled);
+        if is_scheduled {
+            self.table.start(now);
+        }
         self.board.running(Some(now.wall));
         let outcome = self.runner.run();
         self.board.running(None);
@@ -172,7 +177,9 @@ impl Timed {
                 if outcome == Ok(Outcome::Taken) {
                     self.taken = Some(now.steady);
                 }
-                self.table.succeeded(self.now());
+                if is_scheduled {
+                    self.table.succeeded(self.now());
+                }
                 self.board.succeeded();
             }
             // Retry soon, because the first tables may be created at any moment.

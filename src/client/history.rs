@@ -42,7 +42,11 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        if self.origin.is_given() { self.read_archive(session) } else { self.ask_node(session) }
+        if self.origin.is_given() {
+            self.read_archive(u64::MAX, 0, session)
+        } else {
+            self.ask_node(session)
+        }
     }
 
     fn ask_node(&self, session: &mut Session) -> Result<(), Failure> {
@@ -60,6 +64,9 @@ impl History {
                 break;
             }
         }
+        if next > 0 && Origin::is_in_environment() {
+            return self.read_archive(next, printed, session);
+        }
         if next > 0 {
             session.output.flush()?;
             session.terminal.remark(format_args!(
@@ -69,11 +76,18 @@ impl History {
         Ok(())
     }
 
-    fn read_archive(&self, session: &mut Session) -> Result<(), Failure> {
-        let (mut printed, mut is_whole, mut goes_on) = (0, true, Ok(true));
+    /// Lists the statements from entry `last` backwards.
+    fn read_archive(
+        &self,
+        last: u64,
+        mut printed: u64,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
+        let (mut is_whole, mut goes_on) = (true, Ok(true));
         self.origin.open(Moment::Latest)?.history(&mut |change| {
             is_whole &= change.is_ok();
             match change {
+                Ok(change) if change["entry"].as_u64() > Some(last) => {}
                 Ok(change) => goes_on = self.take(&change, &mut printed, session),
                 Err(why) => warn(format_args!("the history is not complete: {why}")),
             }

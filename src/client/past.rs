@@ -59,18 +59,28 @@ impl Origin {
         self.from.is_some() || self.timeline.is_some()
     }
 
+    pub(super) fn is_in_environment() -> bool {
+        std::env::var_os(VARIABLE).is_some()
+    }
+
     pub(super) fn open(&self, moment: Moment) -> Result<Archive, Failure> {
         let file = self.from.clone().or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
         let file = file.ok_or_else(|| {
             Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
         })?;
-        Ok(Archive::open(&file, self.timeline.as_deref(), moment)?)
+        let archive = Archive::open(&file, self.timeline.as_deref(), moment)?;
+        if self.timeline.is_none()
+            && let Some(others) = archive.others()
+        {
+            warn(others);
+        }
+        Ok(archive)
     }
 
     /// Finds a moment, and says which entry it is.
     pub(super) fn locate(&self, moment: Moment, terminal: Terminal) -> Result<State, Failure> {
-        let waiting = terminal.waiting("searching the archive");
         let archive = self.open(moment)?;
+        let waiting = terminal.waiting("searching the archive");
         let (point, is_end) = archive.locate(moment)?;
         drop(waiting);
         let end = if is_end { ", where the archive ends" } else { "" };
@@ -104,6 +114,14 @@ impl State {
         let built = self.archive.rebuild(last, &path, &mut |step| match step {
             Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
             Step::Reached(at) => waiting.say(format!("at {at}, {} to go", last - at.entry)),
+        });
+        let built = built.map_err(|error| match error {
+            ArchiveError::Local(why) => ArchiveError::Local(format!(
+                "cannot build the state in {}: {why}. Nothing was changed. Make room there, or \
+                 choose another disk with -o, TMPDIR or XDG_CACHE_HOME",
+                folder.display()
+            )),
+            error => error,
         })?;
         let file = path.join(format!("entry-{last}.db"));
         fs::set_permissions(&built, Permissions::from_mode(FILE_MODE)).map_err(failed)?;
@@ -113,6 +131,9 @@ impl State {
 
     /// Writes the database to a new file.
     pub(super) fn write(&self, file: &Path) -> Result<(), Failure> {
+        if file == "-" || file.extension().is_some_and(|it| it == "gz" || it == "zst") {
+            return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
+        }
         let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
         if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
             let text = format!("{} exists already: give a new name", found.display());
@@ -166,10 +187,7 @@ impl From<ArchiveError> for Failure {
             ArchiveError::Usage(text) => Self::usage(text),
             ArchiveError::Target(text) => Self::new(Status::Unreachable, text),
             ArchiveError::Damaged(text) => Self::new(Status::BadFile, text),
-            ArchiveError::Local(text) => {
-                let way = "Make room, or build the state on another disk with restore -o FILE";
-                Self::new(Status::LocalFile, format!("{text}. Nothing was changed. {way}"))
-            }
+            ArchiveError::Local(text) => Self::new(Status::LocalFile, text),
         }
     }
 }

@@ -30,7 +30,7 @@ pub fn changes(index: u64, body: &[u8]) -> Vec<Value> {
                 "entry": index,
                 "unix_ms": stamp.unix_milliseconds,
                 "user": user.map(String::from_utf8_lossy),
-                "rows": outcomes.get(place),
+                "rows": outcomes.get(place).filter(|_| counts_rows(&sql)),
                 "failed": outcomes.get(place) == Some(&None),
                 "sql": sql,
                 "parameters": parameters,
@@ -39,6 +39,13 @@ pub fn changes(index: u64, body: &[u8]) -> Vec<Value> {
     }
     changes.reverse();
     changes
+}
+
+/// For other statements, SQLite repeats the count of an earlier one.
+fn counts_rows(sql: &str) -> bool {
+    let first = sql.split(|letter: char| !letter.is_alphabetic()).find(|word| !word.is_empty());
+    let verbs = ["delete", "insert", "replace", "update", "with"];
+    first.is_some_and(|first| verbs.iter().any(|verb| first.eq_ignore_ascii_case(verb)))
 }
 
 /// Splits a JSON array of statements, which may be cut short, into SQL and parameters.

@@ -108,10 +108,13 @@ impl Index {
         }
     }
 
-    /// Forgets a removed copy. The log before the next copy expires with it.
-    pub(super) fn forget_base(&mut self, name: &str) {
+    /// Forgets a removed copy. If retention has `retired` it, the log before the next copy expires
+    /// too. If it was lost, that log must stand in for it.
+    pub(super) fn forget_base(&mut self, name: &str, retired: u64) {
         let Some(place) = self.bases.iter().position(|base| base.name == name) else { return };
-        self.bases.remove(place);
+        if self.bases.remove(place).entry() > retired {
+            return;
+        }
         self.expired = self.expired.max(self.bases.get(place).map_or(0, Base::entry));
         self.breaks.retain(|found| found.last > self.expired);
     }

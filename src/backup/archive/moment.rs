@@ -31,7 +31,11 @@ pub struct Point {
 impl Moment {
     /// Parses `latest` or a time.
     pub fn parse(text: &str) -> Result<Self, String> {
-        if text == "latest" { Ok(Self::Latest) } else { parse_time(text).map(Self::At) }
+        if matches!(text, "latest" | "now") {
+            Ok(Self::Latest)
+        } else {
+            parse_time(text).map(Self::At)
+        }
     }
 }
 
@@ -64,7 +68,9 @@ fn parse_time_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {
     let is_time_of_day = text.contains(':') && !text.contains(['+', '-', '[']);
     let today = || Some(now.date().to_datetime(text.parse::<Time>().ok()?));
     let dated = || text.parse::<DateTime>().ok().filter(|_| text.contains('-'));
-    let time = if let Ok(time) = text.parse::<Timestamp>() {
+    // `date` and logs put a space before the zone.
+    let joined = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
+    let time = if let Ok(time) = joined.parse::<Timestamp>() {
         time
     } else if let Ok(zoned) = text.parse::<Zoned>() {
         zoned.timestamp()
@@ -94,7 +100,8 @@ mod tests {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let now = "2026-12-18T10:42:00Z".parse::<Timestamp>().unwrap().to_zoned(zone);
         let parse = |text| parse_time_at(text, &now).map(|time| time.to_string());
-        let same = ["2026-12-18 10:42", "10:42", "10:42:00", "1 hour ago", "1h", "60m"];
+        let same =
+            ["2026-12-18 10:42", "10:42", "10:42:00", "1 hour ago", "1h", "2026-12-18 09:42 UTC"];
         for text in same.into_iter().chain(["2026-12-18T09:42Z", "2026-12-18 11:42:00.000+02:00"]) {
             assert_eq!(parse(text).as_deref(), Ok("2026-12-18T09:42:00Z"), "{text}");
         }

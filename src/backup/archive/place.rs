@@ -89,8 +89,10 @@ impl Place {
         Ok(index)
     }
 
-    pub(super) fn has_index(&self, timeline: &str) -> Result<bool, ArchiveError> {
-        Ok(self.open(&self.path(&index_name(timeline)))?.is_some())
+    /// Whether the target has exactly this index.
+    pub(super) fn has_index(&self, index: &Index) -> Result<bool, ArchiveError> {
+        let is_it = |bytes: &[u8]| Some(bytes == index.to_json().to_string().as_bytes());
+        Ok(self.parse(&index_name(&index.timeline), is_it)? == Ok(true))
     }
 
     /// Reads the log file at this position. It has at least one entry.

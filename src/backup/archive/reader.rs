@@ -13,9 +13,13 @@ use crate::backup::target::Stop;
 use crate::backup::{expand, places};
 use crate::command::history;
 use crate::storage::Entry;
-use crate::text;
+use crate::{os, text};
+
+/// An entry that is further ahead of this machine's clock was dated by a wrong clock.
+const SKEW_MAX_MS: i64 = 600_000;
 
 /// One timeline of an archive, as it was when it was opened.
+#[derive(Clone)]
 pub struct Archive {
     pub(super) place: Place,
     pub(super) index: Index,
@@ -71,7 +75,8 @@ impl Archive {
         all.pop().ok_or_else(|| {
             ArchiveError::Damaged(format!(
                 "the target has no archive {} with a copy. One begins when the file of \
-                 -auto-backup has \"log\": \"10s\"",
+                 -auto-backup has \"log\": \"10s\". If only its file timelines is lost, give the \
+                 NAME of a file NAME.index there to --timeline",
                 place.path("")
             ))
         })
@@ -80,6 +85,19 @@ impl Archive {
     /// The name of the timeline. Together with an entry it identifies a state.
     pub fn timeline(&self) -> &str {
         &self.index.timeline
+    }
+
+    /// A sentence on the other timelines at this place, whose entries have the same numbers.
+    pub fn others(&self) -> Option<String> {
+        let (own, mut others) = (self.timeline(), self.place.timelines().ok()?);
+        others.retain(|name| name != own);
+        let (since, names) = (local_time(self.first().time), others.join(", "));
+        (!others.is_empty()).then(|| {
+            format!(
+                "this is timeline {own}, since {since}. Other clusters have written here too, with \
+                 entry numbers of their own. --timeline chooses one of: {names}"
+            )
+        })
     }
 
     /// The oldest state.
@@ -114,8 +132,8 @@ impl Archive {
                 None if has_later => return Err(self.stopped(&cursor.why_missing(), reached)),
                 None if matches!(moment, Moment::Before(_)) => {
                     return Err(ArchiveError::Usage(format!(
-                        "the archive ends at {reached}. Wait until the leader has sent more, or \
-                         get that state with --at latest"
+                        "the archive ends at {reached} so far. The leader sends newer entries at \
+                         the interval of \"log\": try again after it"
                     )));
                 }
                 None => return Ok((reached, true)),
@@ -123,6 +141,9 @@ impl Archive {
             for entry in entries {
                 let time = time_of(&entry);
                 if !is_within(entry.id.index, time) {
+                    if matches!(moment, Moment::At(_)) && time > Some(now() + SKEW_MAX_MS) {
+                        return Err(from_the_future(entry.id.index));
+                    }
                     return Ok((reached, false));
                 }
                 reached = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
@@ -198,6 +219,17 @@ impl Archive {
     }
 }
 
+fn now() -> i64 {
+    i64::try_from(os::wall_clock().as_millis()).unwrap_or(0)
+}
+
+fn from_the_future(entry: u64) -> ArchiveError {
+    ArchiveError::Usage(format!(
+        "entry {entry} is dated in the future, so a clock was wrong and times do not tell the \
+         moment. Use --before or --at latest. POST /clock corrects the cluster's time"
+    ))
+}
+
 /// Fails if two timelines were written at the same time, because only the user can choose one.
 fn check_successive(all: &[Archive]) -> Result<(), ArchiveError> {
     for [old, new] in all.array_windows() {
@@ -208,7 +240,7 @@ fn check_successive(all: &[Archive]) -> Result<(), ArchiveError> {
                 lines += &format!("\n  {}  from {from} to {to}", one.timeline());
             }
             return Err(ArchiveError::Usage(format!(
-                "several clusters have written to this place at the same time. Choose one with \
+                "several clusters have written here, and not one after the other. Choose one with \
                  --timeline:{lines}"
             )));
         }

@@ -36,17 +36,21 @@ impl Archive {
         scratch: &Path,
         tell: &mut dyn FnMut(Step),
     ) -> Result<PathBuf, ArchiveError> {
-        let mut unusable = None;
+        // Errors must not recommend a copy that has just failed.
+        let (mut unusable, mut sound) = (None, self.clone());
         for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
             if let Some(why) = unusable.take() {
                 tell(Step::Skipped(why));
             }
             match self.begin(base, scratch)? {
                 Ok(mut replay) => {
-                    self.follow(&mut replay, entry, scratch, tell)?;
+                    sound.follow(&mut replay, entry, scratch, tell)?;
                     return self.finish(replay);
                 }
-                Err(why) => unusable = Some(why),
+                Err(why) => {
+                    sound.index.bases.retain(|other| other != base);
+                    unusable = Some(why);
+                }
             }
         }
         let why = unusable.unwrap_or_else(|| "that moment has no copy".to_owned());

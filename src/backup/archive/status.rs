@@ -8,14 +8,21 @@ use super::index::{Base, Index};
 use crate::backup::catalogue::Catalogue;
 use crate::{duration, os};
 
+/// After this many entries, a scheduled copy is taken even if they changed nothing.
+const ENTRIES_WITHOUT_COPY_MAX: u64 = 10_000;
+
 #[derive(Debug, Default)]
 pub(in crate::backup) struct Status {
     /// The index as it is stored. `None` unless this node writes the archive.
     pub(super) index: Option<Index>,
     /// The copies in the catalogue with their timelines. `None` until the catalogue is read.
     copies: Option<Vec<(String, Base)>>,
-    /// The copies that retention is removing.
-    leaving: Vec<String>,
+    /// The entry of the newest copy that retention has begun to remove.
+    pub(super) retired: u64,
+    /// The running backup was not due by the timetable.
+    pub(in crate::backup) is_unscheduled: bool,
+    pub(in crate::backup) has_backup_failed: bool,
+    pub(super) lag_max: Duration,
     /// The last entry in the archive.
     pub(in crate::backup) archived: u64,
     /// The node's applied entry at the last look.
@@ -37,7 +44,6 @@ impl Status {
             Some((timeline, Base { name, time, sha256, start, proof: None }))
         });
         self.copies = Some(copies.collect());
-        self.leaving.clear();
     }
 
     /// The catalogue's copies of a timeline, if the catalogue is known.
@@ -46,11 +52,10 @@ impl Status {
         Some(own.map(|(_, base)| base.clone()).collect())
     }
 
-    /// Whether the catalogue has this copy, and retention has not begun to remove it.
+    /// Whether the index has this copy, and retention has not begun to remove it.
     pub(super) fn lists(&self, base: &Base) -> bool {
         let is_it = |copy: &Base| copy.name == base.name && copy.start == base.start;
-        self.copies.iter().flatten().any(|(_, copy)| is_it(copy))
-            && !self.leaving.contains(&base.name)
+        self.index.iter().flat_map(|index| &index.bases).any(is_it) && base.entry() > self.retired
     }
 
     pub(in crate::backup) fn timeline(&self) -> Option<String> {
@@ -73,10 +78,24 @@ impl Status {
     /// Asks whether retention may remove a copy. Restores and the next proof need the newest one
     /// that the index has.
     pub(in crate::backup) fn refuses_removal(&mut self, name: &str) -> bool {
-        let newest = self.index.as_ref().and_then(|index| index.bases.last());
-        let is_needed = newest.is_some_and(|base| base.name == name);
-        self.leaving.extend((!is_needed).then(|| name.to_owned()));
-        is_needed
+        let Some(index) = &self.index else { return false };
+        if index.bases.last().is_some_and(|newest| newest.name == name) {
+            return true;
+        }
+        let mut own = self.copies.iter().flatten().filter(|(of, _)| *of == index.timeline);
+        let entry = own.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
+        self.retired = self.retired.max(entry);
+        false
+    }
+
+    /// Whether a backup must not be skipped although the pages are those of the newest copy. Only
+    /// a new copy lets old log expire, and only a new proof ends the alarm of a failed one.
+    pub(in crate::backup) fn wants_copy(&self) -> bool {
+        let copied = self.copies.iter().flatten().last().map_or(0, |(_, base)| base.entry());
+        let newest = self.copies.iter().flatten().last().map(|(_, base)| base.name.as_str());
+        self.needs_copy()
+            || self.archived > copied + ENTRIES_WITHOUT_COPY_MAX
+            || self.proof().is_some_and(|(name, proof)| proof.is_err() && Some(name) == newest)
     }
 
     fn proof(&self) -> Option<(&str, &Result<(), String>)> {
@@ -84,9 +103,16 @@ impl Status {
         bases.find_map(|base| Some((base.name.as_str(), base.proof.as_ref()?)))
     }
 
+    /// The ranges of entries that cannot be restored: from a break up to the next copy.
     fn gaps(&self) -> Vec<[u64; 2]> {
-        let breaks = self.index.iter().flat_map(|index| &index.breaks);
-        breaks.filter(|found| !found.is_load).map(|gap| [gap.first, gap.last]).collect()
+        let Some(index) = &self.index else { return Vec::new() };
+        let gaps = index.breaks.iter().filter_map(|found| {
+            match index.bases.iter().map(Base::entry).find(|entry| *entry >= found.last) {
+                Some(copied) => (copied > found.first).then(|| [found.first, copied - 1]),
+                None => (!found.is_load).then_some([found.first, self.archived]),
+            }
+        });
+        gaps.collect()
     }
 
     fn lag(&self) -> Duration {
@@ -98,15 +124,13 @@ impl Status {
         if let Some((_, Err(why))) = self.proof() {
             return Some(format!("the archive has failed its proof: {why}"));
         }
-        if let Some(why) = &self.error {
-            return Some(format!(
-                "the log is not archived since {} s: {why}",
-                self.lag().as_secs()
-            ));
+        let hangs = (self.lag() > self.lag_max).then_some("the target is slow or hangs");
+        if let Some(why) = self.error.as_deref().or(hangs) {
+            return Some(format!("the log has waited for {} s: {why}", self.lag().as_secs()));
         }
-        let last = self.index.as_ref()?.breaks.last()?;
-        let text = "the archive has a gap, and no copy has been taken since";
-        (!last.is_load && self.needs_copy()).then(|| text.to_owned())
+        let has_gap = self.index.as_ref()?.breaks.last().is_some_and(|last| !last.is_load);
+        let text = "the newest writes cannot be restored until the next copy is stored";
+        ((has_gap || self.has_backup_failed) && self.needs_copy()).then(|| text.to_owned())
     }
 
     pub(in crate::backup) fn to_json(&self) -> Value {
@@ -136,8 +160,23 @@ impl Status {
                 "How long the oldest of them has waited.",
                 self.lag().as_secs(),
             ),
-            ("archive_gaps", "Ranges of entries that were never archived.", gaps as u64),
+            ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
             ("archive_proof_failed", "1 if the archive failed its last proof.", has_failed.into()),
         ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_that_hangs_or_refuses_the_needed_copy_raises_the_alarm() {
+        let mut status = Status { index: Some(Index::default()), ..Status::default() };
+        assert_eq!(status.alarm(), None);
+        status.has_backup_failed = true;
+        assert!(status.alarm().unwrap().contains("until the next copy"));
+        status.behind_since = os::now().checked_sub(Duration::from_secs(1));
+        assert!(status.alarm().unwrap().contains("hangs"));
     }
 }

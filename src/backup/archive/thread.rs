@@ -30,6 +30,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Maximum pause after an error, however long the interval is.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
+/// A sending that takes longer raises the alarm, because a target that hangs reports no error.
+const SEND_MAX: Duration = Duration::from_mins(1);
+
 /// How long a stopping node tries to send its last entries.
 const LAST_SEND_MAX: Duration = Duration::from_secs(5);
 
@@ -168,6 +171,10 @@ impl Archiver {
             if status.index.as_ref() != writer.map(Writer::saved) {
                 status.index = writer.map(Writer::saved).cloned();
             }
+            if writer.is_none() {
+                status.retired = 0;
+            }
+            status.lag_max = self.log.every.saturating_add(SEND_MAX);
             status.archived = writer.map_or(status.archived, Writer::archived);
             status.applied = applied;
             let since = status.behind_since.unwrap_or_else(os::now);
@@ -219,9 +226,7 @@ impl Archiver {
                     return Err(format!("the target has {free} bytes free, less than min_free"));
                 }
                 // Only a disk knows its free space, and there this look costs no request.
-                if writer.is_orphaned() {
-                    return Err("the index of the archive is gone".to_owned());
-                }
+                writer.check_index()?;
             }
             writer.send(applied)?;
             self.post();
@@ -235,7 +240,8 @@ impl Archiver {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         let copies = self.board.archive(|status| status.copies_of(&writer.index().timeline));
         let Some(copies) = copies else { return Ok(()) };
-        writer.follow_catalogue(&copies)?;
+        writer.check_index_if_due()?;
+        writer.follow_catalogue(&copies, self.board.archive(|status| status.retired))?;
         if let Some((thread, pair)) = self.proof.take_if(|proof| proof.0.is_finished()) {
             let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
             let mut unproven = None;

@@ -4,7 +4,7 @@
 //! index before its first file, and a break is in the index before the entries behind it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::index::{Base, Break, Index, Run};
 use super::log_file::{self, NEWER, ZSTD_LEVEL, body_of, is_load};
@@ -31,11 +31,19 @@ const REMOVED_AT_ONCE: usize = 32;
 /// How long a new leader waits for its own writer before it tries again.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// Bounds of the pause between two checks of the index. Each check is a request.
+const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
+const CHECK_PAUSE_MAX: Duration = Duration::from_mins(5);
+
 pub(super) struct Writer {
     place: Place,
     node: Handle,
     stop: Stop,
     term: u64,
+    opened_at: Instant,
+    /// The writer's age and last entry when it last read the index back.
+    checked: (Duration, u64),
+    is_orphaned: bool,
     index: Index,
     /// The index as the target has it.
     saved: Index,
@@ -71,6 +79,9 @@ impl Writer {
             node: node.clone(),
             stop: stop.clone(),
             term,
+            opened_at: os::now(),
+            checked: (Duration::ZERO, archived),
+            is_orphaned: false,
             index,
             saved: Index::default(),
             archived,
@@ -97,17 +108,37 @@ impl Writer {
         self.term
     }
 
-    /// Whether the index has gone, as when the target's disk was exchanged.
+    /// Whether this writer must give way to a new one, which continues from the target's index.
     pub(super) fn is_orphaned(&self) -> bool {
-        self.place.has_index(&self.index.timeline) == Ok(false)
+        self.is_orphaned
+    }
+
+    /// Fails if the target has another index, with which readers may not find this run. A former
+    /// leader's upload can arrive late, and a disk can be exchanged.
+    pub(super) fn check_index(&mut self) -> Result<(), String> {
+        self.is_orphaned = !self.place.has_index(&self.saved)?;
+        self.checked = (os::since(self.opened_at), self.archived);
+        if self.is_orphaned {
+            Err("the index of the archive was replaced".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks the index at pauses that double, because late uploads follow a change of leader.
+    pub(super) fn check_index_if_due(&mut self) -> Result<(), String> {
+        let (age, archived) = self.checked;
+        let is_idle = archived == self.archived && age > CHECK_PAUSE_MAX;
+        let is_due = os::since(self.opened_at) >= age + age.clamp(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX);
+        if is_due && !is_idle { self.check_index() } else { Ok(()) }
     }
 
     fn save(&mut self) -> Result<(), String> {
         if self.index == self.saved {
             return Ok(());
         }
-        if !self.saved.runs.is_empty() && self.is_orphaned() {
-            return Err("the index of the archive is gone".to_owned());
+        if !self.saved.runs.is_empty() {
+            self.check_index()?;
         }
         if Origin::confirm_lead(&self.node)? != self.term {
             return Err("leadership has changed".to_owned());
@@ -175,15 +206,16 @@ impl Writer {
         self.save()
     }
 
-    /// Adds the catalogue's new copies to the index, and forgets the removed ones.
-    pub(super) fn follow_catalogue(&mut self, copies: &[Base]) -> Result<(), String> {
+    /// Adds the catalogue's new copies to the index, and forgets the removed ones. `retired` is
+    /// the entry of the newest copy that retention has removed.
+    pub(super) fn follow_catalogue(&mut self, copies: &[Base], retired: u64) -> Result<(), String> {
         let names =
             |all: &[Base]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
         for copy in copies {
             // The name of a removed copy may be used again.
             let is_it = |base: &Base| base.name == copy.name && base.start == copy.start;
             if !self.index.bases.iter().any(is_it) {
-                self.index.forget_base(&copy.name);
+                self.index.forget_base(&copy.name, retired);
                 self.index.bases.push(copy.clone());
                 self.index.bases.sort_by_key(Base::entry);
             }
@@ -192,7 +224,7 @@ impl Writer {
             if self.place.open(&name)?.is_some() {
                 self.uncatalogued.insert(name);
             } else {
-                self.index.forget_base(&name);
+                self.index.forget_base(&name, retired);
             }
         }
         if self.index.bases == self.saved.bases { Ok(()) } else { self.save() }

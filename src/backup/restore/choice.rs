@@ -22,6 +22,13 @@ impl Choice {
         })?;
         let candidates = candidates.unwrap_or_default();
         warn_of_others(&candidates);
+        let parsed = catalogue.and_then(|bytes| Catalogue::parse(bytes).ok());
+        if parsed.as_ref().and_then(Catalogue::newest).is_some_and(|copy| copy.start.is_some()) {
+            log::warn!(
+                "the archive may have later writes than the copy that is restored. To get them, add \
+                 \"at\": \"latest\" to the file and begin with an empty data directory"
+            );
+        }
         let mut left = VecDeque::from(candidates);
         if !left.iter().any(|candidate| candidate.name == plain) {
             // Try it last, because it may be older than the timestamped copies.

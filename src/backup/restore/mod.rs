@@ -96,9 +96,14 @@ impl Restore {
     fn fetch(self, plan: config::Plan, stop: &Stop) -> Result<Option<Self>, String> {
         let fetched = match plan.wanted {
             Wanted::Copy(mut source) => self.fetch_copy(source.as_mut(), stop),
-            Wanted::Moment(place, timeline, moment) => moment.and_then(|moment| {
-                self.rebuild(&Archive::choose(&place, timeline.as_deref(), moment, stop)?, moment)
-            }),
+            Wanted::Moment(place, timeline, moment) => moment
+                .and_then(|moment| {
+                    self.rebuild(
+                        &Archive::choose(&place, timeline.as_deref(), moment, stop)?,
+                        moment,
+                    )
+                })
+                .map_err(|why| as_fields(&why)),
         };
         match fetched {
             Ok(()) => {
@@ -127,6 +132,9 @@ impl Restore {
     fn rebuild(&self, archive: &Archive, moment: Moment) -> Result<(), String> {
         let text = |error: io::Error| error.to_string();
         let (point, _) = archive.locate(moment)?;
+        if let Some(others) = archive.others() {
+            log::warn!("auto-restore: {}", as_fields(&others));
+        }
         log::info!("auto-restore: building the state after {point} from the archive");
         let scratch = self.folder.join(SCRATCH);
         sweep(&scratch).and_then(|()| durable::create_folder(&scratch)).map_err(text)?;
@@ -146,6 +154,13 @@ impl Restore {
     fn copy(&self) -> PathBuf {
         self.folder.join(COPY)
     }
+}
+
+/// Turns advice about the client's options into advice about the configuration.
+fn as_fields(text: &str) -> String {
+    text.replace("--before", "\"before\":")
+        .replace("--at latest", "\"at\": \"latest\"")
+        .replace("--timeline", "\"timeline\"")
 }
 
 /// Ends the restore by removing its folder. Renames it first, since the removal is not atomic.

@@ -5,10 +5,11 @@ use std::fs;
 use serde_json::json;
 
 use super::{
-    after, applied, archiving, assert_refused, await_archived, await_log, contents, fields,
-    fill_file, log_files, restored,
+    after, applied, archiving, assert_refused, await_archived, await_copy, await_log, contents,
+    fields, fill_file, log_files, restored,
 };
-use crate::shelf::{Shelf, status};
+use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::support::eventually;
 
 #[test]
 fn a_bad_log_file_names_the_last_good_moment() {
@@ -45,12 +46,11 @@ fn the_proof_finds_a_hole_and_an_older_copy_replaces_a_bad_one() {
     more["interval"] = json!("100ms");
     shelf.config(&more);
     server.start();
-    await_log(&server, "an alarm", |log| log["alarm"].to_string().contains("failed its proof"));
-    assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 503);
-    assert!(server.get("/metrics").text().contains("\nquorlite_archive_proof_failed 1"));
-
+    let has_failed = || server.log().contains("has failed its proof").then_some(());
+    eventually("the hole is found", WAIT_MAX, has_failed);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    let log = await_log(&server, "a proof", |log| log["proven"].is_string());
+    await_copy(&server, applied(&server));
+    let log = await_log(&server, "a proof", |log| log["proven"] == status(&server)["last_name"]);
     let (entry, state) = (applied(&server), contents(&server));
     server.kill9();
     fs::write(shelf.folder().join(log["proven"].as_str().unwrap()), "spoilt").unwrap();
@@ -73,4 +73,20 @@ fn two_clusters_at_one_place_are_never_mixed() {
         let found = restored(&shelf, &["--at", "latest", "--timeline", timeline]);
         assert_eq!(found, Ok(contents(server)));
     }
+}
+
+#[test]
+fn a_failed_proof_is_an_alarm() {
+    let shelf = Shelf::new();
+    let mut server = archiving(&shelf.config(&fields()));
+    fill_file(&server);
+    let first = status(&server)["last_name"].take();
+    server.kill9();
+    fs::write(shelf.folder().join(first.as_str().unwrap()), "spoilt").unwrap();
+    // Without its catalogue, the node takes one copy at once and then none for a long time.
+    fs::remove_file(shelf.folder().join("b.gz.catalogue.json")).unwrap();
+    server.start();
+    await_log(&server, "an alarm", |log| log["alarm"].to_string().contains("failed its proof"));
+    assert!(server.get("/readyz?backup_max_age=1h").text().contains("failed its proof"));
+    assert!(server.get("/metrics").text().contains("\nquorlite_archive_proof_failed 1"));
 }

@@ -133,7 +133,7 @@ fn a_bucket_holds_an_archive_with_one_request_for_a_write() {
     let requests = [(); 4].map(|()| {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server);
-        bucket.door.count(&["counted.gz.log"])
+        bucket.door.count(&["counted.gz.log/0"])
     });
     assert_eq!(requests[3] - requests[1], 2);
 }
