@@ -42,8 +42,11 @@ const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_AT_ONCE;
 /// How long a checkpoint waits for readers. Writes are blocked meanwhile.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// Free memory goes back to the OS this long after a write. That takes a few milliseconds.
-const RETURN_MEMORY_AFTER: Duration = Duration::from_secs(2);
+/// Free memory goes back to the OS this often during writes. That takes a few milliseconds.
+const RETURN_MEMORY_EVERY: Duration = Duration::from_secs(2);
+
+/// The same without writes. Reads free memory too, and so do threads that end.
+const RETURN_MEMORY_IDLE_EVERY: Duration = Duration::from_secs(10);
 
 /// Minimum age of a read that is cancelled to limit the WAL.
 const READ_AGE_MIN: Duration = Duration::from_secs(1);
@@ -95,10 +98,9 @@ pub(super) struct Upkeep {
     repaired_at: Option<Instant>,
     /// When a comparison was last requested.
     compared_at: Option<Instant>,
-    /// The applied index at the last check.
+    /// The applied index when memory was last returned.
     seen_index: Index,
-    /// The first write since memory was returned.
-    wrote_at: Option<Instant>,
+    returned_at: Instant,
     /// The scrub thread's task queue.
     tasks: Sender<Task>,
 }
@@ -117,7 +119,7 @@ impl Upkeep {
             repaired_at: None,
             compared_at: None,
             seen_index: checkpoint.index,
-            wrote_at: None,
+            returned_at: now,
             tasks,
         }
     }
@@ -248,10 +250,10 @@ impl Writer {
     /// machines.
     fn return_memory(&mut self) {
         let applied = self.machine.applied().index;
-        if std::mem::replace(&mut self.upkeep.seen_index, applied) != applied {
-            self.upkeep.wrote_at.get_or_insert_with(os::now);
-        }
-        if self.upkeep.wrote_at.take_if(|at| os::since(*at) > RETURN_MEMORY_AFTER).is_some() {
+        let has_written = applied != self.upkeep.seen_index;
+        let pause = if has_written { RETURN_MEMORY_EVERY } else { RETURN_MEMORY_IDLE_EVERY };
+        if os::since(self.upkeep.returned_at) > pause {
+            (self.upkeep.seen_index, self.upkeep.returned_at) = (applied, os::now());
             os::return_memory();
         }
     }
