@@ -107,7 +107,12 @@ impl Timed {
             self.board.gauges().failures == 0 && self.board.archive(|log| log.needs_copy());
         let is_scheduled = self.table.is_due(self.now());
         if is_scheduled || is_needed {
-            self.take_one(is_scheduled || self.board.gauges().kept == 0);
+            let is_first = is_needed && self.board.gauges().kept == 0;
+            if is_first {
+                // The archive's first copy takes the place of the first scheduled one.
+                self.table.resume(Some(self.now().wall), self.now());
+            }
+            self.take_one(is_scheduled || is_first);
         }
         let now = self.now();
         let wait = self.table.wait(now);
