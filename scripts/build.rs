@@ -62,6 +62,10 @@ fn compile_sqlite() {
         .file(source)
         .flags(SQLITE_OPTIONS.iter().map(|option| format!("-DSQLITE_{option}")))
         .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
+        // With a time_t of 32 bits, SQLite cannot open a file that was written after January 2038.
+        .flags(["-D_FILE_OFFSET_BITS=64", "-D_TIME_BITS=64"])
+        // The x87 unit rounds differently from all other processors.
+        .flags(["-msse2", "-mfpmath=sse"].iter().filter(|_| variable("TARGET").starts_with("i686")))
         .opt_level_str(level)
         .debug(false)
         .warnings(false)
