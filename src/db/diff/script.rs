@@ -97,7 +97,7 @@ impl Comparison {
             match self.purpose {
                 Purpose::Exact => writeln!(out, "DELETE {rows};")?,
                 Purpose::Restore | Purpose::Missing => {
-                    writeln!(out, "DELETE {rows} AND seq<{counter};")?
+                    writeln!(out, "DELETE {rows} AND seq<{counter};")?;
                 }
             }
             let insert = format!("INSERT INTO sqlite_sequence SELECT {name},{counter}");
