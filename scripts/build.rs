@@ -1,4 +1,4 @@
-//! Cargo's build script. It compiles SQLite with our options, wherever the build runs.
+//! Cargo's build script. It compiles SQLite with our options, and finds the commit for `-version`.
 //!
 //! `libsqlite3-sys` takes options only from the environment, which `cargo install` does not set. So
 //! this script compiles that crate's source again. The linker gets our library first and as a
@@ -9,12 +9,10 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs, io};
 
-/// rqlite's options and some more, without the prefix `SQLITE_`.
+/// The options, without the prefix `SQLITE_`. The manual's page on SQLite gives their reasons.
 const SQLITE_OPTIONS: &[&str] = &[
     "CORE",
-    "DEFAULT_FOREIGN_KEYS=0",
     "DEFAULT_MEMSTATUS=0",
-    "DEFAULT_RECURSIVE_TRIGGERS=1",
     "ENABLE_API_ARMOR",
     "ENABLE_COLUMN_METADATA",
     "ENABLE_DBPAGE_VTAB",
@@ -43,7 +41,10 @@ const PACK_RELOCATIONS: &str = "-Wl,-z,pack-relative-relocs";
 
 fn main() {
     println!("cargo::rerun-if-changed=scripts/build.rs");
-    compile_sqlite();
+    compile_sqlite().expect("the build folder can be written");
+    let commit = commit_of_checkout().or_else(commit_of_crate);
+    let short = commit.as_ref().and_then(|commit| commit.get(..7));
+    println!("cargo::rustc-env=QUORLITE_COMMIT={}", short.unwrap_or("unknown"));
     // The tests build an extension.
     println!("cargo::rustc-env=SQLITE_HEADERS={}", variable("DEP_SQLITE3_INCLUDE"));
     let is_native = variable("HOST") == variable("TARGET");
@@ -52,7 +53,7 @@ fn main() {
     }
 }
 
-fn compile_sqlite() {
+fn compile_sqlite() -> io::Result<()> {
     let source = Path::new(&variable("DEP_SQLITE3_INCLUDE")).join("sqlite3.c");
     // Level 0 is too slow for the tests. Level 3 makes SQLite much larger and hardly faster.
     let level = match variable("OPT_LEVEL").as_str() {
@@ -60,8 +61,9 @@ fn compile_sqlite() {
         "s" | "z" => "s",
         _ => "2",
     };
-    cc::Build::new()
-        .file(source)
+    let mut build = cc::Build::new();
+    build
+        .file(&source)
         .flags(SQLITE_OPTIONS.iter().map(|option| format!("-DSQLITE_{option}")))
         .flags(["-DHAVE_ISNAN", "-DHAVE_LOCALTIME_R", "-DHAVE_USLEEP"])
         // With a time_t of 32 bits, SQLite cannot open a file that was written after January 2038.
@@ -71,8 +73,54 @@ fn compile_sqlite() {
         .opt_level_str(level)
         .debug(false)
         .warnings(false)
-        .link_lib_modifier("+whole-archive")
-        .compile("quorlite_sqlite");
+        .link_lib_modifier("+whole-archive");
+
+    // Each commit runs this script again. The path of the source contains its version.
+    let folder = variable("OUT_DIR");
+    let stamp = Path::new(&folder).join("sqlite-command");
+    let compiler = build.get_compiler();
+    let command = format!("{:?} {:?} {source:?}", compiler.path(), compiler.args());
+    if fs::read_to_string(&stamp).is_ok_and(|last| last == command) {
+        println!("cargo::rustc-link-lib=static:+whole-archive=quorlite_sqlite");
+        println!("cargo::rustc-link-search=native={folder}");
+        return Ok(());
+    }
+    // An interrupted compilation must not count as the last one.
+    fs::write(&stamp, "")?;
+    build.compile("quorlite_sqlite");
+    fs::write(stamp, command)
+}
+
+/// Also tells Cargo to run this script again when the commit changes.
+fn commit_of_checkout() -> Option<String> {
+    // An unpacked crate may lie inside the repository of something else.
+    if !Path::new(".git").exists() {
+        return None;
+    }
+    let path_of = |name: &str| git(&["rev-parse", "--git-path", name]);
+    // Cargo takes a missing file for a changed one.
+    for path in [path_of("HEAD")?, path_of("reftable")?] {
+        if Path::new(&path).exists() {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    if let Some(branch) = git(&["symbolic-ref", "HEAD"]).and_then(|name| path_of(&name)) {
+        // A packed branch has no file until its next commit.
+        let nearest = Path::new(&branch).ancestors().find(|path| path.exists())?;
+        println!("cargo::rerun-if-changed={}", nearest.display());
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+/// `cargo package` notes the commit in the crate.
+fn commit_of_crate() -> Option<String> {
+    let notes = fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    Some(notes.split('"').skip_while(|word| *word != "sha1").nth(2)?.to_owned())
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Only glibc 2.36 and newer can load such a program, and old linkers lack the option. So this

@@ -32,7 +32,8 @@ pub struct Span {
 }
 
 /// A parse error: a unit is missing or unknown, or the value is out of range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not a valid duration")]
 pub struct InvalidDuration;
 
 impl Span {
@@ -146,14 +147,6 @@ fn decimal(value: u64, unit: u64) -> String {
     let text = format!("{}.{:0digits$}", value / unit, value % unit);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
-
-impl fmt::Display for InvalidDuration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not a valid duration")
-    }
-}
-
-impl std::error::Error for InvalidDuration {}
 
 #[cfg(test)]
 mod tests {

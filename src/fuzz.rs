@@ -23,7 +23,7 @@ pub const TARGETS: [(&str, Target); 16] = [
     ("messages", raft::fuzz::messages),
     ("query", api::fuzz::query),
     ("question", node::fuzz::question),
-    ("s3_answer", backup::fuzz::answer),
+    ("s3_answer", crate::places::fuzz::answer),
     ("sql", db::fuzz::sql),
     ("statements", api::fuzz::statements),
     ("upload", db::fuzz::upload),

@@ -12,13 +12,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use serde_json::{Map, Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::command::{Asked, Command, split_user};
 use crate::raft::EntryKind;
 use crate::storage::Kind;
 use crate::storage::inspect::{self, Condition, Piece, Record};
+use crate::utc;
 
 /// Characters of a request that a line of text shows; JSON shows all of it.
 const REQUEST_CHARACTERS_MAX: usize = 200;
@@ -175,8 +174,6 @@ fn kind_name(kind: Kind) -> &'static str {
 }
 
 fn rfc3339(unix_milliseconds: i64) -> String {
-    OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_milliseconds) * 1_000_000)
-        .ok()
-        .and_then(|time| time.format(&Rfc3339).ok())
+    utc::rfc3339(i128::from(unix_milliseconds) * 1_000_000)
         .unwrap_or_else(|| format!("{unix_milliseconds} ms"))
 }

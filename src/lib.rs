@@ -1,21 +1,25 @@
 //! Quorlite: a replicated SQLite server that speaks rqlite's HTTP API.
 //!
-//! This page gives an overview. Each module's own page has the details.
+//! This page gives an overview. Each module's own page has the details. The manual's page
+//! `internals` is a tour through the layers.
 //!
 //! # Overview
 //!
 //! ```text
-//! clients --HTTP--> api workers --proposals--> consensus thread --orders--> writer thread
-//!                     |   ^                      |    ^              owns the Raft log on disk
-//!                     |   +----- outcomes -------|----|------------- owns SQLite's write connection
-//!                     v                          v    |
-//!                 reader pool, backups         links (two threads a peer) <--HTTP--> other nodes
-//!                 (read-only connections, on the worker's own thread, or each pinned to one entry)
+//! clients --HTTP--> api workers --writes--> writer thread: owns the Raft log
+//!                     |   ^                   |   ^    and SQLite's write connection
+//!                     |   +---- outcomes -----+   |
+//!                     |                           | what to save, what is committed
+//!                     v                           v
+//!            reader pool, backups           consensus state
+//!                                                 ^
+//!                                                 v
+//!                                           links (two threads a peer) <--HTTP--> other nodes
 //! ```
 //!
 //! **A write.** `http` parses the request. `api` parses the statements and passes them to `node`; a
-//! follower forwards the whole request to the leader instead. `node` stamps them with the time and
-//! a random seed. The writer thread runs them in a draft of the database, which readers cannot see.
+//! follower forwards the whole request to the leader instead. `node` stamps them with the time.
+//! The writer thread runs them in a draft of the database, which readers cannot see.
 //! `raft` makes the changed pages a log entry. The writer appends all queued entries to the log in
 //! `storage` and syncs once. Meanwhile `transport` sends them to the followers, which do the same.
 //! Once a majority has synced, the writer applies the pages to the database and answers each
@@ -35,15 +39,18 @@
 //! | [`command`] | the commands in log entries, and their encoding |
 //! | [`raft`] | the protocol as a pure state machine: no clock, disk, network or thread |
 //! | [`storage`] | the Raft log and the other files that must survive a crash |
-//! | [`db`] | SQLite: drafts, applying pages, checkpoints, snapshots, dumps; the only user of rusqlite |
+//! | [`db`] | SQLite: drafts, applying pages, checkpoints, snapshots, dumps, deltas, diffs; the only user of rusqlite |
 //! | [`http`] | the HTTP server, without routes |
 //! | [`transport`] | best-effort, non-blocking delivery of messages, bodies and snapshots between nodes |
-//! | [`node`] | the threads that connect `raft`, `storage` and `db` |
+//! | [`node`] | the threads that connect `raft`, `storage` and `db`; joining; the scrub |
 //! | `discovery` | clients that find other nodes: DNS, multicast DNS, Consul, etcd |
 //! | [`api`] | the HTTP API; uses the node only through `node::Handle` |
-//! | [`backup`] | scheduled backups, their targets, and restore at the first start |
+//! | `places` | where backups go: a folder, a command, S3, Google Cloud Storage |
+//! | [`backup`] | scheduled backups, and restore at the first start |
+//! | `archive` | the log between the backups, from which any moment can be restored |
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
+//! | `memory` | the memory budget, and who waits for it |
 //! | [`auth`] | users, passwords and permissions |
 //! | [`tls`] | certificates and encryption |
 //! | `otlp` | pushing metrics to an OpenTelemetry collector |
@@ -54,7 +61,7 @@
 //! Smaller modules: [`server`] (startup and shutdown), [`inspect`] (prints a log), [`stats`]
 //! (counters), [`proxy`] (HTTP proxies), [`duration`] (Go's durations), [`size`] (byte sizes),
 //! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (the HTTP client for
-//! other services) and [`os`] (threads, clocks, randomness).
+//! other services), `hex`, `utc` (dates) and [`os`] (threads, clocks, randomness).
 //!
 //! # Invariants
 //!
@@ -64,12 +71,15 @@
 //! * **The database file is the snapshot.** `db/mark` records its last entry. After a crash, every
 //!   later entry is applied again, exactly once.
 //! * **SQL runs once, on the leader.** All nodes write the pages that it changed.
+//! * **A statement gives the result that plain SQLite gives**, whatever it is batched with.
 //! * **A local error, such as a disk failure, never becomes the result of an entry.**
 //! * **No allocation is sized by a number that a client sent.**
+//! * **Whatever grows with a request draws from the memory budget.**
 //! * **A failed backup never looks successful.** An error is either reported before the first byte
 //!   or aborts the connection.
 
 pub mod api;
+mod archive;
 pub mod auth;
 pub mod backup;
 mod cdc;
@@ -86,19 +96,24 @@ mod extensions;
 mod fields;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod hex;
 pub mod http;
 pub mod inspect;
 pub mod manual;
+mod memory;
 pub mod node;
 pub mod os;
 mod otlp;
 mod outbound;
+mod places;
 pub mod proxy;
 pub mod raft;
 pub mod server;
 pub mod size;
 pub mod stats;
+mod stop;
 pub mod storage;
 pub mod text;
 pub mod tls;
 pub mod transport;
+mod utc;

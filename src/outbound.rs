@@ -22,8 +22,8 @@ pub(crate) fn config() -> ConfigBuilder<AgentScope> {
 }
 
 /// Creates a client for http and https. Fails if a file of `trust` is unusable.
-pub(crate) fn agent(config: Config, trust: &tls::Trust) -> Result<Agent, String> {
-    let layer = tls::Layer::new(trust).map_err(|unusable| unusable.to_string())?;
+pub(crate) fn agent(config: Config, trust: &tls::Trust) -> Result<Agent, tls::Unusable> {
+    let layer = tls::Layer::new(trust)?;
     let chain =
         ().chain(proxy::Forwarding)
             .chain(ConnectProxyConnector::default())

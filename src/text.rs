@@ -3,8 +3,6 @@
 //! PowerShell and Excel save UTF-16, and many Windows editors add a BOM to UTF-8. Read every file
 //! that a person may have saved through [`Utf8`], which yields plain UTF-8.
 
-use std::error::Error;
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -161,16 +159,9 @@ impl Decoding {
 }
 
 /// The error of [`Utf8`] for input that is invalid in the named encoding.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the text looks like {0} but is invalid or truncated")]
 pub struct Malformed(&'static str);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the text looks like {} but is invalid or truncated", self.0)
-    }
-}
-
-impl Error for Malformed {}
 
 /// Whether these first bytes indicate UTF-16. No other text starts the same way.
 pub fn is_utf16(start: &[u8]) -> bool {

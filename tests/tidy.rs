@@ -5,6 +5,8 @@
 
 #[path = "tidy/cycles.rs"]
 mod cycles;
+#[path = "tidy/planted.rs"]
+mod planted;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,13 +17,13 @@ const LINES_MAX: usize = 500;
 /// The modules that each top-level module of `src/` may use through `crate::`.
 const LAYERS: &[(&str, &[&str])] = &[
     ("raft", &[]),
-    ("storage", &["raft", "os", "stats"]),
+    ("storage", &["memory", "raft", "os", "stats"]),
     ("command", &[]),
     (
         "cdc",
         &[
-            "auth", "backup", "command", "db", "fields", "node", "os", "outbound", "proxy",
-            "stats", "storage", "text", "tls",
+            "auth", "command", "db", "fields", "node", "os", "outbound", "places", "proxy",
+            "stats", "stop", "storage", "text", "tls",
         ],
     ),
     ("extensions", &["db", "node", "os", "storage"]),
@@ -30,35 +32,55 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("duration", &[]),
     ("fields", &["duration", "size"]),
     ("outbound", &["proxy", "tls"]),
-    ("db", &["command", "raft", "stats", "storage", "text", "os"]),
+    ("db", &["command", "memory", "raft", "stats", "storage", "text", "os"]),
+    ("stop", &[]),
+    (
+        "places",
+        &[
+            "duration", "fields", "memory", "os", "outbound", "proxy", "stats", "stop", "storage",
+            "text", "tls",
+        ],
+    ),
+    (
+        "archive",
+        &[
+            "command", "db", "duration", "fields", "memory", "node", "os", "places", "raft",
+            "stats", "stop", "storage", "text",
+        ],
+    ),
     (
         "backup",
         &[
-            "command", "db", "duration", "fields", "node", "os", "outbound", "proxy", "raft",
-            "size", "stats", "storage", "text", "tls",
+            "archive", "db", "duration", "fields", "memory", "node", "os", "places", "stats",
+            "stop", "storage", "text",
         ],
     ),
     ("http", &["os", "tls"]),
-    ("transport", &["command", "http", "os", "raft", "stats", "storage", "tls"]),
-    ("node", &["command", "db", "raft", "stats", "storage", "text", "tls", "transport", "os"]),
+    ("transport", &["command", "http", "memory", "os", "raft", "stats", "storage", "tls"]),
+    (
+        "node",
+        &["command", "db", "memory", "raft", "stats", "storage", "text", "tls", "transport", "os"],
+    ),
     (
         "api",
         &[
-            "auth", "backup", "command", "db", "duration", "http", "node", "stats", "os", "text",
-            "tls",
+            "archive", "auth", "backup", "command", "db", "duration", "http", "memory", "node",
+            "stats", "stop", "os", "text", "tls",
         ],
     ),
-    ("auth", &["os", "text"]),
+    ("auth", &["memory", "os", "text"]),
     (
         "client",
         &[
             "api",
+            "archive",
             "auth",
-            "backup",
+            "command",
             "db",
             "duration",
             "extensions",
             "manual",
+            "memory",
             "os",
             "proxy",
             "size",
@@ -67,6 +89,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
+    ("memory", &["os"]),
     ("os", &[]),
     ("otlp", &["duration", "os", "outbound", "proxy", "stats", "tls"]),
     ("proxy", &[]),
@@ -76,7 +99,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("stats", &[]),
     ("text", &[]),
     ("tls", &[]),
+    ("hex", &[]),
+    ("utc", &[]),
 ];
+
+/// Modules of pure functions that every layer may use.
+const HELPERS: &[&str] = &["hex", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 const FENCES: [(&str, &[&str]); 15] = [
@@ -87,12 +115,12 @@ const FENCES: [(&str, &[&str]); 15] = [
         "ureq",
         &[
             "api/forward/",
-            "backup/",
             "cdc/",
             "client/connection/",
             "otlp/",
             "discovery/web.rs",
             "outbound.rs",
+            "places/",
             "proxy.rs",
             "tls/",
             "transport/",
@@ -108,7 +136,7 @@ const FENCES: [(&str, &[&str]); 15] = [
     ("sync_data", &["storage/"]),
     ("println!", &["bin/"]),
     ("eprintln!", &["bin/"]),
-    ("SystemTime::now", &["os.rs"]),
+    ("SystemTime::now", &["os/"]),
 ];
 
 /// Words banned from a folder. The Raft core uses no clock, threads, files or randomness.
@@ -122,9 +150,11 @@ const UNSAFE: &[&str] = &[
     "db/capture/hooks.rs",
     "db/run/vfs.rs",
     "db/write/draft/file.rs",
+    "db/run/heap.rs",
     "db/run/raw.rs",
+    "db/run/series.rs",
     "db/copies/snapshot.rs",
-    "os.rs",
+    "os/mod.rs",
 ];
 
 /// The allowed dependencies. Listing them here makes each addition a deliberate decision.
@@ -164,7 +194,7 @@ const DEPENDENCIES: &[&str] = &[
     "rusty-s3",
     "rustyline",
     "sd-notify",
-    "serde_core",
+    "serde",
     "serde_json",
     "sha2",
     "signal-hook",
@@ -173,7 +203,7 @@ const DEPENDENCIES: &[&str] = &[
     "socket2",
     "subtle",
     "tar",
-    "time",
+    "thiserror",
     "tiny_http",
     "unicode-width",
     "ureq",
@@ -231,7 +261,11 @@ fn layers(path: &str, text: &str) -> Vec<Finding> {
                     item.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(item.len());
                 let named = &item[..end];
                 let is_module = LAYERS.iter().any(|(folder, _)| *folder == named);
-                if is_module && named != top && !allowed.contains(&named) {
+                if is_module
+                    && named != top
+                    && !HELPERS.contains(&named)
+                    && !allowed.contains(&named)
+                {
                     findings.push((number + 1, format!("{top} may not name {named}")));
                 }
             }
@@ -441,36 +475,4 @@ fn every_counter_is_counted_by_somebody() {
             assert!(is_counted, "nobody counts {counter}: delete its row in src/{table}");
         }
     }
-}
-
-fn lines(findings: &[Finding]) -> Vec<usize> {
-    findings.iter().map(|(line, _)| *line).collect()
-}
-
-#[test]
-fn the_rules_find_planted_faults() {
-    let up = "//! x\nuse crate::storage::log;\nuse crate::{os, node};\n// crate::api\n";
-    assert_eq!(lines(&layers("raft/core.rs", up)), [2, 3, 3]);
-    assert_eq!(lines(&layers("storage/log.rs", up)), [3]);
-    assert_eq!(lines(&layers("server.rs", up)), [0; 0]);
-    assert_eq!(lines(&fences("api/x.rs", "use rusqlite::Connection;\n// rusqlite\n")), [1]);
-    assert_eq!(lines(&fences("api/x.rs", "let a = \"by \\\" rusqlite\"; // rusqlite\n")), [0; 0]);
-    assert_eq!(lines(&fences("api/x.rs", "let a = '\"'; rusqlite::open(\"a\");\n")), [1]);
-    assert_eq!(lines(&fences("db/x.rs", "use rusqlite::Connection;\n")), [0; 0]);
-    assert_eq!(lines(&fences("raft/x.rs", "a\nlet t = Instant::now();\nstruct Profile;\n")), [2]);
-    assert_eq!(lines(&fences("http/x.rs", "unsafe { f() }\n#![deny(unsafe_code)]\n")), [1]);
-    assert_eq!(lines(&fences("db/run/raw.rs", "unsafe { f() }\n")), [0; 0]);
-    assert_eq!(lines(&fences("node/x.rs", "println!(\"\");\nfile.sync_data()?;\n")), [1, 2]);
-    assert_eq!(lines(&size(&"x\n".repeat(LINES_MAX))), [0; 0]);
-    assert_eq!(lines(&size(&"x\n".repeat(LINES_MAX + 1))), [LINES_MAX + 1]);
-    assert_eq!(lines(&module_doc("use std::fs;\n")), [1]);
-    assert_eq!(lines(&module_doc("//! What it is.\n")), [0; 0]);
-    assert_eq!(lines(&ascii("a\n\u{2192}\n")), [2]);
-    let machine = ["see /wo", "rk/notes\nfine\n// TO", "DO later\n"].concat();
-    assert_eq!(lines(&private(&machine)), [1, 3]);
-    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
-    let more = manifest.replace("[dependencies]\n", "[dependencies]\nleft-pad = \"1\"\n");
-    assert_eq!(dependencies(&more).len(), dependencies(&manifest).len() + 1);
-    let less = manifest.replace("crc32c = ", "# crc32c = ");
-    assert!(dependencies(&less).iter().any(|(_, what)| what.contains("crc32c is listed")));
 }

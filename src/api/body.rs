@@ -1,24 +1,27 @@
 //! Reads request bodies and parses the statements in them.
 //!
-//! The body's buffer is reused as the payload of the log entry. Memory grows with the bytes
-//! received, never with the declared length.
+//! The body's buffer is reused as the payload of the log entry. It grows with the bytes received,
+//! never with the declared length. The memory budget is asked before each step: before the body is
+//! read, and before it is parsed.
 
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 
-use super::json::push_string;
-use super::memory::{Held, Memory};
-use super::{Limits, reply};
+use super::Limits;
+use super::encode::json::push_string;
+use super::encode::reply;
+use super::guards::memory::{Memory, refusal};
+use super::guards::weight;
 use crate::command::{BadBody, Statement, parse_statements_up_to};
 use crate::http::{Reply, Request};
+use crate::memory::{Held, Patience};
 use crate::text::{self, Utf8};
 
 /// Body size limit for cluster management requests, which carry only a name or two.
 const SMALL_BODY_BYTES_MAX: u64 = 64 * 1024;
-/// Overhead charged per statement, in body bytes. The shortest statement takes 200 bytes of memory,
-/// and each body byte takes five.
-const STATEMENT_BYTES: usize = 40;
 /// Size of each read, and the largest initial capacity of the body buffer.
 const PIECE_BYTES: u64 = 64 * 1024;
+/// The share of each connection covers a request of this weight, so a slow upload cannot delay it.
+pub(super) const WEIGHT_FREE: u64 = 4 * 1024;
 
 /// The body formats that an endpoint accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +36,7 @@ pub(super) enum Form {
 pub(super) struct Body {
     pub(super) bytes: Vec<u8>,
     /// Memory reservation, kept while the bytes or anything derived from them are in use.
-    held: Held,
+    pub(super) held: Held,
 }
 
 /// Statements with the JSON they were read from.
@@ -47,27 +50,31 @@ pub(super) struct Submission {
 
 impl Submission {
     pub(super) fn without_body(statements: Vec<Statement>, memory: &Memory) -> Self {
-        Self { statements, payload: Vec::new(), held: memory.hold() }
-    }
-
-    /// Reserves memory for the statements' overhead and results, or returns a 503 response.
-    pub(super) fn weighed(mut self) -> Result<Self, Reply> {
-        let bytes = (self.payload.len() + self.statements.len() * STATEMENT_BYTES) as u64;
-        if self.held.grow_to(bytes) { Ok(self) } else { Err(no_memory()) }
+        Self { statements, payload: Vec::new(), held: memory.requests.hold() }
     }
 }
 
-/// Parses the statements in a body, or returns the error response.
-pub(super) fn submission(
-    request: &Request<'_>,
-    body: Body,
-    form: Form,
-    limits: &Limits,
-) -> Result<Submission, Reply> {
-    let is_text = form == Form::JsonOrText
-        && request.header("Content-Type").is_some_and(|kind| kind.starts_with("text/plain"));
-    let parsed = if is_text { parse_text(body) } else { parse_json(body, limits) };
-    parsed.map_err(|bad| refuse(&bad))?.weighed()
+impl Body {
+    /// Waits for the memory that parsing takes. `outlives` is for a request that is kept after its
+    /// response.
+    pub(super) fn weighed(
+        self,
+        form: Form,
+        patience: &Patience,
+        outlives: bool,
+    ) -> Result<Self, Reply> {
+        let mut body = decoded(self).map_err(|bad| refuse(&bad))?;
+        let bytes = if form == Form::Json {
+            weight::of_json(&body.bytes)
+        } else {
+            weight::of_text(&body.bytes)
+        };
+        if outlives || bytes > WEIGHT_FREE {
+            body.held.grow_to(bytes, patience).map_err(refusal)?;
+            body.held.shrink_to(bytes);
+        }
+        Ok(body)
+    }
 }
 
 pub(super) fn refuse(bad: &BadBody) -> Reply {
@@ -75,63 +82,39 @@ pub(super) fn refuse(bad: &BadBody) -> Reply {
     reply::text(status, &bad.to_string())
 }
 
-/// The response when the memory budget for request bodies is exhausted.
-fn no_memory() -> Reply {
-    reply::busy(
-        "requests in progress have reached this node's memory limit (-http-max-bodies): try \
-         again, or send fewer statements at once",
-    )
-}
-
-/// Reads a whole body of statements, or returns the error response.
-pub(super) fn read(
-    request: &mut Request<'_>,
-    limits: &Limits,
-    memory: &Memory,
-) -> Result<Body, Reply> {
-    let way_out = ": send fewer statements at once, or use /db/load";
-    let bytes_max = limits.body_bytes_max.min(memory.bytes_max());
-    read_up_to(request, bytes_max, way_out, memory.hold())
-}
-
 /// Reads the body of a cluster management request, or returns the error response.
 pub(super) fn read_small(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
-    let held = Memory::new(u64::MAX).hold();
-    read_up_to(request, SMALL_BODY_BYTES_MAX, "", held).map(|body| body.bytes)
+    read_up_to(request, SMALL_BODY_BYTES_MAX, "", |_| Ok(()))
 }
 
-fn read_up_to(
+/// `admit` gets the declared length first, and then the length so far.
+pub(super) fn read_up_to(
     request: &mut Request<'_>,
     bytes_max: u64,
     way_out: &str,
-    mut held: Held,
-) -> Result<Body, Reply> {
+    mut admit: impl FnMut(u64) -> Result<(), Reply>,
+) -> Result<Vec<u8>, Reply> {
     let too_large =
         || reply::text(413, &format!("request body exceeds {bytes_max} bytes{way_out}"));
     let announced = request.body.length().unwrap_or(PIECE_BYTES);
     if announced > bytes_max {
         return Err(too_large());
     }
+    admit(announced)?;
     let capacity = announced.min(PIECE_BYTES);
     let mut bytes = Vec::with_capacity(usize::try_from(capacity).expect("64 KiB at most"));
     loop {
         let before = bytes.len();
-        let read = (&mut request.body).take(PIECE_BYTES).read_to_end(&mut bytes);
-        if read.as_ref().is_err_and(|error| error.kind() == ErrorKind::OutOfMemory) {
-            return Err(no_memory());
-        }
-        if let Err(error) = read {
+        if let Err(error) = (&mut request.body).take(PIECE_BYTES).read_to_end(&mut bytes) {
             return Err(reply::text(400, &format!("cannot read the request body: {error}")));
         }
         let length = bytes.len() as u64;
         if length > bytes_max {
             return Err(too_large());
         }
-        if !held.grow_to(length) {
-            return Err(no_memory());
-        }
+        admit(length)?;
         if length - (before as u64) < PIECE_BYTES {
-            return Ok(Body { bytes, held });
+            return Ok(bytes);
         }
     }
 }
@@ -172,7 +155,7 @@ pub(super) fn parse_text(body: Body) -> Result<Submission, BadBody> {
 #[cfg(any(test, fuzzing))]
 impl From<&[u8]> for Body {
     fn from(bytes: &[u8]) -> Self {
-        Self { bytes: bytes.to_vec(), held: Memory::new(u64::MAX).hold() }
+        Self { bytes: bytes.to_vec(), held: crate::memory::work().hold() }
     }
 }
 

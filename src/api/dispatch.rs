@@ -1,10 +1,13 @@
 //! Checks the origin and the user of a request, calls its route, and adds the common headers.
 
+use super::encode::reply;
+use super::guards::{foreign, hosts};
 use super::params::{Origin, Params};
 use super::routes::{Match, Permission, Route};
-use super::{Api, RQLITE_VERSION, VERSION, foreign, hosts, reply, routes};
+use super::{Api, RQLITE_VERSION, VERSION, routes};
 use crate::auth::{Credentials, Needed, Verdict};
 use crate::http::{Handler, Method, Reply, Request};
+use crate::memory;
 use crate::stats::{self, Stat};
 
 /// The authentication challenge, with rqlite's realm.
@@ -81,9 +84,30 @@ impl Api {
             origin.count(stat, 1);
         }
         match Params::parse(&request.query) {
-            Ok(params) => (route.answer)(self, request, &params.asked_by(origin)),
+            Ok(params) => self.within_budget(route, request, &params.asked_by(origin)),
             Err(bad) => reply::text(400, &bad.to_string()),
         }
+    }
+
+    /// Calls a route. Those of SQL and backups draw their memory themselves.
+    fn within_budget(&self, route: &Route, request: &mut Request<'_>, params: &Params) -> Reply {
+        let answer = |request: &mut Request<'_>| (route.answer)(self, request, params);
+        // With plenty of memory, the Raft listener's own limit is enough for forwarded requests.
+        let is_counted = params.origin == Origin::Client || memory::shares().is_small();
+        if !route.uses_database() {
+            return answer(request);
+        }
+        let place = match is_counted.then(|| self.memory.enter()).transpose() {
+            Ok(place) => place,
+            Err(refusal) => return refusal,
+        };
+        let is_on_files = route.works_on_files();
+        let reply = if is_on_files {
+            self.on_files(request, params, route.is_load(), answer)
+        } else {
+            answer(request)
+        };
+        reply::holding(reply, place)
     }
 
     /// Checks authorization. Returns the error response, or `None` if the request is allowed.

@@ -2,8 +2,8 @@
 
 use super::Limits;
 use super::body::{Submission, parse_json, parse_text};
-use super::cluster::{only_id, target_of};
-use super::json::{indent, push_string};
+use super::cluster::members::{only_id, target_of};
+use super::encode::json::{indent, push_string};
 use super::params::Params;
 use super::queue::inside;
 use crate::command::{Batch, Command, Stamp, Statement, Work, parse_statements};

@@ -5,77 +5,43 @@
 //! sockets. Responses match rqlite's byte for byte wherever clients could notice. They differ where
 //! rqlite loses data or is inconsistent, and each file documents those cases.
 //!
-//! | file | purpose |
+//! | file or folder | purpose |
 //! |---|---|
-//! | `dispatch` | checks and headers common to all routes |
-//! | `routes` | the routing table; `/`, `/debug/pprof` |
-//! | `sql`, `queue` | `/db/execute`, `/db/query`, `/db/request` |
-//! | `analyze` | `/db/sql` |
-//! | `history` | `/db/history` |
-//! | `backup`, `digest`, `load` | `/db/backup`; `/db/digest`; `/db/load`, `/boot` |
-//! | `delta`, `range` | `/db/delta`, `/db/checksums`, `/db/patch`; parts of a backup |
-//! | `undo` | `/db/undo` |
-//! | `changes`, `past` | `/db/archive`; the routes below it |
-//! | `dry_run`, `scratch` | `/db/inspect`; the temporary database for it and for `past` |
-//! | `console`, `once` | `/console/`; refusing a write that a browser repeats |
+//! | `dispatch`, `routes` | checks and headers common to all routes; the routing table |
+//! | `params`, `body` | request parsing |
+//! | `guards/` | limits, the memory budget, CSRF and DNS rebinding |
+//! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql`, `/db/history` |
+//! | `copies/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo` |
+//! | `archive/` | `/db/archive` and the routes below it |
+//! | `cluster/` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
+//! | `monitoring/` | `/readyz`, `/status`, `/debug/vars`, `/metrics`, `/licenses` |
+//! | `console/` | `/console/` |
+//! | `encode/` | results and errors as responses |
+//! | `remote`, `forward/` | forwarding to the leader |
+//! | `scratch` | the temporary database for `/db/inspect` and for a past state |
 //! | `offline` | `/db/query` on a file, for the client |
-//! | `remote`, `forward` | forwarding to the leader |
-//! | `peers` | probing other nodes |
-//! | `cluster` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap` |
-//! | `health`, `backups` | `/readyz` |
-//! | `scrub` | `/scrub`, `/repair` |
-//! | `status`, `metrics` | `/status`; `/debug/vars`, `/metrics`, `/licenses` |
-//! | `params`, `body`, `limits`, `memory` | request parsing and limits |
-//! | `behind` | marks responses that may lack acknowledged writes |
-//! | `foreign`, `hosts` | protection against CSRF and DNS rebinding |
-//! | `results`, `rows`, `table`, `json`, `dates`, `reply`, `errors` | response encoding |
 //!
 //! The module's one long-lived thread, `queue`, owns the batch of queued writes.
 
-mod analyze;
-mod backup;
-mod backups;
-mod behind;
+mod archive;
 mod body;
-mod changes;
 mod cluster;
 mod console;
-mod dates;
-mod delta;
-mod digest;
+mod copies;
 mod dispatch;
-mod dry_run;
-mod errors;
-mod foreign;
+mod encode;
 pub mod forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod health;
-mod history;
-mod hosts;
-mod json;
-mod limits;
-mod load;
-mod memory;
-mod metrics;
+mod guards;
+mod monitoring;
 mod offline;
-mod once;
 mod params;
-mod past;
-mod peers;
 mod queue;
-mod range;
 mod remote;
-mod reply;
-mod results;
 mod routes;
-mod rows;
 mod scratch;
-mod scrub;
 mod sql;
-mod status;
-mod table;
-mod undo;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -83,14 +49,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use self::errors::Failure;
+use self::cluster::peers::Schemes;
+use self::encode::errors::Failure;
+use self::encode::results::Envelope;
+use self::encode::{reply, results};
 use self::forward::remote::Remote;
 use self::forward::{Forwarder, SecretHeader};
-use self::memory::Memory;
+use self::guards::memory::Memory;
+use self::guards::once;
+use self::monitoring::backup_age;
 use self::params::Params;
-use self::peers::Schemes;
 use self::queue::Queue;
-use self::results::Envelope;
 use crate::auth::Users;
 use crate::backup::Board;
 use crate::http::{Reply, Request, Tally};
@@ -98,8 +67,8 @@ use crate::node::Handle;
 use crate::os;
 use crate::tls::Caller;
 
-pub use hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
-pub use limits::Limits;
+pub use guards::hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
+pub use guards::limits::Limits;
 pub(crate) use offline::query_file;
 pub use queue::{QueueSettings, QueueThread};
 
@@ -172,7 +141,6 @@ pub struct Api {
     remote: Arc<Remote>,
     schemes: Schemes,
     queue: Queue,
-    /// Memory budget for request bodies.
     memory: Memory,
     once: once::Once,
     scratch: Arc<scratch::Scratch>,
@@ -180,7 +148,7 @@ pub struct Api {
     started_wall: Duration,
     /// Milliseconds since 1970 of the last backup; 0 before the first.
     last_backup: AtomicU64,
-    last_backup_answer: backups::LastAnswer,
+    last_backup_answer: backup_age::LastAnswer,
     /// Sections of `/status` from optional parts, by key.
     sections: Mutex<Vec<(&'static str, Section)>>,
 }
@@ -196,7 +164,7 @@ pub fn start(
     let remote = Arc::new(Remote { node: node.clone(), forwarder });
     let Settings { queue, limits, apply_timeout, .. } = settings;
     let (queue, thread) = queue::start(Arc::clone(&remote), queue, limits, apply_timeout)?;
-    let memory = Memory::new(settings.limits.held_bytes_max);
+    let memory = Memory::new(&settings.limits);
     let handle = node.clone();
     let api = Api {
         once: once::Once::default(),
@@ -212,7 +180,7 @@ pub fn start(
         started: Instant::now(),
         started_wall: os::wall_clock(),
         last_backup: AtomicU64::new(0),
-        last_backup_answer: backups::LastAnswer::default(),
+        last_backup_answer: backup_age::LastAnswer::default(),
         sections: Mutex::default(),
     };
     Ok((api, thread))

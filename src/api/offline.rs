@@ -3,28 +3,102 @@
 //! The client calls this, so a query of a backup obeys the same rules and prints the same values as
 //! a query of a server.
 
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::encode::results::{self, Endpoint, Envelope, Form};
+use super::encode::table::Table;
 use super::params::Params;
-use super::results::{self, Endpoint, Envelope};
-use super::sql::form;
+use super::sql::statements::form;
 use crate::command::parse_statements;
+use crate::db::outcome::{Columns, Outcome, Receiver, Row, StatementResult};
 use crate::db::readers::{Gone, QueryOptions, Readers};
 
-/// Returns the response body for a query string and a request body. An error is a sentence.
-pub(crate) fn query_file(path: &Path, query: &str, body: &[u8]) -> Result<Vec<u8>, String> {
+/// Bytes that are gathered before they are written: what a pipe holds.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// Writes the response body for a query string and a request body. An error is a sentence.
+pub(crate) fn query_file(
+    path: &Path,
+    query: &str,
+    body: &[u8],
+    sink: &mut dyn Write,
+) -> Result<(), String> {
     let params = Params::parse(query).map_err(|bad| bad.to_string())?;
     let form = form(Endpoint::Query, &params);
     let statements = match parse_statements(body) {
         Ok((statements, _)) => statements,
         Err(bad) => {
             let envelope = Envelope { error: Some(&bad.to_string()), ..Envelope::default() };
-            return Ok(results::encode(&[], envelope, form));
+            let response = results::encode(&[], envelope, form);
+            return sink.write_all(&response).map_err(|error| error.to_string());
         }
     };
     let never: Gone = Arc::new(|| false);
-    let outcomes = Readers::of_closed(path).query(&statements, &QueryOptions::default(), &never);
-    let outcomes = outcomes.map_err(|error| error.to_string())?;
-    Ok(results::encode(&outcomes, Envelope::default(), form))
+    let options = QueryOptions::default();
+    let out = [results::HEAD, b"["].concat();
+    let mut encoder = Encoder { form, sink, out, is_first: true, table: None };
+    let readers = Readers::of_closed(path);
+    let ran = readers.begin(&never).and_then(|read| read.run(&statements, &options, &mut encoder));
+    ran.map_err(|error| error.to_string())?;
+    encoder.out.push(b']');
+    results::push_envelope(&mut encoder.out, Envelope::default(), form);
+    encoder.sink.write_all(&encoder.out).map_err(|error| error.to_string())
+}
+
+/// Encodes rows as they come, because buffered rows lose the bytes of text that is not UTF-8.
+struct Encoder<'s> {
+    form: Form,
+    sink: &'s mut dyn Write,
+    /// Not written yet.
+    out: Vec<u8>,
+    /// Whether no result has begun yet.
+    is_first: bool,
+    table: Option<Table>,
+}
+
+impl Encoder<'_> {
+    /// Opens a statement's result object.
+    fn open(&mut self) {
+        self.out.extend_from_slice(if std::mem::take(&mut self.is_first) { b"{" } else { b",{" });
+    }
+}
+
+impl Receiver for Encoder<'_> {
+    fn columns(&mut self, columns: Columns) {
+        self.open();
+        self.table = Some(Table::new(columns, self.form));
+    }
+
+    fn row(&mut self, row: &dyn Row) -> bool {
+        self.table.as_mut().expect("columns come before rows").push_row(&mut self.out, row);
+        self.out.len() >= KEPT_BYTES_MAX
+    }
+
+    fn end(&mut self, Outcome { result, seconds }: Outcome<()>) -> bool {
+        match self.table.take() {
+            Some(table) => table.push_end(&mut self.out),
+            None => self.open(),
+        }
+        let Self { form, out, .. } = self;
+        let seconds = seconds.filter(|_| form.timings);
+        match result {
+            StatementResult::Rows(()) => results::push_end(out, seconds),
+            StatementResult::Written { last_insert_id, rows_affected } => {
+                results::push_written(out, last_insert_id, rows_affected, seconds, *form);
+            }
+            StatementResult::Failed(error) => {
+                results::push_error(out, &error);
+                results::push_end(out, seconds);
+            }
+        }
+        out.len() >= KEPT_BYTES_MAX
+    }
+
+    fn send(&mut self, _: &dyn Fn() -> bool) -> bool {
+        let written = self.sink.write_all(&self.out);
+        self.out.clear();
+        written.is_ok()
+    }
 }

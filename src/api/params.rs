@@ -5,7 +5,6 @@
 //! names have no effect, such as `noparse`: statements are never parsed or rewritten.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
@@ -33,6 +32,7 @@ pub(super) enum Flag {
     BlobArray,
     Stored,
     Exact,
+    Lossless,
     QualifyColumns,
     RaftIndex,
     KeepRandom,
@@ -144,27 +144,20 @@ pub(super) struct Params {
 }
 
 /// Why a query string is rejected. `Display` gives the response body.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadParam {
+    #[error("invalid semicolon separator in query")]
     Semicolon,
+    #[error("invalid URL escape {0:?}")]
     Escape(String),
+    #[error("{0} is not a valid duration")]
     Duration(&'static str),
+    #[error("{0} is not a valid integer")]
     Integer(&'static str),
+    #[error("freshness_strict requires freshness")]
     StrictWithoutFreshness,
+    #[error("query parameter not set")]
     EmptySql,
-}
-
-impl fmt::Display for BadParam {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Semicolon => f.write_str("invalid semicolon separator in query"),
-            Self::Escape(text) => write!(f, "invalid URL escape {text:?}"),
-            Self::Duration(name) => write!(f, "{name} is not a valid duration"),
-            Self::Integer(name) => write!(f, "{name} is not a valid integer"),
-            Self::StrictWithoutFreshness => f.write_str("freshness_strict requires freshness"),
-            Self::EmptySql => f.write_str("query parameter not set"),
-        }
-    }
 }
 
 impl Default for Params {
@@ -297,6 +290,7 @@ fn lookup(name: &str) -> Option<Name> {
         "blob_array" => Name::Flag(Flag::BlobArray),
         "stored" => Name::Flag(Flag::Stored),
         "exact" => Name::Flag(Flag::Exact),
+        "lossless" => Name::Flag(Flag::Lossless),
         "qualify_columns" => Name::Flag(Flag::QualifyColumns),
         "raft_index" => Name::Flag(Flag::RaftIndex),
         "norwrandom" => Name::Flag(Flag::KeepRandom),

@@ -2,13 +2,14 @@
 //!
 //! Every endpoint that needs the leader calls this first. The transport is in `forward`.
 
-use super::errors::Failure;
+use super::Api;
+use super::encode::errors::Failure;
+use super::encode::reply;
+use super::encode::results::{Endpoint, Form};
 use super::forward::{
     Fate, Lookup, NOT_LEADER, NOT_LEADER_STATUS, Outgoing, Passed, Terms, Upload,
 };
 use super::params::{Flag, Origin, Params};
-use super::results::{Endpoint, Form};
-use super::{Api, reply};
 use crate::http::{Method, Reply, Request};
 use crate::stats::{self, Stat};
 

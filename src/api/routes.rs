@@ -5,12 +5,14 @@
 use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
 
+use super::archive::{changes, past, revert};
+use super::cluster::{members, scrub};
+use super::copies::{backup, delta, digest, inspect, load, undo};
+use super::encode::reply::{self, JSON, PLAIN};
+use super::monitoring::{health, metrics, status};
 use super::params::Params;
-use super::reply::{JSON, PLAIN};
-use super::{
-    Api, analyze, backup, changes, cluster, console, delta, digest, dry_run, health, history, load,
-    metrics, past, reply, scrub, sql, status, undo,
-};
+use super::sql::{analyze, history, statements};
+use super::{Api, console};
 use crate::auth;
 use crate::http::{Content, Method, Reply, Request};
 use crate::stats::Stat;
@@ -98,6 +100,25 @@ pub(super) struct Route {
     pub(super) answer: Answer,
 }
 
+impl Route {
+    /// Whether it reads or writes the database. The others are for monitoring and administration.
+    pub(super) fn uses_database(&self) -> bool {
+        self.path.text().starts_with("/db/") || self.path == Exact("/boot")
+    }
+
+    /// Whether it checks a file or a script, or loads one.
+    pub(super) const fn is_load(&self) -> bool {
+        matches!(self.permission, Permission::Load | Permission::BackupAndLoad)
+    }
+
+    /// Whether it works on uploaded or archived files.
+    pub(super) fn works_on_files(&self) -> bool {
+        self.is_load()
+            || self.path == Exact("/db/delta")
+            || self.permission == Permission::Backup && self.path.text().starts_with("/db/archive")
+    }
+}
+
 const fn route(
     method: Method,
     path: Path,
@@ -112,10 +133,10 @@ const fn route(
 /// All routes, busiest first. As in rqlite, `/db/load` returns JSON labelled as plain text.
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
-    route(Post, Prefix("/db/execute"), Permission::Execute, sql::execute, None, Some(JSON)),
-    route(Get, Prefix("/db/query"), Permission::Query, sql::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/query"), Permission::Query, sql::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/request"), Permission::QueryAndExecute, sql::request, Some(Stat::Requests), Some(JSON)),
+    route(Post, Prefix("/db/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
+    route(Get, Prefix("/db/query"), Permission::Query, statements::query, Some(Stat::Queries), Some(JSON)),
+    route(Post, Prefix("/db/query"), Permission::Query, statements::query, Some(Stat::Queries), Some(JSON)),
+    route(Post, Prefix("/db/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
     route(Get, Prefix("/db/sql"), Permission::Query, analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Post, Prefix("/db/sql"), Permission::Query, analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Get, Prefix("/db/backup"), Permission::Backup, backup::backup, Some(Stat::Backups), None),
@@ -128,7 +149,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
     route(Post, Exact("/db/undo"), Permission::Load, undo::undo, None, Some(JSON)),
     route(Post, Exact("/boot"), Permission::Load, load::boot, Some(Stat::Boots), None),
-    route(Post, Exact("/snapshot"), Permission::Snapshot, cluster::snapshot, Some(Stat::UserSnapshots), None),
+    route(Post, Exact("/snapshot"), Permission::Snapshot, members::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
     route(Post, Exact("/repair"), Permission::Snapshot, scrub::repair, None, Some(JSON)),
     route(Get, Exact("/db/history"), Permission::Backup, history::history, None, Some(JSON)),
@@ -136,16 +157,18 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/archive/state"), Permission::Backup, past::state, None, Some(JSON)),
     route(Post, Exact("/db/archive/query"), Permission::BackupAndQuery, past::query, None, Some(JSON)),
     route(Post, Exact("/db/archive/restore"), Permission::BackupAndLoad, past::restore, Some(Stat::Loads), Some(JSON)),
-    route(Post, Exact("/db/inspect"), Permission::Load, dry_run::inspect, None, Some(JSON)),
-    route(Post, Exact("/reap"), Permission::Snapshot, cluster::reap, Some(Stat::UserReaps), Some(JSON)),
-    route(Delete, Prefix("/remove"), Permission::Remove, cluster::remove, None, None),
+    route(Post, Exact("/db/archive/preview"), Permission::Backup, revert::preview, None, Some(JSON)),
+    route(Post, Exact("/db/archive/revert"), Permission::BackupAndLoad, revert::revert, Some(Stat::Loads), Some(JSON)),
+    route(Post, Exact("/db/inspect"), Permission::Load, inspect::inspect, None, Some(JSON)),
+    route(Post, Exact("/reap"), Permission::Snapshot, members::reap, Some(Stat::UserReaps), Some(JSON)),
+    route(Delete, Prefix("/remove"), Permission::Remove, members::remove, None, None),
     route(Get, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Head, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), Permission::Status, status::status, Some(Stat::StatusRequests), Some(JSON)),
-    route(Get, Prefix("/nodes"), Permission::Status, cluster::nodes, None, Some(JSON)),
-    route(Get, Exact("/leader"), Permission::LeaderOps, cluster::leader, None, Some(JSON)),
-    route(Post, Exact("/leader"), Permission::LeaderOps, cluster::step_down, None, Some(JSON)),
-    route(Post, Exact("/clock"), Permission::LeaderOps, cluster::clock, None, None),
+    route(Get, Prefix("/nodes"), Permission::Status, members::nodes, None, Some(JSON)),
+    route(Get, Exact("/leader"), Permission::LeaderOps, members::leader, None, Some(JSON)),
+    route(Post, Exact("/leader"), Permission::LeaderOps, members::step_down, None, Some(JSON)),
+    route(Post, Exact("/clock"), Permission::LeaderOps, members::clock, None, None),
     route(Get, Exact("/licenses"), Permission::Status, metrics::licenses, None, Some(PLAIN)),
     route(Get, Exact("/debug/vars"), Permission::Status, metrics::vars, None, Some(JSON)),
     route(Get, Exact("/metrics"), Permission::Status, metrics::metrics, None, Some(metrics::PROMETHEUS)),

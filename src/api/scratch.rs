@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use super::errors::Failure;
-use crate::backup::Point;
+use super::encode::errors::Failure;
+use crate::archive::Point;
 use crate::db::upload::Room;
 use crate::os;
 

@@ -39,16 +39,9 @@ pub enum Scheme {
 }
 
 /// Why a password cannot be hashed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct HashError(&'static str);
-
-impl fmt::Display for HashError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl std::error::Error for HashError {}
 
 const NO_MEMORY: HashError = HashError("not enough memory to hash the password");
 
@@ -94,9 +87,33 @@ pub(super) enum Stored {
     Bcrypt { cost: u32, salt: [u8; SALT_BYTES], hash: Box<[u8]> },
 }
 
+/// Why a stored password cannot be used. It never quotes the password.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum BadPassword {
+    #[error("it is empty")]
+    Empty,
+    #[error(
+        "it looks like a hash of another kind than argon2id ($argon2id$) or bcrypt ($2a$, $2b$, \
+         $2y$): make one by `quorlite hash-password`"
+    )]
+    OtherScheme,
+    #[error("its {0} hash is damaged")]
+    Damaged(&'static str),
+    #[error("its argon2id hash is not of version 19")]
+    Argon2Version,
+    #[error(
+        "its argon2id hash is too costly to check: the limits are m={ARGON2_KIB_MAX} and \
+         t={ARGON2_PASSES_MAX}"
+    )]
+    Argon2Cost,
+    #[error(
+        "its bcrypt hash has a cost above {BCRYPT_COST_MAX}, and each check would take minutes"
+    )]
+    BcryptCost,
+}
+
 impl Stored {
-    /// Parses a stored password. The error never quotes it.
-    pub(super) fn read(text: &str) -> Result<Self, String> {
+    pub(super) fn read(text: &str) -> Result<Self, BadPassword> {
         let is_bcrypt = ["$2a$", "$2b$", "$2y$"].iter().any(|start| text.starts_with(start));
         if is_bcrypt {
             return bcrypt_hash(text);
@@ -107,14 +124,10 @@ impl Stored {
         let bytes = text.as_bytes();
         let is_odd_bcrypt = bytes.starts_with(b"$2") && bytes.get(3) == Some(&b'$');
         if text.starts_with("$argon2") || text.starts_with("$2$") || is_odd_bcrypt {
-            return Err(
-                "it looks like a hash of another kind than argon2id ($argon2id$) or bcrypt \
-                        ($2a$, $2b$, $2y$): make one by `quorlite hash-password`"
-                    .to_owned(),
-            );
+            return Err(BadPassword::OtherScheme);
         }
         if text.is_empty() {
-            return Err("it is empty".to_owned());
+            return Err(BadPassword::Empty);
         }
         Ok(Self::Plain(text.into()))
     }
@@ -126,6 +139,12 @@ impl Stored {
             Self::Argon2id(_) => Some(Scheme::Argon2id),
             Self::Bcrypt { .. } => Some(Scheme::Bcrypt),
         }
+    }
+
+    /// The memory that verifying a password takes.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let Self::Argon2id(whole) = self else { return 0 };
+        Params::try_from(&**whole).map_or(0, |params| u64::from(params.m_cost()) << 10)
     }
 
     /// Verifies `password` with a constant-time comparison. Hashing is slow and can run out of
@@ -158,37 +177,32 @@ impl Stored {
     }
 }
 
-fn argon2id_hash(text: &str) -> Result<Stored, String> {
-    let damaged = || "its argon2id hash is damaged".to_owned();
-    let whole = PasswordHash::new(text).map_err(|_| damaged())?;
-    let params = Params::try_from(&whole).map_err(|_| damaged())?;
+fn argon2id_hash(text: &str) -> Result<Stored, BadPassword> {
+    let damaged = BadPassword::Damaged("argon2id");
+    let whole = PasswordHash::new(text).map_err(|_| damaged)?;
+    let params = Params::try_from(&whole).map_err(|_| damaged)?;
     if whole.salt.is_none() || whole.hash.is_none() {
-        return Err(damaged());
+        return Err(damaged);
     }
     if whole.version != Some(Version::V0x13.into()) {
-        return Err("its argon2id hash is not of version 19".to_owned());
+        return Err(BadPassword::Argon2Version);
     }
     if params.m_cost() > ARGON2_KIB_MAX || params.t_cost() > ARGON2_PASSES_MAX {
-        return Err(format!(
-            "its argon2id hash is too costly to check: the limits are m={ARGON2_KIB_MAX} and \
-             t={ARGON2_PASSES_MAX}"
-        ));
+        return Err(BadPassword::Argon2Cost);
     }
     Ok(Stored::Argon2id(Box::new(whole)))
 }
 
-fn bcrypt_hash(text: &str) -> Result<Stored, String> {
-    let damaged = || "its bcrypt hash is damaged".to_owned();
-    let parts: HashParts = text.parse().map_err(|_| damaged())?;
+fn bcrypt_hash(text: &str) -> Result<Stored, BadPassword> {
+    let damaged = BadPassword::Damaged("bcrypt");
+    let parts: HashParts = text.parse().map_err(|_| damaged)?;
     let cost = parts.get_cost();
-    let hash = base64::Engine::decode(&BASE_64, &text[text.len() - 31..]).map_err(|_| damaged())?;
+    let hash = base64::Engine::decode(&BASE_64, &text[text.len() - 31..]).map_err(|_| damaged)?;
     if !(4..=31).contains(&cost) {
-        return Err(damaged());
+        return Err(damaged);
     }
     if cost > BCRYPT_COST_MAX {
-        return Err(format!(
-            "its bcrypt hash has a cost above {BCRYPT_COST_MAX}, and each check would take minutes"
-        ));
+        return Err(BadPassword::BcryptCost);
     }
     Ok(Stored::Bcrypt { cost, salt: parts.get_salt_raw(), hash: hash.into() })
 }
@@ -276,7 +290,7 @@ mod tests {
             &bcrypt.replace("$05$", "$03$"),
             &bcrypt.replace("$2b$", "$2x$"),
         ] {
-            let refused = Stored::read(wrong).unwrap_err();
+            let refused = Stored::read(wrong).unwrap_err().to_string();
             assert!(wrong.is_empty() || !refused.contains(wrong), "{refused}");
         }
         for plain in ["$", "$2", "$5$rounds", "2b$05$", " $2b$"] {

@@ -1,4 +1,4 @@
-//! Parses the users file. The format is rqlite's, with stricter validation.
+//! Reads the users file. The format is rqlite's, with stricter validation.
 //!
 //! Like rqlite, it accepts field names in any case, missing or `null` `perms`, repeated permissions
 //! and a password for `*`. It rejects anything that could yield unintended rights or users. Entries
@@ -6,13 +6,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
 
-use serde_core::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::password::{Scheme, Stored};
+use super::password::{BadPassword, Scheme, Stored};
 use super::permission::{Permission, Permissions};
+use crate::text::Utf8;
+
+/// File size limit, enough for a hundred thousand users.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The user name that applies to every caller.
 const EVERYBODY: &str = "*";
@@ -35,34 +42,101 @@ pub(super) struct Roster {
     pub(super) notices: Vec<String>,
 }
 
+/// Why a users file is refused. It names the entry and never includes a password.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadRoster {
+    #[error("it is not UTF-8: save it in that encoding")]
+    NotUtf8,
+    #[error("it is empty: it must hold a JSON array of users")]
+    Empty,
+    #[error("it must be a JSON array of users: [{{..}}, {{..}}]")]
+    NoArray,
+    #[error("it is not JSON: {0}")]
+    NotJson(#[from] serde_json::Error),
+    #[error("entry {place}: {why}")]
+    Entry { place: usize, why: BadEntry },
+    #[error("entry {place} (user {name:?}): {why}")]
+    User { place: usize, name: String, why: BadEntry },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadEntry {
+    #[error("it is no object")]
+    NoObject,
+    #[error("it is not JSON")]
+    NotJson,
+    #[error("there is no field {0:?}: the fields are username, password and perms")]
+    UnknownField(String),
+    #[error("it has the field {0:?} twice")]
+    SameField(String),
+    #[error("it has no {0}")]
+    Missing(&'static str),
+    #[error("its {0} is not a text")]
+    NoText(&'static str),
+    #[error("its username is empty")]
+    EmptyName,
+    #[error("an entry before it has the same user")]
+    SameUser,
+    #[error("its password cannot be used: {0}")]
+    Password(#[from] BadPassword),
+    #[error("its perms are not an array of names")]
+    NoPermissions,
+    #[error(
+        "user {user:?} has no permission {name:?}: valid permissions are {}",
+        Permission::ALL.map(Permission::name).join(", ")
+    )]
+    UnknownPermission { user: String, name: String },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadFile {
+    #[error("cannot read {0}: {1}")]
+    Read(PathBuf, io::Error),
+    #[error("{0} exceeds the limit of {FILE_BYTES_MAX} bytes for a users file")]
+    TooLong(PathBuf),
+    #[error("{0}: {1}")]
+    Content(PathBuf, BadRoster),
+}
+
+pub(super) fn read_file(path: &Path) -> Result<(Roster, Metadata), BadFile> {
+    let failed = |error| BadFile::Read(path.to_owned(), error);
+    let file = File::open(path).map_err(failed)?;
+    let metadata = file.metadata().map_err(failed)?;
+    let mut bytes = Vec::new();
+    Utf8::new(file.take(FILE_BYTES_MAX + 1)).read_to_end(&mut bytes).map_err(failed)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(BadFile::TooLong(path.to_owned()));
+    }
+    let roster = Roster::read(&bytes).map_err(|why| BadFile::Content(path.to_owned(), why))?;
+    Ok((roster, metadata))
+}
+
 impl Roster {
-    /// Parses a users file. An error names the entry and never includes a password.
-    pub(super) fn read(bytes: &[u8]) -> Result<Self, String> {
-        let text = str::from_utf8(bytes)
-            .map_err(|_| "it is not UTF-8: save it in that encoding".to_owned())?;
+    /// Parses a users file.
+    pub(super) fn read(bytes: &[u8]) -> Result<Self, BadRoster> {
+        let text = str::from_utf8(bytes).map_err(|_| BadRoster::NotUtf8)?;
         match text.trim_ascii_start().chars().next() {
-            None => return Err("it is empty: it must hold a JSON array of users".to_owned()),
+            None => return Err(BadRoster::Empty),
             Some('[') => {}
-            Some(_) => return Err("it must be a JSON array of users: [{..}, {..}]".to_owned()),
+            Some(_) => return Err(BadRoster::NoArray),
         }
-        let entries: Vec<&RawValue> =
-            serde_json::from_str(text).map_err(|error| format!("it is not JSON: {error}"))?;
+        let entries: Vec<&RawValue> = serde_json::from_str(text)?;
         let mut roster = Self::default();
         let mut has_everybody = false;
         for (place, entry) in entries.iter().enumerate() {
             let place = place + 1;
-            let entry = Entry::read(entry).map_err(|why| format!("entry {place}: {why}"))?;
+            let entry = Entry::read(entry).map_err(|why| BadRoster::Entry { place, why })?;
             let name = entry.name.clone();
-            let called = |why: &str| format!("entry {place} (user {name:?}): {why}");
+            let called = |why| BadRoster::User { place, name: name.clone(), why };
             let is_double = if name == EVERYBODY {
                 std::mem::replace(&mut has_everybody, true)
             } else {
                 roster.users.contains_key(&name)
             };
             if is_double {
-                return Err(called("an entry before it has the same user"));
+                return Err(called(BadEntry::SameUser));
             }
-            roster.add(entry).map_err(|why| called(&why))?;
+            roster.add(entry).map_err(called)?;
         }
         roster.decoy = roster.commonest();
         if !has_everybody && roster.users.is_empty() {
@@ -71,15 +145,14 @@ impl Roster {
         Ok(roster)
     }
 
-    fn add(&mut self, entry: Entry) -> Result<(), String> {
+    fn add(&mut self, entry: Entry) -> Result<(), BadEntry> {
         let permissions = entry.permissions;
         if entry.name == EVERYBODY {
             self.everybody = permissions;
             return Ok(());
         }
-        let text = entry.password.ok_or("it has no password")?;
-        let password =
-            Stored::read(&text).map_err(|why| format!("its password cannot be used: {why}"))?;
+        let text = entry.password.ok_or(BadEntry::Missing("password"))?;
+        let password = Stored::read(&text)?;
         if entry.name.contains(':') {
             let name = &entry.name;
             self.notices.push(format!("user {name:?} can never log in: its name contains a colon"));
@@ -122,6 +195,11 @@ impl Roster {
         self.users.len()
     }
 
+    /// The most memory that checking one of the passwords takes.
+    pub(super) fn hash_bytes(&self) -> u64 {
+        self.users.values().map(|user| user.password.memory_bytes()).max().unwrap_or(0)
+    }
+
     /// Whether any password is stored as plain text.
     pub(super) fn holds_plain(&self) -> bool {
         self.users.values().any(|user| user.password.scheme().is_none())
@@ -136,64 +214,53 @@ struct Entry {
 }
 
 impl Entry {
-    fn read(raw: &RawValue) -> Result<Self, String> {
+    fn read(raw: &RawValue) -> Result<Self, BadEntry> {
         if !raw.get().starts_with('{') {
-            return Err("it is no object".to_owned());
+            return Err(BadEntry::NoObject);
         }
-        let Fields(fields) = serde_json::from_str(raw.get()).map_err(|_| "it is not JSON")?;
+        let Fields(fields) = serde_json::from_str(raw.get()).map_err(|_| BadEntry::NotJson)?;
         let (mut name, mut password, mut permissions) = (None, None, None);
         for (field, value) in fields {
             let is_first = match field.to_ascii_lowercase().as_str() {
                 "username" => name.replace(text(value, "username")?).is_none(),
                 "password" => password.replace(text(value, "password")?).is_none(),
                 "perms" => permissions.replace(names(value)?).is_none(),
-                _ => {
-                    return Err(format!(
-                        "there is no field {field:?}: the fields are username, password and perms"
-                    ));
-                }
+                _ => return Err(BadEntry::UnknownField(field)),
             };
             if !is_first {
-                return Err(format!("it has the field {field:?} twice"));
+                return Err(BadEntry::SameField(field));
             }
         }
-        let name = name.ok_or("it has no username")?;
+        let name = name.ok_or(BadEntry::Missing("username"))?;
         if name.is_empty() {
-            return Err("its username is empty".to_owned());
+            return Err(BadEntry::EmptyName);
         }
         let mut allowed = Permissions::default();
         for permission in permissions.unwrap_or_default() {
-            let known = Permission::named(&permission);
-            let one = known.ok_or_else(|| unknown(&name, &permission))?;
+            let Some(one) = Permission::named(&permission) else {
+                return Err(BadEntry::UnknownPermission { user: name, name: permission });
+            };
             allowed.insert(one);
         }
         Ok(Self { name, password, permissions: allowed })
     }
 }
 
-fn unknown(user: &str, permission: &str) -> String {
-    let known: Vec<&str> = Permission::ALL.iter().map(|one| one.name()).collect();
-    format!(
-        "user {user:?} has no permission {permission:?}: valid permissions are {}",
-        known.join(", ")
-    )
-}
-
-fn text(value: Value, field: &str) -> Result<String, String> {
+fn text(value: Value, field: &'static str) -> Result<String, BadEntry> {
     match value {
         Value::String(text) => Ok(text),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-            Err(format!("its {field} is not a text"))
+            Err(BadEntry::NoText(field))
         }
     }
 }
 
-fn names(value: Value) -> Result<Vec<String>, String> {
+fn names(value: Value) -> Result<Vec<String>, BadEntry> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Array(values) => values.into_iter().map(|value| text(value, "permission")).collect(),
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
-            Err("its perms are not an array of names".to_owned())
+            Err(BadEntry::NoPermissions)
         }
     }
 }
@@ -279,11 +346,12 @@ mod tests {
             ("\"hunter2\"", "entry 2: it is no object"),
             ("{", "it is not JSON"),
         ] {
-            let said = Roster::read(format!("[{good},{entry}]").as_bytes()).unwrap_err();
+            let said =
+                Roster::read(format!("[{good},{entry}]").as_bytes()).unwrap_err().to_string();
             assert!(said.contains(why) && !said.contains("hunter2"), "{entry}: {said}");
         }
         for text in ["", " \n", "{}", "null", "\"hunter2\"", "[", "[] []", "\u{feff}[]"] {
-            let said = Roster::read(text.as_bytes()).unwrap_err();
+            let said = Roster::read(text.as_bytes()).unwrap_err().to_string();
             assert!(said.starts_with("it ") && !said.contains("hunter2"), "{text}: {said}");
         }
         assert!(Roster::read(b"[\"\xff\"]").is_err());

@@ -4,8 +4,7 @@
 //! request, and guesses from the same address cannot lock its user out. A reload evicts changed
 //! passwords. An invalid file leaves the previous users in force and is reported in [`State`].
 
-use std::fs::{File, Metadata};
-use std::io::{self, Read as _};
+use std::fs::Metadata;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -17,14 +16,11 @@ use super::credentials::Credentials;
 use super::generation::{Generation, Guess};
 use super::password::{Key, Stored};
 use super::permission::Needed;
-use super::roster::Roster;
+use super::roster::{Roster, read_file};
 use super::throttle::Throttle;
 use super::turns::{Turn, Turns};
+use crate::memory::{self, Short};
 use crate::os;
-use crate::text::Utf8;
-
-/// File size limit, enough for a hundred thousand users.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Shown to clients that waited too long for a password check.
 const BUSY: &str = "too many passwords are being checked: try again later";
@@ -86,7 +82,7 @@ type Stamp = Option<(u64, u64, u64, i64, i64)>;
 impl Users {
     /// Loads the users file.
     pub fn load(path: &Path) -> Result<Self, String> {
-        let (roster, metadata) = read(path)?;
+        let (roster, metadata) = read_file(path).map_err(|why| why.to_string())?;
         announce(path, &roster, &metadata);
         let (seen, is_regular) = (stamp(&metadata), metadata.is_file());
         Ok(Self {
@@ -97,6 +93,11 @@ impl Users {
             throttle: Mutex::default(),
             turns: Turns::new(),
         })
+    }
+
+    /// The most memory that checking one of the passwords takes.
+    pub(crate) fn hash_bytes(&self) -> u64 {
+        os::lock(&self.now).roster.hash_bytes()
     }
 
     /// Authenticates and authorizes a caller. May sleep for seconds after a wrong password.
@@ -194,6 +195,7 @@ impl Users {
         turn: &Turn<'_>,
     ) -> Result<bool, &'static str> {
         let _place = stored.scheme().map(|_| turn.hash().ok_or(BUSY)).transpose()?;
+        let _memory = memory::reserve(stored.memory_bytes()).map_err(Short::sentence)?;
         let compared = stored.is(password, &self.key);
         compared.map_err(|_| "there is no memory to check a password: try again later")
     }
@@ -230,7 +232,7 @@ impl Users {
     }
 
     /// Reloads the file if it has changed and has been stable since the previous call.
-    pub fn look(&self) {
+    pub(crate) fn reload_if_changed(&self) {
         let found = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
         let is_due = {
             let mut seen = os::lock(&self.seen);
@@ -244,6 +246,11 @@ impl Users {
         }
     }
 
+    #[doc(hidden)]
+    pub fn look(&self) {
+        self.reload_if_changed();
+    }
+
     /// Reloads the file even if it appears unchanged.
     pub fn read_again(&self) {
         let mut seen = os::lock(&self.seen);
@@ -254,7 +261,7 @@ impl Users {
         seen.changed = None;
         // Record the stamp even if reading fails, so that the error is logged only once.
         seen.read = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
-        match read(&self.path) {
+        match read_file(&self.path) {
             Ok((roster, metadata)) => {
                 announce(&self.path, &roster, &metadata);
                 seen.read = stamp(&metadata);
@@ -264,7 +271,7 @@ impl Users {
             }
             Err(why) => {
                 log::error!("the new file of users is refused, the previous users remain: {why}");
-                seen.refused = Some((os::wall_clock(), why));
+                seen.refused = Some((os::wall_clock(), why.to_string()));
             }
         }
     }
@@ -287,20 +294,6 @@ impl std::fmt::Debug for Users {
     }
 }
 
-fn read(path: &Path) -> Result<(Roster, Metadata), String> {
-    let failed = |error: io::Error| format!("cannot read {}: {error}", path.display());
-    let file = File::open(path).map_err(failed)?;
-    let metadata = file.metadata().map_err(failed)?;
-    let mut bytes = Vec::new();
-    Utf8::new(file.take(FILE_BYTES_MAX + 1)).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        let path = path.display();
-        return Err(format!("{path} exceeds the limit of {FILE_BYTES_MAX} bytes for a users file"));
-    }
-    let roster = Roster::read(&bytes).map_err(|why| format!("{}: {why}", path.display()))?;
-    Ok((roster, metadata))
-}
-
 fn stamp(metadata: &Metadata) -> Stamp {
     let (seconds, nanoseconds) = (metadata.mtime(), metadata.mtime_nsec());
     Some((metadata.dev(), metadata.ino(), metadata.size(), seconds, nanoseconds))
@@ -311,6 +304,9 @@ fn announce(path: &Path, roster: &Roster, metadata: &Metadata) {
     log::info!("{} users read from {path}", roster.len());
     for notice in &roster.notices {
         log::warn!("{path}: {notice}");
+    }
+    if roster.hash_bytes() > memory::shares().block_bytes_max {
+        log::warn!("{path} has a new hash that exceeds the memory budget: restart the node");
     }
     if roster.holds_plain() && metadata.mode() & READABLE_BY_OTHERS != 0 {
         log::warn!(
@@ -466,15 +462,15 @@ mod tests {
         let users = Users::load(&path).unwrap();
         let may = || users.check(&basic("a", "one"), HERE, Needed::All(&[Permission::Query]));
         std::fs::write(&path, "[{").unwrap();
-        users.look();
+        users.reload_if_changed();
         assert!(users.state().refused.is_none(), "it may still be written");
-        users.look();
+        users.reload_if_changed();
         assert!(users.state().refused.is_some() && may() == Verdict::Allowed);
         std::fs::remove_file(&path).unwrap();
-        (0..2).for_each(|_| users.look());
+        (0..2).for_each(|_| users.reload_if_changed());
         assert!(users.state().refused.unwrap().1.contains("cannot read"));
         std::fs::write(&path, "[]").unwrap();
-        (0..2).for_each(|_| users.look());
+        (0..2).for_each(|_| users.reload_if_changed());
         assert!(users.state().refused.is_none() && may() == Verdict::Refused);
     }
 }

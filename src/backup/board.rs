@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::archive::status::Status;
-use super::catalogue::{Catalogue, Entry, moment};
+use super::catalogue::{Catalogue, Entry, Log, moment};
+use super::watch::{Doubt, Watch};
+use crate::archive::{self, Archive, ArchiveError, Base, SharedStatus, Status};
 use crate::duration;
 use crate::os;
+use crate::stop::Stop;
 
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -22,7 +24,10 @@ const OTHERS: &str = "another cluster writes to this place, or has copies there:
 
 /// The status of automatic backups. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct Board(Arc<Mutex<State>>);
+pub struct Board {
+    state: Arc<Mutex<State>>,
+    pub(super) archive: SharedStatus,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -46,8 +51,9 @@ struct State {
     /// Milliseconds since 1970.
     running_since: Option<i64>,
     shrunk: Option<String>,
-    /// `None` if the log is not archived.
-    archive: Option<Status>,
+    /// The result of the last lookup of the newest copy.
+    doubt: Option<Doubt>,
+    watch: Arc<Watch>,
 }
 
 /// How old a copy is.
@@ -100,37 +106,77 @@ pub struct Gauges {
 }
 
 impl Board {
-    pub(super) fn new(destination: String, interval: String) -> Self {
+    pub(super) fn new(
+        destination: String,
+        interval: String,
+        log: Option<archive::Settings>,
+    ) -> Self {
         let state = State { destination, interval, ..State::default() };
-        Self(Arc::new(Mutex::new(state)))
+        Self { state: Arc::new(Mutex::new(state)), archive: SharedStatus::new(log) }
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
-        look(&mut os::lock(&self.0))
-    }
-
-    pub(super) fn begin_archive(&self) {
-        self.with(|state| state.archive = Some(Status::default()));
+    fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+        access(&mut os::lock(&self.state))
     }
 
     /// Reads or changes the archive's status. Returns the default if there is no archive.
-    pub(super) fn archive<T: Default>(&self, look: impl FnOnce(&mut Status) -> T) -> T {
-        self.with(|state| state.archive.as_mut().map(look).unwrap_or_default())
+    pub(super) fn archive<T: Default>(&self, access: impl FnOnce(&mut Status) -> T) -> T {
+        self.archive.with(access)
     }
 
-    /// Says why the archive does not protect the newest writes.
+    /// Whether the configuration asks for an archive.
+    pub fn has_archive(&self) -> bool {
+        self.archive(|_| true)
+    }
+
+    /// The name of the timeline that this node writes, once it has a copy.
+    pub fn timeline(&self) -> Result<String, ArchiveError> {
+        self.archive.timeline()
+    }
+
+    /// Reads a timeline from the configured target. `stop` ends all work on the result.
+    pub fn open_archive(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
+        self.archive.open(timeline, stop)
+    }
+
+    /// Says why the archive does not protect the newest writes, or the newest copy does not count.
     pub fn alarm(&self) -> Option<String> {
-        self.archive(|log| log.alarm())
+        let doubt = || self.with(|state| state.doubt.as_ref().map(Doubt::to_string));
+        self.archive(|log| log.alarm()).or_else(doubt)
+    }
+
+    /// Brings [`Self::alarm`] up to date with the target, if that answers quickly.
+    pub(crate) fn check_newest(&self) {
+        if !self.is_running() {
+            self.watch().ask();
+        }
+    }
+
+    pub(super) fn watch(&self) -> Arc<Watch> {
+        self.with(|state| Arc::clone(&state.watch))
+    }
+
+    pub(super) fn doubt(&self, doubt: Option<Doubt>) {
+        self.with(|state| state.doubt = doubt);
+    }
+
+    /// The name of the newest copy, if the target no longer has it.
+    pub(super) fn lost(&self) -> Option<String> {
+        let Doubt::Lost(name) = self.with(|state| state.doubt.clone())? else { return None };
+        Some(name)
+    }
+
+    pub(super) fn newest(&self) -> Option<Entry> {
+        self.with(|state| state.newest.clone())
+    }
+
+    fn is_running(&self) -> bool {
+        self.with(|state| state.running_since.is_some())
     }
 
     /// The archive's names, help texts and values for `/metrics`.
     pub fn archive_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         self.archive(|log| log.gauges())
-    }
-
-    /// The size of the database in the newest copy.
-    pub(super) fn newest_bytes(&self) -> u64 {
-        self.with(|state| state.newest.as_ref().map_or(0, |newest| newest.bytes))
     }
 
     /// Updates the status from a freshly read catalogue.
@@ -147,7 +193,17 @@ impl Board {
     }
 
     pub(super) fn kept(&self, catalogue: &Catalogue) {
-        self.archive(|log| log.note_copies(catalogue));
+        let copies = catalogue.taken().filter_map(|copy| {
+            let Log { timeline, start } = copy.log.clone()?;
+            Some((
+                timeline,
+                Base::new(copy.name.clone(), copy.taken_at, copy.stored_sha256.clone(), start),
+            ))
+        });
+        self.archive(|log| {
+            log.copies = Some(copies.collect());
+            log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
+        });
         self.with(|state| {
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
@@ -181,14 +237,15 @@ impl Board {
         self.with(|state| {
             state.failures = 0;
             state.last_error = None;
+            state.doubt = None;
         });
     }
 
-    pub(super) fn failed(&self, why: &str) {
+    pub(super) fn failed(&self, why: &impl ToString) {
         self.archive(|log| log.has_backup_failed = true);
         self.with(|state| {
             state.failures = state.failures.saturating_add(1);
-            state.last_error = Some(why.to_owned());
+            state.last_error = Some(why.to_string());
         });
     }
 
@@ -199,6 +256,7 @@ impl Board {
     /// Sets the start time of the running backup, if any.
     pub(super) fn running(&self, since: Option<i64>) {
         self.with(|state| state.running_since = since);
+        self.archive(|log| log.is_copying = since.is_some());
     }
 
     /// Sets the time of the next backup; `None` while this node takes no backups.
@@ -226,6 +284,7 @@ impl Board {
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
     pub fn status(&self) -> Value {
         let verified_age = self.verified_age();
+        let log = self.archive(|log| Some(log.to_json()));
         self.with(|state| {
             let newest = state.newest.as_ref();
             let time = newest.map_or(NEVER.to_owned(), |newest| moment(newest.taken_at));
@@ -255,8 +314,8 @@ impl Board {
                 put("last_stored_bytes", json!(newest.stored_bytes));
                 put("last_sha256", json!(newest.sha256));
             }
-            if let Some(log) = &state.archive {
-                put("log", log.to_json());
+            if let Some(log) = log {
+                put("log", log);
             }
             Value::Object(all)
         })
@@ -269,7 +328,7 @@ mod tests {
 
     #[test]
     fn ages_begin_where_they_were_learnt() {
-        let board = Board::new("x".to_owned(), "1m0s".to_owned());
+        let board = Board::new("x".to_owned(), "1m0s".to_owned(), None);
         assert_eq!(board.verified_age(), None);
         assert_eq!(board.status()["last_upload_time"], NEVER);
         let now = i64::try_from(os::wall_clock().as_millis()).unwrap();

@@ -5,17 +5,17 @@
 //! and type `exec`.
 //! Unknown fields are rejected, so that a typo cannot silently disable a backup.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::keep::Keep;
-use super::places;
 use super::schedule::Schedule;
 use super::target::{Context, Target};
-use crate::duration;
-use crate::fields::Fields;
+use crate::archive::{self, Store};
 use crate::fields::expand::{self, Lookup};
-use crate::text;
+use crate::fields::{ConfigError, Fields};
+use crate::{duration, text};
 
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
@@ -56,17 +56,16 @@ pub(super) struct Plan {
     pub(super) min_free: u64,
     /// Upload limit in bytes per second.
     pub(super) max_rate: Option<u64>,
-    pub(super) log: Option<LogPlan>,
+    pub(super) log: Option<archive::Settings>,
 }
 
-/// The settings of the archive.
-#[derive(Clone)]
-pub(super) struct LogPlan {
-    pub(super) every: Duration,
-    pub(super) proves: bool,
-    /// The target's type and settings. The archive's thread has connections of its own.
-    pub(super) kind: String,
-    pub(super) sub: Fields,
+/// Why the file of a flag cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileError {
+    #[error("failed to read {flag} file: {}: {error}", path.display())]
+    Unreadable { flag: &'static str, path: PathBuf, error: io::Error },
+    #[error("failed to parse {flag} file: {error}")]
+    Invalid { flag: &'static str, error: ConfigError },
 }
 
 impl Plan {
@@ -89,25 +88,40 @@ impl Pack {
     }
 }
 
-/// Reads the file and expands variables from the process environment.
-pub(super) fn read(path: &Path, context: &Context) -> Result<(Plan, Box<dyn Target>), String> {
-    let text = text::read(path)
-        .map_err(|error| format!("failed to read auto-backup file: {}: {error}", path.display()))?;
-    parse(&text, &|name| std::env::var(name).ok(), context)
-        .map_err(|error| format!("failed to parse auto-backup file: {error}"))
+/// Reads the file of `flag`, with the variables of the process environment.
+pub(super) fn read_file<T>(
+    flag: &'static str,
+    path: &Path,
+    parse: impl FnOnce(&str, Lookup<'_>) -> Result<T, ConfigError>,
+) -> Result<T, FileError> {
+    let text = text::read(path).map_err(|error| FileError::Unreadable {
+        flag,
+        path: path.to_owned(),
+        error,
+    })?;
+    parse(&text, &|name| std::env::var(name).ok())
+        .map_err(|error| FileError::Invalid { flag, error })
+}
+
+/// Reads what the files of backups and of restores share. Returns the type and the other fields.
+pub(super) fn begin(text: &str, lookup: Lookup<'_>) -> Result<(String, Fields), ConfigError> {
+    let mut fields = Fields::new("in the file", expand::parse(text, lookup)?)?;
+    if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
+        return Err(ConfigError::rule("invalid version"));
+    }
+    Ok((fields.word("type")?, fields))
+}
+
+pub(super) fn read(path: &Path, context: &Context) -> Result<(Plan, Target), FileError> {
+    read_file("auto-backup", path, |text, lookup| parse(text, lookup, context))
 }
 
 pub(super) fn parse(
     text: &str,
     lookup: Lookup<'_>,
     context: &Context,
-) -> Result<(Plan, Box<dyn Target>), String> {
-    let value = expand::parse(text, lookup)?;
-    let mut fields = Fields::new("in the file", value)?;
-    if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
-        return Err("invalid version".to_owned());
-    }
-    let kind = fields.word("type")?;
+) -> Result<(Plan, Target), ConfigError> {
+    let (kind, mut fields) = begin(text, lookup)?;
     let mut plan = Plan {
         due: due(&mut fields)?,
         pack: pack(&mut fields)?,
@@ -120,38 +134,50 @@ pub(super) fn parse(
         log: None,
     };
     let sub = fields.object("sub", "in sub")?;
-    let target = places::target(&kind, sub.clone(), context)?;
+    let target = Target::new(&kind, sub.clone(), context)?;
     match (fields.duration("log")?, fields.flag("prove")?) {
         (None, None) => {}
         (None, Some(_)) => {
-            return Err("prove needs a log to prove: add \"log\": \"10s\"".to_owned());
+            return Err(ConfigError::rule("prove needs a log to prove: add \"log\": \"10s\""));
         }
         (Some(every), _) if every < LOG_EVERY_MIN => {
-            return Err("log is too short: give a duration with its unit, such as \"10s\"".into());
+            return Err(ConfigError::rule(
+                "log is too short: give a duration with its unit, such as \"10s\"",
+            ));
         }
         (Some(every), proves) => {
             fit_to_log(&mut plan)?;
-            places::store(&kind, sub.clone(), &context.stop)?;
-            plan.log = Some(LogPlan { every, proves: proves.unwrap_or(true), kind, sub });
+            Store::new(&kind, sub.clone(), &context.stop)?;
+            let (proves, expires, min_free) =
+                (proves.unwrap_or(true), plan.keep.is_some(), plan.min_free);
+            plan.log = Some(archive::Settings { every, proves, expires, min_free, kind, sub });
         }
     }
     fields.finish()?;
     if plan.keep.is_some() && !plan.timestamp {
-        return Err("keep needs \"timestamp\": true, or each copy replaces the one before".into());
+        return Err(ConfigError::rule(
+            "keep needs \"timestamp\": true, or each copy replaces the one before",
+        ));
     }
-    if plan.keep.is_some() && !target.can_remove() {
-        return Err("keep needs a way to remove copies: give sub a \"remove\" command".to_owned());
+    if plan.keep.is_some() && !target.place.can_remove() {
+        return Err(ConfigError::rule(
+            "keep needs a way to remove copies: give sub a \"remove\" command",
+        ));
     }
     Ok((plan, target))
 }
 
 /// Makes sure that the copies suit an archive.
-fn fit_to_log(plan: &mut Plan) -> Result<(), String> {
+fn fit_to_log(plan: &mut Plan) -> Result<(), ConfigError> {
     if !plan.timestamp {
-        return Err("log needs \"timestamp\": true, or each copy would erase the past".to_owned());
+        return Err(ConfigError::rule(
+            "log needs \"timestamp\": true, or each copy would erase the past",
+        ));
     }
     if plan.vacuum {
-        return Err("log cannot be applied to vacuumed copies: leave out vacuum".to_owned());
+        return Err(ConfigError::rule(
+            "log cannot be applied to vacuumed copies: leave out vacuum",
+        ));
     }
     if let Some(keep) = &mut plan.keep {
         // With one copy, the moment before a mistake would be gone as soon as the next is taken.
@@ -160,16 +186,16 @@ fn fit_to_log(plan: &mut Plan) -> Result<(), String> {
     Ok(())
 }
 
-fn due(fields: &mut Fields) -> Result<Due, String> {
+fn due(fields: &mut Fields) -> Result<Due, ConfigError> {
     match (fields.duration("interval")?, fields.text("schedule")?) {
-        (Some(_), Some(_)) => Err("interval and schedule exclude each other".to_owned()),
+        (Some(_), Some(_)) => Err(ConfigError::rule("interval and schedule exclude each other")),
         (Some(interval), None) => Ok(Due::Every(interval)),
         (None, Some(text)) => Schedule::parse(&text).map(Due::At),
-        (None, None) => Err("invalid interval: set either interval or schedule".to_owned()),
+        (None, None) => Err(ConfigError::rule("invalid interval: set either interval or schedule")),
     }
 }
 
-fn pack(fields: &mut Fields) -> Result<Pack, String> {
+fn pack(fields: &mut Fields) -> Result<Pack, ConfigError> {
     let plain = fields.flag("no_compress")?;
     let pack = fields.text("compress")?.map(|pack| pack.trim().to_ascii_lowercase());
     let pack = match pack.as_deref() {
@@ -179,11 +205,13 @@ fn pack(fields: &mut Fields) -> Result<Pack, String> {
         Some("zstd") => Pack::Zstd,
         Some("none") => Pack::None,
         Some(other) => {
-            return Err(format!("compress must be gzip, zstd or none, not \"{other}\""));
+            return Err(ConfigError::Rule(format!(
+                "compress must be gzip, zstd or none, not \"{other}\""
+            )));
         }
     };
     if plain.is_some_and(|plain| plain != (pack == Pack::None)) {
-        return Err("no_compress and compress contradict each other".to_owned());
+        return Err(ConfigError::rule("no_compress and compress contradict each other"));
     }
     Ok(pack)
 }
@@ -191,7 +219,7 @@ fn pack(fields: &mut Fields) -> Result<Pack, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::target::Stop;
+    use crate::stop::Stop;
 
     #[test]
     fn files_are_read_as_people_save_them() {
@@ -211,7 +239,7 @@ mod tests {
     }
 
     /// Parses a file with these fields plus a valid `type`, `sub` and `interval`.
-    fn with(more: &str) -> Result<(Plan, Box<dyn Target>), String> {
+    fn with(more: &str) -> Result<(Plan, Target), ConfigError> {
         let sub = r#""type": "file", "sub": {"dir": "/backups", "name": "b"}"#;
         let interval = if more.contains("interval") || more.contains("schedule") {
             ""
@@ -221,7 +249,7 @@ mod tests {
         parse(&format!("{{{interval} {more} {sub}}}"))
     }
 
-    fn parse(text: &str) -> Result<(Plan, Box<dyn Target>), String> {
+    fn parse(text: &str) -> Result<(Plan, Target), ConfigError> {
         let context = Context { folder: "/data".into(), stop: Stop::default() };
         super::parse(text, &|name| (name == "BUCKET").then(|| "a \"b".to_owned()), &context)
     }
@@ -265,7 +293,7 @@ mod tests {
             (r#""kepe": 3,"#, "unknown field \"kepe\" in the file"),
             (r#""vacuum": "yes","#, "vacuum in the file must be true or false"),
         ] {
-            let error = with(more).err().expect(more);
+            let error = with(more).err().expect(more).to_string();
             assert!(error.contains(expected), "{more}: {error}");
         }
         for (text, expected) in [
@@ -285,7 +313,7 @@ mod tests {
                 "give sub a \"remove\" command",
             ),
         ] {
-            let error = parse(text).err().expect(text);
+            let error = parse(text).err().expect(text).to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::catalogue::{Catalogue, Entry};
 use super::schedule::civil;
-use crate::fields::{self, Fields};
+use crate::fields::{self, ConfigError, Fields};
 
 /// Maps a time to the first day of its period.
 type Span = fn(DateTime) -> Date;
@@ -31,12 +31,12 @@ pub(super) struct Keep {
 
 impl Keep {
     /// Parses a number, or an object with any of `count`, `daily`, `weekly`, `monthly`.
-    pub(super) fn parse(value: Value) -> Result<Self, String> {
+    pub(super) fn parse(value: Value) -> Result<Self, ConfigError> {
         let keep = if let Some(count) = fields::whole(&value) {
             Self { count, ..Self::default() }
         } else {
             let mut fields = Fields::new("in keep", value)
-                .map_err(|_| "keep must be a number or an object".to_owned())?;
+                .map_err(|_| ConfigError::rule("keep must be a number or an object"))?;
             let mut number = |name| fields.count(name).map(Option::unwrap_or_default);
             let keep = Self {
                 count: number("count")?,
@@ -48,7 +48,9 @@ impl Keep {
             keep
         };
         if keep == Self::default() {
-            return Err("keep must keep something: leave it out to keep everything".to_owned());
+            return Err(ConfigError::rule(
+                "keep must keep something: leave it out to keep everything",
+            ));
         }
         Ok(keep)
     }

@@ -1,13 +1,14 @@
 //! Reads and updates the catalogue at a target, and recovers from interrupted uploads.
 
-use super::catalogue::{CATALOGUE, Catalogue, Entry, Unreadable};
-use super::run::{Runner, check_leads, now, stamp};
+use super::catalogue::{Catalogue, Entry, Unreadable};
+use super::error::BackupError;
+use super::run::{Runner, may_replace, now, stamp};
 use super::target::Found;
 use crate::stats::{self, Stat};
 
 impl Runner {
     /// Reads the current catalogue.
-    fn read(&mut self) -> Result<Catalogue, String> {
+    fn read(&mut self) -> Result<Catalogue, BackupError> {
         if !self.target.is_shared()
             && let Some(known) = &self.known
         {
@@ -19,10 +20,7 @@ impl Runner {
         match Catalogue::parse(&bytes) {
             Ok(catalogue) => Ok(catalogue.of_cluster(&self.origin.cluster_name())),
             Err(Unreadable::Newer) => {
-                let place = self.target.describe();
-                Err(format!(
-                    "the catalogue at {place} was written by a newer version of this program"
-                ))
+                Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
             Err(Unreadable::Damaged(why)) => self.replace_damaged(&why),
         }
@@ -30,7 +28,7 @@ impl Runner {
 
     /// Handles a missing catalogue. Uses the cached one if the target hides its catalogue or still
     /// has the newest copy. Otherwise starts an empty one.
-    fn without_catalogue(&mut self) -> Result<Catalogue, String> {
+    fn without_catalogue(&mut self) -> Result<Catalogue, BackupError> {
         let Some(known) = self.known.clone() else { return Ok(Catalogue::default()) };
         let is_there = match known.newest() {
             _ if self.target.hides_catalogue() => true,
@@ -41,18 +39,20 @@ impl Runner {
     }
 
     /// Sets a damaged catalogue aside. The copies that it lists are never overwritten or removed.
-    fn replace_damaged(&mut self, why: &str) -> Result<Catalogue, String> {
+    fn replace_damaged(&mut self, why: &str) -> Result<Catalogue, BackupError> {
         let place = self.target.describe();
-        let name = format!("{}{CATALOGUE}", self.target.name());
+        let name = self.target.catalogue_name();
         let kept_as = format!("{name}.damaged-{}", stamp(now()));
-        match self.target.set_aside(&name, &kept_as) {
+        match self.target.place.set_aside(&name, &kept_as) {
             Ok(()) => log::warn!(
                 "the catalogue at {place} is damaged ({why}): it is kept as {kept_as}, and a new one begins"
             ),
             Err(error) if self.target.is_shared() => {
-                return Err(format!(
-                    "the catalogue at {place} is damaged ({why}), and cannot be set aside: {error}"
-                ));
+                return Err(BackupError::DamagedCatalogue {
+                    target: place,
+                    why: why.to_owned(),
+                    error,
+                });
             }
             Err(_) => log::warn!("the list of backups is damaged, and a new one begins: {why}"),
         }
@@ -64,27 +64,31 @@ impl Runner {
         &mut self,
         catalogue: &mut Catalogue,
         change: impl FnOnce(&mut Catalogue),
-    ) -> Result<(), String> {
-        *catalogue = self.read()?;
+    ) -> Result<(), BackupError> {
+        let read = self.read()?;
+        // An empty catalogue must not replace one that was only out of sight.
+        if read == Catalogue::default() && catalogue.newest().is_some() {
+            return Err(BackupError::VanishedCatalogue { target: self.target.describe() });
+        }
+        *catalogue = read;
         change(catalogue);
         let (origin, term) = (&*self.origin, self.term);
-        let mut may_replace = || check_leads(origin, term);
-        self.target.save_catalogue_if(&catalogue.to_bytes(), &mut may_replace)?;
+        self.target.save_catalogue(&catalogue.to_bytes(), &mut || may_replace(origin, term))?;
         self.known = Some(catalogue.clone());
         Ok(())
     }
 
     /// Reads the catalogue and resolves this cluster's unfinished uploads. Those of other clusters
     /// may still be running.
-    pub(super) fn load(&mut self) -> Result<Catalogue, String> {
+    pub(super) fn load(&mut self) -> Result<Catalogue, BackupError> {
         self.term = self.origin.confirm_lead()?;
-        self.target.check()?;
+        self.target.place.check()?;
         let mut catalogue = self.read()?;
         let place = self.target.describe();
         let begun: Vec<Entry> =
             catalogue.entries.iter().filter(|entry| !entry.is_taken).cloned().collect();
         for entry in begun {
-            self.target.discard(&entry.name)?;
+            let mut cleared = self.target.place.discard(&entry.name);
             if let Some(taken) = self.found_whole(&catalogue, &entry)? {
                 log::info!(
                     "found a complete backup from before a crash at {place}: {}",
@@ -96,9 +100,18 @@ impl Runner {
             let is_claimed =
                 catalogue.taken().chain(&catalogue.others).any(|other| other.name == entry.name);
             if self.plan.timestamp && !is_claimed {
-                self.target.remove(&entry.name)?;
+                cleared = cleared.and(self.target.place.remove(&entry.name));
             }
-            log::info!("removed the leftovers of an unfinished backup at {place}: {}", entry.name);
+            // A cleanup can fail for ever, and must not end all later backups.
+            let name = &entry.name;
+            match cleared {
+                Ok(()) => {
+                    log::info!("removed the leftovers of an unfinished backup at {place}: {name}");
+                }
+                Err(why) => log::warn!(
+                    "if the unfinished backup {name} has left a file at {place}, remove it: {why}"
+                ),
+            }
             self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
         }
         self.known = Some(catalogue.clone());
@@ -111,18 +124,18 @@ impl Runner {
         &mut self,
         catalogue: &Catalogue,
         begun: &Entry,
-    ) -> Result<Option<Entry>, String> {
+    ) -> Result<Option<Entry>, BackupError> {
         let Found::Bytes(stored_bytes) = self.target.find(&begun.name)? else { return Ok(None) };
-        let Some(mark) = self.target.mark(&begun.name)? else { return Ok(None) };
+        let Some(version) = self.target.version(&begun.name)? else { return Ok(None) };
         let all = catalogue.taken().chain(&catalogue.others);
-        // Another cluster's begun entry has no mark, so the file may be that cluster's.
+        // Another cluster's begun entry has no version, so the file may be that cluster's.
         let mut of_name = all.filter(|entry| entry.name == begun.name);
-        let is_new = |entry: &Entry| entry.mark.as_ref().is_some_and(|known| *known != mark);
+        let is_new = |entry: &Entry| entry.version.as_ref().is_some_and(|known| *known != version);
         if !of_name.all(is_new) {
             return Ok(None);
         }
-        let (stored_sha256, mark) = (self.target.digest(&begun.name)?, Some(mark));
-        Ok(Some(Entry { is_taken: true, stored_bytes, stored_sha256, mark, ..begun.clone() }))
+        let (stored_sha256, version) = (self.target.place.digest(&begun.name)?, Some(version));
+        Ok(Some(Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun.clone() }))
     }
 
     /// Corrects the time of the newest copy, which this process took while the clock was wrong.

@@ -1,19 +1,16 @@
 //! The database that backups are taken of.
 
-use std::time::Duration;
+use super::error::BackupError;
+use crate::archive::{self, NotLeading};
+use crate::node::{Content, Handle};
 
-use crate::node::{Content, Handle, ReadError};
-
-/// Timeout for a majority to confirm this node's leadership.
-const CONFIRM_MAX: Duration = Duration::from_secs(10);
-
-/// The node operations that a backup needs. Errors are messages for the operator.
+/// The node operations that a backup needs.
 pub(super) trait Origin: Send {
     /// Whether this node is the one to take backups now.
     fn is_due(&self) -> bool;
 
     /// Confirms leadership with a majority and returns the term.
-    fn confirm_lead(&self) -> Result<u64, String>;
+    fn confirm_lead(&self) -> Result<u64, NotLeading>;
 
     /// The name of the cluster, with which each tag begins.
     fn cluster_name(&self) -> String;
@@ -22,28 +19,22 @@ pub(super) trait Origin: Send {
     fn content_tag(&self) -> String;
 
     /// Whether the database has no tables or other schema objects.
-    fn is_empty(&self) -> Result<bool, String>;
+    fn is_empty(&self) -> Result<bool, BackupError>;
 
     /// Whether the database is known to be damaged.
     fn is_damaged(&self) -> bool;
 
     /// Pins a snapshot of the database without blocking writes.
-    fn pin(&self) -> Result<Content, String>;
+    fn pin(&self) -> Result<Content, BackupError>;
 }
 
 impl Origin for Handle {
     fn is_due(&self) -> bool {
-        // A backup taken before a restore finishes could replace the copy that the restore needs.
-        self.is_leader() && self.is_caught_up() && !self.is_restoring()
+        archive::is_on_duty(self)
     }
 
-    fn confirm_lead(&self) -> Result<u64, String> {
-        Self::confirm_lead(self, CONFIRM_MAX).map_err(|error| match error {
-            ReadError::TimedOut => {
-                "timed out waiting for a majority to confirm this node as leader".to_owned()
-            }
-            _ => "this node leads no longer".to_owned(),
-        })
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
+        archive::confirm_lead(self)
     }
 
     fn cluster_name(&self) -> String {
@@ -54,15 +45,15 @@ impl Origin for Handle {
         Self::content_tag(self)
     }
 
-    fn is_empty(&self) -> Result<bool, String> {
-        Self::is_empty(self)
+    fn is_empty(&self) -> Result<bool, BackupError> {
+        Self::is_empty(self).map_err(BackupError::Node)
     }
 
     fn is_damaged(&self) -> bool {
         self.damage().is_some()
     }
 
-    fn pin(&self) -> Result<Content, String> {
-        self.take_loaded().map_or_else(|| Self::pin(self), Ok)
+    fn pin(&self) -> Result<Content, BackupError> {
+        self.take_loaded().map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
     }
 }

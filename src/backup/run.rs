@@ -19,16 +19,20 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use super::board::Board;
-use super::catalogue::{Catalogue, Entry, moment};
+use super::catalogue::{Catalogue, Entry, Log, moment};
 use super::config::{Pack, Plan};
+use super::error::BackupError;
 use super::origin::Origin;
 use super::schedule::civil;
 use super::stage::{self, Staged};
-use super::target::{Copy, Found, Seen, Stop, Target};
-use super::throttle::Metered;
+use super::target::{Context, Found, Target};
+use crate::archive::NotLeading;
 use crate::node::Content;
 use crate::os;
+use crate::places::throttle::Metered;
+use crate::places::{Copy, PlaceError, Seen};
 use crate::stats::{self, Stat};
+use crate::stop::Stop;
 
 /// Maximum number of catalogue entries when `keep` is not set.
 const REMEMBERED_MAX: usize = 100;
@@ -36,19 +40,21 @@ const REMEMBERED_MAX: usize = 100;
 /// Takes backups, and caches the state of the target while this node leads.
 pub(super) struct Runner {
     pub(super) plan: Plan,
-    pub(super) target: Box<dyn Target>,
+    pub(super) target: Target,
     pub(super) origin: Box<dyn Origin>,
     pub(super) folder: PathBuf,
     pub(super) stop: Stop,
     pub(super) board: Board,
     /// The catalogue as last read or saved, for targets that cannot return it.
     pub(super) known: Option<Catalogue>,
-    /// New marks, by name, of copies whose mark changed but whose digest still matches.
+    /// New versions, by name, of copies whose version changed but whose digest still matches.
     pub(super) proven: BTreeMap<String, String>,
     /// The term in which leadership was confirmed at the start of this run.
     pub(super) term: u64,
     /// The tag of this process's last upload.
     pub(super) sent_tag: Option<String>,
+    /// Whether an expired copy could not be removed, for example because a proof was reading it.
+    pub(super) has_failed_removal: bool,
     /// A copy that could not be sent yet.
     pub(super) staged: Option<Staged>,
 }
@@ -64,19 +70,44 @@ pub(super) enum Outcome {
 }
 
 impl Runner {
+    pub(super) fn new(
+        plan: Plan,
+        target: Target,
+        origin: Box<dyn Origin>,
+        context: Context,
+        board: Board,
+    ) -> Self {
+        let Context { folder, stop } = context;
+        let (known, proven, sent_tag, staged) = (None, BTreeMap::new(), None, None);
+        Self {
+            plan,
+            target,
+            origin,
+            folder,
+            stop,
+            board,
+            known,
+            proven,
+            term: 0,
+            sent_tag,
+            has_failed_removal: false,
+            staged,
+        }
+    }
+
     /// Takes a backup, unless nothing has changed.
-    pub(super) fn run(&mut self) -> Result<Outcome, String> {
+    pub(super) fn run(&mut self) -> Result<Outcome, BackupError> {
         let mut catalogue = self.load()?;
         let outcome = self.run_with(&mut catalogue)?;
         self.board.kept(&catalogue);
         Ok(outcome)
     }
 
-    fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<Outcome, String> {
-        let meets_others = self.meets_others(catalogue)?;
-        if meets_others != Some(false) && self.origin.is_empty()? {
-            return if meets_others.is_some() {
-                Err(self.has_nothing())
+    fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<Outcome, BackupError> {
+        let has_foreign_copies = self.has_foreign_copies(catalogue)?;
+        if has_foreign_copies != Some(false) && self.origin.is_empty()? {
+            return if has_foreign_copies.is_some() {
+                Err(BackupError::EmptyDatabase { target: self.target.describe() })
             } else {
                 Ok(Outcome::Empty)
             };
@@ -85,8 +116,11 @@ impl Runner {
         let now = self.origin.content_tag();
         let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.wants_copy());
         if !is_needed && self.is_unchanged(catalogue, &now)? {
-            if catalogue.newest().is_some_and(|newest| newest.is_extra) {
+            let is_extra = catalogue.newest().is_some_and(|newest| newest.is_extra);
+            if is_extra {
                 self.update(catalogue, |catalogue| catalogue.confirm(&now))?;
+            }
+            if is_extra || self.has_failed_removal {
                 self.clear_old(catalogue);
             }
             return Ok(self.skip(catalogue, &now));
@@ -116,6 +150,9 @@ impl Runner {
             entry.stored_bytes,
             crate::duration::print(spent)
         );
+        if let Some(lost) = self.board.lost() {
+            self.forget_lost(catalogue, &lost);
+        }
         self.board.taken(&entry, spent);
         self.clear_old(catalogue);
         Ok(Outcome::Taken)
@@ -132,7 +169,7 @@ impl Runner {
 
     /// Whether the target may hold copies of another cluster and none of this one. They could be
     /// the last copies of a lost database. `None` if the target cannot tell.
-    fn meets_others(&mut self, catalogue: &Catalogue) -> Result<Option<bool>, String> {
+    fn has_foreign_copies(&mut self, catalogue: &Catalogue) -> Result<Option<bool>, BackupError> {
         if catalogue.newest().is_some() {
             return Ok(Some(false));
         }
@@ -153,52 +190,45 @@ impl Runner {
         })
     }
 
-    fn has_nothing(&self) -> String {
-        format!(
-            "this database holds nothing, and there is a copy of another one at {}: load it with quorlite \
-             restore, or start with -auto-restore and an empty data directory, or move it away",
-            self.target.describe()
-        )
-    }
-
     /// Whether the newest copy is current, still stored, and verified if the plan requires it.
-    fn is_unchanged(&mut self, catalogue: &Catalogue, tag: &str) -> Result<bool, String> {
+    fn is_unchanged(&mut self, catalogue: &Catalogue, tag: &str) -> Result<bool, BackupError> {
         match catalogue.newest().filter(|newest| newest.tag == tag) {
             Some(newest) => self.is_good(newest),
             None => Ok(false),
         }
     }
 
-    fn is_good(&mut self, copy: &Entry) -> Result<bool, String> {
+    fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
         Ok((copy.is_verified || !self.plan.verify) && self.is_stored(copy)?)
     }
 
     /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
-    pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, String> {
+    pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, BackupError> {
         let is_there = match self.target.find(&copy.name)? {
             Found::Unknown => return Ok(true),
             Found::Absent => false,
             Found::Bytes(bytes) => bytes == copy.stored_bytes,
         };
-        if !is_there || copy.mark.is_none() {
+        if !is_there || copy.version.is_none() {
             return Ok(is_there);
         }
-        let Some(mark) = self.target.mark(&copy.name)? else { return Ok(true) };
-        if copy.mark.as_ref() == Some(&mark) || self.proven.get(&copy.name) == Some(&mark) {
+        let Some(version) = self.target.version(&copy.name)? else { return Ok(true) };
+        if copy.version.as_ref() == Some(&version) || self.proven.get(&copy.name) == Some(&version)
+        {
             return Ok(true);
         }
         // Some file systems shift modification times when the time zone changes.
-        let found = self.target.digest(&copy.name)?;
+        let found = self.target.place.digest(&copy.name)?;
         let is_it = found.is_some() && found == copy.stored_sha256;
         if is_it {
-            self.proven.insert(copy.name.clone(), mark);
+            self.proven.insert(copy.name.clone(), version);
         }
         Ok(is_it)
     }
 
     /// Stages the content. Reuses the file of a failed attempt if it is current, to limit disk
     /// wear.
-    fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<Staged, String> {
+    fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<Staged, BackupError> {
         // If the disk has filled up since, free the space for the node.
         let has_room = os::free_bytes(&self.folder).is_ok_and(|free| free >= self.plan.min_free);
         let held = self.staged.take().filter(|staged| has_room && staged.tag == content.tag);
@@ -216,7 +246,11 @@ impl Runner {
     /// Whether the staged copy equals the newest stored one, as after an `UPDATE` of no rows. If
     /// so, updates the stored tag, so that a duplicate does not push an older copy out of
     /// retention.
-    fn is_known(&mut self, staged: &Staged, catalogue: &mut Catalogue) -> Result<bool, String> {
+    fn is_known(
+        &mut self,
+        staged: &Staged,
+        catalogue: &mut Catalogue,
+    ) -> Result<bool, BackupError> {
         let same = catalogue.newest().filter(|newest| {
             staged.sha256.is_some()
                 && newest.sha256 == staged.sha256
@@ -232,13 +266,23 @@ impl Runner {
     }
 
     /// Sends and catalogues a copy.
-    fn send(&mut self, staged: &mut Staged, catalogue: &mut Catalogue) -> Result<Entry, String> {
+    fn send(
+        &mut self,
+        staged: &mut Staged,
+        catalogue: &mut Catalogue,
+    ) -> Result<Entry, BackupError> {
         let (mut source, stored_bytes) = staged.source(self.plan.pack)?;
         self.check_room(catalogue, stored_bytes, staged.bytes)?;
         check_leads(&*self.origin, self.term)?;
-        let seen = if self.plan.timestamp { Seen::Absent } else { self.keep_others(catalogue)? };
+        let seen = if self.plan.timestamp {
+            Seen::Absent
+        } else {
+            self.set_foreign_copy_aside(catalogue)?
+        };
+        let name = self.name(catalogue, staged.taken_at)?;
+        let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
         let begun = Entry {
-            name: self.name(catalogue, staged.taken_at)?,
+            name,
             sequence: catalogue.sequence + 1,
             is_taken: false,
             taken_at: staged.taken_at,
@@ -249,11 +293,11 @@ impl Runner {
             stored_bytes: stored_bytes.unwrap_or(0),
             sha256: staged.sha256.clone(),
             stored_sha256: None,
-            mark: None,
+            version: None,
             is_verified: staged.is_verified,
             tables: staged.tables.clone(),
             packed: self.plan.pack.name().to_owned(),
-            start: self.board.archive(|log| log.timeline()).zip(staged.start.clone()),
+            log: log.map(|(timeline, start)| Log { timeline, start }),
             is_extra: self.board.archive(|log| log.is_unscheduled),
         };
         self.update(catalogue, |now| now.begin(begun.clone()))?;
@@ -267,21 +311,21 @@ impl Runner {
         };
         let mut metered = Metered::new(&mut source, self.plan.max_rate, self.stop.clone());
         let (origin, term) = (&*self.origin, self.term);
-        let mut may_replace = || check_leads(origin, term);
-        let sent = self.target.put_over(&seen, &copy, &mut metered, &mut may_replace);
-        let (stored_bytes, stored_sha256) = match sent.and_then(|()| metered.finish()) {
+        let mut still_leads = || may_replace(origin, term);
+        let sent = self.target.put(&copy, &seen, &mut metered, &mut still_leads);
+        let (stored_bytes, stored_sha256) = match sent.and_then(|()| Ok(metered.finish()?)) {
             Ok(measure) => measure,
             Err(why) => {
                 self.give_up(catalogue, &begun);
-                return Err(why);
+                return Err(why.into());
             }
         };
-        let mark = self.target.mark(&begun.name).unwrap_or_else(|why| {
+        let version = self.target.version(&begun.name).unwrap_or_else(|why| {
             log::debug!("the copy will be identified only by its length: {why}");
             None
         });
         let stored_sha256 = Some(stored_sha256);
-        let taken = Entry { is_taken: true, stored_bytes, stored_sha256, mark, ..begun };
+        let taken = Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun };
         self.warn_if_shrunk(catalogue, &taken);
         let is_kept = self.plan.keep.is_some();
         self.update(catalogue, |now| {
@@ -296,14 +340,14 @@ impl Runner {
 
     /// Renames the file that the upload would replace, unless it is known to be this cluster's.
     /// Returns what the upload may replace.
-    fn keep_others(&mut self, catalogue: &mut Catalogue) -> Result<Seen, String> {
+    fn set_foreign_copy_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
         let name = self.target.name().to_owned();
         // Look before the check of ownership, so that any later change makes the upload fail.
         let found = self.target.find(&name)?;
         if found == Found::Absent {
             return Ok(Seen::Absent);
         }
-        let seen = self.target.mark(&name)?.map_or(Seen::Unknown, Seen::Marked);
+        let seen = self.target.version(&name)?.map_or(Seen::Unknown, Seen::Marked);
         if found == Found::Unknown {
             return Ok(seen);
         }
@@ -314,12 +358,10 @@ impl Runner {
         let other = catalogue.others.iter().rfind(|entry| entry.name == name);
         let kept_as = self.free_name(catalogue, other.map_or_else(now, |other| other.taken_at))?;
         let place = self.target.describe();
-        self.target.set_aside(&name, &kept_as).map_err(|why| {
-            format!(
-                "{place} holds a copy that is not known as this cluster's, and it is never replaced: \
-                 {why}. Move it away, or set \"timestamp\": true"
-            )
-        })?;
+        self.target
+            .place
+            .set_aside(&name, &kept_as)
+            .map_err(|error| BackupError::ForeignCopy { target: place.clone(), error })?;
         log::warn!(
             "{place} held a copy that is not known as this cluster's: it is kept as {kept_as}"
         );
@@ -330,7 +372,7 @@ impl Runner {
 
     /// Cleans up after a failed upload. If that fails too, a later run does it.
     fn give_up(&mut self, catalogue: &mut Catalogue, begun: &Entry) {
-        let undone = self.target.discard(&begun.name);
+        let undone = self.target.place.discard(&begun.name).map_err(BackupError::from);
         let undone =
             undone.and_then(|()| self.update(catalogue, |now| now.forget_begun(begun.sequence)));
         if let Err(why) = undone {
@@ -344,21 +386,19 @@ impl Runner {
         catalogue: &Catalogue,
         stored_bytes: Option<u64>,
         bytes: u64,
-    ) -> Result<(), String> {
-        let Some(free) = self.target.free_bytes() else { return Ok(()) };
+    ) -> Result<(), BackupError> {
+        let Some(free) = self.target.place.free_bytes() else { return Ok(()) };
         // Estimate the size from the previous copy, if that used the same compression.
         let alike = catalogue.newest().filter(|newest| newest.packed == self.plan.pack.name());
         let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
         let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free);
         if free < needed {
-            return Err(format!(
-                "no room at the target: {needed} bytes must be free (including min_free), {free} are"
-            ));
+            return Err(BackupError::NoRoomAtTarget { needed, free });
         }
         Ok(())
     }
 
-    fn name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, String> {
+    fn name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
         if self.plan.timestamp {
             self.free_name(catalogue, taken_at)
         } else {
@@ -367,7 +407,7 @@ impl Runner {
     }
 
     /// Returns an unused name with a timestamp prefix, even if the clock was set back.
-    fn free_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, String> {
+    fn free_name(&mut self, catalogue: &Catalogue, taken_at: i64) -> Result<String, BackupError> {
         let plain = self.target.name().to_owned();
         let time = stamp(taken_at);
         let mut name = format!("{time}_{plain}");
@@ -395,55 +435,16 @@ impl Runner {
         }
         self.board.shrunk(warning);
     }
-
-    /// Names of copies that are not there any more.
-    fn missing(&mut self, catalogue: &Catalogue) -> Vec<String> {
-        let names: Vec<String> = catalogue.taken().map(|entry| entry.name.clone()).collect();
-        let is_missing = |name: &String| self.target.find(name) == Ok(Found::Absent);
-        names.into_iter().filter(is_missing).collect()
-    }
-
-    /// Removes expired copies. Failed removals are retried next time.
-    fn clear_old(&mut self, catalogue: &mut Catalogue) {
-        let Some(keep) = self.plan.keep else { return };
-        if keep.removable(catalogue).is_empty() {
-            return;
-        }
-        // Copies that were removed by hand must not count as kept.
-        let mut removed = self.missing(catalogue);
-        removed.iter().for_each(|name| catalogue.forget(name));
-        let old: Vec<Entry> = keep.removable(catalogue).into_iter().cloned().collect();
-        for entry in old {
-            let name = entry.name.clone();
-            if self.board.archive(|log| log.refuses_removal(&name)) {
-                continue;
-            }
-            if !self.is_stored(&entry).unwrap_or(true) {
-                log::warn!("an old backup was modified, so it is not removed: {name}");
-                removed.push(name);
-                continue;
-            }
-            match self.target.remove(&name) {
-                Ok(()) => removed.push(name),
-                Err(why) => log::warn!("cannot remove an old backup yet: {why}"),
-            }
-        }
-        let forget = |now: &mut Catalogue| removed.iter().for_each(|name| now.forget(name));
-        if !removed.is_empty()
-            && let Err(why) = self.update(catalogue, forget)
-        {
-            log::warn!("the catalogue still names backups that are removed: {why}");
-        }
-    }
 }
 
 /// Fails unless this node still leads in `term`. Another leader may have taken a newer copy.
-pub(super) fn check_leads(origin: &dyn Origin, term: u64) -> Result<(), String> {
-    if origin.confirm_lead()? == term {
-        Ok(())
-    } else {
-        Err("leadership changed meanwhile: another node may have taken a newer copy".to_owned())
-    }
+fn check_leads(origin: &dyn Origin, term: u64) -> Result<(), NotLeading> {
+    if origin.confirm_lead()? == term { Ok(()) } else { Err(NotLeading::Interrupted) }
+}
+
+/// [`check_leads`] as the condition of a write.
+pub(super) fn may_replace(origin: &dyn Origin, term: u64) -> Result<(), PlaceError> {
+    check_leads(origin, term).map_err(|why| PlaceError::Changed(why.to_string()))
 }
 
 pub(super) fn now() -> i64 {

@@ -6,6 +6,8 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
+use crate::fields::ConfigError;
+
 /// Zero-based positions of the two day fields.
 const DAY_OF_MONTH: usize = 2;
 const WEEKDAY: usize = 4;
@@ -18,7 +20,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, ConfigError> {
         // As in cron: if a day field starts with `*`, both must match; otherwise either is enough.
         let is_open = |at| text.split_whitespace().nth(at).is_some_and(|day| day.starts_with('*'));
         let parser = CronParser::builder()
@@ -26,7 +28,9 @@ impl Schedule {
             .year(Year::Disallowed)
             .dom_and_dow(is_open(DAY_OF_MONTH) || is_open(WEEKDAY))
             .build();
-        let wrong = |why: String| format!("schedule \"{text}\" is not five fields of cron: {why}");
+        let wrong = |why: String| {
+            ConfigError::Rule(format!("schedule \"{text}\" is not five fields of cron: {why}"))
+        };
         let pattern = parser.parse(text).map_err(|error| wrong(error.to_string()))?;
         let schedule = Self { pattern: Box::new(pattern), text: text.to_owned() };
         match schedule.next(0) {
@@ -80,7 +84,7 @@ mod tests {
             assert_eq!(days, expected, "{text}");
         }
         for text in ["", "* * * *", "* * * * * *", "61 * * * *", "0 0 31 2 *", "nightly"] {
-            let error = Schedule::parse(text).unwrap_err();
+            let error = Schedule::parse(text).unwrap_err().to_string();
             assert!(error.contains("five fields"), "{text}: {error}");
         }
     }

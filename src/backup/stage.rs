@@ -9,15 +9,16 @@ use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
 
 use super::config::{Pack, Plan};
-use super::target::Stop;
-use super::throttle::digest;
+use super::error::BackupError;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};
 use crate::node::Content;
 use crate::os;
+use crate::places::throttle::digest;
 use crate::stats::{self, Stat};
+use crate::stop::Stop;
 use crate::storage::durable;
 
 /// zstd's default compression level.
@@ -62,14 +63,15 @@ impl Staged {
     }
 
     /// Opens the stream to upload, from the start of the copy.
-    pub(super) fn source(&mut self, packed: Pack) -> Result<Source, String> {
+    pub(super) fn source(&mut self, packed: Pack) -> io::Result<Source> {
         match &mut self.database {
             Database::File(file) => {
-                file.rewind().map_err(sentence)?;
-                pack(file.try_clone().map_err(sentence)?, self.bytes, packed)
+                file.rewind()?;
+                pack(file.try_clone()?, self.bytes, packed)
             }
             Database::Pinned(pages) => {
-                let pages = pages.take().ok_or("the copy was sent before")?;
+                let pages =
+                    pages.take().ok_or_else(|| io::Error::other("the copy was sent before"))?;
                 pack(pages, self.bytes, packed)
             }
         }
@@ -81,11 +83,11 @@ struct Scratch(PathBuf);
 
 impl Scratch {
     /// Removes any file that a crash left under this name.
-    fn new(folder: &Path, name: &str) -> Result<Self, String> {
+    fn new(folder: &Path, name: &str) -> io::Result<Self> {
         let path = folder.join(format!("{name}.{}", durable::TEMPORARY));
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(durable::at(&path, &error).to_string())
+                Err(durable::at(&path, &error))
             }
             Ok(()) | Err(_) => Ok(Self(path)),
         }
@@ -108,15 +110,15 @@ pub(super) fn stage(
     plan: &Plan,
     folder: &Path,
     stop: &Stop,
-) -> Result<Staged, String> {
+) -> Result<Staged, BackupError> {
     let Content { snapshot, tag } = content;
     let (index, term, bytes) = (snapshot.at().index, snapshot.at().term, snapshot.bytes());
     let taken_at = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
     let (sha256, is_verified, tables) = (None, plan.verify, BTreeMap::new());
     let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &|| !stop.is_set()));
-    let start = start.transpose().map_err(sentence)?;
+    let start = start.transpose()?;
     if !plan.verify && !plan.vacuum {
-        let pages = Pages::new(snapshot, Journal::Delete).map_err(sentence)?;
+        let pages = Pages::new(snapshot, Journal::Delete)?;
         let database = Database::Pinned(Some(pages));
         return Ok(Staged {
             database,
@@ -133,19 +135,20 @@ pub(super) fn stage(
     }
     check_room(&snapshot, plan, folder)?;
     let scratch = copy(snapshot, plan, folder, stop)?;
-    let tables = if plan.verify { verify(&scratch.0, stop)? } else { tables };
-    let mut file = File::open(&scratch.0).map_err(|error| at_path(&scratch.0, &error))?;
+    let verified = if plan.verify { verify(&scratch.0, stop)? } else { None };
+    let (is_verified, tables) = (verified.is_some(), verified.unwrap_or_default());
+    let mut file = File::open(&scratch.0).map_err(|error| durable::at(&scratch.0, &error))?;
     drop(scratch);
-    let bytes = file.metadata().map_err(sentence)?.len();
-    let sha256 = Some(digest(&mut file, stop).map_err(sentence)?);
+    let bytes = file.metadata()?.len();
+    let sha256 = Some(digest(&mut file, stop)?);
     let database = Database::File(file);
     Ok(Staged { database, tag, index, term, taken_at, bytes, sha256, is_verified, tables, start })
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
-fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> Result<Scratch, String> {
+fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Scratch> {
     let scratch = Scratch::new(folder, "auto-backup")?;
-    copy::copy(&snapshot, &scratch.0, goes_on(stop)).map_err(sentence)?;
+    copy::copy(&snapshot, &scratch.0, goes_on(stop))?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
     count(&scratch.0)?;
@@ -153,18 +156,25 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> Result<S
         return Ok(scratch);
     }
     let vacuumed = Scratch::new(folder, "auto-backup-vacuumed")?;
-    copy::vacuum_into(&scratch.0, &vacuumed.0, goes_on(stop)).map_err(sentence)?;
+    copy::vacuum_into(&scratch.0, &vacuumed.0, goes_on(stop))?;
     count(&vacuumed.0)?;
     Ok(vacuumed)
 }
 
-/// Checks the copy's integrity and returns the row count of each table.
-fn verify(path: &Path, stop: &Stop) -> Result<BTreeMap<String, u64>, String> {
-    for warning in load::check(path, goes_on(stop)).map_err(|error| unsound(&error))? {
+/// Checks the copy and returns the row count of each table. Returns `None` if an index is broken.
+/// Such a copy is worth keeping, because it has all rows.
+fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, BackupError> {
+    let verdict = load::examine(path, goes_on(stop)).map_err(BackupError::Unsound)?;
+    if let Some(how) = verdict.index_damage {
+        log::error!("the automatic backup is kept, but not verified: {}", load::broken_live(&how));
+        return Ok(None);
+    }
+    for warning in verdict.warnings {
         log::warn!("the automatic backup is intact, but: {warning}");
     }
-    let elements = inventory::elements(path).map_err(|error| unsound(&error))?;
-    Ok(elements.into_iter().filter_map(|element| Some((element.name, element.rows?))).collect())
+    let elements = inventory::elements(path).map_err(BackupError::Unsound)?;
+    let rows = elements.into_iter().filter_map(|element| Some((element.name, element.rows?)));
+    Ok(Some(rows.collect()))
 }
 
 fn goes_on(stop: &Stop) -> impl FnMut() -> bool + Send + 'static {
@@ -173,45 +183,29 @@ fn goes_on(stop: &Stop) -> impl FnMut() -> bool + Send + 'static {
 }
 
 /// Adds the file's size to the counter of bytes written for backups.
-fn count(path: &Path) -> Result<(), String> {
-    let written = fs::metadata(path).map_err(|error| at_path(path, &error))?;
+fn count(path: &Path) -> io::Result<()> {
+    let written = fs::metadata(path).map_err(|error| durable::at(path, &error))?;
     stats::add(Stat::WrittenBackups, written.len());
     Ok(())
 }
 
-fn check_room(snapshot: &Snapshot, plan: &Plan, folder: &Path) -> Result<(), String> {
+fn check_room(snapshot: &Snapshot, plan: &Plan, folder: &Path) -> Result<(), BackupError> {
     let copies = if plan.vacuum { 2 } else { 1 };
     let needed = snapshot.bytes().saturating_mul(copies).saturating_add(plan.min_free);
-    let free = os::free_bytes(folder).map_err(|error| at_path(folder, &error))?;
+    let free = os::free_bytes(folder).map_err(|error| durable::at(folder, &error))?;
     if free < needed {
-        return Err(format!(
-            "no room for the copy in {}: {needed} bytes must be free (including min_free), {free} are",
-            folder.display()
-        ));
+        return Err(BackupError::NoRoomHere { folder: folder.to_owned(), needed, free });
     }
     Ok(())
 }
 
-fn pack(source: impl Read + Send + 'static, bytes: u64, pack: Pack) -> Result<Source, String> {
+fn pack(source: impl Read + Send + 'static, bytes: u64, pack: Pack) -> io::Result<Source> {
     Ok(match pack {
         Pack::None => (Box::new(source), Some(bytes)),
-        Pack::Gzip => (Box::new(compress::compress(source).map_err(sentence)?), None),
+        Pack::Gzip => (Box::new(compress::compress(source)?), None),
         Pack::Zstd => {
-            let packed = zstd::stream::read::Encoder::new(source, ZSTD_LEVEL).map_err(sentence)?;
+            let packed = zstd::stream::read::Encoder::new(source, ZSTD_LEVEL)?;
             (Box::new(packed), None)
         }
     })
-}
-
-fn unsound(error: &load::LoadError) -> String {
-    format!("the copy did not pass its check: {error}")
-}
-
-fn at_path(path: &Path, error: &io::Error) -> String {
-    durable::at(path, error).to_string()
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn sentence(error: io::Error) -> String {
-    error.to_string()
 }

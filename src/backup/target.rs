@@ -1,33 +1,17 @@
-//! The interfaces of backup targets and restore sources.
-//!
-//! A target stores named copies and one catalogue that describes them. It has no policy: callers
-//! decide from the catalogue what to take, verify, keep and remove. Errors are messages for the log
-//! and `/status`, without a final period. They name the operation, its object and the remote error,
-//! and never contain a password or key.
+//! A target: the place of the copies, together with their catalogue.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde_json::Value;
-
-/// Describes a copy to store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copy {
-    /// A plain file name. An existing copy of this name is replaced once the new one is complete.
-    pub name: String,
-    /// The stored length, if known in advance.
-    pub bytes: Option<u64>,
-    /// Index of the last log entry in the copy.
-    pub index: u64,
-    /// Equal tags mean equal content of the database.
-    pub tag: String,
-    /// When it was taken, milliseconds since 1970.
-    pub taken_at: i64,
-    /// SHA-256 of the uncompressed database, if known.
-    pub sha256: Option<String>,
-}
+use super::keeper::{Keeper, Replicated};
+use crate::archive::Peers;
+use crate::fields::{ConfigError, Fields};
+use crate::places::memory::{Fact, Memory};
+use crate::places::{
+    self, CATALOGUE, Content, Copy, MayReplace, Place, PlaceError, PlaceKind, Purpose, Put, Seen,
+};
+use crate::stop::Stop;
 
 /// The node state that a target needs.
 #[derive(Clone, Debug)]
@@ -49,190 +33,137 @@ pub enum Found {
     Bytes(u64),
 }
 
-/// What a name held at one moment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
-    /// The target cannot tell.
-    Unknown,
-    /// The name was free.
-    Absent,
-    /// A file with this [mark](Target::mark).
-    Marked(String),
+pub(super) struct Target {
+    pub(super) place: Box<dyn Place>,
+    home: Home,
 }
 
-/// The other nodes of the cluster, for targets that keep their catalogue with the nodes.
-pub trait Peers: Send + Sync {
-    /// The Raft addresses of the other nodes.
-    fn others(&self) -> Vec<String>;
-
-    /// Sends a request to one node and returns its response.
-    fn ask(&self, address: &str, question: &Value) -> Result<Value, String>;
+/// Where the catalogue is kept.
+enum Home {
+    Folder,
+    /// The credentials may not allow reading it. Then it `is_hidden`.
+    Bucket {
+        memory: Memory,
+        is_hidden: bool,
+    },
+    /// A command's real destination is unknown, so the nodes keep the catalogue.
+    Nodes(Replicated),
 }
 
-/// A shutdown flag, shared by all clones.
-#[derive(Clone, Debug, Default)]
-pub struct Stop(Arc<AtomicBool>);
-
-impl Stop {
-    /// Requests shutdown.
-    pub fn set(&self) {
-        self.0.store(true, Ordering::Release);
+impl Target {
+    pub(super) fn new(kind: &str, sub: Fields, context: &Context) -> Result<Self, ConfigError> {
+        let command = sub.clone().take("command").unwrap_or_default();
+        let place =
+            places::open(kind, sub, Purpose::Backup(context.folder.clone()), &context.stop)?;
+        let home = match place.kind() {
+            PlaceKind::Folder => Home::Folder,
+            PlaceKind::Bucket => Home::Bucket {
+                memory: Memory::new(&context.folder, place.describe()),
+                is_hidden: false,
+            },
+            PlaceKind::Command => {
+                Home::Nodes(Replicated::new(Keeper::new(&context.folder), place.name(), &command))
+            }
+        };
+        Ok(Self { place, home })
     }
 
-    /// Whether shutdown was requested.
-    pub fn is_set(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-}
-
-/// A destination for backups.
-pub trait Target: Send {
-    /// The target's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
-    fn describe(&self) -> String;
-
-    /// The name of copies, without the timestamp prefix.
-    fn name(&self) -> &str;
-
-    /// Whether it can remove copies.
-    fn can_remove(&self) -> bool {
-        true
+    pub(super) fn describe(&self) -> String {
+        self.place.describe()
     }
 
-    /// Free space at the target, if known.
-    fn free_bytes(&self) -> Option<u64> {
-        None
+    pub(super) fn name(&self) -> &str {
+        self.place.name()
     }
 
     /// Gives the target access to the other nodes. Called once, before any I/O.
-    fn attach(&mut self, _peers: Arc<dyn Peers>) {}
-
-    /// Creates the target if possible and checks it, at startup. A failure may be temporary.
-    fn probe(&mut self) -> Result<(), String> {
-        self.check()
+    pub(super) fn attach(&mut self, peers: Arc<dyn Peers>) {
+        if let Home::Nodes(catalogue) = &mut self.home {
+            catalogue.attach(peers);
+        }
     }
 
-    /// Checks before each backup that the target is usable. A failure may be temporary.
-    fn check(&mut self) -> Result<(), String> {
-        Ok(())
+    pub(super) fn find(&self, name: &str) -> Result<Found, PlaceError> {
+        match self.place.stat(name) {
+            Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
+            Err(PlaceError::Denied(_)) => Ok(Found::Unknown),
+            Err(PlaceError::Missing(_)) => Ok(Found::Absent),
+            Err(error) => Err(error),
+        }
     }
 
-    /// Looks up a copy by name.
-    fn find(&mut self, _name: &str) -> Result<Found, String> {
-        Ok(Found::Unknown)
+    /// Identifies the stored version of a copy; `None` if the place does not tell.
+    pub(super) fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+        match self.place.version(name) {
+            Err(PlaceError::Denied(_)) => Ok(None),
+            version => version,
+        }
     }
 
-    /// Removes the leftovers of an interrupted upload of this name, but never a complete copy.
-    fn discard(&mut self, _name: &str) -> Result<(), String> {
-        Ok(())
+    /// Stores a copy, unless its name no longer holds what was `seen`.
+    pub(super) fn put(
+        &self,
+        copy: &Copy,
+        seen: &Seen,
+        source: &mut dyn Read,
+        may_replace: MayReplace<'_>,
+    ) -> Result<(), PlaceError> {
+        let content = Content::Copy(copy, seen);
+        self.place.put(Put { name: &copy.name, content, source, may_replace })
     }
 
-    /// Identifies the stored version of a copy, by modification time or ETag; `None` if
-    /// unavailable.
-    fn mark(&mut self, _name: &str) -> Result<Option<String>, String> {
-        Ok(None)
-    }
-
-    /// Computes the SHA-256 of a stored copy; `None` if that would need a download.
-    fn digest(&mut self, _name: &str) -> Result<Option<String>, String> {
-        Ok(None)
-    }
-
-    /// Preserves a file under the unused name `kept_as`. On failure it keeps its old name.
-    fn set_aside(&mut self, name: &str, _kept_as: &str) -> Result<(), String> {
-        Err(format!("{name} cannot be renamed at {}", self.describe()))
+    pub(super) fn catalogue_name(&self) -> String {
+        format!("{}{CATALOGUE}", self.name())
     }
 
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
-    fn catalogue(&mut self) -> Result<Option<Vec<u8>>, String>;
+    pub(super) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
+        let name = self.catalogue_name();
+        let (memory, is_hidden) = match &mut self.home {
+            Home::Folder => return places::optional(self.place.read(&name)),
+            Home::Nodes(catalogue) => return Ok(catalogue.newest()?),
+            Home::Bucket { memory, is_hidden } => (memory, is_hidden),
+        };
+        match self.place.read(&name) {
+            Ok(bytes) => {
+                memory.note(Fact::ReadableCatalogue, "yes");
+                *is_hidden = false;
+                Ok(Some(bytes))
+            }
+            Err(PlaceError::Missing(_)) => Ok(None),
+            // Without list permission, a missing object is also reported as denied. But if it was
+            // readable before, starting a new one would lose the list of copies.
+            Err(PlaceError::Denied(why)) if memory.get(Fact::ReadableCatalogue).is_none() => {
+                if !std::mem::replace(is_hidden, true) {
+                    log::warn!("{why}: older copies are not known, and none is removed");
+                }
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
 
     /// Whether there may be a catalogue that this node has no right to read.
-    fn hides_catalogue(&self) -> bool {
-        false
+    pub(super) fn hides_catalogue(&self) -> bool {
+        matches!(self.home, Home::Bucket { is_hidden: true, .. })
     }
 
     /// Whether other clusters may keep their copies in the same catalogue.
-    fn is_shared(&self) -> bool {
-        true
+    pub(super) fn is_shared(&self) -> bool {
+        !matches!(self.home, Home::Nodes(_))
     }
 
     /// Replaces the catalogue atomically.
-    fn save_catalogue(&mut self, catalogue: &[u8]) -> Result<(), String>;
-
-    /// Like [`Self::save_catalogue`], but fails if `may_replace` does. Calls it as late as
-    /// possible.
-    fn save_catalogue_if(
-        &mut self,
-        catalogue: &[u8],
-        may_replace: &mut dyn FnMut() -> Result<(), String>,
-    ) -> Result<(), String> {
-        may_replace()?;
-        self.save_catalogue(catalogue)
-    }
-
-    /// Stores a copy under its name. On success it is complete and as durable as the target allows.
-    /// A failure leaves no partial copy under that name.
-    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String>;
-
-    /// Like [`Self::put`], but fails if `may_replace` does. Calls it after reading all of `source`,
-    /// just before the copy takes its name.
-    fn put_if(
-        &mut self,
-        copy: &Copy,
-        source: &mut dyn Read,
-        may_replace: &mut dyn FnMut() -> Result<(), String>,
-    ) -> Result<(), String> {
-        self.put(copy, &mut Guarded { source, may_replace })
-    }
-
-    /// Like [`Self::put_if`], but also fails if the name no longer holds what the caller has
-    /// `seen`, as far as the target can tell.
-    fn put_over(
-        &mut self,
-        _seen: &Seen,
-        copy: &Copy,
-        source: &mut dyn Read,
-        may_replace: &mut dyn FnMut() -> Result<(), String>,
-    ) -> Result<(), String> {
-        self.put_if(copy, source, may_replace)
-    }
-
-    /// Removes a copy. Succeeds if it is missing, and fails if a reader has locked it.
-    fn remove(&mut self, name: &str) -> Result<(), String>;
-}
-
-/// A reader that calls `may_replace` at EOF and fails if that does.
-pub(super) struct Guarded<'a> {
-    pub(super) source: &'a mut dyn Read,
-    pub(super) may_replace: &'a mut dyn FnMut() -> Result<(), String>,
-}
-
-impl Read for Guarded<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.source.read(buffer)?;
-        if count == 0 && !buffer.is_empty() {
-            (self.may_replace)().map_err(io::Error::other)?;
+    pub(super) fn save_catalogue(
+        &self,
+        mut bytes: &[u8],
+        may_replace: MayReplace<'_>,
+    ) -> Result<(), PlaceError> {
+        if let Home::Nodes(catalogue) = &self.home {
+            may_replace()?;
+            return Ok(catalogue.save(bytes)?);
         }
-        Ok(count)
-    }
-}
-
-/// A place to restore from.
-pub trait Source {
-    /// The source's name in the log.
-    fn describe(&self) -> String;
-
-    /// Opens the chosen copy as stored, possibly compressed; `None` if it does not exist. The
-    /// stream fails if the transfer is truncated.
-    fn open(&mut self) -> Result<Option<Box<dyn Read + Send>>, String>;
-
-    /// The expected SHA-256 of the stream that was opened last, if known.
-    fn sha256(&self) -> Option<String> {
-        None
-    }
-
-    /// Rejects the last copy, so that the next [`Self::open`] returns another. Returns false if
-    /// there is no other, or if a read error (`is_unreadable`) may be temporary.
-    fn pass_over(&mut self, _is_unreadable: bool) -> bool {
-        false
+        let (name, source) = (&self.catalogue_name(), &mut bytes);
+        self.place.put(Put { name, content: Content::Catalogue, source, may_replace })
     }
 }

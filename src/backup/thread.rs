@@ -4,32 +4,32 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, select};
 
-use super::archive::thread::Archiving;
 use super::board::Board;
 use super::catalogue::Catalogue;
 use super::run::{Outcome, Runner};
-use super::target::Stop;
 use super::timetable::{Now, Timetable};
+use crate::archive::Archiving;
 use crate::os;
 use crate::stats::{self, Stat};
+use crate::stop::Stop;
 
 /// Maximum drift in milliseconds between the two clocks per check. More counts as a jump.
 const DRIFT_MAX: u64 = 10_000;
 
 /// Maximum interval between checks of leadership and the wall clock.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// The same while the archive is being opened. No write can be restored before the first copy.
-const OPENING_LOOK_EVERY: Duration = Duration::from_millis(50);
+const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The running thread; dropping this ends it.
 pub struct Thread {
     stop: Stop,
     ended: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
-    _archiving: Option<Archiving>,
+    archiving: Option<Archiving>,
 }
 
 impl Thread {
@@ -37,6 +37,15 @@ impl Thread {
     pub fn begin_stop(&mut self) {
         self.stop.set();
         drop(self.ended.take());
+    }
+
+    /// Prepares the stop. With an archive, it waits until that can restore all writes so far, or
+    /// `is_hurried` says yes. Without one, it cancels the running backup.
+    pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
+        match &mut self.archiving {
+            Some(archiving) => archiving.drain(is_hurried),
+            None => self.begin_stop(),
+        }
     }
 }
 
@@ -55,7 +64,7 @@ pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<
     let (ended, end) = bounded::<()>(0);
     let stop = runner.stop.clone();
     let thread = os::spawn("backup", move || Timed::new(runner).run(&end))?;
-    Ok(Thread { stop, ended: Some(ended), thread: Some(thread), _archiving: archiving })
+    Ok(Thread { stop, ended: Some(ended), thread: Some(thread), archiving })
 }
 
 /// A runner with its timetable.
@@ -80,33 +89,43 @@ impl Timed {
     }
 
     fn run(&mut self, end: &Receiver<()>) {
+        let watch = self.board.watch();
         loop {
-            match end.recv_timeout(self.look()) {
-                Err(RecvTimeoutError::Timeout) => {}
-                Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
+            let pause = self.tick();
+            select! {
+                recv(end) -> _ => return,
+                recv(watch.asked) -> probe => {
+                    if self.is_leading {
+                        self.runner.check_newest();
+                    }
+                    drop(probe);
+                }
+                default(pause) => {}
             }
         }
     }
 
     /// Takes a backup if this node leads and one is due. Returns the time until the next check.
-    pub(super) fn look(&mut self) -> Duration {
+    pub(super) fn tick(&mut self) -> Duration {
         let is_due = self.runner.origin.is_due();
         if is_due != self.is_leading {
             self.is_leading = is_due;
-            self.turn();
+            self.on_leadership_change();
         }
         self.watch_clock();
         if !is_due {
-            return LOOK_EVERY;
+            return POLL_EVERY;
         }
         if self.board.archive(|log| log.is_opening()) {
-            return OPENING_LOOK_EVERY;
+            return OPENING_POLL_EVERY;
         }
         // After a failure, the timetable decides when to try again.
-        let is_needed =
-            self.board.gauges().failures == 0 && self.board.archive(|log| log.needs_copy());
+        let is_needed = self.board.archive(|log| !log.has_backup_failed && log.needs_copy());
+        let is_lost = self.board.lost().is_some()
+            && self.board.gauges().failures == 0
+            && !self.board.archive(|log| log.is_closed());
         let is_scheduled = self.table.is_due(self.now());
-        if is_scheduled || is_needed {
+        if is_scheduled || is_needed || is_lost {
             let is_first = is_needed && self.board.gauges().kept == 0;
             if is_first {
                 // The archive's first copy takes the place of the first scheduled one.
@@ -118,7 +137,7 @@ impl Timed {
         let wait = self.table.wait(now);
         let milliseconds = i64::try_from(wait.as_millis()).unwrap_or(i64::MAX);
         self.board.due(Some(now.wall.saturating_add(milliseconds)));
-        wait.min(LOOK_EVERY)
+        wait.min(POLL_EVERY)
     }
 
     fn now(&self) -> Now {
@@ -126,11 +145,12 @@ impl Timed {
     }
 
     /// Handles gaining or losing leadership, which makes the cached state of the target stale.
-    fn turn(&mut self) {
+    fn on_leadership_change(&mut self) {
         self.runner.known = None;
         self.runner.sent_tag = None;
         self.runner.staged = None;
         self.taken = None;
+        self.board.doubt(None);
         if !self.is_leading {
             self.board.due(None);
             return;
@@ -178,8 +198,8 @@ impl Timed {
         let outcome = self.runner.run();
         self.board.running(None);
         match outcome {
-            Ok(Outcome::Taken | Outcome::Unchanged) => {
-                if outcome == Ok(Outcome::Taken) {
+            Ok(outcome @ (Outcome::Taken | Outcome::Unchanged)) => {
+                if outcome == Outcome::Taken {
                     self.taken = Some(now.steady);
                 }
                 if is_scheduled {
@@ -188,7 +208,10 @@ impl Timed {
                 self.board.succeeded();
             }
             // Retry soon, because the first tables may be created at any moment.
-            Ok(Outcome::Empty) => self.table.failed(self.now()),
+            Ok(Outcome::Empty) => {
+                self.board.doubt(None);
+                self.table.failed(self.now());
+            }
             Err(_) if self.runner.stop.is_set() => {}
             Err(why) => {
                 stats::add(Stat::UploadsFailed, 1);

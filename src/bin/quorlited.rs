@@ -12,10 +12,9 @@ const INCOMPLETE: u8 = 3;
 fn main() -> ExitCode {
     let (code, text) = match Config::from_arguments(std::env::args_os().skip(1)) {
         Ok(Parsed::Start(config)) => {
-            os::share_memory_if_little();
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
-            match server::run(&config) {
+            match server::run_with_flags(&config, std::env::args_os().skip(1)) {
                 Ok(()) => return ExitCode::SUCCESS,
                 Err(error) => {
                     log::error!("{error}");
@@ -53,13 +52,14 @@ fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-/// One line: name, version, system, and the SQLite that is built in.
+/// One line: name, version, system, the SQLite that is built in, and the commit.
 fn version() -> String {
     format!(
-        "quorlited {} {} {} sqlite{}\n",
+        "quorlited {} {} {} sqlite{} (commit {})\n",
         env!("CARGO_PKG_VERSION"),
         std::env::consts::OS,
         std::env::consts::ARCH,
-        db::connection::sqlite_version()
+        db::connection::sqlite_version(),
+        env!("QUORLITE_COMMIT")
     )
 }

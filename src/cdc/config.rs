@@ -1,5 +1,6 @@
 //! Parses `-cdc-config`: a URL, `stdout`, or a JSON file with rqlite's fields and some more.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::endpoint::Endpoint;
 use crate::db::capture::Wanted;
-use crate::fields::{Fields, expand};
+use crate::fields::{ConfigError, Fields, expand};
 use crate::node::Capture;
-use crate::{backup, text, tls};
+use crate::{places, text, tls};
 
 /// Default size limit of the outbox on disk. It holds millions of small events.
 const QUEUE_BYTES: u64 = 512 << 20;
@@ -36,21 +37,29 @@ pub(super) struct Retries {
     pause_max: Duration,
 }
 
+/// What the operator must correct before the node starts.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BadConfig {
+    #[error(transparent)]
+    Url(ConfigError),
+    #[error("cannot read {0}: {1}; -cdc-config takes a URL, \"stdout\" or a JSON file")]
+    Unreadable(String, io::Error),
+    #[error("{0}: {1}")]
+    File(String, ConfigError),
+}
+
 impl Config {
-    pub(crate) fn read(flag: &str) -> Result<Self, String> {
+    pub(crate) fn read(flag: &str) -> Result<Self, BadConfig> {
         if flag == "stdout" || flag.contains("://") {
-            return Self::parse(json!({ "endpoint": flag }));
+            return Self::parse(json!({ "endpoint": flag })).map_err(BadConfig::Url);
         }
-        let text = text::read(Path::new(flag)).map_err(|error| {
-            format!(
-                "cannot read {flag}: {error}; -cdc-config takes a URL, \"stdout\" or a JSON file"
-            )
-        })?;
+        let text = text::read(Path::new(flag))
+            .map_err(|error| BadConfig::Unreadable(flag.to_owned(), error))?;
         let value = expand::parse(&text, &|name| std::env::var(name).ok());
-        value.and_then(Self::parse).map_err(|why| format!("{flag}: {why}"))
+        value.and_then(Self::parse).map_err(|why| BadConfig::File(flag.to_owned(), why))
     }
 
-    fn parse(mut value: Value) -> Result<Self, String> {
+    fn parse(mut value: Value) -> Result<Self, ConfigError> {
         // Go programs write unset fields as zero values.
         if let Some(all) = value.as_object_mut() {
             all.retain(|name, value| {
@@ -80,11 +89,13 @@ impl Config {
 }
 
 impl Retries {
-    fn parse(fields: &mut Fields) -> Result<Self, String> {
+    fn parse(fields: &mut Fields) -> Result<Self, ConfigError> {
         let policy = fields.take("transmit_retry_policy").unwrap_or(json!("linear"));
         let doubles = policy == 1 || policy == "exponential";
         if !doubles && policy != "linear" {
-            return Err("transmit_retry_policy must be \"linear\" or \"exponential\"".to_owned());
+            return Err(ConfigError::rule(
+                "transmit_retry_policy must be \"linear\" or \"exponential\"",
+            ));
         }
         Ok(Self {
             count_max: fields.count("transmit_max_retries")?,
@@ -102,14 +113,17 @@ impl Retries {
     }
 }
 
-fn filter(text: &str) -> Result<Regex, String> {
+fn filter(text: &str) -> Result<Regex, ConfigError> {
     if Regex::new(r"(^|[^\\\[])\$[A-Za-z]").is_ok_and(|variable| variable.is_match(text)) {
-        return Err(format!("table_filter {text:?} names a variable that is not set"));
+        return Err(ConfigError::rule(format!(
+            "table_filter {text:?} names a variable that is not set"
+        )));
     }
-    Regex::new(text).map_err(|why| format!("table_filter is no regular expression: {why}"))
+    Regex::new(text)
+        .map_err(|why| ConfigError::rule(format!("table_filter is no regular expression: {why}")))
 }
 
-fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, String> {
+fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, ConfigError> {
     let time = fields.duration(name)?.unwrap_or(Duration::from_secs(default));
     if time < Duration::from_millis(1) {
         log::warn!("{name} is only {time:?}: a number counts nanoseconds; write seconds as \"5s\"");
@@ -117,28 +131,28 @@ fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, St
     Ok(time)
 }
 
-fn endpoint(fields: &mut Fields) -> Result<Endpoint, String> {
+fn endpoint(fields: &mut Fields) -> Result<Endpoint, ConfigError> {
     let timeout = seconds(fields, "transmit_timeout", 5)?;
     let trust = trust(Fields::new("in tls", fields.take("tls").unwrap_or(json!({})))?)?;
-    let command = backup::parse_command("command", fields.take("command"))
-        .map_err(|_| "command must be a non-empty string or array of strings")?;
+    let command = places::command::parse("command", fields.take("command"))
+        .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
     match (fields.needed_text("endpoint")?.as_str(), command) {
         ("exec", Some(words)) => Ok(Endpoint::Exec { words, timeout }),
         ("exec", None) | (_, Some(_)) => {
-            Err("\"endpoint\": \"exec\" and command go together".to_owned())
+            Err(ConfigError::rule("\"endpoint\": \"exec\" and command go together"))
         }
         ("stdout", None) => Ok(Endpoint::stdout()),
         (url, None) => Endpoint::http(url, &trust, timeout),
     }
 }
 
-fn trust(mut fields: Fields) -> Result<tls::Trust, String> {
+fn trust(mut fields: Fields) -> Result<tls::Trust, ConfigError> {
     let trusts_any = fields.flag("insecure_skip_verify")?.unwrap_or(false);
     let mut text = |name| fields.text(name).map(|text| text.filter(|text| !text.is_empty()));
     let identity = match (text("cert_file")?, text("key_file")?) {
         (Some(certificate), Some(key)) => Some((certificate.into(), key.into())),
         (None, None) => None,
-        _ => return Err("cert_file and key_file in tls go together".to_owned()),
+        _ => return Err(ConfigError::rule("cert_file and key_file in tls go together")),
     };
     let authorities = text("ca_cert_file")?.map(PathBuf::from);
     let trust = tls::Trust { trusts_any, authorities, identity, server_name: text("server_name")? };
@@ -175,7 +189,7 @@ mod tests {
             (json!({"endpoint": "stdout", "tabel_filter": "a"}), "tabel_filter"),
             (json!({"endpoint": "stdout", "tls": {"cert_file": "a"}}), "key_file"),
         ] {
-            let why = Config::parse(file).err().unwrap();
+            let why = Config::parse(file).err().unwrap().to_string();
             assert!(why.contains(word), "{why}");
         }
     }

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use super::config::Config;
 use super::peers::{self, Verdict};
-use crate::backup::Stop;
 use crate::command::events;
 use crate::node::{Handle, Member};
 use crate::os::{self, lock};
 use crate::stats::{self, Stat};
+use crate::stop::Stop;
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
 
 /// Longest time until a pause notices a shutdown or a change of leader.
@@ -34,8 +34,20 @@ const FETCH_MAX: Duration = Duration::from_secs(60);
 /// An attempt shows as an error after this time. Standard output has no timeout.
 const BLOCKED_AFTER: Duration = Duration::from_secs(5);
 
-/// Sends a question to the node at a Raft address, with a timeout.
-pub(crate) type Ask = Box<dyn Fn(&str, &Value, Duration) -> Result<Value, String> + Send>;
+/// Sends a question to the node at a Raft address, with a timeout. `None` is no answer.
+pub(crate) type Ask = Box<dyn Fn(&str, &Value, Duration) -> Option<Value> + Send>;
+
+/// Why the leader has no batch to send. It pauses and tries again.
+#[derive(Debug, thiserror::Error)]
+enum NoBatch {
+    #[error(transparent)]
+    Outbox(#[from] io::Error),
+    #[error(
+        "this node lacks the events up to entry {index}, and node {id} may have them: start that \
+         node with this version, or remove it from the cluster"
+    )]
+    Awaited { index: u64, id: String },
+}
 
 /// The running thread. Dropping it stops the thread.
 pub(crate) struct Thread {
@@ -153,7 +165,7 @@ impl Delivery {
                 led_term = Some(node.term());
                 self.voters().iter().for_each(|voter| self.learn_from(voter));
             } else if let Err(why) = self.lead(backlog.delivered) {
-                self.stall(why, IDLE_MAX);
+                self.stall(why.to_string(), IDLE_MAX);
             }
         }
     }
@@ -170,16 +182,16 @@ impl Delivery {
     }
 
     fn learn_from(&mut self, member: &Member) {
-        if let Ok(answer) = (self.ask)(&member.raft_address, &json!({}), POSITION_MAX) {
+        if let Some(answer) = (self.ask)(&member.raft_address, &json!({}), POSITION_MAX) {
             self.shared.outbox.confirm(peers::delivered(&answer));
             self.source.clone_from(&member.id);
         }
     }
 
     /// Makes one attempt at the next batch, or waits for it to fill.
-    fn lead(&mut self, after: Position) -> Result<(), String> {
+    fn lead(&mut self, after: Position) -> Result<(), NoBatch> {
         let Config { batch_size, batch_delay, .. } = self.shared.config;
-        let read = self.shared.outbox.read(after, batch_size).map_err(|error| error.to_string())?;
+        let read = self.shared.outbox.read(after, batch_size)?;
         let (batch, is_loss) = match read {
             Ok(batch) => (batch, false),
             Err(gap) => self.cross(after, gap)?,
@@ -205,20 +217,15 @@ impl Delivery {
     }
 
     /// Gets the next batch from another node. If none has it, returns a notice and `true`.
-    fn cross(&mut self, after: Position, gap: Gap) -> Result<(Batch, bool), String> {
+    fn cross(&mut self, after: Position, gap: Gap) -> Result<(Batch, bool), NoBatch> {
         let question = peers::question(after, self.shared.config.batch_size);
-        let ask =
-            |voter: Member| (voter.id, (self.ask)(&voter.raft_address, &question, FETCH_MAX).ok());
+        let ask = |voter: Member| (voter.id, (self.ask)(&voter.raft_address, &question, FETCH_MAX));
         match peers::judge(after, gap, self.voters().into_iter().map(ask)) {
             Verdict::Found(id, batch) => {
                 self.source = id;
                 Ok((batch, false))
             }
-            Verdict::Await(id) => Err(format!(
-                "this node lacks the events up to entry {}, and node {id} may have them: start that \
-                 node with this version, or remove it from the cluster",
-                gap.last.index
-            )),
+            Verdict::Await(id) => Err(NoBatch::Awaited { index: gap.last.index, id }),
             Verdict::Missing(Gap { last, is_loss, .. }) => {
                 let notice = is_loss.then(|| notice_at(last.index, &loss(after, last)));
                 Ok((

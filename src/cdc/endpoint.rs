@@ -7,10 +7,12 @@ use percent_encoding::percent_decode_str;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use ureq::Agent;
-use ureq::http::Uri;
+use ureq::http::{StatusCode, Uri};
 
 use crate::auth::Credentials;
-use crate::backup::{self, Stop};
+use crate::fields::ConfigError;
+use crate::places::command::{self, CommandError};
+use crate::stop::Stop;
 use crate::{outbound, proxy, tls};
 
 /// A response up to this size is read, so that its connection can be used again.
@@ -22,17 +24,37 @@ pub(super) enum Endpoint {
     Exec { words: Vec<String>, timeout: Duration },
 }
 
+/// Why a batch is not confirmed. It is sent again, or given up as configured.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unconfirmed {
+    #[error("{}", explain(.0))]
+    Request(#[from] ureq::Error),
+    #[error("status {0}")]
+    Status(StatusCode),
+    #[error(transparent)]
+    Stdout(#[from] Errno),
+    #[error(transparent)]
+    Command(#[from] CommandError),
+}
+
 impl Endpoint {
-    pub(super) fn http(url: &str, trust: &tls::Trust, timeout: Duration) -> Result<Self, String> {
+    pub(super) fn http(
+        url: &str,
+        trust: &tls::Trust,
+        timeout: Duration,
+    ) -> Result<Self, ConfigError> {
         let url = url
             .parse::<Uri>()
             .ok()
             .filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-        let url = url.ok_or(
-            "the endpoint must be \"stdout\", \"exec\", or a URL with http:// or https://",
-        )?;
-        let config = outbound::config().proxy(proxy::find(&url)?).timeout_global(Some(timeout));
-        Ok(Self::Http { agent: outbound::agent(config.build(), trust)?, url })
+        let url = url.ok_or_else(|| {
+            ConfigError::rule(
+                "the endpoint must be \"stdout\", \"exec\", or a URL with http:// or https://",
+            )
+        })?;
+        let proxy = proxy::find(&url).map_err(ConfigError::rule)?;
+        let config = outbound::config().proxy(proxy).timeout_global(Some(timeout)).build();
+        Ok(Self::Http { agent: outbound::agent(config, trust).map_err(ConfigError::rule)?, url })
     }
 
     pub(super) fn stdout() -> Self {
@@ -56,32 +78,28 @@ impl Endpoint {
     }
 
     /// Succeeds once the destination has confirmed the batch.
-    pub(super) fn send(&self, mut line: &[u8], stop: &Stop) -> Result<(), String> {
+    pub(super) fn send(&self, mut line: &[u8], stop: &Stop) -> Result<(), Unconfirmed> {
         match self {
             Self::Http { agent, url } => {
                 let mut request = agent.post(url).content_type("application/json");
                 if let Some(login) = login(url) {
                     request = request.header("Authorization", login);
                 }
-                let response = request.send(line);
-                let (head, body) = response.map_err(explain)?.into_parts();
+                let (head, body) = request.send(line)?.into_parts();
                 io::copy(&mut body.into_reader().take(RESPONSE_BYTES_MAX), &mut io::sink()).ok();
-                head.status
-                    .is_success()
-                    .then_some(())
-                    .ok_or_else(|| format!("status {}", head.status))
+                head.status.is_success().then_some(()).ok_or(Unconfirmed::Status(head.status))
             }
-            Self::Stdout => print(line).map_err(|error| error.to_string()),
-            Self::Exec { words, timeout } => backup::feed_command(words, &mut line, *timeout, stop),
+            Self::Stdout => Ok(print(line)?),
+            Self::Exec { words, timeout } => Ok(command::feed(words, &mut line, *timeout, stop)?),
         }
     }
 }
 
-fn explain(error: ureq::Error) -> String {
+fn explain(error: &ureq::Error) -> String {
     match error {
         ureq::Error::Timeout(_) => "no answer within transmit_timeout".to_owned(),
         ureq::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
-            format!("{}; check the URL, and ca_cert_file in tls", tls::describe(&error))
+            format!("{}; check the URL, and ca_cert_file in tls", tls::describe(error))
         }
         other => other.to_string(),
     }

@@ -4,16 +4,18 @@
 //! or gap. A node that got a copy of the database lacks the events before it. If it leads, it takes
 //! them from the others.
 
+use std::io;
+
 use serde_json::{Value, json};
 
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
 
 /// Answers another node. A node without CDC has nothing to say.
-pub(crate) fn answer(outbox: Option<&Outbox>, question: &Value) -> Result<Value, String> {
+pub(crate) fn answer(outbox: Option<&Outbox>, question: &Value) -> io::Result<Value> {
     let Some(outbox) = outbox else { return Ok(json!({})) };
     let count = question["count"].as_u64().and_then(|count| usize::try_from(count).ok());
     let read = position(&question["after"]).map(|after| outbox.read(after, count.unwrap_or(1)));
-    let mut answer = match read.transpose().map_err(|error| error.to_string())? {
+    let mut answer = match read.transpose()? {
         Some(Ok(batch)) => json!({ "groups": batch.groups, "through": batch.through.to_string() }),
         Some(Err(gap)) => json!({ "gap": gap.to_json() }),
         None => json!({}),

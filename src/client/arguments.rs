@@ -8,12 +8,14 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use super::failure::STATUSES;
 use super::hashing::HashPassword;
 use super::history::History;
-use super::{backup, bench, connection, diff, node, restore, sql};
+use super::{backup, bench, connection, diff, node, restore, revert, sql};
 use crate::manual;
+
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
 
 /// Talks to a quorlited (or rqlited) node.
 #[derive(Debug, Parser)]
-#[command(name = "quorlite", version, disable_version_flag = true)]
+#[command(name = "quorlite", version = VERSION, disable_version_flag = true)]
 #[command(after_help = details(), args_override_self = true)]
 pub(super) struct Arguments {
     /// Print no messages except errors and warnings
@@ -43,7 +45,7 @@ pub(super) enum Command {
     Schema(sql::Schema),
     /// Print the names of all tables
     Tables(sql::Tables),
-    /// Insert the rows of a CSV file into a table
+    /// Insert the rows of a CSV or JSON Lines file into a table
     Import(sql::Import),
     /// List the statements that changed the database
     History(History),
@@ -57,6 +59,8 @@ pub(super) enum Command {
     Boot(restore::Boot),
     /// Bring back the database that the last restore of a whole file replaced
     Undo(restore::Undo),
+    /// Take back one entry of the history, and keep all later writes
+    Revert(revert::Revert),
     /// Compare two databases: files, or the live one
     Diff(diff::Diff),
     /// Print the node's status

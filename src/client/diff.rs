@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::failure::{Failure, Status};
 use super::local::Local;
 use super::past::Origin;
+use super::screen;
 use super::session::Session;
 use super::terminal::Terminal;
 use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number, Purpose, Tally};
@@ -74,13 +75,23 @@ impl From<DiffError> for Failure {
 }
 
 pub(super) fn compare(
-    [old, new]: [&Local; 2],
+    files: [&Local; 2],
     tables: &[String],
     purpose: Purpose,
     terminal: Terminal,
 ) -> Result<Comparison, Failure> {
+    compare_trusting(files, tables, purpose, &[], terminal)
+}
+
+pub(super) fn compare_trusting(
+    [old, new]: [&Local; 2],
+    tables: &[String],
+    purpose: Purpose,
+    trusted: &[String],
+    terminal: Terminal,
+) -> Result<Comparison, Failure> {
     let _waiting = terminal.waiting("comparing");
-    Comparison::of([&old.path, &new.path], tables, purpose).map_err(|error| {
+    Comparison::trusting([&old.path, &new.path], tables, purpose, trusted).map_err(|error| {
         let DiffError::NoTable(_) = error else { return error.into() };
         let place = match purpose {
             Purpose::Exact => format!("{} or {}", old.name, new.name),
@@ -96,19 +107,15 @@ pub(super) fn compare(
 pub(super) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<()> {
     for difference in &comparison.differences {
         let Difference { kind, name, old_sql, new_sql, rows, counter } = difference;
-        writeln!(out, "{kind} {name}: {}", word(difference.change()))?;
-        if difference.change() == Change::Redefined {
-            for (sign, sql) in [('-', old_sql), ('+', new_sql)] {
-                for line in sql.iter().flat_map(|sql| sql.lines()) {
-                    writeln!(out, "  {sign} {line}")?;
-                }
-            }
+        writeln!(out, "{kind} {}: {}", visible(name), word(difference.change()))?;
+        if let (Change::Redefined, Some(old), Some(new)) = (difference.change(), old_sql, new_sql) {
+            write_definitions(old, new, out)?;
         }
         for (verb, tally) in rows.iter().flat_map(tallies).filter(|(_, tally)| tally.rows > 0) {
             let noun = if tally.rows == 1 { "row" } else { "rows" };
             let more = (tally.rows > tally.keys.len() as u64).then_some("...");
             let keys: Vec<&str> = tally.keys.iter().map(String::as_str).chain(more).collect();
-            let keys = keys.join(", ").replace('\n', "\\n");
+            let keys = visible(&keys.join(", "));
             writeln!(out, "  {} {noun} {verb}: {keys}", tally.rows)?;
         }
         if counter.old != counter.new {
@@ -119,6 +126,42 @@ pub(super) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<
         writeln!(out, "{pragma}: {old} -> {new}")?;
     }
     Ok(())
+}
+
+/// Prints both definitions of an element. Lines that differ show their invisible characters.
+fn write_definitions(old: &str, new: &str, out: &mut dyn Write) -> io::Result<()> {
+    for (sign, own, other) in [('-', old, new), ('+', new, old)] {
+        let mut others = other.split('\n');
+        for line in own.split('\n') {
+            if others.next() == Some(line) {
+                writeln!(out, "  {sign} {}", line.trim_end())?;
+            } else {
+                writeln!(out, "  {sign} {}", visible(line))?;
+            }
+        }
+    }
+    if old.replace("\r\n", "\n") == new.replace("\r\n", "\n") {
+        writeln!(out, "  the definitions differ only in their line ends")?;
+    } else if old.split_whitespace().eq(new.split_whitespace()) {
+        writeln!(out, "  the definitions differ only in white space")?;
+    }
+    Ok(())
+}
+
+/// Escapes what a reader would not see, so that different texts look different.
+fn visible(text: &str) -> String {
+    let inner = text.trim_end_matches(' ');
+    let blanks = "\\u{20}".repeat(text.len() - inner.len());
+    screen::escaped(inner.into(), |letter| letter == '\\' || is_invisible(letter)).into_owned()
+        + &blanks
+}
+
+fn is_invisible(letter: char) -> bool {
+    // A letter with a separate accent looks like the accented letter.
+    let is_accent = matches!(letter, '\u{300}'..='\u{36f}');
+    let is_format = matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
+        | '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}');
+    is_accent || is_format || letter.is_control() || (letter.is_whitespace() && letter != ' ')
 }
 
 pub(super) fn json(comparison: &Comparison) -> Value {

@@ -42,7 +42,8 @@ pub(super) const STATUSES: [(Status, &str); 11] = [
 ];
 
 /// Why a command ended early.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
 pub(super) struct Failure {
     pub(super) status: Status,
     /// The message for stderr. Empty if none is needed or it was already printed.
@@ -83,12 +84,6 @@ impl Failure {
 impl From<Status> for ExitCode {
     fn from(status: Status) -> ExitCode {
         ExitCode::from(status as u8)
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

@@ -8,10 +8,17 @@ use super::failure::{Failure, Status};
 use super::past::Origin;
 use super::session::Session;
 use super::terminal::warn;
-use crate::backup::{Moment, local_time, parse_time};
+use crate::archive::{Archive, Moment, local_time, parse_time};
+use crate::command::history::{CUT, is_partial};
 
 /// Characters of a statement that a line shows. `--json` shows all.
 const SHOWN_MAX: usize = 200;
+
+/// Statements that a note on a shared entry shows. An entry may have 512 requests.
+const SHARED_MAX: usize = 8;
+
+/// Marks a request that is listed although the part that the log keeps does not match.
+const MAY_MATCH: &str = "-- may match: the log keeps only the beginning of this request:";
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -43,7 +50,7 @@ pub(super) struct History {
 impl History {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if self.origin.is_given() {
-            self.read_archive(u64::MAX, 0, session)
+            self.read_archive(&self.origin.open(Moment::Latest, session)?, None, 0, session)
         } else {
             self.ask_node(session)
         }
@@ -54,8 +61,9 @@ impl History {
         loop {
             let answer = session.client.get(&format!("db/history?index={next}"))?.successful()?;
             let page: Value = serde_json::from_slice(&answer.bytes()?).unwrap_or_default();
-            for change in page["changes"].as_array().ok_or_else(Failure::not_of_this_api)? {
-                if !self.take(change, &mut printed, session)? {
+            let changes = page["changes"].as_array().ok_or_else(Failure::not_of_this_api)?;
+            for entry in changes.chunk_by(|one, other| one["entry"] == other["entry"]) {
+                if !self.take_entry(entry, &mut printed, session)? {
                     return Ok(());
                 }
             }
@@ -65,7 +73,10 @@ impl History {
             }
         }
         if next > 0 && Origin::is_in_environment() {
-            return self.read_archive(next, printed, session);
+            if let Some(archive) = self.origin.open_live(session)? {
+                return self.read_archive(&archive, Some(next), printed, session);
+            }
+            warn("the archive of QUORLITE_ARCHIVE is not known to be this cluster's");
         }
         if next > 0 {
             session.output.flush()?;
@@ -79,63 +90,125 @@ impl History {
     /// Lists the statements from entry `last` backwards.
     fn read_archive(
         &self,
-        last: u64,
+        archive: &Archive,
+        last: Option<u64>,
         mut printed: u64,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let (mut is_whole, mut goes_on) = (true, Ok(true));
-        self.origin.open(Moment::Latest)?.history(&mut |change| {
-            is_whole &= change.is_ok();
-            match change {
-                Ok(change) if change["entry"].as_u64() > Some(last) => {}
-                Ok(change) => goes_on = self.take(&change, &mut printed, session),
-                Err(why) => warn(format_args!("the history is not complete: {why}")),
+        let (mut is_whole, mut goes_on, mut entry) = (true, Ok(true), Vec::<Value>::new());
+        archive.history_from(last, &mut |change| {
+            let number = change.as_ref().ok().map(|change| &change["entry"]);
+            if entry.first().is_some_and(|first| Some(&first["entry"]) != number) {
+                goes_on = self.take_entry(&std::mem::take(&mut entry), &mut printed, session);
             }
-            matches!(goes_on, Ok(true))
+            match change {
+                _ if !matches!(goes_on, Ok(true)) => return false,
+                Ok(change) => entry.push(change),
+                Err(why) => {
+                    is_whole = false;
+                    warn(format_args!("the history is not complete: {why}"));
+                }
+            }
+            true
         })?;
         goes_on?;
+        self.take_entry(&entry, &mut printed, session)?;
         session.output.flush()?;
         if is_whole { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
     }
 
-    /// Prints a statement if it is wanted. Returns whether older ones may be wanted too.
-    fn take(&self, change: &Value, printed: &mut u64, session: &mut Session) -> io::Result<bool> {
-        let time = change["unix_ms"].as_i64().unwrap_or(0);
-        if self.since.is_some_and(|since| time < since) {
+    /// Prints the wanted statements of one entry. Returns whether older ones may be wanted too.
+    fn take_entry(
+        &self,
+        changes: &[Value],
+        printed: &mut u64,
+        session: &mut Session,
+    ) -> io::Result<bool> {
+        let is_old = |change: &Value| change["unix_ms"].as_i64() < self.since;
+        if changes.first().is_some_and(is_old) {
             return Ok(false);
         }
-        let sql = change["sql"].as_str().unwrap_or_default();
-        let text = match &change["parameters"] {
-            Value::Array(none) if none.is_empty() => sql.to_owned(),
-            parameters => format!("{sql}  {parameters}"),
-        };
-        let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
-        if !self.grep.iter().all(holds) || !self.table.iter().all(|table| names(sql, table)) {
-            return Ok(true);
-        }
-        if self.json {
-            let mut change = change.clone();
-            change["time"] = json!(local_time(time).replace(' ', "T"));
-            writeln!(session.output, "{change}")?;
-        } else {
-            if *printed == 0 {
-                write_line(&mut session.output, ["entry", "time", "user", "rows", "statement"])?;
+        let is_full = |printed: u64| printed == self.limit && self.limit > 0;
+        let mut shown = Vec::new();
+        for change in changes {
+            if !is_full(*printed) && self.print(change, *printed == 0, session)? {
+                *printed += 1;
+                shown.push(&change["request"]);
             }
-            let unknown = if change["failed"] == true { "failed" } else { "-" };
-            let rows = change["rows"].as_u64().map_or(unknown.to_owned(), |rows| rows.to_string());
-            let (entry, user) = (change["entry"].to_string(), change["user"].as_str());
-            let cells = [&entry, &local_time(time), user.unwrap_or("-"), &rows, &short(&text)];
-            write_line(&mut session.output, cells)?;
         }
-        *printed += 1;
-        if *printed == self.limit {
+        shown.dedup();
+        let hidden: Vec<&Value> =
+            changes.iter().filter(|change| !shown.contains(&&change["request"])).collect();
+        if !shown.is_empty() && !hidden.is_empty() {
+            session.output.flush()?;
+            list("is shared with other requests, and --before leaves them out too", &hidden);
+        }
+        if is_full(*printed) {
             session.output.flush()?;
             session
                 .terminal
                 .remark(format_args!("these are the newest {printed}; -n 0 prints all"));
         }
-        Ok(*printed != self.limit)
+        Ok(!is_full(*printed))
     }
+
+    /// Prints a statement if it is wanted, and says whether it was.
+    fn print(&self, change: &Value, is_first: bool, session: &mut Session) -> io::Result<bool> {
+        let (sql, text) = (change["sql"].as_str().unwrap_or_default(), text_of(change));
+        let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
+        let matches = self.grep.iter().all(holds) && self.table.iter().all(|it| names(sql, it));
+        if !matches && !is_partial(sql) {
+            return Ok(false);
+        }
+        let time = local_time(change["unix_ms"].as_i64().unwrap_or(0));
+        if self.json {
+            let mut change = change.clone();
+            change["time"] = json!(time.replace(' ', "T"));
+            if !matches {
+                change["may_match"] = json!(true);
+            }
+            writeln!(session.output, "{change}")?;
+            return Ok(true);
+        }
+        if is_first {
+            write_line(&mut session.output, ["entry", "time", "user", "rows", "statement"])?;
+        }
+        let unknown = if change["failed"] == true { "failed" } else { "-" };
+        let rows = change["rows"].as_u64().map_or(unknown.to_owned(), |rows| rows.to_string());
+        let (entry, user) = (change["entry"].to_string(), change["user"].as_str());
+        let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(CUT));
+        let text = short(if matches { &text } else { &marked });
+        write_line(&mut session.output, [&entry, &time, user.unwrap_or("-"), &rows, &text])?;
+        Ok(true)
+    }
+}
+
+/// Names the requests of an entry that `--before` leaves out, if there are several.
+pub(super) fn name_shared(changes: &[Value]) {
+    if changes.iter().any(|change| change["request"] != changes[0]["request"]) {
+        let all: Vec<&Value> = changes.iter().collect();
+        list("is shared by several requests, and the state before it has none of them", &all);
+    }
+}
+
+/// Warns of some statements of one entry, of which there is at least one.
+fn list(what: &str, changes: &[&Value]) {
+    warn(format_args!("entry {} {what}:", changes[0]["entry"]));
+    for change in changes.iter().take(SHARED_MAX) {
+        let user = change["user"].as_str().map(|user| format!(" by {user}")).unwrap_or_default();
+        warn(format_args!("  request {}{user}: {}", change["request"], short(&text_of(change))));
+    }
+    if changes.len() > SHARED_MAX {
+        let more = changes.len() - SHARED_MAX;
+        warn(format_args!("  and {more} more; quorlite history -n 0 lists all"));
+    }
+}
+
+/// The SQL of a statement with its parameters. `/db/archive` gives those as text.
+fn text_of(change: &Value) -> String {
+    let (sql, parameters) = (change["sql"].as_str().unwrap_or_default(), &change["parameters"]);
+    let parameters = parameters.as_str().map_or_else(|| parameters.to_string(), str::to_owned);
+    if parameters == "[]" { sql.to_owned() } else { format!("{sql}  {parameters}") }
 }
 
 fn write_line(output: &mut dyn Write, [entry, time, user, rows, sql]: [&str; 5]) -> io::Result<()> {

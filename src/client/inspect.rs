@@ -1,8 +1,8 @@
 //! Identifies and verifies a local file with the same code as the server.
 //!
-//! A database is checked in place, page by page. Gzip is decompressed and SQL is executed into
-//! scratch files, which are removed on drop or on a signal. The file itself is only read, and
-//! memory use does not grow with its size.
+//! A database is checked in place. Gzip is decompressed and SQL is executed into scratch files,
+//! which are removed on drop or on a signal. The file itself is only read, and memory use does not
+//! grow with its size.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write as _};
@@ -13,7 +13,7 @@ use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
 use super::terminal::{Progress, Terminal};
 use crate::db::inventory::{self, Element, Form};
-use crate::db::load::{self, LoadError};
+use crate::db::load::{self, LoadError, Verdict};
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
@@ -49,17 +49,11 @@ pub(super) struct Found {
     pub(super) contents: PathBuf,
     /// Scratch files, removed on drop.
     pub(super) scratch: Vec<Unfinished>,
+    /// How the indexes of the file disagree with its tables, if any do.
+    pub(super) index_damage: Option<String>,
 }
 
-/// Verifies a whole file, using the folder `scratch` for temporary files.
-///
-/// # Errors
-/// [`Status::BadFile`] if it is invalid, [`Status::LocalFile`] on an I/O error.
-pub(super) fn check(path: &Path, scratch: &Path, terminal: Terminal) -> Result<Found, Failure> {
-    check_as(&path.display().to_string(), path, scratch, terminal)
-}
-
-/// Like `check`, but leaves at least `free_min` bytes free on the disk of `scratch`.
+/// Like `examine`, but leaves at least `free_min` bytes free on the disk of `scratch`.
 pub(super) fn check_leaving(
     path: &Path,
     scratch: &Path,
@@ -67,21 +61,25 @@ pub(super) fn check_leaving(
     terminal: Terminal,
 ) -> Result<Found, Failure> {
     let room = Room { folder: scratch.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
-    check_in(&path.display().to_string(), path, room, Depth::Pages, terminal)
+    check_in(&path.display().to_string(), path, room, Depth::Whole, terminal)
 }
 
-/// Like `check`, but calls the file `name` in messages.
-pub(super) fn check_as(
+/// Verifies a whole file, using the folder `scratch` for temporary files. Messages call it `name`.
+/// The caller must heed [`Found::index_damage`].
+///
+/// # Errors
+/// [`Status::BadFile`] if it is invalid, [`Status::LocalFile`] on an I/O error.
+pub(super) fn examine(
     name: &str,
     path: &Path,
     scratch: &Path,
     terminal: Terminal,
 ) -> Result<Found, Failure> {
     let room = Room { folder: scratch.to_owned(), reserve: FREE_BYTES_MIN };
-    check_in(name, path, room, Depth::Pages, terminal)
+    check_in(name, path, room, Depth::Whole, terminal)
 }
 
-/// Like `check_as`, but checks only the header and the length of a database.
+/// Like `examine`, but checks only the header and the length of a database.
 pub(super) fn skim(name: &str, path: &Path, terminal: Terminal) -> Result<Found, Failure> {
     let room = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
     check_in(name, path, room, Depth::Header, terminal)
@@ -127,8 +125,19 @@ impl Found {
     /// Lists the tables with their row counts, and the indexes, views and triggers.
     pub(super) fn elements(&self) -> Result<Vec<Element>, Failure> {
         let found = inventory::elements(&self.contents);
-        found.map_err(|error| explain(&self.name, error.into()))
+        found.map_err(|error| refusal(&self.name, error))
     }
+
+    /// Fails as a server would if an index is broken.
+    pub(super) fn loadable(self) -> Result<Found, Failure> {
+        let Some(how) = &self.index_damage else { return Ok(self) };
+        Err(refusal(&self.name, LoadError::Damaged(load::broken_index(how))))
+    }
+}
+
+/// The failure for a file that did not pass.
+pub(super) fn refusal(name: &str, error: LoadError) -> Failure {
+    explain(name, error.into())
 }
 
 /// Why a file is rejected.
@@ -178,7 +187,7 @@ pub(super) fn needs_extension(error: &str) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
     Header,
-    Pages,
+    Whole,
 }
 
 /// The check of one file.
@@ -208,9 +217,10 @@ impl Checks<'_> {
     fn database(&self) -> Result<Found, Bad> {
         self.check_length()?;
         self.check_companions()?;
-        self.check_pages(self.path)?;
+        let index_damage = self.check_contents(self.path)?;
         let form = inventory::form(self.path)?;
-        Ok(self.found(Kind::Database, false, form, self.path.to_owned(), Vec::new()))
+        let found = self.found(Kind::Database, false, form, self.path.to_owned(), Vec::new());
+        Ok(Found { index_damage, ..found })
     }
 
     fn packed_database(&self, upload: &mut Upload<'_>) -> Result<Found, Bad> {
@@ -219,9 +229,9 @@ impl Checks<'_> {
         self.unpack(upload, &mut file)?;
         drop(file);
         let path = unfinished.path().to_owned();
-        self.check_pages(&path)?;
+        let index_damage = self.check_contents(&path)?;
         let form = Form { is_wal, ..inventory::form(&path)? };
-        Ok(self.found(Kind::Database, true, form, path, vec![unfinished]))
+        Ok(Found { index_damage, ..self.found(Kind::Database, true, form, path, vec![unfinished]) })
     }
 
     fn script(&self, upload: Upload<'_>) -> Result<Found, Bad> {
@@ -271,6 +281,7 @@ impl Checks<'_> {
             name: self.name.to_owned(),
             contents,
             scratch,
+            index_damage: None,
         }
     }
 
@@ -297,17 +308,18 @@ impl Checks<'_> {
         )))
     }
 
-    fn check_pages(&self, path: &Path) -> Result<(), Bad> {
+    /// Returns [`Found::index_damage`].
+    fn check_contents(&self, path: &Path) -> Result<Option<String>, Bad> {
         if self.depth == Depth::Header {
-            return Ok(());
+            return Ok(None);
         }
         let waiting = self.terminal.waiting("checking");
-        let warnings = load::check(path, || true)?;
+        let Verdict { warnings, index_damage } = load::examine(path, || true)?;
         drop(waiting);
         for warning in warnings {
             self.terminal.remark(format_args!("the database is sound, but: {warning}"));
         }
-        Ok(())
+        Ok(index_damage)
     }
 
     fn unpack(&self, upload: &mut Upload<'_>, file: &mut File) -> Result<(), Bad> {
@@ -411,7 +423,7 @@ mod tests {
             (packed(TEXT), Kind::Script, true),
         ] {
             fs::write(&path, &bytes).unwrap();
-            let found = check(&path, &scratch, QUIET).unwrap();
+            let found = examine("file", &path, &scratch, QUIET).unwrap();
             assert_eq!((found.kind, found.is_packed), (kind, is_packed));
             assert_eq!(found.bytes, bytes.len() as u64);
             assert_eq!((found.form.user_version, found.form.is_wal), (5, false));
@@ -442,12 +454,12 @@ mod tests {
             (b"", "the file is empty"),
         ] {
             fs::write(&path, bytes).unwrap();
-            let failure = check(&path, folder.path(), QUIET).unwrap_err();
+            let failure = examine("file", &path, folder.path(), QUIET).unwrap_err();
             assert_eq!(failure.status, Status::BadFile, "{failure}");
             assert!(failure.text.contains(words), "{words} in {failure}");
             assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
         }
-        let failure = check(folder.path(), folder.path(), QUIET).unwrap_err();
+        let failure = examine("file", folder.path(), folder.path(), QUIET).unwrap_err();
         assert_eq!(failure.status, Status::LocalFile);
     }
 }

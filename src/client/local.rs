@@ -13,10 +13,11 @@ use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
 use super::past::{Origin, State};
+use super::reindex::{self, Broken};
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::terminal::Terminal;
-use crate::backup::Moment;
+use crate::archive::Moment;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
 const LIVE: &str = "live";
@@ -50,9 +51,9 @@ impl Local {
             Some(("before", entry)) => entry.parse().map(Moment::Before).map_err(|_| {
                 format!("\"{entry}\" is no entry: quorlite history lists their numbers")
             }),
-            _ => return Local::verified(argument, session.terminal),
+            _ => return Local::verified(argument, Broken::Reindex, session.terminal),
         };
-        Local::past(&origin.locate(moment.map_err(Failure::usage)?, session.terminal)?)
+        Local::past(&origin.locate(moment.map_err(Failure::usage)?, session)?)
     }
 
     /// Builds a state of an archive, or finds it in the cache.
@@ -62,10 +63,14 @@ impl Local {
     }
 
     /// Opens a database or a dump, packed or not, and checks it as a restore does.
-    pub(super) fn verified(path: &Path, terminal: Terminal) -> Result<Local, Failure> {
+    pub(super) fn verified(
+        path: &Path,
+        broken: Broken,
+        terminal: Terminal,
+    ) -> Result<Local, Failure> {
         refuse_stream(path)?;
         Sidecar::proven(path, terminal)?;
-        inspect::check(path, &inspect::scratch_folder(), terminal).map(Local::of)
+        reindex::check(&path.display().to_string(), path, broken, terminal).map(Local::of)
     }
 
     /// Like `verified`, but does not read every page, so a small query of a large file is quick.

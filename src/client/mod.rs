@@ -16,7 +16,7 @@
 //! | `connection` | connection settings and the HTTP client                         |
 //! | `results`    | parses SQL responses                                            |
 //! | `output`     | rows in eight formats                                           |
-//! | `saved`      | normalises the encoding and line endings of SQL files           |
+//! | `sql_text`   | normalises the encoding and line endings of SQL files           |
 //! | `screen`     | standard output, escaped for terminals                          |
 //! | `inspect`    | identifies and verifies local files                             |
 //! | `terminal`   | colours, progress, messages                                     |
@@ -24,9 +24,13 @@
 //! | `sql`        | query, execute, script, schema, tables, import                  |
 //! | `backup`     | backup and dump                                                 |
 //! | `restore`    | restore, boot and undo                                          |
+//! | `revert`     | revert                                                          |
 //! | `diff`       | diff                                                            |
 //! | `history`    | history                                                         |
+//! | `parts`      | cuts a long response into parts as it arrives                   |
 //! | `past`       | the database of a moment of an archive                          |
+//! | `witness`    | what the live cluster knows about an archive                    |
+//! | `reindex`    | builds broken indexes anew in a temporary copy                  |
 //! | `local`      | a backup or the live database as a plain SQLite file            |
 //! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub |
 //! | `hashing`    | hash-password                                                   |
@@ -48,17 +52,21 @@ mod local;
 mod manual;
 mod node;
 mod output;
+mod parts;
 mod past;
+mod reindex;
 mod restore;
 mod results;
-mod saved;
+mod revert;
 mod screen;
 mod session;
 mod shell;
 mod sidecar;
 mod sql;
+mod sql_text;
 mod terminal;
 mod values;
+mod witness;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -129,7 +137,8 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     if arguments.batch && arguments.command.is_some() {
         return Err(Failure::usage("--batch is for the shell alone: commands never prompt"));
     }
-    extensions::load_for_client().map_err(Failure::usage)?;
+    extensions::load_for_client()
+        .map_err(|why| Failure::usage(format!("QUORLITE_EXTENSIONS: {why}")))?;
     let terminal = Terminal { is_quiet: arguments.quiet };
     let client = Client::new(Settings::from(&arguments.connection, terminal)?)?;
     let session = &mut Session { client, terminal, output };
@@ -158,6 +167,7 @@ fn text_of(command: &Command) -> Result<Option<Vec<u8>>, Failure> {
         | Command::Restore(_)
         | Command::Boot(_)
         | Command::Undo(_)
+        | Command::Revert(_)
         | Command::Diff(_)
         | Command::Status(_)
         | Command::Nodes(_)
@@ -187,6 +197,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Restore(asked) => asked.run(session),
         Command::Boot(asked) => asked.run(session),
         Command::Undo(asked) => asked.run(session),
+        Command::Revert(asked) => asked.run(session),
         Command::Diff(asked) => asked.run(session),
         Command::Status(asked) => asked.run(session),
         Command::Nodes(asked) => asked.run(session),

@@ -5,11 +5,16 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
+
 use super::failure::{Failure, Status};
-use super::inspect;
+use super::history::name_shared;
 use super::interrupt::Unfinished;
+use super::reindex::Broken;
+use super::session::Session;
 use super::terminal::{Terminal, warn};
-use crate::backup::{Archive, ArchiveError, Moment, Point, Step};
+use super::{inspect, witness};
+use crate::archive::{Archive, ArchiveError, Moment, Point, Step};
 use crate::os;
 use crate::storage::copies;
 
@@ -29,7 +34,7 @@ pub(super) struct Origin {
     /// The file of -auto-backup that names the archive
     #[arg(long, value_name = "CONFIG")]
     from: Option<PathBuf>,
-    /// The timeline, if several clusters have written to that place
+    /// The timeline, if several clusters have written to that place or it is another cluster's
     #[arg(long, value_name = "NAME")]
     timeline: Option<String>,
 }
@@ -52,6 +57,10 @@ pub(super) struct State {
     archive: Archive,
     pub(super) point: Point,
     terminal: Terminal,
+    /// Whether the user has named the timeline.
+    is_named: bool,
+    /// The entry of `--before`, if the archive does not have its statements yet.
+    unarchived: Option<u64>,
 }
 
 impl Origin {
@@ -63,12 +72,29 @@ impl Origin {
         std::env::var_os(VARIABLE).is_some()
     }
 
-    pub(super) fn open(&self, moment: Moment) -> Result<Archive, Failure> {
+    fn open_all(&self) -> Result<Vec<Archive>, Failure> {
         let file = self.from.clone().or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
         let file = file.ok_or_else(|| {
             Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
         })?;
-        let archive = Archive::open(&file, self.timeline.as_deref(), moment)?;
+        Ok(Archive::open_all(&file, self.timeline.as_deref())?)
+    }
+
+    /// Opens the timeline that the live cluster writes, if it is at this place.
+    pub(super) fn open_live(&self, session: &mut Session) -> Result<Option<Archive>, Failure> {
+        Ok(witness::own(&self.open_all()?, &mut session.client).cloned())
+    }
+
+    pub(super) fn open(&self, moment: Moment, session: &mut Session) -> Result<Archive, Failure> {
+        let all = self.open_all()?;
+        // An entry's number comes from the history of the live cluster.
+        if all.len() > 1
+            && matches!(moment, Moment::Before(_))
+            && let Some(own) = witness::own(&all, &mut session.client)
+        {
+            return Ok(own.clone());
+        }
+        let archive = Archive::pick(all, moment)?;
         if self.timeline.is_none()
             && let Some(others) = archive.others()
         {
@@ -78,22 +104,48 @@ impl Origin {
     }
 
     /// Finds a moment, and says which entry it is.
-    pub(super) fn locate(&self, moment: Moment, terminal: Terminal) -> Result<State, Failure> {
-        let archive = self.open(moment)?;
-        let waiting = terminal.waiting("searching the archive");
-        let (point, is_end) = archive.locate(moment)?;
-        drop(waiting);
+    pub(super) fn locate(&self, moment: Moment, session: &mut Session) -> Result<State, Failure> {
+        let (mut state, is_end) = self.find(moment, session)?;
+        let before = if let Moment::Before(entry) = moment { Some(entry) } else { None };
+        let left_out = before.map(|entry| changes_of(&state.archive, entry)).transpose()?;
+        let left_out = left_out.unwrap_or_default();
         let end = if is_end { ", where the archive ends" } else { "" };
-        terminal.remark(format_args!("the state after {point}{end}"));
-        Ok(State { archive, point, terminal })
+        session.terminal.remark(format_args!("the state after {}{end}", state.point));
+        name_shared(&left_out);
+        state.unarchived = before.filter(|_| left_out.is_empty());
+        Ok(state)
     }
+
+    /// Finds a moment. Also returns whether the archive ends there.
+    pub(super) fn find(
+        &self,
+        moment: Moment,
+        session: &mut Session,
+    ) -> Result<(State, bool), Failure> {
+        let (archive, terminal) = (self.open(moment, session)?, session.terminal);
+        let _waiting = terminal.waiting("searching the archive");
+        let was_idle = |entry, time| witness::was_idle(&archive, entry, time, &mut session.client);
+        let (point, is_end) = archive.locate_asking(moment, was_idle)?;
+        let is_named = self.timeline.is_some();
+        Ok((State { archive, point, terminal, is_named, unarchived: None }, is_end))
+    }
+}
+
+/// The statements of one entry, as far as the archive has them.
+fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<Value>, ArchiveError> {
+    let mut changes = Vec::new();
+    archive.history_from(Some(entry), &mut |change| {
+        let own = change.ok().filter(|change| change["entry"] == entry);
+        own.map(|change| changes.push(change)).is_some()
+    })?;
+    Ok(changes)
 }
 
 impl Past {
     /// Finds the moment; `None` if the options ask for none.
-    pub(super) fn locate(&self, terminal: Terminal) -> Result<Option<State>, Failure> {
+    pub(super) fn locate(&self, session: &mut Session) -> Result<Option<State>, Failure> {
         match self.at.or(self.before.map(Moment::Before)) {
-            Some(moment) => self.origin.locate(moment, terminal).map(Some),
+            Some(moment) => self.origin.locate(moment, session).map(Some),
             None if self.origin.is_given() => {
                 Err(Failure::usage("name a moment: --at TIME, --at latest or --before ENTRY"))
             }
@@ -103,6 +155,40 @@ impl Past {
 }
 
 impl State {
+    /// Refuses a state that is not from the timeline of the live cluster, unless that cluster is
+    /// new or the user has named the timeline.
+    pub(super) fn require_cluster(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.is_named {
+            return Ok(());
+        }
+        let client = &mut session.client;
+        let why = match witness::page(self.unarchived.unwrap_or(1), client) {
+            Ok(page) if witness::is_of(&page, &self.archive) => {
+                let changes = page["changes"].as_array().into_iter().flatten();
+                let left_out = changes.filter(|change| change["entry"].as_u64() == self.unarchived);
+                name_shared(&left_out.cloned().collect::<Vec<_>>());
+                return Ok(());
+            }
+            Err(failure) if failure.status == Status::Unreachable => return Err(failure),
+            _ if witness::is_new(client) => return Ok(()),
+            Ok(_) => Failure::refused("it writes another timeline, with entry numbers of its own"),
+            Err(failure) => failure,
+        };
+        let (node, timeline) = (client.node(), self.archive.timeline());
+        let text = format!(
+            "this state is not known to be from the cluster of {node}: {why}. Nothing was changed. \
+             Check the host, and --from or {VARIABLE}. To use this archive on purpose, add \
+             --timeline {timeline}"
+        );
+        Err(Failure::new(why.status, text))
+    }
+
+    /// Says what becomes of the state if an index is broken in it. It is refused by default.
+    pub(super) fn with(mut self, broken: Broken) -> Self {
+        self.archive.reindexes = broken == Broken::Reindex;
+        self
+    }
+
     /// Builds the database in a temporary folder within `folder`. Returns its file and that folder.
     pub(super) fn build(&self, folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
         let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::slice::ChunksExact;
 
-use serde_core::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::connection::{self, Answer, Effect, leaves_open};
@@ -20,11 +20,48 @@ const NOT_READY: &[&str] = &[
     "store not ready",
 ];
 
-/// The buffered response body from which [`Results`] borrow.
+/// Ends the message of a failure that comes after a part of the response was printed.
+pub(super) const INCOMPLETE: &str = "; the output is incomplete";
+
+/// The buffered response body, or one part of it, from which [`Results`] borrow.
 #[derive(Debug)]
 pub(super) struct Received {
     bytes: Vec<u8>,
     effect: Effect,
+    place: Place,
+}
+
+/// Where a part lies in its response. The default is a whole response.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Place {
+    /// The statement of the part's first result, counted from 0.
+    pub(super) first: usize,
+    /// Whether that result began in an earlier part.
+    pub(super) is_continued: bool,
+    pub(super) end: End,
+}
+
+/// Where a part ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum End {
+    #[default]
+    WithResponse,
+    BetweenResults,
+    InRows,
+}
+
+impl Place {
+    fn is_later(self) -> bool {
+        self.first > 0 || self.is_continued
+    }
+
+    /// Adds to a failure in this part what it means for the earlier ones.
+    pub(super) fn explain(self, mut failure: Failure) -> Failure {
+        if self.is_later() {
+            failure.text.push_str(INCOMPLETE);
+        }
+        failure
+    }
 }
 
 impl Received {
@@ -35,18 +72,23 @@ impl Received {
 
     /// Reads the body of a response whose status was already checked.
     pub(super) fn of_success(answer: Answer, effect: Effect) -> Result<Received, Failure> {
-        Ok(Received { bytes: answer.bytes()?, effect })
+        Ok(Received::of_part(answer.bytes()?, effect, Place::default()))
     }
 
-    /// Wraps the response to a query of a local file.
-    pub(super) fn of_local(bytes: Vec<u8>) -> Received {
-        Received { bytes, effect: Effect::None }
+    pub(super) fn of_part(bytes: Vec<u8>, effect: Effect, place: Place) -> Received {
+        Received { bytes, effect, place }
     }
 
     /// Parses the results. Maps a top-level error to its exit status.
     pub(super) fn results(&self) -> Result<Results<'_>, Failure> {
-        let Ok(said) = Results::read(&self.bytes) else { return Err(self.odd(ODD)) };
-        said.map_err(Failure::refused).map_err(|failure| {
+        let said = Results::read(&self.bytes).map_err(|error| {
+            if error.is_eof() && self.place.is_later() {
+                self.place.explain(connection::cut_short(self.effect, &"it ends within a result"))
+            } else {
+                self.odd(ODD)
+            }
+        })?;
+        said.map(|results| results.at(self.place)).map_err(|failure| {
             let begins = |with: &&str| failure.text.starts_with(with);
             let may_be_done = self.effect == Effect::Some && leaves_open(&failure.text);
             let status = match failure.status {
@@ -54,7 +96,7 @@ impl Received {
                 Status::Refused if NOT_READY.iter().any(begins) => Status::NotReady,
                 other => other,
             };
-            Failure { status, ..failure }
+            self.place.explain(Failure { status, ..failure })
         })
     }
 
@@ -62,9 +104,10 @@ impl Received {
     /// the write was queued.
     pub(super) fn results_of(&self, statements: usize) -> Result<Results<'_>, Failure> {
         let results = self.results()?;
-        let found = results.results.len();
+        let found = self.place.first + results.results.len();
         let is_ended = matches!(results.results.last(), Some(Outcome::Failed(_)));
-        if found < statements && !is_ended && results.sequence_number.is_none() {
+        let is_due = self.place.end == End::WithResponse && results.sequence_number.is_none();
+        if found < statements && !is_ended && is_due {
             let text = format!("the answer has {found} results for {statements} statements");
             return Err(self.odd(&text));
         }
@@ -73,22 +116,23 @@ impl Received {
 
     /// Returns the failure for a malformed response. A write may still have been applied.
     fn odd(&self, text: &str) -> Failure {
-        match self.effect {
+        self.place.explain(match self.effect {
             Effect::Some => connection::unknown(text),
             Effect::None => Failure::refused(text),
-        }
+        })
     }
 }
 
 const ODD: &str = "the answer is not what a server of this API gives; is the port right?";
 
-/// The parsed response to one request.
+/// The parsed response to one request, or one part of it.
 #[derive(Debug, Default)]
 pub(super) struct Results<'a> {
     /// One for each statement, in order.
     pub(super) results: Vec<Outcome<'a>>,
     /// Set for a queued write.
     pub(super) sequence_number: Option<i64>,
+    pub(super) place: Place,
 }
 
 /// The result of one statement.
@@ -106,6 +150,12 @@ pub(super) struct Rows<'a> {
     /// The declared or inferred type of each column, in lower case.
     pub(super) types: Vec<String>,
     pub(super) values: Values<'a>,
+    /// Whether the server confirmed the parameter `lossless`.
+    pub(super) is_lossless: bool,
+    /// Whether an earlier part had rows of this result.
+    pub(super) is_continued: bool,
+    /// Whether the result goes on in the next part.
+    pub(super) goes_on: bool,
     pub(super) seconds: Option<f64>,
 }
 
@@ -128,15 +178,14 @@ impl<'a> Results<'a> {
     /// Parses a response of `/db/query`, `/db/execute`, `/db/request` or `/db/load`. Fails if it is
     /// malformed or has a top-level error.
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Results<'a>, Failure> {
-        let said = Results::read(bytes).map_err(|_| Failure::not_of_this_api())?;
-        said.map_err(Failure::refused)
+        Results::read(bytes).map_err(|_| Failure::not_of_this_api())?
     }
 
     /// Parses a response. The inner error is the server's top-level error.
-    fn read(bytes: &'a [u8]) -> serde_json::Result<Result<Results<'a>, String>> {
+    fn read(bytes: &'a [u8]) -> serde_json::Result<Result<Results<'a>, Failure>> {
         let all: BTreeMap<String, &'a RawValue> = serde_json::from_slice(bytes)?;
         if let Some(error) = read::<String>(&all, "error")? {
-            return Ok(Err(error));
+            return Ok(Err(Failure::refused(error)));
         }
         let sequence_number = read(&all, "sequence_number")?;
         let listed: Option<Vec<BTreeMap<String, &'a RawValue>>> = read(&all, "results")?;
@@ -145,14 +194,32 @@ impl<'a> Results<'a> {
         }
         let listed = listed.unwrap_or_default();
         let results = listed.iter().map(Outcome::read).collect::<Result<_, _>>()?;
-        Ok(Ok(Results { results, sequence_number }))
+        Ok(Ok(Results { results, sequence_number, place: Place::default() }))
     }
 }
 
-impl Results<'_> {
+impl<'a> Results<'a> {
+    /// Marks the results that a cut has divided.
+    fn at(mut self, place: Place) -> Self {
+        match self.results.first_mut().filter(|_| place.is_continued) {
+            Some(Outcome::Rows(rows)) => rows.is_continued = true,
+            Some(Outcome::Failed(why)) => why.push_str(INCOMPLETE),
+            Some(Outcome::Done(_)) | None => {}
+        }
+        if let Some(Outcome::Rows(rows)) = self.results.last_mut() {
+            rows.goes_on = place.end == End::InRows;
+        }
+        Results { place, ..self }
+    }
+
+    /// The results, each with its statement, counted from 0.
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (usize, &Outcome<'a>)> {
+        (self.place.first..).zip(&self.results)
+    }
+
     /// The first statement that failed, counted from 0, and why.
     pub(super) fn failure(&self) -> Option<(usize, &str)> {
-        self.results.iter().enumerate().find_map(|(place, outcome)| match outcome {
+        self.numbered().find_map(|(place, outcome)| match outcome {
             Outcome::Failed(why) => Some((place, why.as_str())),
             Outcome::Rows(_) | Outcome::Done(_) => None,
         })
@@ -171,7 +238,12 @@ impl<'a> Outcome<'a> {
             if !values.is_empty() && values.width != Vec::<String>::len(&columns) {
                 return Err(Error::custom(UNEVEN));
             }
-            return Ok(Outcome::Rows(Rows { columns, types, values, seconds }));
+            let is_lossless = read(fields, "lossless")?.unwrap_or_default();
+            let rows = Rows { columns, types, values, is_lossless, seconds, ..Rows::default() };
+            return Ok(Outcome::Rows(rows));
+        }
+        if read::<Values<'_>>(fields, "values")?.is_some_and(|values| !values.is_empty()) {
+            return Err(Error::custom("rows without columns"));
         }
         let last_insert_id = read(fields, "last_insert_id")?;
         let rows_affected = read(fields, "rows_affected")?;
@@ -265,7 +337,7 @@ mod tests {
     fn errors_beside_the_results_have_a_status() {
         let status = |error: &str, effect| {
             let bytes = format!("{{\"results\":[],\"error\":\"{error}\"}}").into_bytes();
-            Received { bytes, effect }.results().unwrap_err().status
+            Received::of_part(bytes, effect, Place::default()).results().unwrap_err().status
         };
         assert_eq!(status("stale read", Effect::None), Status::NotReady);
         assert_eq!(status("disallowed pragma", Effect::Some), Status::Refused);

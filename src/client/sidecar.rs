@@ -8,14 +8,14 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
 use rustix::fs::OFlags;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::failure::{Failure, Status};
 use super::terminal::{Progress, Terminal};
+use crate::hex;
 
 /// The read limit. Real sidecars have a few hundred bytes.
 const BYTES_MAX: u64 = 64 << 10;
@@ -65,10 +65,8 @@ fn read(path: &Path) -> Option<Vec<u8>> {
 }
 
 /// Formats a time as RFC 3339, in whole seconds.
-pub(super) fn stamp(at: OffsetDateTime) -> String {
-    // It fails for years beyond 9999 only.
-    let whole = at.replace_nanosecond(0).unwrap_or(at);
-    whole.format(&Rfc3339).unwrap_or_default()
+pub(super) fn stamp(at: Timestamp) -> String {
+    format!("{at:.0}")
 }
 
 impl Sidecar {
@@ -175,7 +173,7 @@ impl Sidecar {
     pub(super) fn describes(&self, backup: &Path, terminal: Terminal) -> io::Result<bool> {
         let progress = terminal.progress("reading", self.0["bytes"].as_u64());
         let digest = digest(backup, &progress)?;
-        Ok(self.0["sha256"] == json!(hexadecimal(&digest)))
+        Ok(self.0["sha256"] == json!(hex::encode(&digest)))
     }
 }
 
@@ -195,11 +193,6 @@ fn digest(path: &Path, progress: &Progress) -> io::Result<[u8; 32]> {
     }
 }
 
-/// Bytes as `sha256sum` prints them.
-pub(super) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -212,7 +205,7 @@ mod tests {
         let path = folder.path().join("a.db");
         std::fs::write(&path, b"abc").unwrap();
         assert!(Sidecar::read(&path).is_none() && is_replaceable(&path));
-        let sha256 = hexadecimal(&Sha256::digest(b"abc"));
+        let sha256 = hex::encode(&Sha256::digest(b"abc"));
         let object = json!({"bytes": 3, "sha256": sha256, "sequence": 7, "etag": "\"x\""});
         let sidecar = Sidecar::new(object);
         std::fs::write(path_of(&path), sidecar.text()).unwrap();
@@ -252,7 +245,7 @@ mod tests {
 
     #[test]
     fn stamps_have_seconds() {
-        let at = OffsetDateTime::from_unix_timestamp_nanos(1_700_000_005_123_456_789).unwrap();
+        let at = Timestamp::from_nanosecond(1_700_000_005_923_456_789).unwrap();
         assert_eq!(stamp(at), "2023-11-14T22:13:25Z");
     }
 }

@@ -5,16 +5,30 @@ use std::time::Duration;
 use crate::duration::Span;
 use crate::size;
 
+/// Why a value is refused. `clap` names the option and the value before it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadValue {
+    /// The text says what is wanted.
+    #[error("not {0}")]
+    Not(&'static str),
+    #[error("a duration is never negative")]
+    Negative,
+    #[error("no copy is of this very moment: give it some time")]
+    NoAge,
+    #[error("unsupported encoding; try windows-1252, macintosh or shift_jis")]
+    Encoding,
+}
+
 /// Parses a Go duration such as `1m30s`.
-pub(super) fn read_duration(text: &str) -> Result<Duration, String> {
-    let span: Span = text.parse().map_err(|_| "not a duration such as 90s or 1m30s".to_owned())?;
+pub(super) fn read_duration(text: &str) -> Result<Duration, BadValue> {
+    let span: Span = text.parse().map_err(|_| BadValue::Not("a duration such as 90s or 1m30s"))?;
     if span.nanoseconds < 0 {
-        return Err("a duration is never negative".to_owned());
+        return Err(BadValue::Negative);
     }
     Ok(span.or_zero())
 }
 
 /// Parses a size such as `500M`.
-pub(super) fn read_size(text: &str) -> Result<u64, String> {
-    size::parse(text).ok_or_else(|| "not a number of bytes such as 4096, 500M or 2G".to_owned())
+pub(super) fn read_size(text: &str) -> Result<u64, BadValue> {
+    size::parse(text).ok_or(BadValue::Not("a number of bytes such as 4096, 500M or 2G"))
 }

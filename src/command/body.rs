@@ -12,50 +12,37 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_core::de::{
-    DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor,
-};
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::error::Category;
 
 use super::parameter::{OBJECT, Parameter, ParameterSeed, Refusal, refuse};
 use super::{Parameters, Statement};
 
 /// Why a body was rejected. `Display` gives the texts that rqlite's clients expect.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBody {
     /// Not JSON, or a scalar.
+    #[error("invalid JSON body")]
     InvalidJson,
     /// The body as a whole is in another encoding.
+    #[error("the body is not UTF-8: send it in that encoding")]
     NotUtf8,
     /// An object, or an element is neither a string nor an array that begins with a string.
+    #[error("invalid request")]
     InvalidRequest,
     /// An empty body or an empty array.
+    #[error("no statements")]
     NoStatements,
     /// More statements than this limit.
+    #[error("more than {0} statements: send fewer at once, or use /db/load")]
     TooManyStatements(usize),
     /// A parameter without a SQL type. Holds its type name or value.
+    #[error("unsupported type {0}")]
     UnsupportedType(String),
     /// A number that no double can hold, as it was written.
+    #[error("invalid number {0}")]
     InvalidNumber(String),
 }
-
-impl fmt::Display for BadBody {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InvalidJson => f.write_str("invalid JSON body"),
-            Self::NotUtf8 => f.write_str("the body is not UTF-8: send it in that encoding"),
-            Self::InvalidRequest => f.write_str("invalid request"),
-            Self::NoStatements => f.write_str("no statements"),
-            Self::TooManyStatements(max) => {
-                write!(f, "more than {max} statements: send fewer at once, or use /db/load")
-            }
-            Self::UnsupportedType(name) => write!(f, "unsupported type {name}"),
-            Self::InvalidNumber(text) => write!(f, "invalid number {text}"),
-        }
-    }
-}
-
-impl std::error::Error for BadBody {}
 
 /// Parses a request. Returns its statements and the array's length in bytes; trailing input is
 /// ignored. Empty statements are dropped, so the list may be empty.

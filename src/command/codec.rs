@@ -3,8 +3,6 @@
 //! The parent module documents the layout. Old logs must stay readable, so a new field needs a
 //! header byte that was zero, or a new version. This code must never generate a stamp itself.
 
-use std::fmt;
-
 use serde_json::json;
 
 use super::body::{BadBody, parse_entry};
@@ -45,42 +43,26 @@ pub struct Outline<'a> {
 
 /// Why an entry cannot be decoded. Its log checksum was valid, so the cause is another version or
 /// undetected corruption. The node must not skip the entry.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
     /// The entry is shorter than a header.
+    #[error("entry of {0} bytes is shorter than a header")]
     Short(usize),
     /// A version this program does not know.
+    #[error("entry of unknown version {0}")]
     Version(u8),
     /// A kind this program does not know.
+    #[error("entry of unknown kind {0}")]
     Kind(u8),
     /// Statements that cannot be read.
-    Statements(BadBody),
+    #[error("entry with unreadable statements")]
+    Statements(#[source] BadBody),
     /// A load that does not name its body.
+    #[error("entry that loads a body without naming it")]
     Digest,
     /// The payload of a page entry is truncated.
+    #[error("entry with pages that are cut short")]
     Pages,
-}
-
-impl fmt::Display for BadEntry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Short(length) => write!(f, "entry of {length} bytes is shorter than a header"),
-            Self::Version(version) => write!(f, "entry of unknown version {version}"),
-            Self::Kind(kind) => write!(f, "entry of unknown kind {kind}"),
-            Self::Statements(_) => f.write_str("entry with unreadable statements"),
-            Self::Digest => f.write_str("entry that loads a body without naming it"),
-            Self::Pages => f.write_str("entry with pages that are cut short"),
-        }
-    }
-}
-
-impl std::error::Error for BadEntry {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Statements(body) => Some(body),
-            Self::Short(_) | Self::Version(_) | Self::Kind(_) | Self::Digest | Self::Pages => None,
-        }
-    }
 }
 
 impl Command {

@@ -1,31 +1,62 @@
 //! Describes the statements of a log entry for people.
 
+use std::ops::RangeInclusive;
+
 use serde_json::{Deserializer, Value, json};
 
 use super::pages::{Asked, split_user};
 use super::{Command, HEAD_LENGTH, Work};
 
 /// Stands for the statements behind the part of a request that an entry keeps.
-const CUT: &str = " -- the log keeps only the beginning of this request";
+pub(crate) const CUT: &str = " -- the log keeps only the beginning of this request";
+
+/// Stands between queued requests that became one. To a JSON parser it is only a comma.
+pub(crate) const JOINT: &[u8] = b"\r,";
+
+/// Stands for a script of which the entry keeps nothing.
+const SCRIPT: &str = "-- a file of SQL was run";
+
+/// An entry keeps the first 4 KiB of a script, without a mark. A letter that is cut there grows.
+const SCRIPT_CUT_LENGTHS: RangeInclusive<usize> = 4096..=4098;
+
+/// Whether this SQL of a change may stand for more statements than it shows. A search must list it,
+/// or it would point to an older statement than the one that is sought.
+pub(crate) fn is_partial(sql: &str) -> bool {
+    sql.ends_with(CUT) || sql == SCRIPT || SCRIPT_CUT_LENGTHS.contains(&sql.len())
+}
+
+/// Whether a change was made after `entry`, and not later than `time`.
+pub(crate) fn is_between(change: &Value, entry: u64, time: i64) -> bool {
+    change["entry"].as_u64() > Some(entry) && change["unix_ms"].as_i64() <= Some(time)
+}
+
+/// Stands for the statements of a load.
+pub(crate) const LOAD: &str = "-- a file replaced the whole database";
 
 /// Returns one object for each statement of an entry, the last one first. Returns none for an entry
 /// that changed nothing.
 pub fn changes(index: u64, body: &[u8]) -> Vec<Value> {
+    by_request(index, body).into_iter().flatten().rev().collect()
+}
+
+/// Like [`changes`], but in the order in which they ran, and with one list for each request.
+pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
     let Ok(Command { stamp, work }) = Command::decode(body) else { return Vec::new() };
     let only = |payload: &[u8]| vec![Asked { payload: payload.to_vec(), outcomes: Vec::new() }];
     let requests = match work {
         Work::Pages(pages) if pages.has_changes => Command::requests(body).unwrap_or_default(),
         Work::Batch(_) => only(&body[HEAD_LENGTH..]),
-        Work::Load { .. } => only(br#"["-- a file replaced the whole database"]"#),
-        Work::Script { .. } => only(br#"["-- a file of SQL was run"]"#),
+        Work::Load { .. } => only(json!([LOAD]).to_string().as_bytes()),
+        Work::Script { .. } => only(json!([SCRIPT]).to_string().as_bytes()),
         Work::Pages(_) | Work::Read | Work::Begin { .. } => Vec::new(),
     };
-    let mut changes = Vec::new();
+    let mut all = Vec::new();
     for Asked { payload, outcomes } in &requests {
+        let mut changes = all.push_mut(Vec::new());
         let (payload, user) = split_user(payload);
         // A transaction ends at its first failure.
         let run = if outcomes.is_empty() { usize::MAX } else { outcomes.len() };
-        let statements = statements(payload);
+        let (statements, joints) = statements(payload);
         let succeeded: Vec<bool> = outcomes.iter().map(Option::is_some).collect();
         let undone = rolled_back(&statements, &succeeded);
         for (place, (sql, parameters)) in statements.into_iter().take(run).enumerate() {
@@ -41,11 +72,20 @@ pub fn changes(index: u64, body: &[u8]) -> Vec<Value> {
             if undone[place] {
                 change["rolled_back"] = json!(true);
             }
+            if joints.binary_search(&place).is_ok() {
+                changes = all.push_mut(Vec::new());
+            }
             changes.push(change);
         }
     }
-    changes.reverse();
-    changes
+    if all.len() > 1 {
+        for (changes, request) in all.iter_mut().zip(1..) {
+            for change in changes {
+                change["request"] = json!(request);
+            }
+        }
+    }
+    all
 }
 
 /// Says for each statement of a request whether it is known to have been rolled back.
@@ -112,9 +152,10 @@ fn counts_rows(sql: &str) -> bool {
     first.is_some_and(|first| verbs.iter().any(|verb| first.eq_ignore_ascii_case(verb)))
 }
 
-/// Splits a JSON array of statements, which may be cut short, into SQL and parameters.
-fn statements(payload: &[u8]) -> Vec<(String, Vec<Value>)> {
-    let mut statements = Vec::new();
+/// Splits a JSON array of statements, which may be cut short, into SQL and parameters. Also returns
+/// the places at which another queued request begins.
+fn statements(payload: &[u8]) -> (Vec<(String, Vec<Value>)>, Vec<usize>) {
+    let (mut statements, mut joints) = (Vec::new(), Vec::new());
     let mut rest = payload.trim_ascii_start();
     while let [b'[' | b',', element @ ..] = rest {
         let mut values = Deserializer::from_slice(element).into_iter();
@@ -128,14 +169,18 @@ fn statements(payload: &[u8]) -> Vec<(String, Vec<Value>)> {
         {
             statements.push((sql.clone(), parameters.to_vec()));
         }
-        rest = element[values.byte_offset()..].trim_ascii_start();
+        let behind = &element[values.byte_offset()..];
+        rest = behind.trim_ascii_start();
+        if behind.get(..=behind.len() - rest.len()).is_some_and(|gap| gap.ends_with(JOINT)) {
+            joints.push(statements.len());
+        }
     }
     if !rest.starts_with(b"]") {
         let text = String::from_utf8_lossy(rest);
         let text = text.trim_start_matches(['[', ',', '"', ' ']);
         statements.push((format!("{text}{CUT}"), Vec::new()));
     }
-    statements
+    (statements, joints)
 }
 
 #[cfg(test)]
@@ -143,12 +188,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn queued_requests_are_told_apart() {
+        let payload = [&b"[\"a\",\r\n\"b\" "[..], b"[\"c\"]", b"\"d\",\"e\"]"].join(JOINT);
+        assert_eq!(statements(&payload).1, [2, 3]);
+    }
+
+    #[test]
     fn a_request_that_is_cut_anywhere_says_so() {
         let payload = br#" ["a", "", ["b ?", 1], "c"]"#;
         let expected = json!([["a", []], ["b ?", [1]], ["c", []]]);
-        assert_eq!(json!(statements(payload)), expected);
+        assert_eq!(json!(statements(payload).0), expected);
         for length in 0..payload.len() {
-            assert!(statements(&payload[..length]).pop().unwrap().0.ends_with(CUT), "{length}");
+            assert!(statements(&payload[..length]).0.pop().unwrap().0.ends_with(CUT), "{length}");
         }
     }
 }

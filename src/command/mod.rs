@@ -54,8 +54,8 @@ pub enum Parameters {
     Positional(Vec<Value>),
     /// Names without their prefix: `n` goes to `:n`, `@n` and `$n`.
     Named(Vec<(String, Value)>),
-    /// Named and positional values. The positional ones fill the remaining parameters in order. The
-    /// first releases cannot parse this form: see [`Statement::is_for_first_releases`].
+    /// Named and positional values. The positional ones fill the remaining parameters in order.
+    /// Release 0.1.0 cannot parse this form: see [`Statement::is_for_first_releases`].
     Mixed {
         /// The named values of all JSON objects.
         names: Vec<(String, Value)>,
@@ -79,7 +79,7 @@ impl Statement {
         Self { sql: sql.into(), parameters: Parameters::Positional(Vec::new()) }
     }
 
-    /// Whether the first releases parse its JSON the same way. While one of them is a member, the
+    /// Whether release 0.1.0 parses its JSON the same way. While such a node is a member, the
     /// cluster replicates SQL instead of pages.
     pub fn is_for_first_releases(&self) -> bool {
         !matches!(self.parameters, Parameters::Mixed { .. })

@@ -17,6 +17,7 @@
 
 use super::codec::{BadEntry, HEAD_LENGTH, KIND_BEGIN, KIND_PAGES, KIND_PAGES_IN_BODY, head};
 use super::{Stamp, Work};
+use crate::hex;
 
 /// Enforces foreign keys from here on.
 pub(super) const FLAG_FOREIGN_KEYS: u8 = 8;
@@ -63,6 +64,22 @@ pub struct Asked {
     pub outcomes: Vec<Option<u64>>,
 }
 
+impl Asked {
+    /// The recorded part of a request holds no more statements than this.
+    pub(crate) const OUTCOMES_MAX: usize = REQUEST_BYTES_MAX / 4;
+
+    /// The part of a payload that an entry records.
+    pub(crate) fn recorded(payload: &[u8]) -> Vec<u8> {
+        let (json, user) = payload.split_at(split_user(payload).0.len());
+        [&json[..json.len().min(REQUEST_BYTES_MAX)], user].concat()
+    }
+
+    /// About the bytes that a request takes in an entry.
+    pub(crate) fn bytes(payload_bytes: usize, statements: usize) -> usize {
+        payload_bytes.min(REQUEST_BYTES_MAX) + size_of::<u64>() * statements.min(Self::OUTCOMES_MAX)
+    }
+}
+
 /// The input for encoding a page entry.
 pub struct PagesEntry<'a> {
     /// When it was run.
@@ -101,10 +118,7 @@ impl PagesEntry<'_> {
             Ok(changes) => {
                 put_bytes(&mut bytes, changes);
             }
-            Err(sha256) => {
-                let digit = |at: usize| u8::from_str_radix(&sha256[at..at + 2], 16);
-                bytes.extend((0..64).step_by(2).map(|at| digit(at).expect("it is a SHA-256")));
-            }
+            Err(sha256) => bytes.extend(hex::sha256(sha256).expect("it is a SHA-256")),
         }
         for request in self.requests {
             let (json, user) = request.payload.split_at(split_user(&request.payload).0.len());
@@ -167,7 +181,7 @@ pub(super) fn decode(head: &[u8; HEAD_LENGTH], payload: &[u8]) -> Result<(Work, 
     } else {
         let (digest, behind) = rest.split_first_chunk::<32>().ok_or(BadEntry::Pages)?;
         rest = behind;
-        Changes::InBody(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+        Changes::InBody(hex::encode(digest))
     };
     let foreign_keys = flags & FLAG_FOREIGN_KEYS != 0;
     let has_changes = flags & FLAG_CHANGES != 0;

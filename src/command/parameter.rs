@@ -16,9 +16,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_core::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use super::Value;
+use crate::hex;
 
 /// Go's type name for a JSON object, which clients expect in error texts.
 pub(super) const OBJECT: &str = "map[string]interface {}";
@@ -181,11 +182,5 @@ impl<'de> Visitor<'de> for ByteSeed<'_> {
 /// The bytes of text that looks like a blob literal, with an even number of hex digits.
 fn hex_literal(text: &str) -> Option<Vec<u8>> {
     let quoted = text.trim().strip_prefix(['x', 'X'])?;
-    let digits = quoted.strip_prefix('\'')?.strip_suffix('\'')?.as_bytes();
-    let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let (pairs, rest) = digits.as_chunks::<2>();
-    if !rest.is_empty() {
-        return None;
-    }
-    pairs.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?)).collect()
+    hex::decode(quoted.strip_prefix('\'')?.strip_suffix('\'')?)
 }

@@ -14,11 +14,13 @@ pub struct Address {
 }
 
 /// Why an address is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAddress {
     /// It does not split into one host and one port.
+    #[error("not of the form host:port")]
     Shape,
     /// The port is not a number from 0 to 65535.
+    #[error("the port is not a number up to 65535")]
     Port,
 }
 
@@ -66,17 +68,6 @@ impl fmt::Display for Address {
         }
     }
 }
-
-impl fmt::Display for InvalidAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            InvalidAddress::Shape => "not of the form host:port",
-            InvalidAddress::Port => "the port is not a number up to 65535",
-        })
-    }
-}
-
-impl std::error::Error for InvalidAddress {}
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use super::Failure;
-use super::flags::{self, Flag, Kind, Standing};
+use super::flags::{self, Flag, Kind};
 use crate::duration::Span;
 use crate::size;
 
@@ -31,6 +31,8 @@ pub(super) struct Values(BTreeMap<&'static str, Value>);
 /// The parsed command line.
 pub(super) struct Arguments {
     pub(super) values: Values,
+    /// The flags that were given.
+    pub(super) named: Vec<&'static str>,
     /// Whether `-h` or `-help` was given. Parsing stops there.
     pub(super) wants_help: bool,
     /// The arguments after the flags.
@@ -39,8 +41,12 @@ pub(super) struct Arguments {
 
 impl Arguments {
     pub(super) fn read(given: impl Iterator<Item = OsString>) -> Result<Arguments, Failure> {
-        let mut arguments =
-            Arguments { values: Values::defaults(), wants_help: false, rest: Vec::new() };
+        let mut arguments = Arguments {
+            values: Values::defaults(),
+            named: Vec::new(),
+            wants_help: false,
+            rest: Vec::new(),
+        };
         let mut given = given.peekable();
         while let Some(argument) = given.next_if(is_flag) {
             let text = argument.into_string().map_err(|bad| misuse(&bad_syntax(&bad)))?;
@@ -66,6 +72,7 @@ impl Arguments {
                 (None, _) => next_text(&mut given, name)?,
             };
             arguments.values.0.insert(flag.0, parse(flag, &text)?);
+            arguments.named.push(flag.0);
         }
         arguments.rest = given.collect();
         Ok(arguments)
@@ -82,7 +89,7 @@ fn bad_syntax(argument: &OsString) -> String {
 }
 
 fn find(name: &str) -> Result<&'static Flag, Failure> {
-    flags::all().map(|(flag, _)| flag).find(|flag| flag.0 == name).ok_or_else(|| {
+    flags::all().find(|flag| flag.0 == name).ok_or_else(|| {
         let hint = nearest(name).map(|flag| format!("\nDid you mean -{flag}?")).unwrap_or_default();
         misuse(&format!("flag provided but not defined: -{name}{hint}"))
     })
@@ -95,7 +102,7 @@ fn nearest(name: &str) -> Option<&'static str> {
         let is_part = flag.starts_with(&name) || name.starts_with(flag);
         *typos <= TYPOS_MAX.min(name.len() / 2) || (is_part && name.len() > TYPOS_MAX)
     };
-    let all = flags::all().map(|(flag, _)| (distance(&name, flag.0), flag.0));
+    let all = flags::all().map(|flag| (distance(&name, flag.0), flag.0));
     all.filter(is_near).min().map(|(_, flag)| flag)
 }
 
@@ -152,12 +159,12 @@ fn misuse(message: &str) -> Failure {
 
 impl Values {
     fn defaults() -> Values {
-        Values(flags::all().map(|(flag, _)| (flag.0, default(flag))).collect())
+        Values(flags::all().map(|flag| (flag.0, default(flag))).collect())
     }
 
     /// Flags whose value is not their default, in the order of the table.
-    pub(super) fn changed(&self) -> impl Iterator<Item = (&'static Flag, Standing)> {
-        flags::all().filter(|(flag, _)| self.0[flag.0] != default(flag))
+    pub(super) fn changed(&self) -> impl Iterator<Item = &'static Flag> {
+        flags::all().filter(|flag| self.0[flag.0] != default(flag))
     }
 
     pub(super) fn switch(&self, name: &str) -> bool {

@@ -78,7 +78,7 @@ pub(super) fn bootstrap_expect(values: &Values) -> i64 {
 
 /// Warns of flags that the mode does not use.
 pub(super) fn notices(values: &Values) -> impl Iterator<Item = String> {
-    values.changed().filter_map(|(flag, _)| match (flag.0, values.text("disco-mode")) {
+    values.changed().filter_map(|flag| match (flag.0, values.text("disco-mode")) {
         (name @ ("disco-key" | "disco-config"), "") => {
             Some(format!("-{name} has no effect without -disco-mode"))
         }

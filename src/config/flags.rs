@@ -1,10 +1,9 @@
 //! The table of `quorlited` flags, with their types, defaults and help texts.
 //!
-//! The parser, the help and the tests all read it. The first 68 flags are rqlite's, with the same
+//! The parser, the help and the manual's page all read it. 68 flags are rqlite's, with the same
 //! defaults, so that rqlite command lines work unchanged.
 
 use Kind::{Bytes, Count, File, Span, Switch, Text, Whole};
-use Standing::{Here, NoEffect};
 
 /// A flag's type and default.
 #[derive(Clone, Copy, Debug)]
@@ -25,83 +24,75 @@ pub(super) enum Kind {
     File,
 }
 
-/// Whether a flag is supported.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Standing {
-    /// Supported.
-    Here,
-    /// Accepted but ignored. The reason is logged at startup.
-    NoEffect(&'static str),
-}
-
 /// A flag's name without the dash, its type and its help text.
 pub(super) struct Flag(pub(super) &'static str, pub(super) Kind, pub(super) &'static str);
 
-/// Flags with the same level of support.
-pub(super) struct Group(pub(super) Standing, pub(super) &'static [Flag]);
-
-/// Returns all flags in table order.
-pub(super) fn all() -> impl Iterator<Item = (&'static Flag, Standing)> {
-    TABLE.iter().flat_map(|Group(standing, flags)| flags.iter().map(|flag| (flag, *standing)))
+impl Flag {
+    /// Why the flag is accepted but has no effect. The reason is logged at startup.
+    pub(super) fn why_ignored(&self) -> Option<&'static str> {
+        match self.0 {
+            "raft-leader-lease-timeout" => {
+                Some("a quorum confirms reads, and a leader without a quorum steps down")
+            }
+            "raft-commit-timeout" => Some("commits are announced at once"),
+            "compress-snap-transport" => Some("snapshots are sent uncompressed"),
+            "cpu-profile" | "mem-profile" | "trace-profile" => {
+                Some("quorlited writes no profiles; use perf record -g -p PID")
+            }
+            _ => None,
+        }
+    }
 }
 
-const TABLE: &[Group] = &[
-    Group(
-        Here,
-        &[
-            Flag("version", Switch(false), "Print version information and exit"),
+/// Flags that the help and the manual show under one heading.
+pub(super) struct Topic {
+    pub(super) title: &'static str,
+    /// The page of the manual that explains them.
+    pub(super) page: Option<&'static str>,
+    pub(super) flags: &'static [Flag],
+}
+
+/// Returns all flags in table order.
+pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
+    TOPICS.iter().flat_map(|topic| topic.flags)
+}
+
+pub(super) const TOPICS: &[Topic] = &[
+    Topic {
+        title: "The node",
+        page: None,
+        flags: &[
+            Flag("node-id", Text(""), "Permanent ID of this node; defaults to -raft-adv-addr"),
             Flag("http-addr", Text("localhost:4001"), "Address the HTTP API binds to"),
             Flag("http-adv-addr", Text(""), "Advertised HTTP address; defaults to -http-addr"),
-            Flag("http-allow-origin", Text(""), "Value of Access-Control-Allow-Origin, if any"),
-            Flag("node-id", Text(""), "Permanent ID of this node; defaults to -raft-adv-addr"),
             Flag("raft-addr", Text("localhost:4002"), "Address the Raft listener binds to"),
             Flag("raft-adv-addr", Text(""), "Advertised Raft address; defaults to -raft-addr"),
-            Flag("fk", Switch(false), "Enforce foreign keys"),
-            Flag("db-max-ro-conns", Whole(256), "Maximum SQLite read connections; 0: no limit"),
-            Flag("auto-vacuum-int", Span("0s"), "Time between automatic VACUUMs; 0: never"),
-            Flag("auto-optimize-int", Span("24h"), "Time between PRAGMA optimize runs; 0: never"),
             Flag(
                 "raft-log-level",
                 Text("WARN"),
                 "Level of Raft log lines: ERROR, WARN, INFO, DEBUG",
             ),
-            Flag("raft-snap", Count(8192), "Log entries that trigger a checkpoint; 0: default"),
-            Flag(
-                "raft-snap-wal-size",
-                Bytes(4 << 20),
-                "WAL size that triggers a checkpoint; 0: off",
-            ),
-            Flag("raft-snap-int", Span("10s"), "Interval of the checks for a due snapshot"),
-            Flag(
-                "raft-heartbeat-timeout",
-                Span("1s"),
-                "Time without leader contact before a voter starts an election. The larger of \
-                 this and -raft-election-timeout applies; heartbeats are sent ten times as often",
-            ),
-            Flag(
-                "raft-election-timeout",
-                Span("1s"),
-                "Time before a failed election is retried. The larger of this and \
-                 -raft-heartbeat-timeout applies",
-            ),
-            Flag(
-                "raft-apply-timeout",
-                Span("10s"),
-                "Time a write waits while the node cannot apply entries; 0: no limit",
-            ),
-            Flag(
-                "write-queue-capacity",
-                Whole(1024),
-                "Requests the write queue holds before clients must wait",
-            ),
-            Flag("write-queue-batch-size", Whole(128), "Queued statements per batch"),
-            Flag("write-queue-timeout", Span("50ms"), "Maximum wait for a queued batch to fill"),
-            Flag("write-queue-tx", Switch(false), "Write each batch of the queue in a transaction"),
+            Flag("version", Switch(false), "Print version information and exit"),
         ],
-    ),
-    Group(
-        Here, // The cluster.
-        &[
+    },
+    Topic {
+        title: "SQL",
+        page: Some("sqlite"),
+        flags: &[
+            Flag("fk", Switch(false), "Enforce foreign keys"),
+            Flag(
+                "recursive-triggers",
+                Switch(false),
+                "Turn PRAGMA recursive_triggers on for all SQL",
+            ),
+            Flag("auto-vacuum-int", Span("0s"), "Time between automatic VACUUMs; 0: never"),
+            Flag("auto-optimize-int", Span("24h"), "Time between PRAGMA optimize runs; 0: never"),
+        ],
+    },
+    Topic {
+        title: "Joining and leaving a cluster",
+        page: Some("cluster"),
+        flags: &[
             Flag("join", Text(""), "Comma-separated Raft addresses of nodes to join"),
             Flag("join-attempts", Whole(5), "Number of join attempts per address"),
             Flag("join-interval", Span("3s"), "Time between attempts to join"),
@@ -129,47 +120,92 @@ const TABLE: &[Group] = &[
                 Span("0h"),
                 "Time until an unreachable read replica is removed; 0: never",
             ),
+        ],
+    },
+    Topic {
+        title: "Discovery",
+        page: Some("discovery"),
+        flags: &[
+            Flag("disco-mode", Text(""), "Find nodes by lan, dns, dns-srv, consul-kv or etcd-kv"),
+            Flag("disco-key", Text("rqlite"), "Prefix of keys in the discovery service"),
+            Flag("disco-config", Text(""), "Settings of discovery: JSON, or a file with it"),
+        ],
+    },
+    Topic {
+        title: "Timeouts of Raft",
+        page: None,
+        flags: &[
+            Flag(
+                "raft-heartbeat-timeout",
+                Span("1s"),
+                "Time without leader contact before a voter starts an election. The larger of \
+                 this and -raft-election-timeout applies; heartbeats are sent ten times as often, \
+                 and about twice as often in an idle cluster",
+            ),
+            Flag(
+                "raft-election-timeout",
+                Span("1s"),
+                "Time before a failed election is retried. The larger of this and \
+                 -raft-heartbeat-timeout applies",
+            ),
+            Flag(
+                "raft-apply-timeout",
+                Span("10s"),
+                "Time a write waits while the node cannot apply entries; 0: no limit",
+            ),
             Flag("cluster-connect-timeout", Span("30s"), "Timeout for another node to respond"),
         ],
-    ),
-    Group(
-        NoEffect("a quorum confirms reads, and a leader without a quorum steps down"),
-        &[Flag("raft-leader-lease-timeout", Span("0s"), "Duration of the leader's lease")],
-    ),
-    Group(
-        NoEffect("commits are announced at once"),
-        &[Flag("raft-commit-timeout", Span("50ms"), "Time before a commit is announced")],
-    ),
-    Group(
-        NoEffect("snapshots are sent uncompressed"),
-        &[Flag("compress-snap-transport", Switch(false), "Compress snapshots sent to other nodes")],
-    ),
-    Group(
-        Here,
-        &[Flag(
+    },
+    Topic {
+        title: "Backups",
+        page: Some("backups"),
+        flags: &[
+            Flag("auto-backup", File, "Configuration file for automatic backups"),
+            Flag("auto-restore", File, "Configuration file for restoring a backup at first start"),
+            Flag("backup-max", Count(16), "Maximum concurrent backup downloads"),
+            Flag(
+                "backup-wal-max",
+                Bytes(1 << 30),
+                "WAL size at which the oldest running backup is aborted",
+            ),
+            Flag(
+                "backup-age-max",
+                Span("1h"),
+                "Time after which a running backup is aborted; 0: no limit",
+            ),
+            Flag(
+                "backup-free-min",
+                Bytes(64 << 20),
+                "Free disk space below which the oldest running backup is aborted",
+            ),
+        ],
+    },
+    Topic {
+        title: "Change data capture",
+        page: Some("cdc"),
+        flags: &[Flag("cdc-config", Text(""), "Endpoint or file for change data capture")],
+    },
+    Topic {
+        title: "Extensions",
+        page: Some("extensions"),
+        flags: &[Flag(
             "extensions-path",
             Text(""),
             "Comma-separated extensions: files, folders, archives",
         )],
-    ),
-    Group(Here, &[Flag("cdc-config", Text(""), "Endpoint or file for change data capture")]),
-    Group(
-        Here, // Pushing metrics.
-        &[
-            Flag("otlp-endpoint", Text(""), "OpenTelemetry collector (gRPC or HTTP), host:port"),
-            Flag("otlp-interval", Span("30s"), "Time between exports"),
-            Flag("otlp-insecure", Switch(false), "Export without TLS"),
-            Flag("otlp-no-verify", Switch(false), "Do not check the collector's certificate"),
-            Flag("otlp-ca-cert", File, "CA certificate of the collector"),
-            Flag("otlp-cert", File, "Client certificate for the collector"),
-            Flag("otlp-key", File, "Private key for the collector"),
-        ],
-    ),
-    Group(
-        Here, // Users and TLS.
-        &[
+    },
+    Topic {
+        title: "Users and HTTPS",
+        page: Some("users"),
+        flags: &[
             Flag("auth", File, "File of users, passwords and permissions"),
-            Flag("join-as", Text(""), "User in the -auth file to authenticate as when joining"),
+            Flag("http-allow-origin", Text(""), "Value of Access-Control-Allow-Origin, if any"),
+            Flag(
+                "http-allow-host",
+                Text(""),
+                "Comma-separated extra names accepted in the Host header, which is checked \
+                 unless -auth or -http-cert is set; *: any",
+            ),
             Flag("http-cert", File, "HTTPS certificate"),
             Flag("http-key", File, "HTTPS private key"),
             Flag("http-ca-cert", File, "CA certificate for verifying HTTPS clients"),
@@ -179,6 +215,20 @@ const TABLE: &[Group] = &[
                 Text(""),
                 "Common name required in client certificates",
             ),
+        ],
+    },
+    Topic {
+        title: "Security between nodes",
+        page: Some("users"),
+        flags: &[
+            Flag("cluster-secret", File, "File with the secret shared by all nodes of the cluster"),
+            Flag(
+                "cluster-secret-also",
+                Text(""),
+                "File with a second secret to accept during rotation, or the word none to accept \
+                 nodes without a secret",
+            ),
+            Flag("join-as", Text(""), "User in the -auth file to authenticate as when joining"),
             Flag("node-cert", File, "Certificate for TLS between nodes"),
             Flag("node-key", File, "Private key for TLS between nodes"),
             Flag("node-ca-cert", File, "CA certificate for verifying other nodes"),
@@ -199,65 +249,16 @@ const TABLE: &[Group] = &[
                 "Common name required in other nodes' client certificates",
             ),
         ],
-    ),
-    Group(
-        Here, // Automatic backups.
-        &[
-            Flag("auto-backup", File, "Configuration file for automatic backups"),
-            Flag("auto-restore", File, "Configuration file for restoring a backup at first start"),
-        ],
-    ),
-    Group(
-        Here, // Discovery.
-        &[
-            Flag("disco-mode", Text(""), "Find nodes by lan, dns, dns-srv, consul-kv or etcd-kv"),
-            Flag("disco-key", Text("rqlite"), "Prefix of keys in the discovery service"),
-            Flag("disco-config", Text(""), "Settings of discovery: JSON, or a file with it"),
-        ],
-    ),
-    Group(
-        NoEffect("quorlited writes no profiles; use perf record -g -p PID"),
-        &[
-            Flag("cpu-profile", Text(""), "File for a CPU profile"),
-            Flag("mem-profile", Text(""), "File for a memory profile"),
-            Flag("trace-profile", Text(""), "File for a trace"),
-        ],
-    ),
-    Group(
-        Here, // Quorlite's own.
-        &[
+    },
+    Topic {
+        title: "Memory and limits",
+        page: Some("operations"),
+        flags: &[
             Flag(
-                "backup-wal-max",
-                Bytes(1 << 30),
-                "WAL size at which the oldest running backup is aborted",
-            ),
-            Flag(
-                "backup-age-max",
-                Span("1h"),
-                "Time after which a running backup is aborted; 0: no limit",
-            ),
-            Flag(
-                "backup-free-min",
-                Bytes(64 << 20),
-                "Free disk space below which the oldest running backup is aborted",
-            ),
-            Flag("cluster-secret", File, "File with the secret shared by all nodes of the cluster"),
-            Flag(
-                "cluster-secret-also",
-                Text(""),
-                "File with a second secret to accept during rotation, or the word none to accept \
-                 nodes without a secret",
-            ),
-        ],
-    ),
-    Group(
-        Here, // Limits on clients.
-        &[
-            Flag(
-                "http-allow-host",
-                Text(""),
-                "Comma-separated extra names accepted in the Host header, which is checked \
-                 unless -auth or -http-cert is set; *: any",
+                "memory-max",
+                Bytes(0),
+                "Peak resident memory of the process, which also bounds the limits below; \
+                 0: three quarters of the machine's memory, cgroup limit or ulimit",
             ),
             Flag("http-max-conns", Count(1024), "Maximum concurrent client connections"),
             Flag("http-max-conns-per-addr", Count(768), "Maximum connections per client address"),
@@ -265,9 +266,10 @@ const TABLE: &[Group] = &[
             Flag(
                 "http-max-bodies",
                 Bytes(0),
-                "Maximum total size of concurrent SQL request bodies; 0: a tenth of the memory",
+                "Maximum total size of concurrent SQL request bodies; 0: as -memory-max allows",
             ),
             Flag("http-max-statements", Count(1_000_000), "Maximum statements per request"),
+            Flag("db-max-ro-conns", Whole(256), "Maximum SQLite read connections; 0: no limit"),
             Flag("db-query-timeout", Span("10m"), "Time limit for a read statement; 0: no limit"),
             Flag(
                 "db-write-timeout",
@@ -276,23 +278,12 @@ const TABLE: &[Group] = &[
                  0: the built-in limit of some minutes",
             ),
             Flag("db-max-result", Bytes(0), "Maximum result size of a read statement; 0: no limit"),
-            Flag("backup-max", Count(16), "Maximum concurrent backup downloads"),
         ],
-    ),
-    Group(
-        Here, // Scrubbing.
-        &[
-            Flag(
-                "scrub-interval",
-                Span("168h"),
-                "Time between scrubs, which check the database for corruption; 0: never",
-            ),
-            Flag("scrub-rate", Bytes(8 << 20), "Bytes per second that a scrub reads; 0: no limit"),
-        ],
-    ),
-    Group(
-        Here, // Disk space.
-        &[
+    },
+    Topic {
+        title: "Disks and checkpoints",
+        page: Some("operations"),
+        flags: &[
             Flag(
                 "disk-free-min",
                 Bytes(16 << 20),
@@ -303,8 +294,64 @@ const TABLE: &[Group] = &[
                 Bytes(16 << 20),
                 "Disk space reserved for recovering from a full disk; 0: none",
             ),
+            Flag(
+                "scrub-interval",
+                Span("168h"),
+                "Time between scrubs, which check the database for corruption; 0: never",
+            ),
+            Flag("scrub-rate", Bytes(8 << 20), "Bytes per second that a scrub reads; 0: no limit"),
+            Flag("raft-snap", Count(8192), "Log entries that trigger a checkpoint; 0: default"),
+            Flag(
+                "raft-snap-wal-size",
+                Bytes(4 << 20),
+                "WAL size that triggers a checkpoint; 0: off",
+            ),
+            Flag("raft-snap-int", Span("10s"), "Interval of the checks for a due snapshot"),
         ],
-    ),
+    },
+    Topic {
+        title: "Queued writes",
+        page: Some("api"),
+        flags: &[
+            Flag(
+                "write-queue-capacity",
+                Whole(1024),
+                "Requests the write queue holds before clients must wait",
+            ),
+            Flag("write-queue-batch-size", Whole(128), "Queued statements per batch"),
+            Flag("write-queue-timeout", Span("50ms"), "Maximum wait for a queued batch to fill"),
+            Flag("write-queue-tx", Switch(false), "Write each batch of the queue in a transaction"),
+        ],
+    },
+    Topic {
+        title: "OpenTelemetry",
+        page: Some("operations"),
+        flags: &[
+            Flag("otlp-endpoint", Text(""), "OpenTelemetry collector (gRPC or HTTP), host:port"),
+            Flag("otlp-interval", Span("30s"), "Time between exports"),
+            Flag("otlp-insecure", Switch(false), "Export without TLS"),
+            Flag("otlp-no-verify", Switch(false), "Do not check the collector's certificate"),
+            Flag("otlp-ca-cert", File, "CA certificate of the collector"),
+            Flag("otlp-cert", File, "Client certificate for the collector"),
+            Flag("otlp-key", File, "Private key for the collector"),
+        ],
+    },
+    Topic {
+        title: "Accepted for rqlite's command lines",
+        page: Some("rqlite"),
+        flags: &[
+            Flag("raft-leader-lease-timeout", Span("0s"), "Duration of the leader's lease"),
+            Flag("raft-commit-timeout", Span("50ms"), "Time before a commit is announced"),
+            Flag(
+                "compress-snap-transport",
+                Switch(false),
+                "Compress snapshots sent to other nodes",
+            ),
+            Flag("cpu-profile", Text(""), "File for a CPU profile"),
+            Flag("mem-profile", Text(""), "File for a memory profile"),
+            Flag("trace-profile", Text(""), "File for a trace"),
+        ],
+    },
 ];
 
 #[cfg(test)]
@@ -313,10 +360,10 @@ mod tests {
 
     #[test]
     fn the_table_holds_the_68_and_those_of_our_own_once_each() {
-        let mut names: Vec<_> = all().map(|(flag, _)| flag.0).collect();
-        assert_eq!(names.len(), 68 + 19, "flags");
+        let mut names: Vec<_> = all().map(|flag| flag.0).collect();
+        assert_eq!(names.len(), 68 + 21, "flags");
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 68 + 19, "no name twice");
+        assert_eq!(names.len(), 68 + 21, "no name twice");
     }
 }

@@ -1,8 +1,6 @@
 //! The help text, made from the table of flags.
 
-use std::fmt::Write as _;
-
-use super::flags::{self, Flag, Kind, Standing};
+use super::flags::{Flag, Kind, TOPICS, Topic};
 use crate::manual;
 
 const HEAD: &str = "\
@@ -23,17 +21,18 @@ Commands:
 
 A node exits with 0 after a requested shutdown, 1 if it could not start, 70 if it could not safely
 continue, and 74 if its disk failed. Its last log lines give the reason.
-
-Flags:
 ";
 
-/// Returns the usage text, with all flags in alphabetical order.
+/// Returns the usage text, with all flags by topic.
 pub(super) fn usage() -> String {
-    let mut rows: Vec<_> = flags::all().collect();
-    rows.sort_by_key(|(flag, _)| flag.0);
     let mut text = HEAD.to_owned();
-    for (flag, standing) in rows {
-        describe(&mut text, flag, standing).expect("a String takes everything");
+    for Topic { title, page, flags } in TOPICS {
+        let more = page.map(|page| format!(" (quorlited help {page})")).unwrap_or_default();
+        text += &format!("\n{title}{more}:\n");
+        for flag in *flags {
+            text += &format!("  {}\n", synopsis(flag));
+            text.extend(description(flag).map(|line| format!("    \t{line}\n")));
+        }
     }
     text
 }
@@ -47,42 +46,80 @@ pub(super) fn no_such_page(topic: &str) -> String {
     format!("no page is called {topic:?}; the pages are:\n{}", manual::topics())
 }
 
-fn describe(text: &mut String, flag: &Flag, standing: Standing) -> std::fmt::Result {
-    let Flag(name, kind, meaning) = flag;
-    let (takes, default) = match *kind {
-        Kind::Switch(on) => ("", on.then(|| "true".to_owned())),
-        Kind::Whole(value) => (" int", (value != 0).then(|| value.to_string())),
-        Kind::Count(value) => (" uint", (value != 0).then(|| value.to_string())),
-        Kind::Bytes(value) => (" bytes", Some(value.to_string())),
-        Kind::Span(value) => (" duration", Some(value.to_owned())),
-        Kind::Text(value) => (" string", (!value.is_empty()).then(|| value.to_owned())),
-        Kind::File => (" path", None),
+/// Returns the flag as it is typed, such as `-auth path`.
+fn synopsis(Flag(name, kind, _): &Flag) -> String {
+    let takes = match kind {
+        Kind::Switch(_) => "",
+        Kind::Whole(_) => " int",
+        Kind::Count(_) => " uint",
+        Kind::Bytes(_) => " bytes",
+        Kind::Span(_) => " duration",
+        Kind::Text(_) => " string",
+        Kind::File => " path",
     };
-    write!(text, "  -{name}{takes}\n    \t{meaning}")?;
-    if let Some(default) = default {
-        write!(text, " (default {default})")?;
-    }
-    match standing {
-        Standing::Here => {}
-        Standing::NoEffect(why) => write!(text, "\n    \tHas no effect: {why}")?,
-    }
-    text.push('\n');
-    Ok(())
+    format!("-{name}{takes}")
+}
+
+/// Returns the meaning with the default. A flag without effect has a second line.
+fn description(flag: &Flag) -> impl Iterator<Item = String> {
+    let Flag(_, kind, meaning) = flag;
+    let default = match *kind {
+        Kind::Switch(on) => on.then(|| "true".to_owned()),
+        Kind::Whole(value) => (value != 0).then(|| value.to_string()),
+        Kind::Count(value) => (value != 0).then(|| value.to_string()),
+        Kind::Bytes(value) => Some(value.to_string()),
+        Kind::Span(value) => Some(value.to_owned()),
+        Kind::Text(value) => (!value.is_empty()).then(|| value.to_owned()),
+        Kind::File => None,
+    };
+    let default = default.map(|default| format!(" (default {default})")).unwrap_or_default();
+    let ignored = flag.why_ignored().map(|why| format!("Has no effect: {why}"));
+    [format!("{meaning}{default}")].into_iter().chain(ignored)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::flags;
+
+    /// Returns a list item of the manual, in lines of 80 columns.
+    fn item(flag: &Flag) -> String {
+        let mut lines = vec![format!("* `{}`:", synopsis(flag))];
+        for word in format!("{}.", description(flag).collect::<Vec<_>>().join(". ")).split(' ') {
+            match lines.last_mut().filter(|line| line.len() + word.len() < 80) {
+                Some(line) => *line += &format!(" {word}"),
+                None => lines.push(format!("  {word}")),
+            }
+        }
+        lines.join("\n") + "\n"
+    }
 
     #[test]
-    fn help_lists_all_flags_in_order_with_defaults_and_standing() {
+    fn the_page_of_flags_is_made_from_the_table() {
+        let stored = manual::find("flags").unwrap().text;
+        let mut page = stored.split("\n## ").next().unwrap().to_owned();
+        for topic in TOPICS {
+            page += &format!("\n## {}\n\n", topic.title);
+            page.extend(topic.page.map(|name| format!("See [{name}]({name}.md).\n\n")));
+            page.extend(topic.flags.iter().map(item));
+        }
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/manual/flags.md");
+            std::fs::write(path, page).unwrap();
+        } else {
+            assert!(page == stored, "flags.md is out of date: run this test with UPDATE_GOLDEN=1");
+        }
+    }
+
+    #[test]
+    fn help_lists_all_flags_by_topic_with_their_defaults() {
         let text = usage();
         assert!(text.starts_with(HEAD), "how to call it comes first");
         let names: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("  -")).collect();
         assert_eq!(names.len(), flags::all().count(), "one entry a flag");
-        assert!(names.is_sorted(), "in alphabetical order");
         for golden in [
-            "  -auth path\n    \tFile of users, passwords and permissions\n",
+            "\nUsers and HTTPS (quorlited help users):\n  -auth path\n    \tFile of users, \
+             passwords and permissions\n",
             "  -cpu-profile string\n    \tFile for a CPU profile\n    \tHas no effect: quorlited \
              writes no profiles; use perf record -g -p PID\n",
             "  -fk\n    \tEnforce foreign keys\n",

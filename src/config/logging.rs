@@ -8,15 +8,18 @@ use std::time::Duration;
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use simplelog::{ConfigBuilder, WriteLogger};
-use time::{OffsetDateTime, UtcDateTime};
+
+use crate::utc;
 
 /// Maps source modules to log prefixes. All others log as `quorlited`.
 const MODULES: &[(&str, &str)] = &[
     ("api", "http"),
     ("http", "http"),
+    ("archive", "store"),
     ("backup", "store"),
     ("db", "store"),
     ("node", "store"),
+    ("places", "store"),
     ("storage", "store"),
     ("store", "store"),
     ("raft", "raft"),
@@ -78,8 +81,7 @@ impl Log for Lines {
 
 /// Formats a whole line, so that output from different threads never interleaves.
 fn line(record: &Record<'_>, now: Duration) -> String {
-    let now = UtcDateTime::from(OffsetDateTime::UNIX_EPOCH + now);
-    let (date, time) = (now.date(), now.time());
+    let now = i128::try_from(now.as_nanos()).ok().and_then(utc::civil).unwrap_or_default();
     let level = match record.level() {
         Level::Error => "[ERROR] ",
         Level::Warn => "[WARN] ",
@@ -87,14 +89,9 @@ fn line(record: &Record<'_>, now: Duration) -> String {
         Level::Debug | Level::Trace => "[DEBUG] ",
     };
     format!(
-        "[{}] {:04}/{:02}/{:02} {:02}:{:02}:{:02} {level}{}",
+        "[{}] {} {level}{}",
         module(record.target()).unwrap_or(record.target()),
-        date.year(),
-        u8::from(date.month()),
-        date.day(),
-        time.hour(),
-        time.minute(),
-        time.second(),
+        now.strftime("%Y/%m/%d %H:%M:%S"),
         record.args()
     )
 }

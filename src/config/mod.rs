@@ -8,6 +8,7 @@ mod address;
 mod arguments;
 mod discovery;
 mod disk;
+pub(crate) mod extras;
 mod flags;
 mod help;
 mod limits;
@@ -30,7 +31,6 @@ pub use address::{Address, InvalidAddress};
 use arguments::{Arguments, Values};
 pub use discovery::{DiscoveryConfig, DiscoveryMode};
 pub use disk::DiskLimits;
-use flags::Standing;
 pub use limits::ClientLimits;
 pub use otlp::Otlp;
 pub use scrub::Scrub;
@@ -359,7 +359,7 @@ fn cluster(values: &Values, secret: Option<Secret>) -> ClusterConfig {
         join: join.filter_map(|text| text.parse().ok()).collect(),
         discovery: DiscoveryConfig::new(values),
         join_urls: rules::join_urls(values).map(str::to_owned).collect(),
-        waits_for_names: values.changed().all(|(flag, _)| flag.0 != "join-attempts"),
+        waits_for_names: values.changed().all(|flag| flag.0 != "join-attempts"),
         join_attempts: u32::try_from(values.whole("join-attempts")).unwrap_or(u32::MAX),
         join_interval: values.span("join-interval").or_zero(),
         bootstrap_expect: size(discovery::bootstrap_expect(values)),
@@ -398,10 +398,9 @@ fn level(name: &str) -> LevelFilter {
 }
 
 fn notices(values: &Values, raft: &Address) -> Vec<String> {
-    let without_effect = values.changed().filter_map(|(flag, standing)| match standing {
-        Standing::NoEffect(why) => Some(format!("-{} has no effect: {why}", flag.0)),
-        Standing::Here => None,
-    });
+    let without_effect = values
+        .changed()
+        .filter_map(|flag| Some(format!("-{} has no effect: {}", flag.0, flag.why_ignored()?)));
     let urls = rules::join_urls(values)
         .map(|url| format!("-join {url} names no node: give a Raft address, such as host:4002"));
     let unused = without_effect.chain(urls).chain(discovery::notices(values));

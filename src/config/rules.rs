@@ -62,7 +62,7 @@ pub(super) fn extensions(values: &Values) -> impl Iterator<Item = &str> {
 }
 
 fn check_files(values: &Values) -> Checked<()> {
-    for (flag, _) in flags::all().filter(|(flag, _)| matches!(flag.1, Kind::File)) {
+    for flag in flags::all().filter(|flag| matches!(flag.1, Kind::File)) {
         let path = values.text(flag.0);
         ensure(path.is_empty() || Path::new(path).exists(), || format!("{path} does not exist"))?;
     }
@@ -220,7 +220,7 @@ pub(super) fn join_list(list: &str) -> impl Iterator<Item = &str> {
 
 fn check_otlp(values: &Values) -> Checked<()> {
     let endpoint = values.text("otlp-endpoint");
-    let mut changed = values.changed().map(|(flag, _)| flag.0);
+    let mut changed = values.changed().map(|flag| flag.0);
     ensure(!endpoint.is_empty() || !changed.any(|name| name.starts_with("otlp-")), || {
         "OTLP options require -otlp-endpoint".to_owned()
     })?;

@@ -120,8 +120,7 @@ pub(crate) fn upload(data: &[u8]) {
     if kind == Kind::Database {
         let path = folder.path().join("database-1.sqlite");
         fs::write(&path, staged).expect("there is room for a file");
-        let is_accepted =
-            load::check_stranger(&path, || true).is_ok() && load::check_opens(&path).is_ok();
+        let is_accepted = load::check(&path, || true).is_ok() && load::check_opens(&path).is_ok();
         if is_accepted {
             serves(&path);
         }

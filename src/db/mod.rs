@@ -26,7 +26,8 @@
 //! | `files/` | mark, WAL, page checksums, checkpoints, recovery |
 //! | `copies/` | snapshots and backup formats |
 //! | `diff/` | the differences between two files, and their SQL |
-//! | `check/` | checks of uploads; the scrub |
+//! | `revert/` | the SQL that takes back one entry |
+//! | `check/` | the check of uploads and backups; the scrub |
 //!
 //! # Invariants
 //!
@@ -47,6 +48,7 @@ mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod query;
+pub(crate) mod revert;
 mod run;
 mod sizes;
 mod sql;
@@ -57,7 +59,7 @@ pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
-pub(crate) use run::extensions;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
+pub(crate) use run::{extensions, heap};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};

@@ -4,6 +4,7 @@ use super::files::{checkpoint, mark, wal};
 use super::run::fault::Fault;
 use super::state_machine::{StateMachine, Wal};
 use crate::os;
+use crate::raft::EntryId;
 
 impl StateMachine {
     /// Returns the WAL's size.
@@ -38,6 +39,52 @@ impl StateMachine {
         shrunk.map_err(|error| Fault::of(&error))
     }
 
+    /// Frees the part of the WAL file behind its last commit. A failed transaction can leave so
+    /// much there that the checkpoint has no room.
+    pub(crate) fn trim_wal(&mut self) -> Result<(), Fault> {
+        let used = self.wal()?.bytes;
+        let trimmed = wal::trim(&wal::path_of(&self.marked.database()), used);
+        trimmed.map_err(|error| Fault::unwritable(&error))
+    }
+
+    /// Bytes that the WAL file takes on the disk, used or not.
+    pub(crate) fn wal_file_bytes(&self) -> u64 {
+        std::fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |found| found.len())
+    }
+
+    /// Bytes of the database, or 0 if unknown.
+    pub(crate) fn database_bytes(&mut self) -> u64 {
+        self.sizes().map_or(0, |(bytes, _)| bytes)
+    }
+
+    /// The last entry that is durable in the database files.
+    pub(crate) fn marked(&self) -> EntryId {
+        self.marked.mark().standing.applied
+    }
+
+    /// Whether the last checkpoint has copied the whole WAL.
+    pub(crate) fn is_whole(&self) -> bool {
+        matches!(self.marked.mark().state, mark::State::Whole(_))
+    }
+
+    /// Sets how much disk space the node can free for a checkpoint.
+    pub(crate) fn count_on(&mut self, freeable_bytes: u64) {
+        self.freeable_bytes = freeable_bytes;
+    }
+
+    /// Refuses a commit after which no checkpoint would fit. Only a checkpoint frees the WAL, so
+    /// the node could never write again.
+    pub(super) fn check_growth(&self, database_bytes: u64) -> Result<(), Fault> {
+        let main = mark::Stamp::of(&self.marked.database()).map_or(u64::MAX, |main| main.bytes);
+        let needed = database_bytes.saturating_sub(main).saturating_sub(self.freeable_bytes);
+        match os::free_bytes(self.marked.folder()) {
+            Ok(free) if free < needed => Err(Fault::disk_full(&format!(
+                "the next checkpoint would need {needed} bytes, and {free} would be free"
+            ))),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Returns the size that the database may grow to on this disk, or `None` if unknown.
     ///
     /// After pending growth, it may use half of the free space above `free_bytes_min`, because new
@@ -46,7 +93,9 @@ impl StateMachine {
         let free = os::free_bytes(self.marked.folder()).ok()?;
         let (bytes, main) = self.sizes()?;
         let free = free.saturating_sub(bytes.saturating_sub(main));
-        let half = free.saturating_sub(free_bytes_min) / 2 + free_bytes_min / 4;
+        // Below the limit, more growth would take the room that writes to freed pages need.
+        let extra = free_bytes_min / if free < free_bytes_min { 64 } else { 4 };
+        let half = free.saturating_sub(free_bytes_min) / 2 + extra;
         Some(bytes + half.min(free / 2))
     }
 

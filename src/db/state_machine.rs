@@ -11,6 +11,7 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::capture::Wanted;
+use super::check::load::LoadError;
 use super::check::scrub::Slice;
 use super::copies::snapshot::{Limits, Pins, Snapshot, Unpinned};
 use super::files::checkpoint::{self, Checkpoint, Marked};
@@ -71,6 +72,8 @@ pub struct StateMachine {
     pub(super) interrupter: Interrupter,
     /// Set after a failed checkpoint, whose mark may have to be written before the next entry.
     owes_checkpoint: bool,
+    /// Disk space that the node can free for a checkpoint.
+    pub(super) freeable_bytes: u64,
 }
 
 impl StateMachine {
@@ -97,6 +100,7 @@ impl StateMachine {
             pins,
             interrupter,
             owes_checkpoint,
+            freeable_bytes: 0,
         })
     }
 
@@ -111,8 +115,8 @@ impl StateMachine {
         for (task, place) in tasks.iter().zip(1..) {
             self.expect(task.id, place);
         }
-        self.pay_checkpoint()?;
-        let applied = self.level_drafting()?.applier().apply(tasks);
+        self.retry_checkpoint()?;
+        let applied = self.drafting_for_replay()?.applier().apply(tasks);
         // Dropping the draft discards a partly executed request.
         let applied = applied.inspect_err(|_| self.drop_draft())?;
         if applied.len() < tasks.len() {
@@ -138,11 +142,11 @@ impl StateMachine {
     /// As for [`Self::apply`].
     pub fn run_script(&mut self, id: EntryId, stamp: Stamp, path: &Path) -> Result<Outcome, Fault> {
         self.expect(id, 1);
-        self.pay_checkpoint()?;
+        self.retry_checkpoint()?;
         let unreadable =
             |error| Fault::new(FaultKind::InputOutput, durable::at(path, &error).to_string());
         let mut file = File::open(path).map_err(unreadable)?;
-        let outcome = self.level_drafting()?.applier().apply_script(stamp, &mut file);
+        let outcome = self.drafting_for_replay()?.applier().apply_script(stamp, &mut file);
         let outcome = outcome.inspect_err(|_| self.drop_draft())?;
         self.write_draft()?;
         self.standing.chain = None;
@@ -171,23 +175,35 @@ impl StateMachine {
         file: &Path,
     ) -> Result<Result<(), String>, Fault> {
         self.expect(id, 1);
-        self.pay_checkpoint()?;
-        let before = self.standing.clone();
-        self.advance(id, Some(stamp), true);
+        let replaced = self.replace_as(self.standing_after(id, stamp), file)?;
+        if replaced.is_err() {
+            self.advance(id, Some(stamp), false);
+        }
+        Ok(replaced.map_err(|error| error.to_string()))
+    }
+
+    /// Like `replace`, for a load that may lie any number of entries ahead. A rejected file leaves
+    /// the position in the log as it is.
+    pub(crate) fn replace_as(
+        &mut self,
+        mut after: Standing,
+        file: &Path,
+    ) -> Result<Result<(), LoadError>, Fault> {
+        self.retry_checkpoint()?;
         // All nodes now have identical files, so a new chain can start.
-        self.standing.chain = Some(Chain::begun_by(id).0);
-        let after = std::mem::replace(&mut self.standing, before);
-        let old = self.run_checkpoint(UNDO_PATIENCE)?;
-        let path = match replace::replace(&mut self.marked, Some(&old), file, after.clone()) {
-            Ok(path) => path,
-            Err(ReplaceError::Unusable(error)) => {
-                self.advance(id, Some(stamp), false);
-                return Ok(Err(error.to_string()));
-            }
-            Err(error) => return Err(error.fault()),
-        };
-        self.switch_to(&path, after)?;
-        Ok(Ok(()))
+        after.chain = Some(Chain::begun_by(after.applied).0);
+        let old = self.checkpoint(UNDO_PATIENCE)?;
+        match replace::replace(&mut self.marked, Some(&old), file, after.clone()) {
+            Ok(path) => self.switch_to(&path, after).map(Ok),
+            Err(ReplaceError::Unusable(error)) => Ok(Err(error)),
+            Err(error) => Err(error.fault()),
+        }
+    }
+
+    /// The position after an entry that changes data.
+    pub(crate) fn standing_after(&self, id: EntryId, stamp: Stamp) -> Standing {
+        let (changed_seed, clock) = (stamp.seed, stamp.unix_milliseconds);
+        Standing { applied: id, changed: id, changed_seed, clock, ..self.standing.clone() }
     }
 
     /// Installs a copy of another node's database and deletes the outdated local one.
@@ -197,14 +213,12 @@ impl StateMachine {
     pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
         let path = replace::replace(&mut self.marked, None, file, standing.clone())
             .map_err(|error| error.fault())?;
-        self.owes_checkpoint = false;
         self.switch_to(&path, standing)
     }
 
     /// Switches to the file that the mark now names.
-    fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
-        self.standing = standing;
-        self.drafting = None;
+    pub(super) fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
+        (self.standing, self.drafting, self.owes_checkpoint) = (standing, None, false);
         // The mark no longer names the old database, so a failure here needs a restart.
         let base = Base::open(path).map_err(|fault| Fault { needs_restart: true, ..fault })?;
         self.base = Arc::new(Mutex::new(base));
@@ -235,12 +249,17 @@ impl StateMachine {
     /// Copies the WAL into the main file as far as readers allow, and updates the mark. Waits up to
     /// `patience` for readers so that the WAL can restart. The mark stays valid on error.
     pub fn checkpoint(&mut self, patience: Duration) -> Result<Checkpoint, Fault> {
-        self.run_checkpoint(patience)
+        self.checkpoint_with(patience, &mut || ())
     }
 
-    fn run_checkpoint(&mut self, patience: Duration) -> Result<Checkpoint, Fault> {
-        let (marked, standing) = (&mut self.marked, &self.standing);
-        let done = marked.checkpoint(os::lock(&self.base).connection(), standing, patience);
+    /// Like `checkpoint`. Calls `on_marked` before the main file grows, once the log is not needed.
+    pub(crate) fn checkpoint_with(
+        &mut self,
+        patience: Duration,
+        on_marked: &mut dyn FnMut(),
+    ) -> Result<Checkpoint, Fault> {
+        let (marked, mut base) = (&mut self.marked, os::lock(&self.base));
+        let done = marked.checkpoint_with(base.connection(), &self.standing, patience, on_marked);
         // After any failure, the WAL may be fully copied without the mark recording it.
         self.owes_checkpoint = done.is_err();
         done.map_err(|error| error.fault())
@@ -337,7 +356,7 @@ impl StateMachine {
         work(os::lock(&self.base).connection())
     }
 
-    pub(super) fn pay_checkpoint(&mut self) -> Result<(), Fault> {
+    pub(super) fn retry_checkpoint(&mut self) -> Result<(), Fault> {
         if !self.owes_checkpoint {
             return Ok(());
         }
@@ -371,11 +390,13 @@ impl StateMachine {
 }
 
 /// Why the database cannot be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Recovery of the files failed.
-    Recovery(RecoveryError),
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
     /// SQLite cannot open the database.
+    #[error("{database}: {fault}{}", remedy(.fault))]
     Fault {
         /// The database file.
         database: PathBuf,
@@ -384,28 +405,12 @@ pub enum OpenError {
     },
 }
 
-impl std::fmt::Display for OpenError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Recovery(error) => error.fmt(f),
-            Self::Fault { database, fault } if fault.kind == FaultKind::Damaged => write!(
-                f,
-                "{}: {fault}; restore a backup into an empty data directory, or, in a cluster, set \
-                 this node's data aside with `quorlited forget DIR`, and let it \
-                 join again with -join",
-                database.display()
-            ),
-            Self::Fault { database, fault } => write!(f, "{}: {fault}", database.display()),
-        }
+fn remedy(fault: &Fault) -> &'static str {
+    if fault.kind != FaultKind::Damaged {
+        return "";
     }
-}
-
-impl std::error::Error for OpenError {}
-
-impl From<RecoveryError> for OpenError {
-    fn from(error: RecoveryError) -> Self {
-        Self::Recovery(error)
-    }
+    "; restore a backup into an empty data directory, or, in a cluster, set this node's data \
+     aside with `quorlited forget DIR`, and let it join again with -join"
 }
 
 #[cfg(test)]

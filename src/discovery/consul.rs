@@ -2,15 +2,16 @@
 //!
 //! Consul's environment variables are the defaults, as in the client library that rqlite uses.
 
+use std::io;
 use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::web::{self, Endpoint, Tls};
-use super::{filled, finish, section};
+use super::{StartError, filled, finish, section};
 use crate::auth::Credentials;
-use crate::fields::Fields;
 use crate::fields::expand::Lookup;
+use crate::fields::{ConfigError, Fields};
 use crate::node::Register;
 use crate::text;
 
@@ -31,7 +32,7 @@ impl Consul {
         fields: &mut Fields,
         prefix: &str,
         lookup: Lookup<'_>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, StartError> {
         let key = format!("{prefix}/leader").trim_start_matches('/').to_owned();
         let mut target = format!("/v1/kv/{}?", utf8_percent_encode(&key, ESCAPED));
         for (parameter, value) in [
@@ -54,7 +55,7 @@ impl Consul {
         Ok(Self { endpoint, key, target, token, login, _tls: tls })
     }
 
-    fn headers(&self) -> Result<Vec<(&'static str, String)>, String> {
+    fn headers(&self) -> Result<Vec<(&'static str, String)>, NoToken> {
         let token = self.token.read()?.map(|token| ("X-Consul-Token", token));
         let login = self.login.clone().map(|login| ("Authorization", login));
         Ok(token.into_iter().chain(login).collect())
@@ -68,23 +69,25 @@ impl Register for Consul {
 
     fn read(&self) -> Result<Option<(u64, Vec<u8>)>, String> {
         let target = format!("{}consistent", self.target);
-        let response = self.endpoint.send("GET", &target, &self.headers()?, b"")?;
+        let headers = self.headers().map_err(|why| why.to_string())?;
+        let response = self.endpoint.send("GET", &target, &headers, b"")?;
         let pair = &response.json()[0];
         match (response.status, pair["ModifyIndex"].as_u64().zip(web::decode(&pair["Value"]))) {
             (200, Some(found)) => Ok(Some(found)),
             // The 404 of a wrong server is harmless: a node founds only after it has read its key.
             (404, _) => Ok(None),
-            _ => Err(self.endpoint.unexpected(&response)),
+            _ => Err(self.endpoint.unexpected(&response).into()),
         }
     }
 
     fn swap(&self, revision: u64, value: &[u8]) -> Result<(), String> {
         let target = format!("{}cas={revision}", self.target);
-        let response = self.endpoint.send("PUT", &target, &self.headers()?, value)?;
+        let headers = self.headers().map_err(|why| why.to_string())?;
+        let response = self.endpoint.send("PUT", &target, &headers, value)?;
         if response.status == 200 && response.json().is_boolean() {
             return Ok(());
         }
-        Err(self.endpoint.unexpected(&response))
+        Err(self.endpoint.unexpected(&response).into())
     }
 }
 
@@ -94,27 +97,32 @@ struct Token {
     given: Option<String>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read the token in {0}: {1}")]
+pub(crate) struct NoToken(String, io::Error);
+
 impl Token {
-    fn new(fields: &mut Fields, lookup: Lookup<'_>) -> Result<Self, String> {
+    fn new(fields: &mut Fields, lookup: Lookup<'_>) -> Result<Self, StartError> {
         let (file, given) = match (filled(fields, "token_file")?, filled(fields, "token")?) {
             (None, None) => (lookup("CONSUL_HTTP_TOKEN_FILE"), lookup("CONSUL_HTTP_TOKEN")),
             both => both,
         };
         let token = Self { file, given };
-        token.read().map(|_| token)
+        token.read()?;
+        Ok(token)
     }
 
     /// Reads the file each time, because tokens are replaced while nodes run.
-    fn read(&self) -> Result<Option<String>, String> {
+    fn read(&self) -> Result<Option<String>, NoToken> {
         let Some(file) = &self.file else { return Ok(self.given.clone()) };
         let text = text::read(Path::new(file));
-        let text = text.map_err(|error| format!("cannot read the token in {file}: {error}"))?;
+        let text = text.map_err(|error| NoToken(file.clone(), error))?;
         let text = text.trim();
         Ok(if text.is_empty() { self.given.clone() } else { Some(text.to_owned()) })
     }
 }
 
-fn login(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Option<String>, String> {
+fn login(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Option<String>, ConfigError> {
     let mut fields = section(outer, "basic_auth", "in basic_auth")?;
     let password = fields.text("password")?.unwrap_or_default();
     let given = filled(&mut fields, "username")?.map(|name| Credentials::header(&name, &password));
@@ -153,7 +161,7 @@ mod tests {
         let consul = Consul::new(&mut read_fields(&text).unwrap(), "db", &|_| None).unwrap();
         for token in ["old", "new"] {
             std::fs::write(file.path(), format!("{token}\n")).unwrap();
-            assert_eq!(consul.headers(), Ok(vec![("X-Consul-Token", token.to_owned())]));
+            assert_eq!(consul.headers().unwrap(), [("X-Consul-Token", token.to_owned())]);
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Lists the nodes by the address records of a name, or by SRV records.
 
+use std::io;
 use std::net::ToSocketAddrs as _;
 
 use serde_json::{Value, json};
 
 use super::resolver::Resolver;
-use super::{filled, variable};
+use super::{PLACE, filled, variable};
 use crate::config::Address;
-use crate::fields::Fields;
+use crate::fields::{ConfigError, Fields};
 use crate::node::List;
 
 /// rqlite's default for the name and for the service.
@@ -27,17 +28,19 @@ impl Hosts {
         fields: &mut Fields,
         own_port: u16,
         status: &mut Value,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         let name = filled(fields, "name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let port =
             fields.count("port")?.filter(|port| *port > 0).map_or(Ok(own_port), u16::try_from);
-        let port = port.map_err(|_| "port in -disco-config must be at most 65535")?;
+        let port = port.map_err(|_| ConfigError::wrong("port", PLACE, "at most 65535"))?;
         status["name"] = json!(name);
         status["port"] = json!(port);
         let Some(list) = variable(OVERRIDE) else { return Ok(Self::Named(name, port)) };
         let addresses = list.split(',').map(|text| match text.trim().parse::<Address>() {
             Ok(address) => Ok(address.to_string()),
-            Err(why) => Err(format!("{OVERRIDE} holds the invalid address {text:?}: {why}")),
+            Err(why) => Err(ConfigError::rule(format!(
+                "{OVERRIDE} holds the invalid address {text:?}: {why}"
+            ))),
         });
         addresses.collect::<Result<_, _>>().map(Self::Given)
     }
@@ -46,7 +49,9 @@ impl Hosts {
 impl List for Hosts {
     fn addresses(&self) -> Result<Vec<String>, String> {
         match self {
-            Self::Named(name, port) => look_up(name, *port),
+            Self::Named(name, port) => {
+                look_up(name, *port).map_err(|error| format!("cannot look up {name}: {error}"))
+            }
             Self::Given(addresses) => Ok(addresses.clone()),
         }
     }
@@ -56,7 +61,7 @@ impl List for Hosts {
 pub(super) struct Services(String);
 
 impl Services {
-    pub(super) fn new(fields: &mut Fields, status: &mut Value) -> Result<Self, String> {
+    pub(super) fn new(fields: &mut Fields, status: &mut Value) -> Result<Self, ConfigError> {
         let name = filled(fields, "name")?.unwrap_or_else(|| DEFAULT.to_owned());
         let service = filled(fields, "service")?.unwrap_or_else(|| DEFAULT.to_owned());
         status["name"] = json!(name);
@@ -77,8 +82,6 @@ impl List for Services {
     }
 }
 
-fn look_up(host: &str, port: u16) -> Result<Vec<String>, String> {
-    let found = (host, port).to_socket_addrs();
-    let found = found.map_err(|error| format!("cannot look up {host}: {error}"))?;
-    Ok(found.map(|address| address.to_string()).collect())
+fn look_up(host: &str, port: u16) -> io::Result<Vec<String>> {
+    Ok((host, port).to_socket_addrs()?.map(|address| address.to_string()).collect())
 }

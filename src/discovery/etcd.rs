@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::web::{self, Endpoint, Tls};
-use super::{filled, finish, section};
-use crate::fields::{Fields, whole};
+use super::web::{self, Endpoint, RequestError, Tls};
+use super::{PLACE, filled, finish, section};
+use crate::fields::{ConfigError, Fields, whole};
 use crate::node::Register;
 use crate::os;
 
@@ -39,13 +39,11 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    pub(super) fn new(fields: &mut Fields, prefix: &str) -> Result<Self, String> {
+    pub(super) fn new(fields: &mut Fields, prefix: &str) -> Result<Self, ConfigError> {
         let listed = fields.take("endpoints").unwrap_or_else(|| json!(["localhost:2379"]));
         let addresses: Vec<String> = serde_json::from_value(listed).unwrap_or_default();
         if addresses.is_empty() {
-            return Err(
-                "endpoints in -disco-config must be a list such as [\"host:2379\"]".to_owned()
-            );
+            return Err(ConfigError::wrong("endpoints", PLACE, "a list such as [\"host:2379\"]"));
         }
         let has_tls = ["TLS", "tls_config"].iter().any(|name| fields.clone().take(name).is_some());
         let scheme = if has_tls { "https" } else { "http" };
@@ -89,17 +87,21 @@ impl Etcd {
             });
             match tried {
                 Ok(answer) => return Ok(answer),
-                Err(why) => failures.push(why),
+                Err(why) => failures.push(why.to_string()),
             }
         }
         Err(failures.join("; "))
     }
 
-    fn log_in(&self, endpoint: &Endpoint) -> Result<Option<String>, String> {
+    fn log_in(&self, endpoint: &Endpoint) -> Result<Option<String>, RequestError> {
         let Some(login) = &self.login else { return Ok(None) };
         match post(endpoint, "/v3/auth/authenticate", None, login) {
             Ok(answer) => Ok(answer["token"].as_str().map(str::to_owned)),
-            Err(why) if why.contains("authentication is not enabled") => Ok(None),
+            Err(RequestError::Unexpected { text, .. })
+                if text.contains("authentication is not enabled") =>
+            {
+                Ok(None)
+            }
             Err(why) => Err(why),
         }
     }
@@ -128,7 +130,7 @@ impl Register for Etcd {
 }
 
 /// Reads `tls_config`, and `TLS`, which is what JSON can express of Go's TLS settings.
-fn read_tls(outer: &mut Fields) -> Result<Tls, String> {
+fn read_tls(outer: &mut Fields) -> Result<Tls, ConfigError> {
     let mut tls = Tls::read(outer, &|_| None)?;
     let mut fields = section(outer, "TLS", "in TLS")?;
     tls.trust.trusts_any |= fields.flag("InsecureSkipVerify")?.unwrap_or(false);
@@ -142,7 +144,7 @@ fn post(
     path: &str,
     token: Option<&str>,
     body: &Value,
-) -> Result<Value, String> {
+) -> Result<Value, RequestError> {
     let mut headers = vec![("Content-Type", "application/json".to_owned())];
     headers.extend(token.map(|token| ("Authorization", token.to_owned())));
     let response = endpoint.send("POST", path, &headers, body.to_string().as_bytes())?;

@@ -16,6 +16,7 @@ mod lan;
 mod resolver;
 mod web;
 
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -24,9 +25,12 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::config::{Config, DiscoveryConfig, DiscoveryMode};
-use crate::fields::{Fields, expand};
+use crate::fields::{ConfigError, Fields, expand};
 use crate::node::{Discovery, List, Register};
 use crate::{os, text};
+
+/// Where the fields are, for error messages.
+const PLACE: &str = "in -disco-config";
 
 /// The section `disco` of `/status`.
 pub(crate) type Status = Arc<Mutex<Value>>;
@@ -37,8 +41,27 @@ pub(crate) struct Service {
     pub(crate) status: Status,
 }
 
+/// Why the node cannot start with this service.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("-disco-config is neither a JSON object nor a readable file: {0}")]
+    Unreadable(io::Error),
+    #[error("-disco-config: {0}")]
+    Syntax(ConfigError),
+    #[error(transparent)]
+    Token(#[from] consul::NoToken),
+    #[error("cannot list the network interfaces: {0}")]
+    Interfaces(io::Error),
+    #[error("this machine has no IPv4 address")]
+    NoIpv4,
+    #[error(transparent)]
+    Multicast(#[from] lan::NoMulticast),
+}
+
 impl Service {
-    pub(crate) fn new(wanted: &DiscoveryConfig, config: &Config) -> Result<Self, String> {
+    pub(crate) fn new(wanted: &DiscoveryConfig, config: &Config) -> Result<Self, StartError> {
         let mut read = read_fields(&wanted.config)?;
         let (fields, key) = (&mut read, wanted.key.as_str());
         let mut status = json!({ "mode": wanted.mode.name() });
@@ -77,7 +100,7 @@ impl Service {
 pub(crate) fn lan_address(
     wanted: &DiscoveryConfig,
     config: &Config,
-) -> Result<Option<Ipv4Addr>, String> {
+) -> Result<Option<Ipv4Addr>, StartError> {
     lan::interface(&mut read_fields(&wanted.config)?, config)
 }
 
@@ -127,16 +150,14 @@ impl<C: Register> Register for Shown<C> {
 }
 
 /// Reads `-disco-config`. Errors do not quote it, because it may hold a password.
-fn read_fields(given: &str) -> Result<Fields, String> {
+fn read_fields(given: &str) -> Result<Fields, StartError> {
     let text = match given.trim() {
         "" => "{}".to_owned(),
         literal if literal.starts_with('{') => literal.to_owned(),
-        _ => text::read(Path::new(given)).map_err(|error| {
-            format!("-disco-config is neither a JSON object nor a readable file: {error}")
-        })?,
+        _ => text::read(Path::new(given)).map_err(StartError::Unreadable)?,
     };
-    let value = expand::parse(&text, &variable).map_err(|why| format!("-disco-config: {why}"))?;
-    Fields::new("in -disco-config", value)
+    let value = expand::parse(&text, &variable).map_err(StartError::Syntax)?;
+    Ok(Fields::new(PLACE, value)?)
 }
 
 /// An unknown field is only a warning, because rqlite starts with it.
@@ -145,12 +166,12 @@ fn finish(fields: Fields) {
 }
 
 /// Takes a string. An empty one means the default, as in rqlite.
-fn filled(fields: &mut Fields, name: &str) -> Result<Option<String>, String> {
+fn filled(fields: &mut Fields, name: &str) -> Result<Option<String>, ConfigError> {
     Ok(fields.text(name)?.filter(|text| !text.is_empty()))
 }
 
 /// Takes a nested object that may be missing.
-fn section(fields: &mut Fields, name: &str, place: &'static str) -> Result<Fields, String> {
+fn section(fields: &mut Fields, name: &str, place: &'static str) -> Result<Fields, ConfigError> {
     Fields::new(place, fields.take(name).unwrap_or_else(|| json!({})))
 }
 

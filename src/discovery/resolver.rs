@@ -27,6 +27,17 @@ pub(super) struct Resolver {
     dots_min: usize,
 }
 
+/// The last failure of a lookup.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotFound {
+    #[error("it has no SRV records")]
+    NoRecords,
+    #[error("name server {0} does not answer")]
+    Silent(IpAddr),
+    #[error("name server {0}: {1}")]
+    Failed(IpAddr, io::Error),
+}
+
 impl Resolver {
     /// Reads the file anew, because DHCP may write it after the node has started.
     pub(super) fn of_system() -> Self {
@@ -56,17 +67,17 @@ impl Resolver {
         Self { servers, search, dots_min }
     }
 
-    pub(super) fn services(&self, name: &str) -> Result<Targets, String> {
-        let mut failure = "it has no SRV records".to_owned();
+    pub(super) fn services(&self, name: &str) -> Result<Targets, NotFound> {
+        let mut failure = NotFound::NoRecords;
         for name in self.candidates(name) {
             for server in &self.servers {
                 match ask(SocketAddr::new(*server, PORT), &name) {
                     Ok(targets) if targets.is_empty() => break,
                     Ok(targets) => return Ok(targets),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                        failure = format!("name server {server} does not answer");
+                        failure = NotFound::Silent(*server);
                     }
-                    Err(error) => failure = format!("name server {server}: {error}"),
+                    Err(error) => failure = NotFound::Failed(*server, error),
                 }
             }
         }

@@ -15,8 +15,8 @@ use ureq::http::{Request, Uri};
 
 use super::{filled, finish, section};
 use crate::config::Address;
-use crate::fields::Fields;
 use crate::fields::expand::Lookup;
+use crate::fields::{ConfigError, Fields};
 use crate::tls::Trust;
 use crate::{outbound, proxy};
 
@@ -43,6 +43,22 @@ pub(super) struct Response {
     pub(super) text: String,
 }
 
+/// Why a request has no usable answer. Another server may give one.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    #[error("no answer from {url}: {error}")]
+    NoAnswer { url: String, error: ureq::Error },
+    #[error("{url} gives the unexpected answer {status} {text:?}")]
+    Unexpected { url: String, status: u16, text: String },
+}
+
+/// A `Register` reports in words.
+impl From<RequestError> for String {
+    fn from(error: RequestError) -> Self {
+        error.to_string()
+    }
+}
+
 impl Endpoint {
     /// `scheme` applies if the address has none.
     pub(super) fn new(
@@ -50,20 +66,24 @@ impl Endpoint {
         scheme: &str,
         tls: &Tls,
         timeout: Duration,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         if address.contains('@') {
-            return Err("an address holds a user: use the fields username and password".to_owned());
+            return Err(ConfigError::rule(
+                "an address holds a user: use the fields username and password",
+            ));
         }
         let (scheme, rest) = address.split_once("://").unwrap_or((scheme, address));
         let url = format!("{scheme}://{}", rest.trim_end_matches('/'));
         let uri = url.parse::<Uri>().ok().filter(|_| matches!(scheme, "http" | "https"));
-        let uri = uri.ok_or_else(|| format!("{url} is not an http or https address"))?;
+        let uri =
+            uri.ok_or_else(|| ConfigError::rule(format!("{url} is not an http or https address")))?;
         let config = outbound::config()
-            .proxy(proxy::find(&uri)?)
+            .proxy(proxy::find(&uri).map_err(ConfigError::rule)?)
             .timeout_global(Some(timeout))
             .input_buffer_size(BUFFER_BYTES)
             .output_buffer_size(BUFFER_BYTES);
-        let agent = outbound::agent(config.build(), &tls.trust).map_err(|why| tls.explain(why))?;
+        let agent = outbound::agent(config.build(), &tls.trust)
+            .map_err(|why| ConfigError::rule(tls.explain(why.to_string())))?;
         Ok(Self { url, agent })
     }
 
@@ -73,7 +93,7 @@ impl Endpoint {
         target: &str,
         headers: &[(&str, String)],
         body: &[u8],
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let mut request = Request::builder().method(method).uri(format!("{}{target}", self.url));
         for (name, value) in headers {
             request = request.header(*name, value);
@@ -83,15 +103,15 @@ impl Endpoint {
             let text = body.with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?;
             Ok(Response { status: head.status.as_u16(), text })
         };
-        exchange().map_err(|error| format!("no answer from {}: {error}", self.url))
+        exchange().map_err(|error| RequestError::NoAnswer { url: self.url.clone(), error })
     }
 
     /// Describes a response that the caller cannot use.
-    pub(super) fn unexpected(&self, response: &Response) -> String {
+    pub(super) fn unexpected(&self, response: &Response) -> RequestError {
         let json = response.json();
         let text = json["message"].as_str().unwrap_or(response.text.trim());
         let text: String = text.chars().take(SHOWN_CHARACTERS_MAX).collect();
-        format!("{} gives the unexpected answer {} {text:?}", self.url, response.status)
+        RequestError::Unexpected { url: self.url.clone(), status: response.status, text }
     }
 }
 
@@ -117,10 +137,10 @@ pub(super) struct Tls {
 
 impl Tls {
     /// `lookup` provides Consul's variables, which are the defaults.
-    pub(super) fn read(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Self, String> {
+    pub(super) fn read(outer: &mut Fields, lookup: Lookup<'_>) -> Result<Self, ConfigError> {
         let mut fields = section(outer, "tls_config", "in tls_config")?;
         let mut tls = Self::default();
-        let mut source = |pem, file, variable| -> Result<Option<PathBuf>, String> {
+        let mut source = |pem, file, variable| -> Result<Option<PathBuf>, ConfigError> {
             let file = filled(&mut fields, file)?.or_else(|| lookup(variable));
             let Some(text) = filled(&mut fields, pem)? else { return Ok(file.map(PathBuf::from)) };
             // Go reads these fields as base64.
@@ -130,12 +150,14 @@ impl Tls {
         let certificate = source("cert_pem", "cert_file", "CONSUL_CLIENT_CERT")?;
         let key = source("key_pem", "key_file", "CONSUL_CLIENT_KEY")?;
         if certificate.is_some() != key.is_some() {
-            return Err("tls_config needs both a certificate and its key, or neither".to_owned());
+            return Err(ConfigError::rule(
+                "tls_config needs both a certificate and its key, or neither",
+            ));
         }
         let folder = filled(&mut fields, "ca_path")?.or_else(|| lookup("CONSUL_CAPATH"));
         if let (None, Some(folder)) = (&authorities, folder) {
-            let all =
-                read_all(&folder).map_err(|error| format!("cannot read {folder}: {error}"))?;
+            let all = read_all(&folder)
+                .map_err(|error| ConfigError::rule(format!("cannot read {folder}: {error}")))?;
             authorities = Some(tls.hold("ca_path", &all)?);
         }
         let name = filled(&mut fields, "address")?.or_else(|| lookup("CONSUL_TLS_SERVER_NAME"));
@@ -150,12 +172,14 @@ impl Tls {
         Ok(tls)
     }
 
-    fn hold(&mut self, field: &'static str, pem: &[u8]) -> Result<PathBuf, String> {
+    fn hold(&mut self, field: &'static str, pem: &[u8]) -> Result<PathBuf, ConfigError> {
         let create = || -> io::Result<File> {
             let mut file = File::from(memfd_create(field, MemfdFlags::CLOEXEC)?);
             file.write_all(pem).map(|()| file)
         };
-        let file = create().map_err(|error| format!("cannot keep {field} in memory: {error}"))?;
+        let file = create().map_err(|error| {
+            ConfigError::rule(format!("cannot keep {field} in memory: {error}"))
+        })?;
         let path = path_of(&file);
         self.held.push((field, file));
         Ok(path.into())

@@ -13,40 +13,55 @@ mod sources;
 use std::path::{Path, PathBuf};
 
 use crate::db;
-use crate::storage::lock::DirectoryLock;
+use crate::storage::lock::{DirectoryLock, LockError};
 
 pub(crate) use members::Members;
 
 /// The folder of the data directory for extensions. Only its subfolder `unpacked` is ours.
 pub(crate) const FOLDER: &str = "extensions";
 
+/// Why the program cannot start with its extensions.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error(
+        "this program is linked statically and cannot load extensions: build it with `cargo build \
+         --release`"
+    )]
+    Static,
+    #[error(transparent)]
+    Lock(#[from] LockError),
+    #[error(transparent)]
+    Source(#[from] sources::BadSource),
+    /// The words of SQLite or of the system's loader.
+    #[error("{0}")]
+    Refused(String),
+}
+
 /// Loads the extensions at these paths. Call it before the node starts.
-pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), String> {
+pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), LoadError> {
     if paths.is_empty() {
         return Ok(());
     }
     // A running node may use the unpacked files.
-    let _lock = DirectoryLock::take(directory).map_err(|error| error.to_string())?;
+    let _lock = DirectoryLock::take(directory)?;
     enable(paths, Some(&directory.join(FOLDER).join("unpacked")))?;
     log::info!("loaded extensions: {}", db::extensions::names().join(", "));
     Ok(())
 }
 
 /// Loads the client's extensions, which it needs to check dumps and to query files.
-pub(crate) fn load_for_client() -> Result<(), String> {
+pub(crate) fn load_for_client() -> Result<(), LoadError> {
     let list = std::env::var("QUORLITE_EXTENSIONS").unwrap_or_default();
     if list.is_empty() {
         return Ok(());
     }
     let paths: Vec<PathBuf> = list.split_terminator(',').map(PathBuf::from).collect();
-    enable(&paths, None).map_err(|why| format!("QUORLITE_EXTENSIONS: {why}"))
+    enable(&paths, None)
 }
 
-fn enable(paths: &[PathBuf], unpacked: Option<&Path>) -> Result<(), String> {
+fn enable(paths: &[PathBuf], unpacked: Option<&Path>) -> Result<(), LoadError> {
     if cfg!(target_feature = "crt-static") {
-        let why = "this program is linked statically and cannot load extensions: build it with \
-                   `cargo build --release`";
-        return Err(why.to_owned());
+        return Err(LoadError::Static);
     }
-    db::extensions::enable(sources::libraries(paths, unpacked)?)
+    db::extensions::enable(sources::libraries(paths, unpacked)?).map_err(LoadError::Refused)
 }

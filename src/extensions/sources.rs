@@ -18,24 +18,34 @@ use super::elf;
 /// Size limit of an unpacked library. ICU with all its data has a sixth of it.
 const LIBRARY_BYTES_MAX: u64 = 256 << 20;
 
+/// Why a path gives no libraries.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BadSource {
+    #[error("{0}: {1}")]
+    Read(PathBuf, io::Error),
+    #[error(
+        "{0} holds no library for Linux: name a .so file, or a folder, .zip or .tar.gz of them"
+    )]
+    Empty(PathBuf),
+    #[error("{name} from {path}: {why}")]
+    Library { name: PathBuf, path: PathBuf, why: io::Error },
+}
+
 /// Returns the libraries in the order of `paths`, and by name within each. It empties `unpacked`,
 /// and refuses archives without it.
 pub(super) fn libraries(
     paths: &[PathBuf],
     unpacked: Option<&Path>,
-) -> Result<Vec<PathBuf>, String> {
+) -> Result<Vec<PathBuf>, BadSource> {
     if let Some(folder) = unpacked {
         fs::remove_dir_all(folder).ok();
     }
     let (mut all, mut names) = (Vec::new(), BTreeSet::new());
     for path in paths {
-        let mut found = find(path, unpacked).map_err(|why| format!("{}: {why}", path.display()))?;
+        let mut found = find(path, unpacked).map_err(|why| BadSource::Read(path.clone(), why))?;
         found.sort();
         if found.is_empty() {
-            return Err(format!(
-                "{} holds no library for Linux: name a .so file, or a folder, .zip or .tar.gz of them",
-                path.display()
-            ));
+            return Err(BadSource::Empty(path.clone()));
         }
         for library in found {
             let name = library.file_name().unwrap_or_default().to_owned();
@@ -45,7 +55,11 @@ pub(super) fn libraries(
             } else {
                 Err(io::Error::other("two libraries have this name: remove one"))
             };
-            checked.map_err(|why| format!("{} from {}: {why}", name.display(), path.display()))?;
+            checked.map_err(|why| BadSource::Library {
+                name: name.into(),
+                path: path.clone(),
+                why,
+            })?;
             all.push(library);
         }
     }

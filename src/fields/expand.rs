@@ -9,6 +9,8 @@
 
 use serde_json::Value;
 
+use super::ConfigError;
+
 /// Looks up an environment variable.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -23,11 +25,11 @@ enum Unset {
 }
 
 /// Parses JSON with variables inside strings, or outside them as in `"timestamp": $FLAG`.
-pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Value, String> {
+pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Value, ConfigError> {
     let mut value = match serde_json::from_str(text) {
         Ok(value) => value,
         Err(_) => serde_json::from_str(&expand_between_texts(text, lookup))
-            .map_err(|error| explain(text, &error))?,
+            .map_err(|error| ConfigError::Syntax(explain(text, &error)))?,
     };
     expand_texts(&mut value, lookup, Unset::IsNothing);
     Ok(value)
@@ -177,7 +179,7 @@ mod tests {
             ("```json\n{}\n```", "at line 1 column 1; remove this line, which is no JSON"),
             ("{\"a\": 1,\n}", "trailing comma at line 2 column 1"),
         ] {
-            let error = parse(text, &lookup).unwrap_err();
+            let error = parse(text, &lookup).unwrap_err().to_string();
             assert!(error.ends_with(expected), "{error}");
         }
     }

@@ -5,12 +5,52 @@
 
 pub(crate) mod expand;
 
+use std::fmt::Display;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+use serde::{Deserialize as _, Deserializer};
 use serde_json::{Map, Value};
 
 use crate::duration::Span;
 use crate::size;
+
+/// What the operator must correct in a configuration. `place` is a location such as "in sub".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ConfigError {
+    /// The text is not JSON.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("an object is needed {0}")]
+    NotAnObject(&'static str),
+    #[error("{name} is missing {place}")]
+    Missing { name: String, place: &'static str },
+    #[error("unknown field \"{name}\" {place}")]
+    Unknown { name: String, place: &'static str },
+    #[error("{name} {place} must be {wanted}")]
+    Wrong { name: String, place: &'static str, wanted: &'static str },
+    #[error("invalid {0}")]
+    NotPositive(String),
+    /// The fields have the right types, but their values break a rule of the feature.
+    #[error("{0}")]
+    Rule(String),
+}
+
+impl ConfigError {
+    pub(crate) fn wrong(name: &str, place: &'static str, wanted: &'static str) -> Self {
+        Self::Wrong { name: name.to_owned(), place, wanted }
+    }
+
+    pub(crate) fn rule(sentence: impl Display) -> Self {
+        Self::Rule(sentence.to_string())
+    }
+}
+
+impl From<ConfigError> for String {
+    fn from(error: ConfigError) -> Self {
+        error.to_string()
+    }
+}
 
 /// The unread fields of an object. Names are case-insensitive, as in Go.
 #[derive(Clone)]
@@ -21,10 +61,10 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    pub(crate) fn new(place: &'static str, value: Value) -> Result<Self, String> {
+    pub(crate) fn new(place: &'static str, value: Value) -> Result<Self, ConfigError> {
         match value {
             Value::Object(left) => Ok(Self { place, left }),
-            _ => Err(format!("an object is needed {place}")),
+            _ => Err(ConfigError::NotAnObject(place)),
         }
     }
 
@@ -34,7 +74,7 @@ impl Fields {
         self.left.remove(&key).filter(|value| !value.is_null())
     }
 
-    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, String> {
+    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, ConfigError> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
@@ -43,17 +83,17 @@ impl Fields {
     }
 
     /// Takes a required, non-empty string.
-    pub(crate) fn needed_text(&mut self, name: &str) -> Result<String, String> {
+    pub(crate) fn needed_text(&mut self, name: &str) -> Result<String, ConfigError> {
         let text = self.text(name)?.filter(|text| !text.is_empty());
-        text.ok_or_else(|| format!("{name} is missing {}", self.place))
+        text.ok_or_else(|| ConfigError::Missing { name: name.to_owned(), place: self.place })
     }
 
     /// Takes a required keyword, trimmed and in lower case.
-    pub(crate) fn word(&mut self, name: &str) -> Result<String, String> {
+    pub(crate) fn word(&mut self, name: &str) -> Result<String, ConfigError> {
         self.needed_text(name).map(|word| word.trim().to_ascii_lowercase())
     }
 
-    pub(crate) fn flag(&mut self, name: &str) -> Result<Option<bool>, String> {
+    pub(crate) fn flag(&mut self, name: &str) -> Result<Option<bool>, ConfigError> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::Bool(flag)) => Ok(Some(flag)),
@@ -66,7 +106,7 @@ impl Fields {
     }
 
     /// Takes a non-negative integer.
-    pub(crate) fn count(&mut self, name: &str) -> Result<Option<u64>, String> {
+    pub(crate) fn count(&mut self, name: &str) -> Result<Option<u64>, ConfigError> {
         match self.take(name) {
             None => Ok(None),
             Some(value) => {
@@ -76,7 +116,7 @@ impl Fields {
     }
 
     /// Takes a size: a number of bytes, or a string such as `100M`.
-    pub(crate) fn bytes(&mut self, name: &str) -> Result<Option<u64>, String> {
+    pub(crate) fn bytes(&mut self, name: &str) -> Result<Option<u64>, ConfigError> {
         let bytes = match self.take(name) {
             None => return Ok(None),
             Some(Value::String(text)) => size::parse(text.trim()),
@@ -86,7 +126,7 @@ impl Fields {
     }
 
     /// Takes a positive duration: a string in Go's format, or a number of nanoseconds.
-    pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, String> {
+    pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, ConfigError> {
         let nanoseconds = match self.take(name) {
             None => return Ok(None),
             Some(Value::String(text)) => {
@@ -96,25 +136,31 @@ impl Fields {
         };
         let wrong = || self.wrong(name, "a duration, such as \"5m\" or \"24h\"");
         let length = Span { nanoseconds: nanoseconds.ok_or_else(wrong)? }.if_positive();
-        length.map(Some).ok_or_else(|| format!("invalid {name}"))
+        length.map(Some).ok_or_else(|| ConfigError::NotPositive(name.to_owned()))
     }
 
     /// Takes a required nested object.
-    pub(crate) fn object(&mut self, name: &str, place: &'static str) -> Result<Fields, String> {
-        let value = self.take(name).ok_or_else(|| format!("{name} is missing {}", self.place))?;
+    pub(crate) fn object(
+        &mut self,
+        name: &str,
+        place: &'static str,
+    ) -> Result<Fields, ConfigError> {
+        let value = self
+            .take(name)
+            .ok_or_else(|| ConfigError::Missing { name: name.to_owned(), place: self.place })?;
         Fields::new(place, value)
     }
 
     /// Fails if an unknown field is left.
-    pub(crate) fn finish(self) -> Result<(), String> {
+    pub(crate) fn finish(self) -> Result<(), ConfigError> {
         match self.left.into_iter().find(|(_, value)| !value.is_null()) {
             None => Ok(()),
-            Some((name, _)) => Err(format!("unknown field \"{name}\" {}", self.place)),
+            Some((name, _)) => Err(ConfigError::Unknown { name, place: self.place }),
         }
     }
 
-    fn wrong(&self, name: &str, wanted: &str) -> String {
-        format!("{name} {} must be {wanted}", self.place)
+    fn wrong(&self, name: &str, wanted: &'static str) -> ConfigError {
+        ConfigError::wrong(name, self.place, wanted)
     }
 }
 
@@ -126,4 +172,11 @@ pub(crate) fn whole(value: &Value) -> Option<u64> {
         _ => return None,
     };
     text.strip_suffix(".0").unwrap_or(&text).parse().ok()
+}
+
+/// For `deserialize_with`: a stored field of another type has its default, as if it were absent.
+pub(crate) fn lenient<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
+    field: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(Value::deserialize(field)?).unwrap_or_default())
 }

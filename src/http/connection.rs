@@ -15,7 +15,7 @@ use super::limits::{INPUT_BYTES, Limits};
 use super::registry::{Link, Registry};
 use super::reply::{self, SendError, Terms};
 use super::stream::Stream;
-use super::types::{Client, Handler, Method, Request};
+use super::types::{Client, Content, Handler, Method, Request};
 use crate::tls::Doorkeeper;
 
 /// State shared by all connections of a server.
@@ -245,7 +245,17 @@ impl<'s> Connection<'s> {
     }
 
     fn send(&mut self, reply: super::Reply, terms: Terms) -> Result<bool, Goodbye> {
-        let sent = reply::send(&mut self.incoming.stream, &mut self.scratch, reply, terms);
+        let stream = &mut self.incoming.stream;
+        // HTTP/1.0 ends such a body with the connection, so no other close may look orderly.
+        let ends_by_close = terms.is_http_1_0
+            && matches!(reply.content, Content::Stream { length: None, .. } | Content::Pushed(_));
+        if ends_by_close {
+            stream.link().reset_on_close(true).map_err(|_| Goodbye::Reset)?;
+        }
+        let sent = reply::send(stream, &mut self.scratch, reply, terms);
+        if ends_by_close && sent.is_ok() {
+            stream.link().reset_on_close(false).map_err(|_| Goodbye::Reset)?;
+        }
         sent.map_err(|error| {
             if let SendError::Source(error) = error {
                 self.shared.tally.one(Count::BrokenReplies);

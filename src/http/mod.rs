@@ -24,7 +24,7 @@
 //! Invariants:
 //! * No allocation is sized by a number that a client sent.
 //! * Only complete, strictly parsed requests are executed. Ambiguous framing closes the connection.
-//! * A truncated response never looks complete.
+//! * A truncated response never looks complete, not even to HTTP/1.0 after a kill.
 
 mod body;
 mod connection;

@@ -4,14 +4,17 @@
 //! response is sent. Other threads close only idle connections, until a shutdown's grace period
 //! ends. One atomic state word settles the race between closing and starting a request.
 
+use std::any::Any;
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::net::sockopt::set_socket_linger;
 
 use super::counters::{Count, Tally};
 use super::limits::Limits;
@@ -25,6 +28,8 @@ const CLOSED: u64 = u64::MAX - 1;
 pub(super) struct Link {
     pub(super) socket: TcpStream,
     pub(super) peer: SocketAddr,
+    /// What a handler has left here, to be dropped with the connection.
+    pub(super) kept: OnceLock<Arc<dyn Any + Send + Sync>>,
     number: u64,
     state: AtomicU64,
 }
@@ -50,8 +55,15 @@ impl Link {
     /// Sends a TCP reset, which clients cannot mistake for the end of a message.
     pub(super) fn reset(&self) {
         if rustix::net::connect_unspec(&self.socket).is_err() {
-            self.cut();
+            // The reset then follows when the socket is dropped.
+            self.reset_on_close(true).ok();
+            self.socket.shutdown(Shutdown::Read).ok();
         }
+    }
+
+    /// Chooses whether closing the socket sends a reset. The kernel obeys this after a kill too.
+    pub(super) fn reset_on_close(&self, resets: bool) -> io::Result<()> {
+        Ok(set_socket_linger(&self.socket, resets.then_some(Duration::ZERO))?)
     }
 
     /// Closes the connection if it is still idle. A request that races with this is not executed.
@@ -112,7 +124,8 @@ impl Registry {
         }
         let number = open.next;
         open.next += 1;
-        let link = Arc::new(Link { socket, peer, number, state: AtomicU64::new(self.now()) });
+        let (kept, state) = (OnceLock::new(), AtomicU64::new(self.now()));
+        let link = Arc::new(Link { socket, peer, kept, number, state });
         open.links.insert(number, Arc::clone(&link));
         *open.by_origin.entry(origin).or_default() += 1;
         self.tally.one(Count::Open);
@@ -184,7 +197,7 @@ impl Registry {
         self.closing.load(Ordering::SeqCst)
     }
 
-    /// Closes idle connections, waits up to `grace` for busy ones, then closes the rest.
+    /// Closes idle connections, waits up to `grace` for busy ones, then resets those.
     pub(super) fn close(&self, grace: Duration) {
         self.closing.store(true, Ordering::SeqCst);
         let deadline = Instant::now() + grace;
@@ -204,7 +217,7 @@ impl Registry {
             open = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         for link in open.links.values() {
-            link.cut();
+            if link.state.load(Ordering::SeqCst) == AT_WORK { link.reset() } else { link.cut() }
         }
     }
 

@@ -159,9 +159,12 @@ pub(super) fn print_head(
 
 /// Builds a header, rejecting characters that would allow header injection.
 fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
+    // Without an early exit, the compiler checks many bytes at a time.
+    let all =
+        |text: &str, is_fine: fn(u8) -> bool| text.bytes().fold(true, |all, it| all & is_fine(it));
     let is_sound = !name.is_empty()
-        && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':')
-        && value.bytes().all(|byte| byte == b'\t' || (b' '..=b'~').contains(&byte));
+        && all(name, |byte| byte.is_ascii_graphic() & (byte != b':'))
+        && all(value, |byte| (byte == b'\t') | (b' '..=b'~').contains(&byte));
     if !is_sound {
         return None;
     }

@@ -1,9 +1,10 @@
 //! The request and response types that handlers use.
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 pub use tiny_http::Method;
 
@@ -57,6 +58,14 @@ impl Client {
     /// A response that is already complete is still sent to such a client.
     pub fn is_gone(&self) -> bool {
         self.link.is_gone()
+    }
+
+    /// Keeps a value until the connection ends. Only the first call on a connection makes one.
+    pub(crate) fn keep(
+        &self,
+        make: impl FnOnce() -> Arc<dyn Any + Send + Sync>,
+    ) -> Weak<dyn Any + Send + Sync> {
+        Arc::downgrade(self.link.kept.get_or_init(make))
     }
 }
 

@@ -39,9 +39,12 @@ pub static PAGES: &[Page] = &[
     page!("extensions", "Loading SQLite extensions"),
     page!("users", "Users, permissions, TLS and the cluster's secret"),
     page!("operations", "Service, disks, limits, monitoring, upgrades"),
+    page!("flags", "All flags of the server, by topic"),
     page!("api", "The HTTP API: all endpoints and parameters"),
+    page!("sqlite", "Where SQL differs from plain SQLite, and why"),
     page!("rqlite", "What is the same as in rqlite, and what is not"),
     page!("performance", "Measured speed, with commands and hardware"),
+    page!("formats", "The files that Quorlite stores, and their versions"),
     page!("internals", "How it works, and how it is tested"),
 ];
 

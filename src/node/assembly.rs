@@ -111,6 +111,8 @@ pub(super) fn assemble<T>(
         scrub,
         identity,
         writer_pragmas,
+        own: Arc::clone(&own),
+        tick: settings.tick(),
     };
     let handle = Handle { inner: Arc::new(inner) };
     let parts = Parts { consensus, writer, handle, own, doorstep, scrub_tasks, interrupter, lock };

@@ -15,6 +15,10 @@ const FAR: i64 = 60_000;
 /// Interval between comparisons. The monotonic clock reveals jumps in between.
 pub(super) const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
+/// How long a comparison stands if this clock was right and does not jump. Each one costs a
+/// connection to every peer.
+const AGREEMENT_STANDS: Duration = Duration::from_mins(1);
+
 /// Interval until a peer first responds. A node with an unchecked clock delays campaigning.
 pub(super) const FIRST_COMPARE_EVERY: Duration = Duration::from_millis(500);
 
@@ -68,6 +72,12 @@ impl Reading {
         let passed = i64::try_from(self.at.elapsed().as_millis()).unwrap_or(i64::MAX);
         let expected = self.time.saturating_add(passed);
         if (own - expected).abs() > FAR { expected } else { own }
+    }
+
+    /// Whether the local clock was right a short time ago, and has not jumped since.
+    pub(super) fn stands(&self) -> bool {
+        let own = own();
+        self.ahead == 0 && self.at.elapsed() < AGREEMENT_STANDS && self.correct(own) == own
     }
 
     /// Describes the clock skew, or returns `None` if the clock is trusted.

@@ -23,12 +23,17 @@ const BEHIND_MAX: Duration = Duration::from_secs(2);
 /// How long a stalled incoming copy is still reported. The sender gives up after the same time.
 const INCOMING_SHOWN: Duration = SILENCE_MAX;
 
+/// How long a refused transfer is reported. A leader that still needs it asks again sooner.
+const REFUSAL_SHOWN: Duration = Duration::from_secs(5);
+
 /// The running transfers. Link threads add them, the consensus thread removes them, and the writer
 /// reads them to limit compaction.
 #[derive(Debug, Default)]
 pub(super) struct Copying {
     needs: Mutex<BTreeMap<NodeId, Need>>,
     incoming: Mutex<Option<(Instant, IncomingCopy)>>,
+    /// When and why the disk last had no room for a body or a copy.
+    refusal: Mutex<Option<(Instant, String)>>,
 }
 
 /// Progress of a database copy that this node is receiving.
@@ -111,6 +116,17 @@ impl Copying {
         let mut incoming = lock(&self.incoming);
         incoming.take_if(|(at, _)| os::since(*at) >= INCOMING_SHOWN);
         incoming.as_ref().map(|(_, copy)| copy.clone())
+    }
+
+    pub(super) fn post_refusal(&self, why: &str) {
+        *lock(&self.refusal) = Some((os::now(), why.to_owned()));
+    }
+
+    /// Says why this node cannot take what the leader is trying to send.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let mut refusal = lock(&self.refusal);
+        refusal.take_if(|(at, _)| os::since(*at) >= REFUSAL_SHOWN);
+        refusal.as_ref().map(|(_, why)| format!("cannot take the leader's data: {why}"))
     }
 
     pub(super) fn has(&self, id: &NodeId) -> bool {

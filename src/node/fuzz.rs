@@ -10,6 +10,7 @@ use super::cluster::identity::{self, IdentityFile};
 use super::cluster::membership::{Member, Membership, is_address};
 use super::cluster::peers_file;
 use super::joining::calls::{self, Door, Doorstep, Reach};
+use super::joining::error::Setback;
 use super::requests::MemberError;
 use crate::storage::fuzz::Scratch;
 
@@ -69,7 +70,7 @@ impl Door for Willing {
         Ok(())
     }
 
-    fn found(&self, _: Membership) -> Result<(), String> {
+    fn found(&self, _: Membership) -> Result<(), Setback> {
         Ok(())
     }
 

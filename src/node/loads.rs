@@ -94,6 +94,10 @@ impl Loads {
         self.claims.path_of(sha256)
     }
 
+    pub(super) fn bodies(&self) -> crate::storage::bodies::Bodies {
+        self.claims.folder()
+    }
+
     /// Stores and validates a whole upload. Returns `None` if it is empty.
     pub(super) fn stage(
         &self,
@@ -124,8 +128,11 @@ impl Loads {
         };
         let staged = Staged { claims: Arc::clone(&self.claims), body, kind };
         if kind == Kind::Database {
-            for warning in load::check_stranger(&staged.body.path, || true).map_err(refuse)? {
+            for warning in load::check(&staged.body.path, || true).map_err(refuse)? {
                 log::warn!("the database that is loaded is sound, but: {warning}");
+            }
+            if let Some(large) = load::large_schema(&staged.body.path).map_err(refuse)? {
+                return Err(LoadError::Propose(ProposeError::Refused(large.to_string())));
             }
         }
         Ok(Some(staged))
@@ -163,6 +170,7 @@ fn refuse(error: FileError) -> LoadError {
         | FileError::Header(_)
         | FileError::HeaderShort { .. }
         | FileError::Short { .. }
+        | FileError::Long { .. }
         | FileError::Ragged { .. }
         | FileError::OfPages(_)
         | FileError::Damaged(_) => LoadError::BadFile(error.to_string()),

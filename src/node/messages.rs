@@ -10,6 +10,7 @@ use crossbeam_channel::Sender;
 use super::board::Board;
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::Membership;
+use super::joining::error::Setback;
 use super::proposals::{NewEntry, Proposal, Request};
 use super::requests::MemberError;
 use super::status::PeerStatus;
@@ -62,7 +63,7 @@ pub(super) enum Event {
     /// Change the membership.
     Change { request: ChangeRequest, reply: Sender<Result<(), MemberError>> },
     /// Begin the log of a new cluster with these members.
-    Found { membership: Membership, reply: Sender<Result<(), String>> },
+    Found { membership: Membership, reply: Sender<Result<(), Setback>> },
     /// Set whether a database copy that the core does not need goes to the writer for a repair.
     AwaitCopy { is_awaited: bool },
     /// Send a member the body it requested.

@@ -11,8 +11,8 @@
 //!
 //! | thread | owns | receives | sends |
 //! |---|---|---|---|
-//! | `consensus` | the Raft core, the membership, unsaved proposals | proposals, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
-//! | `writer` | the log's end, SQLite's write connection, the mark | orders to append, apply, install, pin, checkpoint | sync progress; outcomes to callers |
+//! | `consensus` | the Raft core, the membership, unsaved proposals | proposals that do not go straight to the writer, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
+//! | `writer` | the log's end, SQLite's write connection, the mark | writes to run; orders to append, apply, install, pin, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
 //! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
 //! | `joining` | the join state | | this node's addresses to peers |
 //! | `discovery` | | | the addresses of the voters to Consul or etcd |
@@ -103,6 +103,7 @@ pub use copying::IncomingCopy;
 pub use directory::StartError;
 pub use directory::forget::forget;
 pub use handle::Handle;
+pub(crate) use handle::backups::names_bytes;
 pub use handle::digest::Digest;
 pub use handle::liveness::{Dead, Pulse};
 pub use handle::reads::Reading;

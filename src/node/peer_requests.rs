@@ -69,7 +69,7 @@ impl Events for Gate {
 
 impl Inbox for Gate {
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
-        self.board.with_raft(|view| {
+        self.board.consensus.with_raft(|view| {
             let knows = view.membership.members.values().any(|one| one.node_id() == *sender);
             // A sender with a newer membership may belong to it. Body transfers carry no index.
             let is_behind = (1..view.membership_index).contains(&membership_index);
@@ -88,7 +88,8 @@ impl Inbox for Gate {
 
     fn configuration_by(&self, entry: &Entry) -> Option<Configuration> {
         let members = Membership::decode(&entry.body)?;
-        let members = self.board.with_raft(|view| members.after(&view.membership, entry.id.term));
+        let members =
+            self.board.consensus.with_raft(|view| members.after(&view.membership, entry.id.term));
         Some(members.configuration())
     }
 
@@ -115,6 +116,10 @@ impl Inbox for Gate {
 
     fn snapshot_coming(&self, from: &NodeId, received: u64, bytes: u64) {
         self.board.copying().post_incoming(from, received, bytes);
+    }
+
+    fn transfer_refused(&self, why: &str) {
+        self.board.copying().post_refusal(why);
     }
 
     fn snapshot_received(
@@ -155,7 +160,7 @@ pub(super) struct Copies {
 impl SnapshotSource for Copies {
     fn open_for(&self, to: &NodeId) -> io::Result<SnapshotStream> {
         // Register before pinning, so that no checkpoint drops the entries that follow the copy.
-        self.board.copying().begin(to, self.board.disk().applied.index);
+        self.board.copying().begin(to, self.board.writer.disk().applied.index);
         self.open()
     }
 

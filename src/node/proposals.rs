@@ -10,6 +10,7 @@ use super::loads::Staged;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Work};
 use crate::db::outcome::Outcome;
+use crate::memory::{self, Held};
 use crate::stats::{self, Stat};
 use crate::storage::Entry;
 
@@ -52,23 +53,25 @@ pub(super) struct Request {
     pub(super) reply: AnswerSender,
     /// Bytes counted as in flight while the request waits.
     pub(super) bytes: u64,
+    pub(super) allowance: Allowance,
 }
 
 impl Request {
     /// Converts a client's proposal. Panics on any other proposal.
     pub(super) fn new(proposal: Proposal, given: Option<Stamp>, board: &Board) -> Self {
-        let Proposal { command, mut body, reply, staged, .. } = proposal;
+        let Proposal { command, mut body, reply, staged, allowance } = proposal;
         let Reply::One(reply) = reply else { unreachable!("only a client's request is run") };
         let job = match (command.work, staged) {
             (Work::Batch(batch), _) => Job::Batch(batch),
             (_, Some(staged)) => Job::Script(staged),
             _ => unreachable!("a text is staged before it is proposed"),
         };
-        let payload = body.split_off(HEAD_LENGTH);
+        body.drain(..HEAD_LENGTH);
+        let payload = body;
         let bytes = payload.len() as u64;
         board.add_in_flight(bytes);
         let stamp = given.unwrap_or_default();
-        Self { given, stamp, job, payload, reply, bytes }
+        Self { given, stamp, job, payload, reply, bytes, allowance }
     }
 
     /// Fails a request that had no effect.
@@ -85,11 +88,20 @@ pub(super) struct Ran {
     pub(super) outcomes: Vec<Outcome>,
 }
 
+/// An entry ready to be proposed, with the requests that produced it.
+pub(super) struct Made {
+    pub(super) command: Command,
+    pub(super) body: Vec<u8>,
+    pub(super) ran: Vec<Ran>,
+}
+
 /// The requests of an in-flight entry.
 pub(super) struct Runs {
     pub(super) ran: Vec<Ran>,
     /// Counts this entry in `Writer::under_way`.
     pub(super) _under_way: Arc<()>,
+    /// The memory of the outcomes.
+    pub(super) _memory: Held,
 }
 
 impl Runs {
@@ -119,7 +131,7 @@ impl NewEntry {
     pub(super) fn refuse(self, board: &Board, why: &str) {
         self.settle(board);
         if let Some(waiting) = self.waiting {
-            waiting.answer(Err(if board.needs().has_others {
+            waiting.answer(Err(if board.consensus.needs().has_others {
                 let text = format!("{why}; other nodes may have written it, so it may be done yet");
                 ProposeError::OutcomeUnknown(text)
             } else {
@@ -188,14 +200,16 @@ pub(super) const BYTES_IN_FLIGHT_MAX: u64 = 512 << 20;
 impl Board {
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         let bytes = self.bytes_in_flight() + proposal.body.len() as u64;
-        if bytes > BYTES_IN_FLIGHT_MAX {
+        // Writes whose callers have given up hold no part of the budget any more.
+        let bytes_max = BYTES_IN_FLIGHT_MAX.min(memory::shares().requests.bytes());
+        if bytes > bytes_max && bytes > proposal.body.len() as u64 || bytes > BYTES_IN_FLIGHT_MAX {
             return Err(ProposeError::Refused(format!(
-                "more than {BYTES_IN_FLIGHT_MAX} bytes of writes wait for the disk; try again later"
+                "more than {bytes_max} bytes of writes wait for the disk; try again later"
             )));
         }
         if proposal.allowance == Allowance::Usual
-            && self.is_leading()
-            && let Some(why) = self.room().refusal(bytes)
+            && self.consensus.is_leading()
+            && let Some(why) = self.writer.room().refusal(bytes)
         {
             stats::add(Stat::NoRoom, 1);
             return Err(ProposeError::NoRoom(why));

@@ -1,7 +1,6 @@
 //! Applies log entries to a database outside a running node: for a rescue, or from an archive.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
@@ -25,11 +24,13 @@ const ENTRIES_AT_ONCE: usize = 1024;
 const WAL_BYTES_MAX: u64 = 128 << 20;
 
 /// Why an entry was not applied.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Unapplied {
     /// The entry can never be applied to this database.
+    #[error("{0}")]
     Entry(String),
     /// The local disk is full or has failed.
+    #[error("{0}")]
     Disk(String),
 }
 
@@ -167,12 +168,5 @@ impl From<Fault> for Unapplied {
     fn from(fault: Fault) -> Self {
         let is_of_disk = fault.kind == FaultKind::DiskFull || fault.needs_restart;
         if is_of_disk { Self::Disk(fault.to_string()) } else { Self::Entry(fault.to_string()) }
-    }
-}
-
-impl fmt::Display for Unapplied {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Entry(text) | Self::Disk(text)) = self;
-        f.write_str(text)
     }
 }

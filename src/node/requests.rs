@@ -2,7 +2,6 @@
 //!
 //! They are separate from the threads, so the HTTP API can be understood from this file alone.
 
-use std::fmt;
 use std::io::Read;
 use std::time::Duration;
 
@@ -173,15 +172,19 @@ pub struct BackupHead {
 }
 
 /// Why a backup failed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The limit on concurrent backups is reached.
+    #[error("{0}")]
     Busy(String),
     /// Not enough free disk for the temporary copy that `vacuum` needs.
+    #[error("{0}")]
     NoSpace(String),
     /// The local database is damaged, and a backup of it could be mistaken for a good one.
+    #[error("{0}")]
     Damaged(String),
     /// Any other failure.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -210,50 +213,43 @@ pub enum Accept {
 }
 
 /// Why a membership change or leadership transfer failed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
     /// This node is not the leader.
+    #[error("this node is not the leader")]
     NotLeader,
     /// The request was refused for the given reason.
+    #[error("{0}")]
     Refused(String),
     /// The change may or may not take effect. The text gives the reason.
+    #[error("{0}")]
     Unknown(String),
 }
 
+impl MemberError {
+    /// The successor did not begin its election within an election timeout.
+    pub(super) fn late_hand_over() -> Self {
+        Self::Refused("leadership was not taken over in time; this node goes on leading".to_owned())
+    }
+
+    pub(crate) fn is_late_hand_over(&self) -> bool {
+        *self == Self::late_hand_over()
+    }
+}
+
 /// Why a digest failed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DigestError {
     /// The requested entry was not applied in time.
+    #[error("only entry {applied} is applied")]
     TooEarly {
         /// The last applied index.
         applied: Index,
     },
     /// The node is stopping.
+    #[error("the node is stopping")]
     Stopped,
     /// Pinning or dumping the snapshot failed.
+    #[error(transparent)]
     Backup(BackupError),
-}
-
-impl fmt::Display for DigestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooEarly { applied } => write!(f, "only entry {applied} is applied"),
-            Self::Stopped => f.write_str("the node is stopping"),
-            Self::Backup(
-                BackupError::Busy(why)
-                | BackupError::NoSpace(why)
-                | BackupError::Failed(why)
-                | BackupError::Damaged(why),
-            ) => f.write_str(why),
-        }
-    }
-}
-
-impl fmt::Display for MemberError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotLeader => f.write_str("this node is not the leader"),
-            Self::Refused(why) | Self::Unknown(why) => f.write_str(why),
-        }
-    }
 }

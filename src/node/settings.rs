@@ -104,6 +104,10 @@ impl std::fmt::Debug for JoinAs {
 }
 
 impl Settings {
+    pub(super) fn tick(&self) -> Duration {
+        self.election_timeout / TICKS_PER_ELECTION
+    }
+
     /// Describes this node as a member, using the current settings.
     pub(super) fn own_member(&self, identity: &IdentityFile) -> Member {
         Member {
@@ -123,6 +127,12 @@ pub(super) const TICKS_PER_ELECTION: u32 = 20;
 
 /// Ticks between two heartbeats.
 pub(super) const TICKS_PER_HEARTBEAT: u32 = 2;
+
+/// Ticks between two heartbeats in an idle cluster. Two such pauses fit into an election timeout.
+pub(super) const TICKS_PER_REST: u32 = 9;
+
+/// Ticks of silence after which a heartbeat or its reply is missing, even in an idle cluster.
+pub(super) const TICKS_TO_MISS_REST: u32 = TICKS_PER_REST + TICKS_PER_HEARTBEAT;
 
 /// Settings for change data capture.
 pub struct Capture {

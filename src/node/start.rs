@@ -125,7 +125,7 @@ impl Node {
             }
             return;
         }
-        if !self.steps_down || !has_others || !self.handle.inner.board.is_leading() {
+        if !self.steps_down || !has_others || !self.handle.inner.board.consensus.is_leading() {
             return;
         }
         match self.handle.step_down(None) {
@@ -267,11 +267,12 @@ fn spawn(
 fn await_lead(handle: &Handle) {
     let board = &handle.inner.board;
     let deadline = Instant::now() + READY_WAIT_MAX;
-    while !board.is_leading() && Instant::now() < deadline {
+    while !board.consensus.is_leading() && Instant::now() < deadline {
         std::thread::sleep(LEAD_LOOK_EVERY);
     }
     let left = deadline.saturating_duration_since(Instant::now());
-    let is_ready = board.is_leading() && board.wait_applied(board.raft().last.index, left).is_ok();
+    let is_ready = board.consensus.is_leading()
+        && board.wait_applied(board.consensus.raft().last.index, left).is_ok();
     if !is_ready {
         log::info!("applying the log; the node is ready when that is done");
     }

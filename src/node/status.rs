@@ -159,14 +159,13 @@ pub struct DiskStatus {
 impl DiskStatus {
     /// Returns an error message if there is no space for `bytes` of in-flight entries.
     pub(super) fn refusal(&self, bytes: u64) -> Option<String> {
-        let left = self.room().saturating_sub(bytes.saturating_mul(BYTES_EACH));
-        let is_refused = self.is_short || left < self.free_bytes_min;
-        is_refused.then(|| {
+        let needed = self.needed().saturating_add(bytes.saturating_mul(BYTES_EACH));
+        (self.is_short || (self.free_bytes_min > 0 && self.free_bytes < needed)).then(|| {
             format!(
-                "no room: {} bytes are free on the disk, and with less than {} (-disk-free-min) \
-                 nothing new is written; writing goes on by itself when there is room (to delete \
-                 rows on a full disk: the parameter use_reserve)",
-                self.free_bytes, self.free_bytes_min
+                "no room: {} bytes are free on the disk, and writes need {needed} (see \
+                 -disk-free-min); writing goes on by itself when there is room (to delete rows on \
+                 a full disk: the parameter use_reserve, or quorlite execute --use-reserve)",
+                self.free_bytes
             )
         })
     }
@@ -177,14 +176,17 @@ impl DiskStatus {
         self.free_bytes_min > 0 && self.free_bytes < needed
     }
 
-    fn room(&self) -> u64 {
-        self.free_bytes.saturating_add(self.spare_bytes.min(self.free_bytes_min / 2))
+    /// The free bytes that writes need. Once they are refused, it is a quarter of the limit more.
+    /// Free pages lower it, down to the half that the log and the WAL need.
+    pub(crate) fn needed(&self) -> u64 {
+        let again = if self.is_short { self.free_bytes_min / 4 } else { 0 };
+        let limit = self.free_bytes_min.saturating_add(again);
+        limit.saturating_sub(self.spare_bytes).max(self.free_bytes_min / 2)
     }
 
-    /// Whether space is low, with a hysteresis of a quarter of the limit.
+    /// Whether space is low.
     pub(super) fn judge(&self) -> bool {
-        let again = self.free_bytes_min / 4;
-        self.room() < self.free_bytes_min.saturating_add(if self.is_short { again } else { 0 })
+        self.free_bytes < self.needed()
     }
 }
 

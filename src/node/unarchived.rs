@@ -1,27 +1,35 @@
 //! Tracks the part of the log that the archive does not have yet.
 //!
 //! The writer keeps that part when it compacts the log. A load is the exception: its file becomes
-//! the database, so the log must be cut there. The entries up to the load then wait in memory, and
-//! the leader pins the loaded database for the next backup.
+//! the database, so the log must be cut there. The entries up to the load then wait in a log of
+//! their own, in `raft/unarchived/LOAD`. The leader pins the loaded database for the next backup.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::Seek as _;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crate::command::Command;
 use crate::db::snapshot::Snapshot;
+use crate::memory;
 use crate::os::{self, lock};
-use crate::raft::Index;
+use crate::raft::{EntryId, EntryKind, Index};
 use crate::storage::bodies::Bodies;
-use crate::storage::{Entry, Reader};
+use crate::storage::{Entry, Log, Options, Reader, durable};
 
-/// Limit on the entries in memory. It covers minutes of small writes.
-const SAVED_BYTES_MAX: usize = 16 << 20;
+/// Log size up to which entries are kept for the archive: a day of 30 small writes a second.
+pub(super) const BYTES_MAX: u64 = 512 << 20;
 
-/// Limit on their bodies. Each takes a file descriptor and disk space.
-const BODIES_MAX: usize = 16;
+/// Entries are copied in steps of this size, which bounds the memory.
+const STEP_BYTES: usize = 4 << 20;
+
+/// Limit on the saved logs. Each takes a file descriptor.
+const SAVED_MAX: usize = 64;
+
+/// A saved log is written once and read once, so it needs no zeros, cache or second segment.
+const OPTIONS: Options = Options { segment_bytes: u64::MAX, ahead_bytes: 0, recent_bytes_max: 0 };
 
 /// Limit on the pinned databases. Each occupies disk space after the next load has replaced it.
 const LOADED_MAX: usize = 3;
@@ -36,11 +44,23 @@ pub(super) struct Unarchived(Mutex<State>);
 struct State {
     /// The last entry in the archive; `None` if there is no archive.
     archived: Option<Index>,
-    /// Entries that a load has cut off the log, in order.
-    saved: VecDeque<Entry>,
-    /// Their detached bodies, which are deleted but still open.
-    bodies: Vec<(Index, String, File)>,
+    /// The oldest first.
+    saved: Vec<Saved>,
     loaded: VecDeque<(Instant, Snapshot)>,
+}
+
+/// Entries that a load has cut off the log. Their detached bodies are in the same folder.
+#[derive(Debug)]
+struct Saved {
+    folder: PathBuf,
+    log: Reader,
+    bytes: u64,
+}
+
+impl Saved {
+    fn of(folder: &Path, log: &Log) -> Self {
+        Self { folder: folder.to_owned(), log: log.reader(), bytes: log.bytes_on_disk() }
+    }
 }
 
 impl Unarchived {
@@ -48,44 +68,72 @@ impl Unarchived {
         lock(&self.0).archived
     }
 
-    pub(super) fn post_archived(&self, index: Index) {
-        let mut state = lock(&self.0);
-        state.archived = Some(index);
-        state.saved.retain(|entry| entry.id.index > index);
-        state.bodies.retain(|(entry, ..)| *entry > index);
+    /// Takes over the logs that an earlier process has saved. Without an archive it removes them.
+    pub(super) fn recover(&self, bodies: &Bodies, has_archive: bool) {
+        let Ok(found) = fs::read_dir(home(bodies)) else { return };
+        for folder in found.flatten().map(|found| found.path()) {
+            match has_archive.then(|| Log::open(&folder, OPTIONS)) {
+                Some(Ok((log, _))) => lock(&self.0).saved.push(Saved::of(&folder, &log)),
+                Some(Err(_)) => {
+                    log::warn!("{} is unreadable: the archive gets a gap", folder.display());
+                    remove(&folder);
+                }
+                None => remove(&folder),
+            }
+        }
+        lock(&self.0).saved.sort_by_key(|saved| saved.log.last().index);
     }
 
-    /// Copies the unarchived entries up to `last` into memory, as far as they fit.
-    pub(super) fn save(&self, log: &Reader, last: Index, bodies: &Bodies) {
-        let mut state = lock(&self.0);
-        let Some(archived) = state.archived else { return };
-        let held: usize = state.saved.iter().map(|entry| entry.body.len()).sum();
-        let Some(room) = SAVED_BYTES_MAX.checked_sub(held) else { return };
-        // Entries that cannot be read become a gap in the archive.
-        let entries = log.entries(archived.max(log.start().index) + 1, room).unwrap_or_default();
-        for entry in entries.into_iter().take_while(|entry| entry.id.index <= last) {
-            if state.bodies.len() < BODIES_MAX
-                && entry.id.index < last
-                && let Ok(Some(sha256)) = Command::body_named_by(&entry.body)
-                && let Some(Ok(file)) = bodies.path_of(&sha256).map(File::open)
-            {
-                state.bodies.push((entry.id.index, sha256, file));
-            }
-            state.saved.push_back(entry);
+    pub(super) fn post_archived(&self, index: Index) {
+        lock(&self.0).archived = Some(index);
+        self.give_up(index);
+    }
+
+    /// Removes the saved logs that end at or before `last`.
+    pub(super) fn give_up(&self, last: Index) {
+        let is_over = |saved: &mut Saved| saved.log.last().index <= last;
+        let over: Vec<Saved> = lock(&self.0).saved.extract_if(.., is_over).collect();
+        for saved in over {
+            remove(&saved.folder);
         }
     }
 
-    /// Opens the detached body of a saved entry. Only one thread may read it at a time.
-    pub(super) fn saved_body(&self, sha256: &str) -> Option<File> {
-        let bodies = &lock(&self.0).bodies;
-        let mut file = bodies.iter().find(|(_, name, _)| name == sha256)?.2.try_clone().ok()?;
-        file.rewind().ok().map(|()| file)
+    /// Copies the unarchived entries up to the load `last`, as far as they fit into `room` bytes.
+    /// The rest becomes a gap in the archive.
+    pub(super) fn save(&self, log: &Reader, last: Index, bodies: &Bodies, room: u64) {
+        let state = lock(&self.0);
+        let Some(archived) = state.archived.filter(|_| state.saved.len() < SAVED_MAX) else {
+            return;
+        };
+        let held: u64 = state.saved.iter().map(|saved| saved.bytes).sum();
+        drop(state);
+        let index = archived.max(log.start().index);
+        let Some(term) = log.term_at(index).filter(|_| index < last) else { return };
+        let (folder, room) =
+            (home(bodies).join(last.to_string()), room.min(BYTES_MAX.saturating_sub(held)));
+        match copy(log, (EntryId { term, index }, last), bodies, &folder, room) {
+            Ok(copied) => lock(&self.0).saved.push(Saved::of(&folder, &copied)),
+            Err(error) => {
+                log::warn!("cannot keep the log before the load for the archive: {error}");
+                remove(&folder);
+            }
+        }
     }
 
-    /// Returns the first saved entry from `index` on.
-    pub(super) fn saved_from(&self, index: Index) -> Option<Entry> {
-        let saved = &lock(&self.0).saved;
-        saved.get(saved.partition_point(|entry| entry.id.index < index)).cloned()
+    pub(super) fn has_saved(&self) -> bool {
+        !lock(&self.0).saved.is_empty()
+    }
+
+    /// Opens the detached body of a saved entry.
+    pub(super) fn saved_body(&self, sha256: &str) -> Option<File> {
+        lock(&self.0).saved.iter().find_map(|saved| File::open(saved.folder.join(sha256)).ok())
+    }
+
+    /// Returns the first saved entries from `from` on. Those that cannot be read become a gap.
+    pub(super) fn saved_from(&self, from: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+        let logs: Vec<Reader> = lock(&self.0).saved.iter().map(|saved| saved.log.clone()).collect();
+        let read = |log: &Reader| log.entries(from.max(log.start().index + 1), bytes_max).ok();
+        logs.iter().filter_map(read).find(|entries| !entries.is_empty())
     }
 
     pub(super) fn post_loaded(&self, snapshot: Snapshot) {
@@ -101,5 +149,57 @@ impl Unarchived {
     /// Releases the pinned databases that no backup will take.
     pub(super) fn expire(&self, is_leading: bool) {
         lock(&self.0).loaded.retain(|(at, _)| is_leading && os::since(*at) < LOADED_AGE_MAX);
+    }
+}
+
+/// The folder of the saved logs. It is inside the log's, so that it is set aside with the log.
+fn home(bodies: &Bodies) -> PathBuf {
+    bodies.folder().with_file_name("raft").join("unarchived")
+}
+
+/// Writes the entries behind `start` up to `last` as a new log of about `room` bytes at most.
+fn copy(
+    log: &Reader,
+    (start, last): (EntryId, Index),
+    bodies: &Bodies,
+    folder: &Path,
+    room: u64,
+) -> io::Result<Log> {
+    let (mut copied, _) = Log::open(folder, OPTIONS).map_err(io::Error::other)?;
+    copied.reset(start).map_err(io::Error::other)?;
+    while copied.last().index < last && copied.bytes_on_disk() < room {
+        let entries = log
+            .entries(copied.last().index + 1, memory::scaled(STEP_BYTES))
+            .map_err(io::Error::other)?;
+        if entries.is_empty() {
+            break;
+        }
+        for entry in entries.iter().take_while(|entry| entry.id.index <= last) {
+            if let Some(sha256) = body_of(entry)
+                && let Some(path) = bodies.path_of(&sha256)
+                && let link = folder.join(sha256)
+                && !link.exists()
+            {
+                // Not every file system has links.
+                fs::hard_link(&path, &link).or_else(|_| fs::copy(&path, &link).map(drop))?;
+                durable::sync_file(&link)?;
+            }
+            copied.append(entry);
+        }
+        copied.sync().map_err(io::Error::other)?;
+    }
+    durable::sync_folder(folder).map(|()| copied)
+}
+
+/// The name of an entry's detached body. The archive needs none for a load.
+fn body_of(entry: &Entry) -> Option<String> {
+    let body = (entry.kind == EntryKind::Command).then_some(&entry.body)?;
+    let name = Command::body_named_by(body).ok()??;
+    (Command::outline(body).ok()?.kind != "load").then_some(name)
+}
+
+fn remove(folder: &Path) {
+    if let Err(error) = fs::remove_dir_all(folder) {
+        log::warn!("cannot remove {}; the next start retries: {error}", folder.display());
     }
 }

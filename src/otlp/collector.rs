@@ -54,21 +54,48 @@ enum Failure {
     Unheard(String),
 }
 
+/// Why the settings of the collector stop the start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BadCollector {
+    #[error("-otlp-endpoint {0} is not host:port")]
+    Endpoint(String),
+    #[error(transparent)]
+    Tls(#[from] tls::Unusable),
+    /// The words of `proxy::find`.
+    #[error("{0}")]
+    Proxy(String),
+}
+
+/// Why a push failed. The next push replaces it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum PushError {
+    #[error("it rejects {count} of the values: {why}")]
+    Rejected { count: usize, why: String },
+    #[error("{0}")]
+    Refused(String),
+    /// No protocol has worked.
+    #[error(
+        "{}. Check that a collector listens at -otlp-endpoint, and that {advice}",
+        .reasons.join("; ")
+    )]
+    Unheard { reasons: Vec<String>, advice: &'static str },
+}
+
 impl Collector {
     /// Fails if the endpoint, the proxy or a file of `trust` is unusable. Does not connect.
-    pub(crate) fn new(endpoint: &str, trust: Option<Trust>) -> Result<Self, String> {
+    pub(crate) fn new(endpoint: &str, trust: Option<Trust>) -> Result<Self, BadCollector> {
         let scheme = if trust.is_some() { "https" } else { "http" };
         let origin = Uri::builder().scheme(scheme).authority(endpoint).path_and_query("/").build();
-        let origin = origin.map_err(|_| format!("-otlp-endpoint {endpoint} is not host:port"))?;
+        let origin = origin.map_err(|_| BadCollector::Endpoint(endpoint.to_owned()))?;
         // An idle connection would hold its buffers between pushes.
         let config = outbound::config().max_idle_connections(0).timeout_global(Some(REQUEST_MAX));
-        let config = config.proxy(proxy::find(&origin)?).build();
+        let config = config.proxy(proxy::find(&origin).map_err(BadCollector::Proxy)?).build();
         Ok(Self {
             endpoint: endpoint.to_owned(),
             origin,
             agent: outbound::agent(config, &trust.clone().unwrap_or_default())?,
             trusts_any: trust.as_ref().is_some_and(|trust| trust.trusts_any),
-            caller: trust.map(Caller::new).transpose().map_err(|why| why.to_string())?,
+            caller: trust.map(Caller::new).transpose()?,
             first: 0,
         })
     }
@@ -80,7 +107,7 @@ impl Collector {
     }
 
     /// Delivers a request and returns the name of the protocol.
-    pub(super) fn send(&mut self, request: &[u8]) -> Result<&'static str, String> {
+    pub(super) fn send(&mut self, request: &[u8]) -> Result<&'static str, PushError> {
         let mut reasons = Vec::new();
         for place in (0..PROTOCOLS.len()).cycle().skip(self.first).take(PROTOCOLS.len()) {
             let (name, path) = PROTOCOLS[place];
@@ -88,9 +115,9 @@ impl Collector {
                 Ok(response) => {
                     self.first = place;
                     let Some((count, why)) = message::rejected(&response) else { return Ok(name) };
-                    return Err(format!("it rejects {count} of the values: {}", quote(why)));
+                    return Err(PushError::Rejected { count, why: quote(why) });
                 }
-                Err(Failure::Refused(why)) => return Err(why),
+                Err(Failure::Refused(why)) => return Err(PushError::Refused(why)),
                 Err(Failure::Unheard(why)) if reasons.contains(&why) => {}
                 Err(Failure::Unheard(why)) => reasons.push(why),
             }
@@ -99,10 +126,7 @@ impl Collector {
             Some(_) => "-otlp-ca-cert and -otlp-cert fit it; if it has no TLS, set -otlp-insecure",
             None => "it has no TLS; if it has, remove -otlp-insecure",
         };
-        let reasons = reasons.join("; ");
-        Err(format!(
-            "{reasons}. Check that a collector listens at -otlp-endpoint, and that {advice}"
-        ))
+        Err(PushError::Unheard { reasons, advice })
     }
 
     fn post(&self, path: &str, request: &[u8]) -> Result<Vec<u8>, Failure> {

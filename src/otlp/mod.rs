@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use crate::stats::Sample;
 use crate::{duration, os};
 pub(crate) use collector::Collector;
+use collector::PushError;
 
 /// How long a shutdown waits for the last push. A working collector needs a few round trips.
 const LAST_PUSH_MAX: Duration = Duration::from_secs(1);
@@ -93,12 +94,12 @@ struct State {
     pushes: u64,
     failures: u64,
     /// The protocol of the last push, or why it failed.
-    last: Option<Result<&'static str, String>>,
+    last: Option<Result<&'static str, PushError>>,
 }
 
 impl State {
     /// Records a push. Returns whether it is the first, or begins or ends an outage.
-    fn note(&mut self, result: Result<&'static str, String>) -> bool {
+    fn note(&mut self, result: Result<&'static str, PushError>) -> bool {
         let is_ok = result.is_ok();
         self.pushes += u64::from(is_ok);
         self.failures += u64::from(!is_ok);
@@ -112,7 +113,7 @@ impl State {
         all["failures"] = json!(self.failures);
         match &self.last {
             Some(Ok(protocol)) => all["protocol"] = json!(protocol),
-            Some(Err(why)) => all["error"] = json!(why),
+            Some(Err(why)) => all["error"] = json!(why.to_string()),
             None => {}
         }
         all

@@ -83,7 +83,7 @@ fn failures_say_why() {
         (&[&page[..]; 3], "/v1/metrics answers 200 \"<p>\""),
         (&[SETTINGS, TRAILERS], "it refuses the gRPC call"),
     ] {
-        let why = collector(responses).0.send(b"x").unwrap_err();
+        let why = collector(responses).0.send(b"x").unwrap_err().to_string();
         assert!(why.starts_with(start), "{why}");
     }
 }

@@ -111,6 +111,8 @@ pub struct Core {
     pub(super) agreed: Index,
     pub(super) election_ticks: u32,
     pub(super) heartbeat_ticks: u32,
+    /// Replaces `heartbeat_ticks` between a leader's heartbeats if it is larger.
+    pub(super) rest_ticks: u32,
     pub(super) random: Random,
     /// Ticks since a leader was heard, or since the campaign began.
     pub(super) elapsed_ticks: u32,
@@ -170,6 +172,7 @@ impl Core {
             agreed: 0,
             election_ticks: start.election_ticks,
             heartbeat_ticks: start.heartbeat_ticks,
+            rest_ticks: 0,
             random: Random::new(start.seed),
             elapsed_ticks: 0,
             patience_ticks: 0,

@@ -290,9 +290,19 @@ impl Core {
         self.tick_transfer();
         self.widen_round();
         self.heartbeat_elapsed += 1;
-        if self.heartbeat_elapsed >= self.heartbeat_ticks {
+        if self.ticks_to_heartbeat() == 0 {
             self.start_round();
         }
+    }
+
+    /// Sets a longer time between heartbeats, or 0 for the usual one.
+    pub(crate) fn set_rest_ticks(&mut self, ticks: u32) {
+        self.rest_ticks = ticks;
+    }
+
+    /// On a leader: the ticks until the next heartbeat.
+    pub(crate) fn ticks_to_heartbeat(&self) -> u32 {
+        self.heartbeat_ticks.max(self.rest_ticks).saturating_sub(self.heartbeat_elapsed)
     }
 
     /// Whether a majority has been heard within an election timeout (thesis, 6.2).

@@ -29,10 +29,10 @@ impl Encryption {
     /// Reads all certificates and keys again, changed or not.
     pub(super) fn look_again(&self) {
         if let Some(caller) = &self.caller {
-            caller.look_again();
+            caller.reload();
         }
         for doorkeeper in [&self.api, &self.nodes].into_iter().flatten() {
-            doorkeeper.look_again();
+            doorkeeper.reload();
         }
     }
 }

@@ -22,7 +22,9 @@ pub(super) fn settle(
     let Some(wanted) = wanted(config) else { return Ok(Some(settled)) };
     let mut is_told = false;
     let ip = loop {
-        if let Some(ip) = discovery::lan_address(wanted, config).map_err(ServerError)? {
+        if let Some(ip) =
+            discovery::lan_address(wanted, config).map_err(|why| ServerError(why.to_string()))?
+        {
             break ip;
         }
         if !std::mem::replace(&mut is_told, true) {

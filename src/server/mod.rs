@@ -2,6 +2,7 @@
 //!
 //! This file holds no policy, only the order of startup and shutdown.
 
+mod budget;
 mod encryption;
 mod files;
 mod lan;
@@ -12,6 +13,7 @@ mod services;
 mod settings;
 mod supervisor;
 
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -27,6 +29,7 @@ use signal_hook::iterator::Signals;
 use crate::api;
 use crate::backup;
 use crate::config::Config;
+use crate::config::extras::Extras;
 use crate::db;
 use crate::extensions;
 use crate::http;
@@ -44,32 +47,48 @@ use supervisor::Supervisor;
 const GRACE: Duration = Duration::from_secs(10);
 
 /// A message that explains why the server failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct ServerError(String);
-
-impl Display for ServerError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ServerError {}
 
 /// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 pub fn run(config: &Config) -> Result<(), ServerError> {
+    run_with_flags(config, std::iter::empty())
+}
+
+/// Like [`run`], and obeys the flags for which `Config` has no field. It is for `quorlited` alone.
+#[doc(hidden)]
+pub fn run_with_flags(
+    config: &Config,
+    arguments: impl Iterator<Item = OsString>,
+) -> Result<(), ServerError> {
+    let extras = Extras::from_arguments(arguments).map_err(|failure| ServerError(failure.text))?;
+    db::connection::set_recursive_triggers(extras.recursive_triggers);
+    serve(config, &extras)
+}
+
+fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     // If SIGHUP is already ignored, as under nohup, keep ignoring it.
     let hangup = Some(SIGHUP).filter(|&signal| !os::is_ignored(signal));
     let mut signals =
         Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(sentence)?;
     os::outlive_file_limits().map_err(sentence)?;
-    warn(config);
+    for notice in &config.notices {
+        log::warn!("{notice}");
+    }
     keep_private(&config.folder);
     let Some(config) = &lan::settle(config, &mut signals)? else { return Ok(()) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
-    let (listener, nodes_listener) = bind_both(config, &parts)?;
+    // SQLite takes its allocator only before its first use.
+    budget::install(config, extras, &parts)?;
+    check_sqlite();
+    let limits = settings::clients(config, extras, os::raise_files_max());
+    let connections_max = limits.connections_max;
+    let (listener, nodes_listener) = bind_both(config, limits, &parts)?;
     extensions::load(&config.extensions, &config.folder)
         .map_err(|why| ServerError(format!("failed to load extensions: {why}")))?;
+    restore::check_command(config)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
     if stop.is_set() {
@@ -82,11 +101,12 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     let api_settings = settings::api(config, &parts);
     let (api, queue) =
         api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;
+    if !extras.names_connections {
+        api.spare_connections_of(connections_max);
+    }
     let api = Arc::new(api);
     let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api)?;
-    if let Some(backups) = &parts.backups {
-        backups.keep_log(&node.handle());
-    }
+    backup::prepare_log(parts.backups.as_ref(), &node.handle());
     let others = Arc::new(Others { node: node.handle(), api: Arc::clone(&api) });
     let services = Services::start(config, &mut parts, &node.handle(), &api).map_err(sentence)?;
     let server = listener.start("api", api).map_err(sentence)?;
@@ -102,18 +122,25 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     wait_for_end(&mut signals, &files);
     supervisor.stopping();
     files.stop();
-    if let Some(backups) = &mut backups {
-        backups.begin_stop();
-    }
-    drop(restore);
+    let restored = restore::end(restore);
+    // The next leader may be stopping too, so this one completes the archive first.
+    settle(backups.as_mut(), &mut signals);
     node.hand_over();
     server.shutdown(GRACE);
     queue.stop();
+    settle(backups.as_mut(), &mut signals);
     drop((backups, services));
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
     log::info!("Quorlite has stopped; for scripts: rqlite server stopped");
-    Ok(())
+    restored
+}
+
+/// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
+fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals) {
+    if let Some(backups) = backups {
+        backups.drain(&mut || signals.pending().any(|signal| signal != SIGHUP));
+    }
 }
 
 /// Blocks until SIGINT or SIGTERM, and reloads files on SIGHUP.
@@ -133,12 +160,9 @@ fn wait_for_end(signals: &mut Signals, files: &Files) {
 /// Binds the listeners for clients and for nodes.
 fn bind_both(
     config: &Config,
+    limits: http::Limits,
     parts: &Parts,
 ) -> Result<(http::Listener, http::Listener), ServerError> {
-    let (limits, notice) = settings::clients(config, os::raise_files_max());
-    if let Some(notice) = notice {
-        log::warn!("{notice}");
-    }
     let encryption = &parts.encryption;
     let clients = bind(&config.http_address.to_string(), limits, encryption.api.as_ref())?;
     let address = config.raft_address.to_string();
@@ -199,11 +223,8 @@ fn keep_private(folder: &Path) {
     }
 }
 
-/// Logs non-fatal problems. A binary without our compile options works, but not as documented.
-fn warn(config: &Config) {
-    for notice in &config.notices {
-        log::warn!("{notice}");
-    }
+/// A binary without our compile options works, but not as documented.
+fn check_sqlite() {
     if let Err(missing) = db::connection::check_build() {
         log::warn!(
             "this binary's SQLite lacks {}: it was linked with another SQLite than its own; build it \

@@ -120,7 +120,8 @@ impl Nodes {
                         let Backups { board, keeper } = &self.backups;
                         Ok(backup::answer(board.as_ref(), keeper, &question))
                     }
-                    "cdc" => cdc::answer(self.outbox.as_deref(), &question),
+                    "cdc" => cdc::answer(self.outbox.as_deref(), &question)
+                        .map_err(|error| error.to_string()),
                     _ => self.neighbours.answer(name, &question),
                 };
                 match answer {

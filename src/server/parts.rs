@@ -94,5 +94,8 @@ fn join_as(config: &Config, users: Option<&Arc<Users>>) -> Result<Option<JoinAs>
 
 fn watched(users: &Arc<Users>) -> Watched {
     let (one, other) = (Arc::clone(users), Arc::clone(users));
-    Watched { look: Box::new(move || one.look()), read_again: Box::new(move || other.read_again()) }
+    Watched {
+        look: Box::new(move || one.reload_if_changed()),
+        read_again: Box::new(move || other.read_again()),
+    }
 }

@@ -1,5 +1,6 @@
 //! Fetches the `-auto-restore` copy before the node starts.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,12 +9,19 @@ use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::{ServerError, sentence};
-use crate::backup::{Restore, Stop};
+use crate::backup::{Installing, Restore, Stop};
 use crate::config::Config;
 use crate::os;
 
 /// Interval between checks for signals.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Fails if the restore would run the command that stores the backups.
+pub(super) fn check_command(config: &Config) -> Result<(), ServerError> {
+    let Some(file) = &config.auto_restore else { return Ok(()) };
+    let checked = Restore::check_command(file, config.auto_backup.as_deref(), &config.folder);
+    checked.map_err(|why| ServerError(format!("failed to start auto-restore: {why}")))
+}
 
 /// Fetches the copy if `-auto-restore` asks for one. SIGINT or SIGTERM sets `stop`, which cancels
 /// the fetch. The fetch may still succeed, so the caller must check `stop`.
@@ -22,21 +30,21 @@ pub(super) fn begin(
     signals: &mut Signals,
     stop: &Stop,
 ) -> Result<Option<Restore>, ServerError> {
-    let failed = |why: String| ServerError(format!("failed to start auto-restore: {why}"));
+    let joins = !config.cluster.join.is_empty() || config.cluster.discovery.is_some();
     let (file, folder): (Option<PathBuf>, PathBuf) =
         (config.auto_restore.clone(), config.folder.clone());
     let seen = stop.clone();
     let (send, outcome) = bounded(1);
-    let work = move || drop(send.send(Restore::begin(file.as_deref(), &folder, &seen)));
+    let work = move || drop(send.send(Restore::begin_as(joins, file.as_deref(), &folder, &seen)));
     let thread = os::spawn("restore-fetch", work).map_err(sentence)?;
     loop {
         match outcome.recv_timeout(LOOK_EVERY) {
             Ok(outcome) => {
-                thread.join().map_err(|_| failed("its thread panicked".to_owned()))?;
+                thread.join().map_err(|_| failed("its thread panicked"))?;
                 return outcome.map_err(failed);
             }
             Err(RecvTimeoutError::Disconnected) => {
-                return Err(failed("its thread ended".to_owned()));
+                return Err(failed("its thread ended"));
             }
             Err(RecvTimeoutError::Timeout) => {}
         }
@@ -44,4 +52,13 @@ pub(super) fn begin(
             stop.set();
         }
     }
+}
+
+/// Ends the restore. Fails if the node was stopped for lack of its copy.
+pub(super) fn end(installing: Option<Installing>) -> Result<(), ServerError> {
+    installing.and_then(Installing::end).map_or(Ok(()), |why| Err(failed(why)))
+}
+
+fn failed(why: impl Display) -> ServerError {
+    ServerError(format!("failed to start auto-restore: {why}"))
 }

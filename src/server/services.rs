@@ -43,7 +43,7 @@ impl Services {
 fn deliver_changes(config: cdc::Config, node: &Handle, api: &Arc<Api>) -> io::Result<cdc::Thread> {
     let caller = Arc::clone(api);
     let ask = move |address: &str, question: &Value, timeout| {
-        caller.ask_within(address, "cdc", question, timeout)
+        caller.ask_within(address, "cdc", question, timeout).ok()
     };
     let thread = cdc::Thread::start(config, node.clone(), Box::new(ask))?;
     api.show("cdc", thread.status());

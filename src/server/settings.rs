@@ -8,12 +8,13 @@ use serde_json::{Value, json};
 
 use super::parts::Parts;
 use crate::api;
+use crate::config::extras::Extras;
 use crate::config::{Also, Config, Secret};
 use crate::db;
 use crate::duration;
 use crate::http;
+use crate::memory;
 use crate::node;
-use crate::os;
 use crate::transport;
 
 pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Settings {
@@ -57,33 +58,31 @@ const FILES_PER_READER: usize = 3;
 /// File descriptors reserved for the log, database, backups and connections to other nodes.
 const FILES_OF_OUR_OWN: usize = 256;
 
+/// Headers that every client may send, however small the budget. Each connection can hold them.
+const HEADERS_BYTES_MIN: usize = 16 << 10;
+
 /// Limits of the client listener, given the open-file limit. Writes fail without free descriptors,
-/// so this lowers the connection limit if needed and then also returns a warning.
-pub(super) fn clients(config: &Config, files_max: usize) -> (http::Limits, Option<String>) {
+/// so this lowers the connection limit if needed.
+pub(super) fn clients(config: &Config, extras: &Extras, files_max: usize) -> http::Limits {
     let readers = config.readers_max.unwrap_or(0) * FILES_PER_READER;
     let others = FILES_OF_OUR_OWN + readers + NODE_CONNECTIONS_MAX;
     let room = files_max.saturating_sub(others).max(files_max / 4);
-    let asked = config.limits.connections_max;
-    let notice = (asked > room).then(|| {
-        format!(
+    let covered = if extras.names_connections { usize::MAX } else { memory::shares().connections };
+    let asked = config.limits.connections_max.min(covered);
+    if asked > room {
+        log::warn!(
             "only {room} connections of clients are taken at a time rather than {asked}, because \
              this process may have no more than {files_max} files open (ulimit -n)"
-        )
-    });
-    let limits = http::Limits {
+        );
+    }
+    let usual = http::Limits::default();
+    http::Limits {
         connections_max: asked.min(room),
         connections_per_address_max: config.limits.connections_per_address_max,
-        ..http::Limits::default()
-    };
-    (limits, notice)
+        headers_bytes_max: memory::scaled(usual.headers_bytes_max).max(HEADERS_BYTES_MIN),
+        ..usual
+    }
 }
-
-/// Bytes of memory budgeted per byte of statements in progress. A statement is held up to six
-/// times, and other work needs memory too.
-const MEMORY_PER_BYTE: u64 = 10;
-
-/// Lower bound of the default budget for statements in progress.
-const HELD_BYTES_MIN: u64 = 1 << 20;
 
 /// Limits of the listener for other nodes.
 pub(super) fn nodes() -> http::Limits {
@@ -160,10 +159,7 @@ pub(super) fn api(config: &Config, parts: &Parts) -> api::Settings {
         hosts: hosts(config),
         limits: api::Limits {
             body_bytes_max: config.limits.body_bytes_max,
-            held_bytes_max: config
-                .limits
-                .held_bytes_max
-                .unwrap_or_else(|| (os::memory_bytes() / MEMORY_PER_BYTE).max(HELD_BYTES_MIN)),
+            held_bytes_max: config.limits.held_bytes_max.unwrap_or(u64::MAX),
             statements_max: config.limits.statements_max,
             query_time_max: config.limits.query_time_max,
             write_time_max: config.limits.write_time_max,

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use super::record::{self, Header, Kind, Place};
+use crate::memory;
 use crate::raft::EntryId;
 
 /// Bodies of at least this size are not copied. Below it, a copy is cheaper than an extra write.
@@ -42,12 +43,12 @@ struct Steps<'a> {
 impl Steps<'_> {
     fn write(&mut self, mut bytes: &[u8]) -> Result<(), Failed> {
         while !bytes.is_empty() {
-            if self.unsynced == STEP_BYTES {
+            if self.unsynced == memory::scaled(STEP_BYTES) {
                 self.file.sync_data().map_err(Failed::Sync)?;
                 self.unsynced = 0;
                 (self.on_step)();
             }
-            let count = bytes.len().min(STEP_BYTES - self.unsynced);
+            let count = bytes.len().min(memory::scaled(STEP_BYTES) - self.unsynced);
             let (step, rest) = bytes.split_at(count);
             self.file.write_all_at(step, self.at).map_err(Failed::Write)?;
             self.at += count as u64;
@@ -112,7 +113,7 @@ impl Batch {
     /// Drops the records and frees excess buffer capacity.
     pub(super) fn clear(&mut self) {
         self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_BYTES_KEPT);
+        self.buffer.shrink_to(memory::scaled(BUFFER_BYTES_KEPT));
         self.shared.clear();
         self.shared_bytes = 0;
     }

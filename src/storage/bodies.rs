@@ -13,11 +13,9 @@ use std::thread::JoinHandle;
 use sha2::{Digest as _, Sha256};
 
 use super::durable;
+use crate::hex;
 use crate::os;
 use crate::stats::{self, Stat};
-
-/// Length of a SHA-256 in hexadecimal.
-const NAME_BYTES: usize = 64;
 
 /// The buffer size for verifying a body.
 const READ_BYTES: usize = 256 << 10;
@@ -93,7 +91,7 @@ impl Bodies {
             loop {
                 let count = file.read(&mut piece)?;
                 if count == 0 {
-                    return Ok(hex(hash));
+                    return Ok(hex::encode(&hash.finalize()));
                 }
                 hash.update(&piece[..count]);
             }
@@ -146,11 +144,7 @@ impl Bodies {
 
 /// Whether `name` is a hash. Names come from clients and peers, so no other may become a path.
 fn is_name(name: &str) -> bool {
-    name.len() == NAME_BYTES && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-}
-
-fn hex(hash: Sha256) -> String {
-    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::sha256(name).is_some()
 }
 
 fn not_held(sha256: &str) -> io::Error {
@@ -197,7 +191,7 @@ impl Staging {
 
     /// The name that the body would get now.
     pub fn sha256(&self) -> String {
-        hex(self.hash.clone())
+        hex::encode(&self.hash.clone().finalize())
     }
 
     /// Syncs the body and renames it to its hash. After an error the body does not exist, unless

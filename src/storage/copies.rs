@@ -1,14 +1,15 @@
-//! Renames and removes backup files on any file system.
+//! Renames, removes and shares backup files on any file system.
 //!
 //! VirtualBox shared folders and some network file systems fail a directory sync with `EINVAL`. A
 //! backup there is better than none, so this module ignores that error, unlike [`super::durable`].
 //! The caller warns the user.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, Mode, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::durable::{self, at};
@@ -16,6 +17,31 @@ use super::durable::{self, at};
 /// The warning for a backup directory that cannot be synced.
 pub const NOT_SYNCED: &str = "its file system cannot sync folders: after a power cut the newest \
      copy may be missing there, and a deleted one may reappear";
+
+/// Lets the group read a new, private file or folder, if `folder` is set up for that.
+///
+/// Such a folder has the set-group-ID bit and is open to its group only, as with mode 2750. It
+/// belongs to us or to root, so that no other user chooses who reads a backup. The umask has no
+/// say, because the server always runs with 077. If anything fails, `made` stays private.
+pub(crate) fn share(made: &File, folder: &Path) {
+    let (Ok(own), Ok(folder)) = (made.metadata(), fs::metadata(folder)) else { return };
+    let for_group = Mode::SGID | Mode::RGRP | Mode::XGRP;
+    let is_shared = Mode::from_raw_mode(folder.mode()) & (for_group | Mode::RWXO) == for_group
+        && [0, own.uid()].contains(&folder.uid())
+        && folder.gid() == own.gid();
+    if is_shared {
+        let more = if own.is_dir() { Mode::RGRP | Mode::XGRP } else { Mode::RGRP };
+        made.set_permissions(Permissions::from_mode(own.mode() | more.bits())).ok();
+    }
+}
+
+/// Like [`share`], for a new folder. It follows no link that has taken the folder's place.
+pub(crate) fn share_folder(made: &Path, folder: &Path) {
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    if let Ok(made) = rustix::fs::open(made, flags, Mode::empty()) {
+        share(&made.into(), folder);
+    }
+}
 
 /// Like [`durable::rename`], but tolerates a directory that cannot be synced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {

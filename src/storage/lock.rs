@@ -3,7 +3,6 @@
 //! The kernel releases the lock when the process ends. The file remains and holds the last owner's
 //! process ID. The lock does not guard against another machine on a network file system.
 
-use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -23,9 +22,10 @@ pub struct DirectoryLock {
 }
 
 /// Why the directory could not be locked.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// Another process holds the lock.
+    #[error("{folder} is in use by {}", in_words(*.process))]
     Held {
         /// The directory.
         folder: PathBuf,
@@ -33,24 +33,13 @@ pub enum LockError {
         process: Option<u32>,
     },
     /// The lock file could not be created or locked. The error includes its path.
+    #[error("cannot lock the data directory: {0}")]
     Io(io::Error),
 }
 
-impl fmt::Display for LockError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Held { folder, process: Some(process) } => {
-                write!(f, "{} is in use by process {process}", folder.display())
-            }
-            Self::Held { folder, process: None } => {
-                write!(f, "{} is in use by another process", folder.display())
-            }
-            Self::Io(error) => write!(f, "cannot lock the data directory: {error}"),
-        }
-    }
+fn in_words(process: Option<u32>) -> String {
+    process.map_or("another process".to_owned(), |id| format!("process {id}"))
 }
-
-impl std::error::Error for LockError {}
 
 impl DirectoryLock {
     /// Locks `folder` exclusively, creating it if needed, and records this process's ID. Fails at

@@ -6,7 +6,6 @@
 //! Invariants: the file is synced up to `end`, where the next batch goes. From there to
 //! `blank_end`, the file's length, it holds zeros except while a batch is being written.
 
-use std::fmt;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -50,40 +49,27 @@ impl Default for Options {
 }
 
 /// Why a batch could not be saved.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The disk is full. The batch is dropped, and the log is as it was after the last sync. The
     /// caller may retry when there is space.
+    #[error("no room to write {path}: {source}")]
     Full {
         /// The segment.
         path: PathBuf,
         /// The operating system's error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// The state on disk is unknown, and every later write fails too. The process must exit, so
     /// that a restart rereads the log.
+    #[error("cannot sync {path}: {source}")]
     SyncFailed {
         /// Path of the file.
         path: PathBuf,
         /// The operating system's error.
-        source: io::Error,
+        r#source: io::Error,
     },
 }
-
-impl fmt::Display for LogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full { path, source } => {
-                write!(f, "no room to write {}: {source}", path.display())
-            }
-            Self::SyncFailed { path, source } => {
-                write!(f, "cannot sync {}: {source}", path.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for LogError {}
 
 /// The Raft log on disk. One thread owns it; the others have a `Reader`.
 #[derive(Debug)]
@@ -283,10 +269,25 @@ impl Log {
 
     /// Bytes that the segments take on disk.
     pub fn bytes_on_disk(&self) -> u64 {
+        self.sealed_bytes(0) + self.blank_end
+    }
+
+    /// Roughly the bytes of the entries after `index`. It is never too low for synced entries.
+    pub(crate) fn bytes_after(&self, index: Index) -> u64 {
+        if index >= self.last().index {
+            return 0;
+        }
+        let anchor = self.reader.lock().anchor_of(index + 1).cloned();
+        let (sequence, offset) = anchor.map_or((0, 0), |at| (at.segment.sequence, at.offset));
+        (self.sealed_bytes(sequence) + self.end).saturating_sub(offset)
+    }
+
+    /// Bytes of the segments from the one numbered `first` on, without the one being written.
+    fn sealed_bytes(&self, first: u64) -> u64 {
         let view = self.reader.lock();
-        let sealed = view.segments().iter().filter(|segment| segment.path != self.segment.path);
-        let lengths = sealed.map(|segment| segment.file.metadata().map_or(0, |found| found.len()));
-        lengths.sum::<u64>() + self.blank_end
+        let numbers = first..self.segment.sequence;
+        let sealed = view.segments().iter().filter(|segment| numbers.contains(&segment.sequence));
+        sealed.map(|segment| segment.file.metadata().map_or(0, |found| found.len())).sum()
     }
 
     fn check(&mut self) -> Result<(), LogError> {

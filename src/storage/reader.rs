@@ -26,19 +26,22 @@ pub struct Reader {
 }
 
 /// Why an entry could not be read.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The entry is compacted. A peer that needs it must get a snapshot.
+    #[error("the log begins after entry {}", .start.index)]
     Compacted {
         /// The last compacted entry.
         start: EntryId,
     },
     /// The entry is past the log's end: it was truncated or is not appended yet.
+    #[error("the log ends at entry {}", .last.index)]
     Absent {
         /// The log's last entry.
         last: EntryId,
     },
     /// The segment is corrupt. The node must stop.
+    #[error("{path} is damaged at byte {offset}: {flaw}")]
     Damaged {
         /// The segment.
         path: PathBuf,
@@ -48,32 +51,14 @@ pub enum ReadError {
         flaw: Flaw,
     },
     /// The file could not be read: this node must stop.
+    #[error("cannot read {path}: {source}")]
     Io {
         /// The segment.
         path: PathBuf,
         /// The underlying error.
-        source: io::Error,
+        r#source: io::Error,
     },
 }
-
-impl std::fmt::Display for ReadError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Compacted { start } => {
-                write!(f, "the log begins after entry {}", start.index)
-            }
-            Self::Absent { last } => write!(f, "the log ends at entry {}", last.index),
-            Self::Damaged { path, offset, flaw } => {
-                write!(f, "{} is damaged at byte {offset}: {flaw}", path.display())
-            }
-            Self::Io { path, source } => {
-                write!(f, "cannot read {}: {source}", path.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}
 
 impl Reader {
     pub(super) fn new(view: View) -> Self {

@@ -19,8 +19,6 @@
 //! is random and never leaves the node. Without it, a client could embed a fake record in a body,
 //! and recovery would accept it when scanning past a torn record.
 
-use std::fmt;
-
 use crate::raft::{EntryId, EntryKind};
 
 /// Bytes of a record before its body.
@@ -85,36 +83,29 @@ impl Kind {
 }
 
 /// Why the bytes at an offset are not a valid record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
     /// There are only zeros, or the file ends here.
+    #[error("nothing was written there")]
     Blank,
     /// The file ends inside the record.
+    #[error("the file ends inside a record")]
     Short,
     /// The header's checksum, magic or kind is wrong.
+    #[error("a record's header is broken")]
     Header,
     /// The body's checksum is wrong.
+    #[error("a record's body is broken")]
     Body,
     /// The record does not chain to the previous one.
+    #[error("a record does not follow the one before it")]
     Chain,
     /// The checksums are valid, but the contents are impossible at this position.
+    #[error("a record is out of order or invalid")]
     Order,
     /// The segment before this one is missing.
+    #[error("the file before it is missing")]
     Gap,
-}
-
-impl fmt::Display for Flaw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Blank => "nothing was written there",
-            Self::Short => "the file ends inside a record",
-            Self::Header => "a record's header is broken",
-            Self::Body => "a record's body is broken",
-            Self::Chain => "a record does not follow the one before it",
-            Self::Order => "a record is out of order or invalid",
-            Self::Gap => "the file before it is missing",
-        })
-    }
 }
 
 /// A record without its body.

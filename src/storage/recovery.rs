@@ -45,10 +45,16 @@ pub struct Cut {
 }
 
 /// Why the log cannot be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Synced data is lost or corrupt. The node may have acknowledged it, so it must not start from
     /// this log. It must rejoin empty or be restored from a backup.
+    #[error(
+        "{path} is damaged at byte {offset}: {flaw}, in data that had been synced; the node \
+         cannot start, because it may have lost acknowledged writes or votes: run quorlited \
+         forget on the data directory to set its data aside, then join the cluster again with \
+         -join or, if it was the only node, restore a backup"
+    )]
     Damaged {
         /// The segment.
         path: PathBuf,
@@ -58,6 +64,10 @@ pub enum OpenError {
         flaw: Flaw,
     },
     /// A newer release wrote the log and is needed to read it.
+    #[error(
+        "{path} has format {version}, but this program supports formats up to {VERSION}: start \
+         the newer program that wrote it"
+    )]
     Version {
         /// The segment.
         path: PathBuf,
@@ -65,32 +75,9 @@ pub enum OpenError {
         version: u32,
     },
     /// A file could not be read, created or synced. The error names it. A retry may succeed.
+    #[error("cannot open the log: {0}")]
     Io(io::Error),
 }
-
-impl std::fmt::Display for OpenError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Damaged { path, offset, flaw } => write!(
-                f,
-                "{} is damaged at byte {offset}: {flaw}, in data that had been synced; \
-                 the node cannot start, because it may have lost acknowledged writes or votes: \
-                 run quorlited forget on the data directory to set its data aside, then join the \
-                 cluster again with -join or, if it was the only node, restore a backup",
-                path.display()
-            ),
-            Self::Version { path, version } => write!(
-                f,
-                "{} has format {version}, but this program supports formats up to {VERSION}: \
-                 start the newer program that wrote it",
-                path.display()
-            ),
-            Self::Io(error) => write!(f, "cannot open the log: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 impl From<io::Error> for OpenError {
     fn from(error: io::Error) -> Self {

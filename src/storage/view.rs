@@ -212,6 +212,12 @@ impl View {
         (skipped < self.recent.len()).then(|| self.recent.range(skipped..))
     }
 
+    /// The last anchor at or before the entry `index`.
+    pub(super) fn anchor_of(&self, index: Index) -> Option<&Anchor> {
+        let anchors = self.anchors.partition_point(|anchor| anchor.index <= index);
+        self.anchors.get(anchors.checked_sub(1)?)
+    }
+
     /// The span that contains the uncached entry `index`. It ends before the cached entries,
     /// because some of those may not be in the file yet.
     pub(super) fn span(&self, index: Index) -> Option<Span> {

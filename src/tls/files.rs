@@ -1,6 +1,5 @@
 //! Loads certificates and keys from PEM files and checks that they match.
 
-use std::fmt;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +14,8 @@ use rustls::sign::CertifiedKey;
 use super::flaws;
 
 /// The error for an unreadable or invalid certificate or key file.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{what}: {why}")]
 pub struct Unusable {
     /// The failed operation, with the file name.
     pub what: String,
@@ -33,14 +33,6 @@ impl Unusable {
         Self { what: format!("cannot read {}", path.display()), why }
     }
 }
-
-impl fmt::Display for Unusable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what, self.why)
-    }
-}
-
-impl std::error::Error for Unusable {}
 
 /// Detects file changes by mtime, ctime, size, inode and device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,6 @@
 //!
 //! rustls requires X.509 version 3 and ring lacks the curve P-521, but their errors do not say so.
 
-use std::fmt;
 use std::sync::Arc;
 
 use rustls::{CertificateError, Error, OtherError};
@@ -23,16 +22,9 @@ const SIGNED_UNKNOWN: &str = "its CA signs with an unsupported key, such as one 
     P-521: make that key with \"openssl ecparam -genkey -name prime256v1\"";
 
 /// An error that is just a message.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct Words(&'static str);
-
-impl fmt::Display for Words {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl std::error::Error for Words {}
 
 /// Returns the reason if a certificate is unsupported, regardless of trust.
 pub(super) fn of(certificate: &[u8]) -> Option<&'static str> {

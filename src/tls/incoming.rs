@@ -75,8 +75,13 @@ impl Doorkeeper {
     }
 
     /// Reloads the files even if they appear unchanged.
-    pub fn look_again(&self) {
+    pub(crate) fn reload(&self) {
         self.config.renew(|| config(&self.demands));
+    }
+
+    #[doc(hidden)]
+    pub fn look_again(&self) {
+        self.reload();
     }
 
     /// Logs a failed handshake. Warnings are rate-limited.

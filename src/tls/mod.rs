@@ -24,4 +24,4 @@ pub use incoming::{Demands, Doorkeeper};
 pub use layer::{Encrypted, Layer};
 pub use outgoing::{Caller, Trust};
 pub use session::{NOTHING_IN_COMMON, Session, describe, is_not_begun, is_of_handshake, not_begun};
-pub(crate) use signing::RsaKey;
+pub(crate) use signing::{CannotSign, RsaKey};

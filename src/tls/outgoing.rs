@@ -68,10 +68,15 @@ impl Caller {
     }
 
     /// Reloads the files even if they appear unchanged.
-    pub fn look_again(&self) {
+    pub(crate) fn reload(&self) {
         if let Some(config) = self.config.get() {
             config.renew(|| config_of(&self.trust));
         }
+    }
+
+    #[doc(hidden)]
+    pub fn look_again(&self) {
+        self.reload();
     }
 
     pub(super) fn connection(&self, host: &str) -> io::Result<ClientConnection> {

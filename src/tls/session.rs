@@ -3,7 +3,6 @@
 //! The caller drives all I/O and does all waiting. Memory is bounded: input is decrypted one record
 //! at a time, and pending output is limited to [`BUFFER_BYTES_MAX`].
 
-use std::fmt;
 use std::io::{self, BufRead as _, ErrorKind, IoSlice, Read, Write};
 
 use rustls::{AlertDescription, CertificateError, Connection, Error, InvalidMessage};
@@ -78,16 +77,9 @@ impl Session {
 }
 
 /// A handshake failure, before any application data was sent.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct NotBegun(String);
-
-impl fmt::Display for NotBegun {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for NotBegun {}
 
 /// Marks an error as a handshake failure and gives it a readable message.
 pub fn not_begun(error: &io::Error) -> io::Error {

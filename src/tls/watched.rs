@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::files::{self, Stamp, Unusable};
 
 /// Minimum time between checks. Each check costs one system call per file.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// A value built from the files in `paths`.
 pub(super) struct Watched<T> {
@@ -38,7 +38,7 @@ impl<T> Watched<T> {
     /// Returns the value, rebuilding it first if the files have changed.
     pub(super) fn get(&self, make: impl FnOnce() -> Result<T, Unusable>) -> Arc<T> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.looked.elapsed() >= LOOK_EVERY {
+        if state.looked.elapsed() >= POLL_EVERY {
             state.looked = Instant::now();
             let stamps = stamps(&self.paths);
             if stamps != state.stamps {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
-use super::contents::{Contents, Digest, name_of};
+use super::contents::{Contents, Digest};
 use super::exchange::{Connection, Reply, Trouble};
 use super::handing::{Handing, Step};
 use super::limits::{
@@ -22,6 +22,8 @@ use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
 use super::receiving::MALFORMED;
 use super::sending::{Progress, Sending};
 use super::urgent::MESSAGE_PATH;
+use crate::hex;
+use crate::memory;
 use crate::os;
 use crate::raft::{Append, EntryId, Index};
 use crate::stats::{self, Stat};
@@ -32,7 +34,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Runs the send loop until the peer is removed or the transport stops.
 pub(super) fn run(connection: Connection) {
-    let pace = Pace::new(APPEND_BYTES_MAX, APPEND_BYTES_MAX);
+    let pace = Pace::new(memory::scaled(APPEND_BYTES_MAX), memory::scaled(APPEND_BYTES_MAX));
     let (handing, sending, lost, lent) = (None, None, None, None);
     Sender { connection, pause: BULK_PAUSE, handing, sending, pace, lost, lent }.run();
 }
@@ -212,7 +214,7 @@ impl Sender {
 
     fn open(&self, sha256: &str) -> Result<Handing, Step> {
         if let Some((digest, body)) = &self.lent
-            && name_of(digest) == sha256
+            && hex::encode(digest) == sha256
         {
             return Ok(Handing::of_entry(*digest, Arc::clone(body)));
         }
@@ -229,6 +231,8 @@ impl Sender {
 
     /// Performs one step of the snapshot transfer.
     fn send_state(&mut self, order: SnapshotOrder) {
+        // No body is queued, and an open one would keep the space of a deleted file.
+        self.handing = None;
         let mut sending = match self.sending.take() {
             Some(sending) => sending,
             None => {

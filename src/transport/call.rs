@@ -2,7 +2,6 @@
 //!
 //! Each call uses its own connection. The caller handles retries and redirection.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,19 +19,23 @@ pub const MARK: &str = "x-quorlite-raft";
 /// Puts [`MARK`] on a reply. Every reply of the node-to-node listener needs it.
 pub fn marked(mut reply: Reply) -> Reply {
     let mark: Header = (MARK, "1".into());
-    reply.headers.push(mark);
+    if !reply.headers.contains(&mark) {
+        reply.headers.push(mark);
+    }
     reply
 }
 
 /// Why a call failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The connection was refused. The request was not sent.
+    #[error("{address} refuses the connection")]
     ConnectionRefused {
         /// The remote address.
         address: String,
     },
     /// The connection failed. The request was not sent.
+    #[error("cannot reach {address}: {why}")]
     Unreachable {
         /// The remote address.
         address: String,
@@ -40,6 +43,7 @@ pub enum CallError {
         why: String,
     },
     /// No complete response arrived. The request may or may not have been processed.
+    #[error("no answer from {address}: {why}")]
     NoAnswer {
         /// The remote address.
         address: String,
@@ -47,16 +51,19 @@ pub enum CallError {
         why: String,
     },
     /// The address belongs to an HTTP server that is not a Raft listener.
+    #[error("join address {address} appears to be serving HTTP when it should be Raft")]
     ServesHttp {
         /// The remote address.
         address: String,
     },
     /// The server at the address does not speak HTTP.
+    #[error("the server at {address} is not a Quorlite node")]
     Foreign {
         /// The remote address.
         address: String,
     },
     /// The node responded with an error.
+    #[error("{text}")]
     Refused {
         /// The HTTP status.
         status: u16,
@@ -64,26 +71,6 @@ pub enum CallError {
         text: String,
     },
 }
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ConnectionRefused { address } => write!(f, "{address} refuses the connection"),
-            Self::Unreachable { address, why } => write!(f, "cannot reach {address}: {why}"),
-            Self::NoAnswer { address, why } => write!(f, "no answer from {address}: {why}"),
-            Self::ServesHttp { address } => write!(
-                f,
-                "join address {address} appears to be serving HTTP when it should be Raft"
-            ),
-            Self::Foreign { address } => {
-                write!(f, "the server at {address} is not a Quorlite node")
-            }
-            Self::Refused { text, .. } => f.write_str(text),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
 
 /// The credentials and TLS settings for a call.
 #[derive(Clone, Copy, Default)]

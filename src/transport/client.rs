@@ -18,6 +18,7 @@ use super::call::MARK;
 use super::dial::Dial;
 use super::limits::{CONNECT_ENCRYPTED_MAX, CONNECT_MAX, PROBE_MAX, RATE_MIN, STACK_BYTES};
 use super::own::{RECOVERY_HEADER, SECRET_HEADER};
+use super::rest::REST_HEADER;
 use crate::http;
 use crate::os;
 use crate::raft::Term;
@@ -30,30 +31,25 @@ pub(super) struct Answer {
     pub(super) body: Vec<u8>,
     /// Whether the response has the `MARK` header of a Raft listener.
     pub(super) is_marked: bool,
+    /// Whether the response has `REST_HEADER`.
+    pub(super) agrees_to_rest: bool,
 }
 
 /// Why a request got no response.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Failure {
     /// The host refused the connection.
+    #[error("connection refused")]
     Refused,
     /// Connecting failed, so nothing was sent.
+    #[error("cannot connect: {0}")]
     Unreachable(String),
     /// The server does not speak HTTP.
+    #[error("the server is not a Quorlite node")]
     Foreign,
     /// The connection broke or timed out. The request may have been received.
+    #[error("{0}")]
     Broken(String),
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Refused => f.write_str("connection refused"),
-            Self::Unreachable(why) => write!(f, "cannot connect: {why}"),
-            Self::Foreign => f.write_str("the server is not a Quorlite node"),
-            Self::Broken(why) => f.write_str(why),
-        }
-    }
 }
 
 /// Aborts a client's request from another thread.
@@ -74,6 +70,8 @@ pub(super) struct Client {
     recovery: Option<Term>,
     /// The value of the `Authorization` header.
     authorization: Option<String>,
+    /// Whether to send `REST_HEADER`.
+    offers_rest: bool,
     agent: Agent,
     scheme: &'static str,
     silence_max: Duration,
@@ -127,6 +125,7 @@ impl Client {
             secret,
             recovery: None,
             authorization: None,
+            offers_rest: false,
             agent,
             scheme,
             silence_max,
@@ -147,6 +146,11 @@ impl Client {
     /// Sets `RECOVERY_HEADER` for later requests.
     pub(super) fn say_recovery(&mut self, since: Term) {
         self.recovery = Some(since);
+    }
+
+    /// Sets whether later requests carry `REST_HEADER`.
+    pub(super) fn offer_rest(&mut self, offers_rest: bool) {
+        self.offers_rest = offers_rest;
     }
 
     pub(super) fn cutter(&self) -> Cutter {
@@ -177,10 +181,13 @@ impl Client {
             self.base = Some(format!("{}://{address}", self.scheme));
         }
         let base = self.base.as_deref().unwrap_or_default();
-        let mut request = self
-            .agent
-            .post([base, path].concat())
-            .header("content-type", "application/octet-stream");
+        let request = self.agent.post([base, path].concat());
+        // Heartbeats are all the traffic of an idle cluster, so they go without the type.
+        let mut request = if self.offers_rest {
+            request.header(REST_HEADER, "1")
+        } else {
+            request.header("content-type", "application/octet-stream")
+        };
         if let Some(secret) = &self.secret {
             request = request.header(SECRET_HEADER, secret);
         }
@@ -199,13 +206,14 @@ impl Client {
         let mut response = request.send(body).map_err(|error| failure(&error))?;
         let status = response.status().as_u16();
         let is_marked = response.headers().contains_key(MARK);
+        let agrees_to_rest = response.headers().contains_key(REST_HEADER);
         let body = response.body_mut().with_config().limit(answer_max).read_to_vec();
         let body = body.map_err(|error| failure(&error))?;
         if !is_marked && http::is_refusal_of_clear(status, &body) {
             let why = "it speaks TLS, and this node does not (-node-cert, -node-key)";
             return Err(Failure::Unreachable(why.to_owned()));
         }
-        Ok(Answer { status, body, is_marked })
+        Ok(Answer { status, body, is_marked, agrees_to_rest })
     }
 
     /// Checks whether the address accepts a TCP connection. Sends no data.

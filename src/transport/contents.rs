@@ -30,7 +30,7 @@ use std::sync::Arc;
 use super::fields::{Reader, Writer};
 use super::frame::{BadFrame, Draft, Envelope};
 use super::limits::{LARGE_BYTES, PIECE_BYTES, SETTINGS_BYTES_MAX};
-use crate::raft::{EntryId, EntryKind, Index, Payload, Term};
+use crate::raft::{EntryId, EntryKind, Index, Message, Payload, Term};
 use crate::storage::{Entry, Kind};
 
 const PRE_VOTE: u8 = 1;
@@ -132,6 +132,14 @@ impl Contents<'_> {
             | Self::BodyNeeded { .. }
             | Self::Removed { .. } => 0,
         }
+    }
+
+    /// The reply to a heartbeat of `term` from a follower whose log ends at the commit index.
+    /// `None` if this is no heartbeat.
+    pub(super) fn unchanged_reply(&self, term: Term) -> Option<Message> {
+        let Self::Message(Payload::Heartbeat { commit, round }) = *self else { return None };
+        let payload = Payload::HeartbeatReply { round, matched: commit, last: commit };
+        Some(Message { term, payload })
     }
 
     fn kind(&self) -> u8 {
@@ -372,23 +380,4 @@ fn read_piece<'a>(from: &mut Reader<'a>) -> Option<(u64, &'a [u8])> {
     let piece = from.rest();
     (piece.len() <= PIECE_BYTES && offset.checked_add(piece.len() as u64).is_some())
         .then_some((offset, piece))
-}
-
-/// Formats a SHA-256 as a file name, in lower-case hexadecimal.
-pub(crate) fn name_of(digest: &Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// The inverse of `name_of`; `None` if the name is invalid.
-pub(super) fn digest_of(name: &str) -> Option<Digest> {
-    let is_name = name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let mut digest = [0; 32];
-    if name.len() != 2 * digest.len() || !is_name {
-        return None;
-    }
-    for (byte, pair) in digest.iter_mut().zip(name.as_bytes().chunks(2)) {
-        let pair = str::from_utf8(pair).expect("hexadecimal digits are ASCII");
-        *byte = u8::from_str_radix(pair, 16).expect("two hexadecimal digits are a byte");
-    }
-    Some(digest)
 }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::client::{Client, Failure};
-use super::contents::{Contents, name_of};
+use super::contents::Contents;
 use super::frame::{self, Envelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
 use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, URGENT_MAX};
 use super::own::{Own, Secret};
 use super::peer::{Lane, Peer};
+use crate::hex;
 use crate::raft::{Index, Message, Term};
 use crate::stats::{self, Stat};
 use crate::storage::Reader;
@@ -92,6 +93,8 @@ impl Connection {
     ) -> Result<Reply, Trouble> {
         self.follow_address();
         self.client.say_recovery(self.shared.own.recovery());
+        let unchanged = contents.unchanged_reply(envelope.term);
+        self.client.offer_rest(unchanged.is_some());
         let frame = contents.seal(envelope, std::mem::take(&mut self.memory));
         self.client.set_silence_max(match (self.lane, contents) {
             (Lane::Urgent, _) => URGENT_MAX,
@@ -109,10 +112,15 @@ impl Connection {
             self.memory = frame;
         }
         let answer = answered.map_err(|failure| self.lost(failure))?;
+        if unchanged.is_some() && !answer.agrees_to_rest {
+            self.shared.own.rest().note_objection();
+        }
         let reply = match answer.status {
             204 => {
                 self.succeeded();
-                Ok(Reply::Nothing)
+                Ok(unchanged
+                    .filter(|_| answer.agrees_to_rest)
+                    .map_or(Reply::Nothing, Reply::Message))
             }
             200 => self.read(&answer.body),
             status => {
@@ -175,7 +183,7 @@ impl Connection {
             }
             Contents::Have { offset } => Ok(Reply::Have(offset)),
             Contents::Held => Ok(Reply::Held),
-            Contents::BodyNeeded { sha256 } => Ok(Reply::BodyNeeded(name_of(&sha256))),
+            Contents::BodyNeeded { sha256 } => Ok(Reply::BodyNeeded(hex::encode(&sha256))),
             Contents::Removed { index } => {
                 if !self.peer.is_stopping() {
                     self.shared.events.removed(&self.peer.id, index);

@@ -17,8 +17,6 @@
 //! four bytes, so that a node can report an unknown version. Decoding never allocates for bytes
 //! that have not arrived.
 
-use std::fmt;
-
 use super::contents::Contents;
 use super::fields::{Reader, Writer};
 use crate::raft::{Index, NodeId, Term};
@@ -46,37 +44,27 @@ pub(super) struct Envelope {
 }
 
 /// Why a frame could not be decoded. The sender receives the error's text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadFrame {
     /// The magic bytes are wrong.
+    #[error("this is not a node-to-node message")]
     Foreign,
     /// The version is unknown.
+    #[error(
+        "this node speaks version {VERSION} of the messages between nodes, and was sent one of \
+         version {0}: run the same release on all nodes"
+    )]
     Version(u8),
     /// The frame is truncated or corrupt.
+    #[error("the message was truncated or altered on its way")]
     Checksum,
     /// The kind is unknown.
+    #[error("a message of kind {0} has no meaning here")]
     Kind(u8),
     /// The checksum is valid, but the fields of this kind are malformed.
+    #[error("a message of kind {0} is malformed")]
     Content(u8),
 }
-
-impl fmt::Display for BadFrame {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Foreign => f.write_str("this is not a node-to-node message"),
-            Self::Version(version) => write!(
-                f,
-                "this node speaks version {VERSION} of the messages between nodes, and was sent \
-                 one of version {version}: run the same release on all nodes"
-            ),
-            Self::Checksum => f.write_str("the message was truncated or altered on its way"),
-            Self::Kind(kind) => write!(f, "a message of kind {kind} has no meaning here"),
-            Self::Content(kind) => write!(f, "a message of kind {kind} is malformed"),
-        }
-    }
-}
-
-impl std::error::Error for BadFrame {}
 
 /// A frame being encoded.
 #[derive(Debug)]

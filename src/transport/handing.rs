@@ -9,12 +9,13 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::contents::{Contents, Digest, digest_of, name_of};
+use super::contents::{Contents, Digest};
 use super::exchange::{Connection, Reply, Trouble};
 use super::interfaces::BodySource;
 use super::limits::{ALTERED_MAX, PIECE_BYTES, PIECE_BYTES_FIRST};
 use super::pace::Pace;
 use super::receiving::ALTERED;
+use crate::hex;
 
 /// The request path for body pieces.
 pub(super) const BODY_PATH: &str = "/raft/body";
@@ -70,7 +71,7 @@ pub(super) struct Handing {
 
 impl Handing {
     pub(super) fn open(source: &dyn BodySource, sha256: &str) -> io::Result<Self> {
-        let digest = digest_of(sha256).ok_or(io::ErrorKind::NotFound)?;
+        let digest = hex::sha256(sha256).ok_or(io::ErrorKind::NotFound)?;
         let (bytes, file) = source.open(sha256)?;
         Ok(Self::new(digest, bytes, Source::File(file)))
     }
@@ -81,7 +82,7 @@ impl Handing {
     }
 
     fn new(digest: Digest, bytes: u64, source: Source) -> Self {
-        let sha256 = name_of(&digest);
+        let sha256 = hex::encode(&digest);
         let pace = Pace::new(PIECE_BYTES_FIRST, PIECE_BYTES);
         let (offset, most, altered, piece) = (None, 0, 0, Vec::new());
         Self { sha256, digest, bytes, source, offset, most, altered, piece, pace }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 
 use super::call::marked;
-use super::contents::{Contents, Digest, digest_of, name_of};
+use super::contents::{Contents, Digest};
 use super::frame::{self, Envelope, HEAD_BYTES_MAX};
 use super::handing::BODY_PATH;
 use super::interfaces::{Inbox, Known, ReceivedSnapshot};
@@ -21,10 +21,12 @@ use super::limits::{
     URGENT_REPLY_MAX,
 };
 use super::own::{Own, RECOVERY_HEADER, SECRET_HEADER};
-use super::receiving::{About, BUSY, MALFORMED, Piece, Receiving, Refusal, Taken};
+use super::receiving::{About, BUSY, MALFORMED, NO_ROOM, Piece, Receiving, Refusal, Taken};
+use super::rest::REST_HEADER;
 use super::sending::SNAPSHOT_PATH;
 use super::urgent::MESSAGE_PATH;
 use crate::command::Command;
+use crate::hex;
 use crate::http::{Content, Handler, Method, Reply, Request};
 use crate::raft::{self, EntryId, EntryKind, Head, Index, Message, NodeId, Payload};
 use crate::stats::{self, Stat};
@@ -102,7 +104,22 @@ impl Inbound {
         }
         stats::add(Stat::TransportReceived, 1);
         self.receiving.expire();
-        let answer = self.answer_to(&request.path, &envelope, contents)?;
+        let unchanged = contents.unchanged_reply(envelope.term);
+        if unchanged.is_some() {
+            self.own.rest().watch(&request.client);
+        }
+        let answer = self.answer_to(&request.path, &envelope, contents).inspect_err(|refusal| {
+            if refusal.status == NO_ROOM {
+                self.inbox.transfer_refused(&refusal.text);
+            }
+        })?;
+        if matches!(&answer, Answer::Message(reply) if Some(reply) == unchanged.as_ref())
+            && request.header(REST_HEADER).is_some()
+            && !self.own.rest().is_pace_wanted()
+        {
+            let headers = vec![(REST_HEADER, "1".into())];
+            return Ok(marked(Reply { status: 204, headers, content: Content::Empty }));
+        }
         Ok(self.reply(&envelope, answer))
     }
 
@@ -209,7 +226,7 @@ impl Inbound {
 
     /// Reads the body of an entry that was sent in pieces; `None` if it has not arrived.
     fn read_body(&self, sha256: &Digest) -> Result<Option<Arc<[u8]>>, Refusal> {
-        match self.inbox.read_body(&name_of(sha256)) {
+        match self.inbox.read_body(&hex::encode(sha256)) {
             Ok(body) if body.len() <= BODY_BYTES_MAX => Ok(Some(body)),
             Ok(_) => Err(Refusal::new(MALFORMED, "the entry exceeds the maximum size")),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -246,12 +263,15 @@ impl Inbound {
     ) -> Answer {
         let message = Message { term: envelope.term, payload };
         let (sender, receiver) = bounded(1);
+        // An open channel would swallow the node's next message to the sender, such as the request
+        // for a vote that follows `TimeoutNow`. So close it first if nobody will read it.
+        let receiver = (!wait_max.is_zero()).then_some(receiver);
         self.inbox.deliver(envelope.from.clone(), message, entries, sender);
-        wait_for(&receiver, wait_max)
+        receiver.map_or(Answer::Nothing, |receiver| wait_for(&receiver, wait_max))
     }
 
     fn body_piece(&self, sha256: &Digest, bytes: u64, piece: Piece<'_>) -> Result<Answer, Refusal> {
-        let name = name_of(sha256);
+        let name = hex::encode(sha256);
         if self.inbox.holds_body(&name) {
             return Ok(Answer::Contents(Contents::Held));
         }
@@ -341,7 +361,7 @@ pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) ->
         let sha256 = Command::body_named_by(&entry.body).ok()??;
         let id = entry.id;
         let is_taken = id.index <= start || log.term_at(id.index) == Some(id.term);
-        if is_taken || inbox.holds_body(&sha256) { None } else { digest_of(&sha256) }
+        if is_taken || inbox.holds_body(&sha256) { None } else { hex::sha256(&sha256) }
     };
     entries.iter().find_map(missing)
 }
@@ -360,9 +380,6 @@ pub(crate) fn heads(inbox: &dyn Inbox, entries: &[Entry]) -> Option<Vec<Head>> {
 }
 
 fn wait_for(receiver: &Receiver<Message>, wait_max: Duration) -> Answer {
-    if wait_max.is_zero() {
-        return Answer::Nothing;
-    }
     receiver.recv_timeout(wait_max).map_or(Answer::Nothing, Answer::Message)
 }
 

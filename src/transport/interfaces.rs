@@ -157,6 +157,11 @@ pub trait Inbox: Send + Sync {
         let _ = (from, received, bytes);
     }
 
+    /// Reports that a body or a snapshot was refused because the disk has no room for it.
+    fn transfer_refused(&self, why: &str) {
+        let _ = why;
+    }
+
     /// Delivers a complete snapshot. `reply` works as in [`Inbox::deliver`].
     fn snapshot_received(
         &self,

@@ -24,6 +24,7 @@
 //! | `links`, `peer` | the outbound side: all peers; one peer's queues and status |
 //! | `urgent` | the thread of the urgent connection |
 //! | `bulk`, `handing`, `sending` | the thread of the bulk connection: appends; bodies; snapshots |
+//! | `rest` | the agreement on fewer heartbeats in an idle cluster |
 //! | `pace` | adaptive request sizes |
 //! | `exchange`, `client`, `dial` | one request; the HTTP client; its socket |
 //! | `inbound`, `receiving` | the inbound side: validation; partial files |
@@ -75,6 +76,7 @@ mod own;
 mod pace;
 mod peer;
 mod receiving;
+mod rest;
 mod sending;
 #[cfg(test)]
 mod tests;
@@ -92,7 +94,5 @@ pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
 pub use links::Links;
 pub use own::{Own, SECRET_HEADER, Secret};
 
-#[cfg(test)]
-pub(crate) use contents::name_of;
 #[cfg(test)]
 pub(crate) use inbound::{body_needed, heads};

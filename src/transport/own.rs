@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use sha2::{Digest as _, Sha256};
 
 use super::limits::NAME_BYTES_MAX;
+use super::rest::Rest;
+use crate::hex;
 use crate::os;
 use crate::raft::{NodeId, Term};
 use crate::tls::Caller;
@@ -40,6 +42,7 @@ pub struct Own {
     recovery: AtomicU64,
     /// Candidates and leaders that send a lower recovery term are refused.
     fence: AtomicU64,
+    rest: Rest,
 }
 
 impl Own {
@@ -57,6 +60,7 @@ impl Own {
             complained_at: Mutex::default(),
             recovery: AtomicU64::new(0),
             fence: AtomicU64::new(0),
+            rest: Rest::new(),
         }
     }
 
@@ -109,6 +113,10 @@ impl Own {
         known.is_none_or(|known| known >= self.fence.load(Ordering::Acquire))
     }
 
+    pub(crate) fn rest(&self) -> &Rest {
+        &self.rest
+    }
+
     /// This node's Raft ID.
     pub fn id(&self) -> &NodeId {
         &self.id
@@ -155,8 +163,7 @@ pub struct Secret {
 impl Secret {
     /// Creates a secret from its raw bytes.
     pub fn new(bytes: &[u8]) -> Self {
-        let hash = Sha256::digest(bytes);
-        let header = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        let header = hex::encode(&Sha256::digest(bytes));
         Self { header, other: None, is_optional: false }
     }
 

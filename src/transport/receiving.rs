@@ -11,10 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use super::contents::{Digest, name_of};
+use super::contents::Digest;
 use super::limits::{
     BODIES_INCOMING_MAX, INCOMING_IDLE_MAX, INCOMING_IDLE_MIN, SPACE_RESERVE, SYNC_BYTES,
 };
+use crate::hex;
 use crate::os;
 use crate::raft::{EntryId, NodeId, Term};
 use crate::storage::bodies::{Bodies, Body, Staging};
@@ -30,6 +31,9 @@ pub(super) const BUSY: u16 = 503;
 
 /// The status for an unknown snapshot session.
 pub(super) const UNKNOWN: u16 = 404;
+
+/// The status for a transfer that does not fit on the disk.
+pub(super) const NO_ROOM: u16 = 507;
 
 /// An error response for the sender.
 #[derive(Debug)]
@@ -129,7 +133,7 @@ impl Receiving {
         let ended = match taken {
             Ok(Taken::Have(_)) => return taken,
             Ok(Taken::Whole) => {
-                partial.finish(&name_of(sha256), Staging::finish).and_then(|body| {
+                partial.finish(&hex::encode(sha256), Staging::finish).and_then(|body| {
                     keep(body).map_err(|error| {
                         Refusal::new(500, format!("cannot store the body: {error}"))
                     })
@@ -213,7 +217,7 @@ impl Receiving {
     ) -> Result<(About, Body), Refusal> {
         let (about, partial) = self.state(from, session)?;
         let mut partial = os::lock(&partial);
-        let found = partial.finish_whole(&name_of(sha256));
+        let found = partial.finish_whole(&hex::encode(sha256));
         drop(partial);
         self.forget_state(session);
         found.map(|body| (about, body))
@@ -244,7 +248,7 @@ impl Receiving {
                 "no room for {bytes} bytes: {free} are free, and {} are reserved for other writes",
                 needed - bytes
             );
-            return Err(Refusal::new(507, text));
+            return Err(Refusal::new(NO_ROOM, text));
         }
         let staging = self.folder.stage().map_err(|error| disk(&error))?;
         self.is_busy.store(true, Ordering::Relaxed);
@@ -320,6 +324,6 @@ fn to_come_of(partial: &Arc<Mutex<Partial>>) -> u64 {
 }
 
 fn disk(error: &io::Error) -> Refusal {
-    let status = if os::is_no_room(error) { 507 } else { 500 };
+    let status = if os::is_no_room(error) { NO_ROOM } else { 500 };
     Refusal::new(status, format!("cannot write the received data: {error}"))
 }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::contents::{Contents, digest_of, name_of};
+use super::contents::Contents;
 use super::frame::{self, BadFrame, Envelope, VERSION};
 use super::limits::PIECE_BYTES;
+use crate::hex;
 use crate::raft::{EntryId, EntryKind, Payload};
 use crate::storage::Entry;
 
@@ -180,8 +181,8 @@ fn an_append_is_long_only_for_the_sake_of_one_entry() {
 #[test]
 fn digests_are_names_and_back() {
     let name = "0123456789abcdef".repeat(4);
-    assert_eq!(digest_of(&name).as_ref().map(name_of), Some(name.clone()));
+    assert_eq!(hex::sha256(&name).map(|digest| hex::encode(&digest)), Some(name.clone()));
     for wrong in [&name[1..], "", &name.to_uppercase(), &format!("{name}0"), &"\u{e9}".repeat(32)] {
-        assert_eq!(digest_of(wrong), None, "{wrong}");
+        assert_eq!(hex::sha256(wrong), None, "{wrong}");
     }
 }

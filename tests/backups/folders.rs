@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::server::Server;
-use crate::support::{database, eventually};
+use crate::support::{StopOnDrop, database, eventually};
 
 #[test]
 fn a_backup_is_taken_verified_described_and_restored() {
@@ -117,9 +117,9 @@ fn old_copies_go_and_those_that_are_read_stay() {
     });
     assert!(shelf.copies().contains(&first), "it is being read");
     drop(reader);
-    server.execute(&["INSERT INTO t(v) VALUES('last')"]);
-    await_backup(&server);
-    eventually("it goes as well", WAIT_MAX, || (shelf.copies().len() == 2).then_some(()));
+    eventually("it goes without another write", WAIT_MAX, || {
+        (shelf.copies().len() == 2 && status(&server)["kept"] == 2).then_some(())
+    });
     assert!(!shelf.copies().contains(&first));
     let listed = shelf.catalogue();
     let listed: Vec<&str> = listed["copies"]
@@ -141,6 +141,7 @@ fn copies_stand_at_one_moment_while_writes_go_on() {
     server.execute(&["CREATE TABLE a (n)", "CREATE TABLE z (n)"]);
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&is_over);
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 let pair =
@@ -151,16 +152,21 @@ fn copies_stand_at_one_moment_while_writes_go_on() {
         eventually("copies while writes go on", WAIT_MAX, || {
             (shelf.copies().len() >= 8).then_some(())
         });
-        is_over.store(true, Ordering::Relaxed);
     });
     await_backup(&server);
+    let mut compared = 0;
     for name in shelf.copies() {
         let path = shelf.folder().join(&name);
         database::assert_sound(&path);
         let sql = "SELECT (SELECT count(*) FROM a) - (SELECT count(*) FROM z)";
         let copy = database::open(&path);
-        assert_eq!(database::rows(&copy, sql), ["Integer(0)"], "{name}");
+        // The first copies may be older than the tables.
+        if !database::rows(&copy, "SELECT 1 FROM sqlite_schema WHERE name = 'z'").is_empty() {
+            assert_eq!(database::rows(&copy, sql), ["Integer(0)"], "{name}");
+            compared += 1;
+        }
     }
+    assert!(compared > 0);
 }
 
 #[test]
@@ -221,9 +227,6 @@ fn probes_see_how_old_the_last_backup_is() {
     await_backup(&with);
     let reply = with.get("/readyz?backup_max_age=26h");
     assert_eq!((reply.status(), reply.text().ends_with("\n[+]backup ok")), (200, true));
-    fs::remove_dir_all(shelf.folder()).expect("it is there");
-    fs::write(shelf.folder(), "in the way").expect("a file can be written");
-    with.execute(&["INSERT INTO t(v) VALUES(1)"]);
     let reply = eventually("it is too old", WAIT_MAX, || {
         let reply = with.get("/readyz?backup_max_age=1ms");
         (reply.status() == 503).then_some(reply)

@@ -8,6 +8,7 @@ mod backup;
 mod connection;
 mod fake;
 mod hashing;
+mod long;
 mod manual;
 mod node;
 mod program;

@@ -170,6 +170,21 @@ fn what_answers_anything_with_200_is_no_node() {
 }
 
 #[test]
+fn a_third_node_that_wins_the_election_is_asked_to_step_down_too() {
+    let home = tempfile::tempdir().unwrap();
+    let asked = std::sync::atomic::AtomicUsize::new(0);
+    let cluster = Fake::start(move |_| {
+        // The client asks who leads before and after each order.
+        let orders = asked.fetch_add(1, std::sync::atomic::Ordering::SeqCst) / 2;
+        let leader = ["old", "third", "new"][orders];
+        reply("200 OK", &[], format!(r#"{{"id":"{leader}"}}"#).as_bytes())
+    });
+    let port = cluster.address.port().to_string();
+    quorlite_alone(home.path(), &["-p", &port, "stepdown", "new", "--wait"]).run().expect();
+    assert_eq!(cluster.heads().iter().filter(|head| head.starts_with("POST")).count(), 2);
+}
+
+#[test]
 fn waiting_ends_with_time_or_with_what_time_cannot_mend() {
     let home = tempfile::tempdir().unwrap();
     let dead = free_port().to_string();

@@ -10,7 +10,7 @@ use crate::faults::Fault;
 use crate::story::seed;
 use crate::support::client::Client;
 use crate::support::golden::say;
-use crate::support::{Random, environment_number};
+use crate::support::{Random, StopOnDrop, environment_number};
 
 /// Default number of rounds.
 const ROUNDS: u64 = 3;
@@ -114,15 +114,6 @@ fn the_same_file_is_restored_again() {
     }
 }
 
-/// Stops background threads when dropped.
-struct Over<'a>(&'a AtomicBool);
-
-impl Drop for Over<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// A backup taken during restores holds exactly one database, at the index it reports.
 #[test]
 fn backups_amid_restores_are_whole() {
@@ -143,7 +134,7 @@ fn backups_amid_restores_are_whole() {
             });
         }
         // The guard stops the threads even if an assertion fails.
-        let end = Over(&is_over);
+        let end = StopOnDrop(&is_over);
         for number in 0..30 {
             let reply = node.request("POST", "/db/load", &copy.body);
             assert!(reply.is_success(), "{}", reply.text());

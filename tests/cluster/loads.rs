@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Plan};
 use crate::story::{Story, seed};
 use crate::support::client::Client;
 use crate::support::golden::say;
-use crate::support::{database, eventually};
+use crate::support::{StopOnDrop, database, eventually};
 
 /// Socket timeout during a backup or load.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -26,15 +26,6 @@ struct Disturbance {
     is_over: AtomicBool,
     backups: AtomicU64,
     loads: AtomicU64,
-}
-
-/// Stops the background work when dropped, even if the test fails.
-struct End<'a>(&'a Disturbance);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.is_over.store(true, Ordering::Relaxed);
-    }
 }
 
 impl Disturbance {
@@ -99,7 +90,7 @@ fn backups_and_loads_go_on_while_nodes_die() {
     };
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| disturbance.run(&addresses, scratch.path()));
-        let end = End(&disturbance);
+        let end = StopOnDrop(&disturbance.is_over);
         story.pass(2_000);
         for turn in 0..4 {
             let leader = story.cluster.leader();

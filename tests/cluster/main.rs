@@ -5,6 +5,9 @@
 //! starts a healthy cluster, injects faults and calls [`story::Story::end`], which compares the
 //! nodes with each other and with the clients' records.
 
+#[path = "../judge/mod.rs"]
+#[cfg(test)]
+mod judge;
 #[path = "../checker/linear.rs"]
 mod linear;
 
@@ -40,6 +43,7 @@ mod loads;
 mod machines;
 mod members;
 mod partitions;
+mod room;
 mod rot;
 mod script;
 mod slow;

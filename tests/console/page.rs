@@ -184,6 +184,25 @@ fn the_timeline_of_a_follower_brings_the_customers_back() {
 
 #[test]
 #[ignore = "needs chromedriver"]
+fn the_timeline_reverts_an_entry() {
+    story(|| {
+        let (server, entry) = after_an_accident(Options::default());
+        server.execute(&["INSERT INTO customers VALUES ('ann')"]);
+        let url = format!("http://{}/console/#timeline", server.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        browser.press(&format!("Revert entry {entry}"));
+        browser.press("Revert this entry");
+        browser.press("Take it back");
+        browser.sees("is reverted");
+        assert_eq!(server.value("SELECT count(*) FROM customers"), 3);
+        browser.press("All changes");
+        browser.press(&format!("Revert entry {entry}"));
+        browser.sees("it is back already");
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
 fn no_data_is_lost_without_a_warning() {
     story(|| {
         let server = Options::default().flags(&["-fk"]).start();

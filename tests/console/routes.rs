@@ -108,7 +108,9 @@ fn a_follower_shows_the_past_goes_back_and_undoes_it() {
     refused(&restore(("If-Match", "other")), 412, "nothing was done");
     refused(&restore(("Sec-Fetch-Site", "cross-site")), 403, "another web site");
     assert_eq!(leader.value(COUNT), 0);
-    assert_eq!(restore(("If-Match", state["tag"].as_str().unwrap())).status(), 200);
+    let (weak, list) = (format!("W/{}", state["tag"]), format!("\"x\", {}", state["tag"]));
+    refused(&restore(("If-Match", &weak)), 412, "nothing was done");
+    assert_eq!(restore(("If-Match", &list)).status(), 200);
     assert_eq!(leader.value(COUNT), 2);
     refused(&restore(("If-Match", state["tag"].as_str().unwrap())), 412, "another restore");
     assert_eq!(follower.post_bytes("/db/undo", b"").status(), 200);
@@ -203,6 +205,27 @@ fn a_dry_run_names_what_sql_would_destroy() {
     ];
     let wanted = wanted.map(|(verb, name)| json!({"verb": verb, "name": name}));
     assert_eq!(Server::fresh().post_bytes("/db/inspect", script).json()["risks"], json!(wanted));
+}
+
+#[test]
+fn a_revert_keeps_later_writes_and_runs_once() {
+    let (leader, entry) = after_an_accident(Options::default());
+    let follower = replica_of(&leader);
+    let post = |path: &str| follower.request("POST", &format!("/db/archive/{path}"), &[], b"");
+    leader.execute(&["INSERT INTO customers VALUES ('ann')"]);
+    let preview = post(&format!("preview?index={entry}")).json();
+    assert!(
+        preview["changes"][0]["rows"]["added"] == 2 && preview["refusal"].is_null(),
+        "{preview}"
+    );
+    refused(&post("revert"), 400, "name the entry");
+    refused(&post("revert?index=99999"), 400, "the archive ends at");
+    let path = format!("/db/archive/revert?index={entry}");
+    refused(&leader.request("POST", &path, &[("If-Match", "\"other\"")], b""), 412, "new timeline");
+    assert_eq!(leader.value(COUNT), 1);
+    assert_eq!(post(&format!("revert?index={entry}")).status(), 200);
+    refused(&post(&format!("revert?index={entry}&force")), 409, "row 'fiona': it is back already");
+    assert_eq!(leader.value(COUNT), 3);
 }
 
 #[test]

@@ -36,10 +36,6 @@ const REFUSED: &[&str] = &[
     "PRAGMA locking_mode=EXCLUSIVE",
     "PRAGMA schema_version=99",
     "PRAGMA max_page_count=10",
-    "PRAGMA page_size=512",
-    "PRAGMA auto_vacuum=1",
-    "PRAGMA hard_heap_limit=1000",
-    "PRAGMA trusted_schema=1",
     "EXPLAIN PRAGMA synchronous=2",
     "UPDATE sqlite_schema SET sql=''",
     "DELETE FROM sqlite_master",
@@ -48,6 +44,12 @@ const REFUSED: &[&str] = &[
     "SELECT * FROM sqlite_dbpage",
     "INSERT INTO docs_data VALUES(1,2)",
     "DROP TABLE docs_content",
+    "ALTER TABLE docs_idx RENAME TO mine",
+    "UPDATE main.DOCS_DATA SET block = x''",
+    "DELETE FROM area_node",
+    "CREATE UNIQUE INDEX i ON docs_docsize(sz)",
+    "CREATE TRIGGER g AFTER INSERT ON docs_data BEGIN SELECT 1; END",
+    "CREATE VIRTUAL TABLE x USING sqlite_dbpage",
     "SELECT readfile('/etc/passwd')",
     "SELECT writefile('x', 'y')",
     "CREATE VIRTUAL TABLE x USING csv(filename='/etc/passwd')",
@@ -59,6 +61,7 @@ fn prepared() -> Database {
     let setup = [
         "CREATE TABLE t(a)",
         "CREATE VIRTUAL TABLE docs USING fts5(b)",
+        "CREATE VIRTUAL TABLE area USING rtree(id, x, y)",
         "ANALYZE",
         "INSERT INTO t VALUES(1)",
         "ANALYZE",
@@ -107,6 +110,45 @@ fn refused_statements_change_nothing() {
         .map(|entry| entry.unwrap().file_name())
         .collect();
     assert_eq!(names.len(), 3, "{names:?}");
+}
+
+#[test]
+fn no_detour_reaches_a_shadow_table() {
+    let (insert, harm) = ("INSERT INTO t VALUES(2)", "DELETE FROM docs_data");
+    let trigger = format!("TRIGGER g AFTER INSERT ON main.t BEGIN {harm}; END");
+    let (lasting, temporary) = (format!("CREATE {trigger}"), format!("CREATE TEMP {trigger}"));
+    for request in [
+        &[insert, &lasting, insert][..],
+        &[insert, &temporary, insert],
+        // FTS5 compiles the trigger with a statement of its own.
+        &[
+            "INSERT INTO docs VALUES('a'); PRAGMA foreign_keys=ON",
+            "CREATE TABLE c(i REFERENCES docs_content ON DELETE CASCADE); INSERT INTO c VALUES(1)",
+            &format!("CREATE TRIGGER g AFTER DELETE ON c BEGIN {harm}; END"),
+            "DELETE FROM docs",
+        ],
+        &["BEGIN", "DROP TABLE docs", "ROLLBACK", harm],
+        &[
+            "DROP TABLE docs",
+            "CREATE VIRTUAL TABLE x USING fts5(b); ALTER TABLE x RENAME TO docs",
+            harm,
+        ],
+    ] {
+        let mut db = prepared();
+        db.execute(&[insert]);
+        let outcomes = db.execute(request);
+        assert!(outcomes.last().unwrap().contains(" may not "), "{outcomes:?}");
+        assert_eq!(db.execute(&["INSERT INTO area VALUES(1, 2, 3)"]), ["id=1 rows=1"]);
+        assert_eq!(db.query("PRAGMA integrity_check"), ["integrity_check: 'ok'"]);
+    }
+}
+
+#[test]
+fn like_keeps_its_meaning_beside_an_index_that_uses_it() {
+    let mut db = prepared();
+    let request = ["CREATE INDEX i ON t(a) WHERE a LIKE 'a%'", "PRAGMA case_sensitive_like=1"];
+    assert!(db.execute(&request)[1].contains("use GLOB"));
+    assert!(!db.execute(&["PRAGMA case_sensitive_like=OFF"])[0].contains("error"));
 }
 
 #[test]
@@ -172,12 +214,15 @@ const PASSED_OVER: &[&str] = &[
     "PRAGMA cache_size=-20000",
     "PRAGMA main.cache_size=7",
     "PRAGMA encoding='UTF-16'",
+    "PRAGMA hard_heap_limit=1000",
+    "PRAGMA locking_mode=NORMAL",
     "PRAGMA mmap_size=1000000",
+    "PRAGMA no_such_pragma=1",
     "PRAGMA temp_store=MEMORY",
     "PRAGMA threads=4",
 ];
 
-/// Pragmas that take effect only in a write request.
+/// Pragmas that a query sets for itself at most.
 const OBEYED: &[&str] = &[
     "PRAGMA foreign_keys=ON",
     "PRAGMA defer_foreign_keys=ON",
@@ -224,14 +269,14 @@ fn temporary_tables_and_settings_last_as_long_as_their_request() {
     let mut db = prepared();
     let outcomes = db.request(&[
         "CREATE TEMP TABLE mine AS SELECT a + 1 AS a FROM t",
-        "PRAGMA recursive_triggers=0",
+        "PRAGMA recursive_triggers=1",
         "INSERT INTO t SELECT a FROM mine",
         "PRAGMA recursive_triggers",
         "SELECT group_concat(a) a FROM t",
     ]);
-    assert_eq!(outcomes[3..], ["recursive_triggers: 0", "a: '1,2'"], "{outcomes:?}");
+    assert_eq!(outcomes[3..], ["recursive_triggers: 1", "a: '1,2'"], "{outcomes:?}");
     let outcomes = db.request(&["SELECT * FROM mine", "PRAGMA recursive_triggers"]);
-    assert_eq!(outcomes, ["error: no such table: mine", "recursive_triggers: 1"]);
+    assert_eq!(outcomes, ["error: no such table: mine", "recursive_triggers: 0"]);
 }
 
 const ENDLESS: &str =

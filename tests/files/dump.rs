@@ -1,6 +1,6 @@
 //! A dump loads back to an equal database, here and in the stock `sqlite3`.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
 
 use quorlite::db::dump::{self, Selection};
@@ -246,25 +246,6 @@ fn a_selection_takes_only_what_belongs_to_its_tables() {
     assert_eq!(names, ["text b", "text ib", "text tb"]);
     assert_eq!(query(&again, "SELECT * FROM sqlite_sequence"), ["text b | Integer(9)"]);
     assert_eq!(query(&again, "SELECT DISTINCT tbl FROM sqlite_stat1"), ["text b"]);
-}
-
-#[test]
-fn what_cannot_be_written_is_refused_before_the_first_byte() {
-    let home = folder();
-    let mut node = Node::start(home.path());
-    node.apply(
-        "CREATE TABLE t(a); CREATE VIRTUAL TABLE less USING fts5(x, content='');
-         INSERT INTO less(rowid, x) VALUES(1, 'word')",
-    );
-    let error = dump::dump(node.snapshot(&generous()), Selection::All).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert!(error.to_string().contains("table less keeps an index without its content"), "{error}");
-    let text = text_of(&node, Selection::Tables(vec!["t".to_owned()]));
-    assert!(String::from_utf8(text).unwrap().contains("CREATE TABLE t(a);"), "the rest can");
-
-    node.apply("DROP TABLE less; CREATE VIRTUAL TABLE astray USING fts5(x, content='t')");
-    let error = dump::dump(node.snapshot(&generous()), Selection::All).unwrap_err();
-    assert!(error.to_string().contains("keeps an index of t and does not find"), "{error}");
 }
 
 #[test]

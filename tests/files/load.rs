@@ -164,7 +164,7 @@ fn pages_that_belong_to_nothing_or_to_two_are_found_behind_a_view() {
         let home = folder();
         let end = "CREATE TABLE u AS SELECT * FROM t; DROP TABLE u; CREATE VIEW v AS SELECT 1;";
         let path = make(home.path(), &format!("PRAGMA auto_vacuum={kind}; {ROWS} {end}"));
-        load::check_stranger(&path, || true).unwrap();
+        load::check(&path, || true).unwrap();
         let sql = "SELECT rootpage FROM sqlite_schema WHERE name = 't'";
         let opened = Connection::open(&path).unwrap();
         let root = opened.query_row(sql, [], |row| row.get(0)).unwrap();
@@ -174,7 +174,7 @@ fn pages_that_belong_to_nothing_or_to_two_are_found_behind_a_view() {
         spoil(&mut bytes, (trunk - 1) * 4096, root);
         fs::write(&path, &bytes).unwrap();
         assert_sound(&Connection::open(&path).unwrap());
-        let error = load::check_stranger(&path, || true).expect_err(expected).to_string();
+        let error = load::check(&path, || true).expect_err(expected).to_string();
         assert!(error.contains(expected), "{kind}: {error}");
     }
 }

@@ -3,8 +3,10 @@
 //! A crash is simulated by copying the folder between two steps and corrupting unsynced data. The
 //! tests then check what SQLite reads.
 
+mod copied;
 mod crash;
 mod dump;
+mod dump_exact;
 mod load;
 mod replace;
 mod rescue;

@@ -50,7 +50,7 @@ fn what_is_no_damage_is_a_warning() {
         ),
     ] {
         let home = folder();
-        let warnings = load::check_stranger(&make(home.path(), sql), || true).expect(sql);
+        let warnings = load::check(&make(home.path(), sql), || true).expect(sql);
         let is_expected = warnings.iter().any(|said| said.contains(warning));
         assert!(is_expected || warning.is_empty() && warnings.is_empty(), "{sql}: {warnings:?}");
     }
@@ -69,7 +69,7 @@ fn damage_is_found_beside_what_is_none() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0xff;
             fs::write(&path, damaged).unwrap();
-            let found = load::check_stranger(&path, || true);
+            let found = load::check(&path, || true);
             assert!(matches!(found, Err(LoadError::Damaged(_))), "{sql}, byte {at}: {found:?}");
         }
     }

@@ -45,12 +45,15 @@ fn a_shutdown_does_not_wait_longer_than_its_grace() {
     uploading.send(b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n");
     let mut downloading = node.connect();
     downloading.get("/stream?bytes=100000000");
-    super::support::eventually("all are at work", || node.count(Count::Requests) == 3);
+    let mut old = node.connect();
+    old.send(b"GET /stream?bytes=100000000 HTTP/1.0\r\n\r\n");
+    super::support::eventually("all are at work", || node.count(Count::Requests) == 4);
     let start = Instant::now();
     node.server.shutdown(Duration::from_millis(200));
     assert!(start.elapsed() < SOON, "took {:?}", start.elapsed());
     assert!(working.read_to_end().bytes.is_empty());
     assert!(!downloading.read_to_end().looks_complete());
+    assert!(!old.read_to_end().looks_complete());
 }
 
 #[test]

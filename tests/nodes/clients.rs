@@ -105,7 +105,7 @@ impl Clients {
         let (at, life) = (node.place, node.life);
         let Some(running) = &mut node.running else { return };
         let inner = &running.parts.handle.inner;
-        if self.waiting.len() >= WAITING_MAX || !inner.board.is_leading() {
+        if self.waiting.len() >= WAITING_MAX || !inner.board.consensus.is_leading() {
             return;
         }
         if !self.has_table {

@@ -7,12 +7,11 @@ use crossbeam_channel::bounded;
 use super::network::{Copy, Flight, Said, Speaker, Wish};
 use super::node::{Asker, ELECTION, Node, Running, read_body};
 use super::world::World;
+use crate::hex;
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Payload};
 use crate::storage::bodies::{Body, Staging};
-use crate::transport::{
-    Events as _, Inbox as _, Known, ReceivedSnapshot, body_needed, heads, name_of,
-};
+use crate::transport::{Events as _, Inbox as _, Known, ReceivedSnapshot, body_needed, heads};
 
 /// Timeout in milliseconds for an unanswered append. `MESSAGE_MAX` applies to small messages.
 const APPEND_MAX: u64 = 8_000;
@@ -112,7 +111,7 @@ impl World {
             Said::Append { append, entries, membership_index } => {
                 if let Some(digest) = body_needed(&**gate, &running.log, &entries) {
                     let before = Said::Append { append, entries, membership_index };
-                    return self.hand_over(&from, to, &name_of(&digest), before);
+                    return self.hand_over(&from, to, &hex::encode(&digest), before);
                 }
                 let heads = heads(&**gate, &entries).expect("members can be read");
                 let crate::raft::Append { term, prev, commit, round, .. } = append;

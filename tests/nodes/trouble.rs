@@ -60,12 +60,12 @@ impl World {
             inner.orders.send(Order::Checkpoint { trailing, reply }).expect("it runs");
             done.push("checkpoints");
         }
-        if happens[1] && inner.board.is_leading() {
+        if happens[1] && inner.board.consensus.is_leading() {
             let (reply, _) = bounded(1);
             inner.events.send(Event::StepDown { to: None, reply }).expect("it runs");
             done.push("transfers");
         }
-        if happens[2] && inner.board.is_leading() {
+        if happens[2] && inner.board.consensus.is_leading() {
             let (reply, _) = bounded(1);
             let request = ChangeRequest::Remove { id: removed, is_forced: false };
             inner.events.send(Event::Change { request, reply }).expect("it runs");

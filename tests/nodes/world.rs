@@ -128,13 +128,13 @@ impl World {
         for node in &self.nodes {
             let Some(running) = &node.running else { return false };
             let board = &running.parts.handle.inner.board;
-            let raft = board.raft();
+            let raft = board.consensus.raft();
             let is_member = raft.membership.members.len() == self.nodes.len();
             let all_vote = raft.membership.members.values().all(|member| member.is_voter);
-            if !is_member || !all_vote || board.disk().applied.index != raft.last.index {
+            if !is_member || !all_vote || board.writer.disk().applied.index != raft.last.index {
                 return false;
             }
-            leads |= board.is_leading();
+            leads |= board.consensus.is_leading();
             ends.insert(raft.last);
         }
         leads && ends.len() == 1 && self.clients.has_table() && self.clients.is_quiet()
@@ -144,17 +144,17 @@ impl World {
         let describe = |node: &Node| {
             let Some(running) = &node.running else { return "down".to_owned() };
             let board = &running.parts.handle.inner.board;
-            let raft = board.raft();
+            let raft = board.consensus.raft();
             format!(
                 "{} term {} last {:?} commit {} applied {} voters {} of {} fault {:?}",
                 raft.role,
                 raft.term,
                 raft.last,
                 raft.commit,
-                board.disk().applied.index,
+                board.writer.disk().applied.index,
                 raft.membership.voters(),
                 raft.membership.members.len(),
-                board.fault()
+                board.writer.fault()
             )
         };
         let nodes: Vec<String> = self.nodes.iter().map(describe).collect();
@@ -248,7 +248,7 @@ impl World {
         if !was_busy && node.sync_time > 0 && running.parts.writer.has_orders() {
             running.busy_until = now + self.random.between(1, node.sync_time);
             running.is_amid_statement = false;
-            board.post_syncing(true);
+            board.writer.post_syncing(true);
             return;
         }
         if !was_busy && self.random.below(1_000_000) < self.plan.statements {
@@ -257,7 +257,7 @@ impl World {
             self.count("long statements");
             return;
         }
-        board.post_syncing(false);
+        board.writer.post_syncing(false);
         let is_killed = now < self.plan.length
             && self.random.below(1_000_000) < self.plan.kills * self.plan.torn / 100;
         let kill_after = is_killed.then(|| self.random.between(1, 12));
@@ -290,10 +290,10 @@ impl World {
         }
         let Some(running) = &self.nodes[leader].running else { return };
         let inner = &running.parts.handle.inner;
-        if !inner.board.is_leading() {
+        if !inner.board.consensus.is_leading() {
             return;
         }
-        let members = inner.board.raft().membership.members;
+        let members = inner.board.consensus.raft().membership.members;
         for node in &self.nodes {
             let Some(other) = &node.running else { continue };
             let member = other.parts.consensus.own();

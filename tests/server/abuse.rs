@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use crate::support::database;
 use crate::support::server::{Options, Server};
 
 #[test]
@@ -23,21 +24,22 @@ fn rows_that_a_logged_request_returns_are_bounded_together() {
 }
 
 #[test]
-fn how_pages_lie_in_the_file_does_not_get_into_the_data() {
+fn no_table_gives_access_to_the_raw_pages() {
     let server = Server::fresh();
-    for module in ["sqlite_dbpage", "DBSTAT", "\"dbstat\""] {
+    for module in ["sqlite_dbpage", "SQLITE_DBPAGE", "\"sqlite_dbpage\""] {
         let sql = format!("CREATE VIRTUAL TABLE p USING {module}");
         let reply = server.post("/db/execute", &json!([sql]));
         assert!(reply.text().contains("not available"), "{}", reply.text());
     }
-    let file = server.scratch().join("made by others");
-    let made = rusqlite::Connection::open(&file).expect("a database can be made");
-    made.execute_batch("CREATE TABLE t(a); CREATE VIRTUAL TABLE p USING dbstat")
-        .expect("SQLite has dbstat");
-    drop(made);
-    let reply = server.post_bytes("/db/load", &std::fs::read(&file).expect("it is there"));
+    let load = |module: &str| {
+        let sql = format!("CREATE TABLE t(a); CREATE VIRTUAL TABLE p USING {module}");
+        server.post_bytes("/db/load", &database::create(&server.scratch().join("file"), &sql))
+    };
+    let reply = load("sqlite_dbpage");
     assert_eq!(reply.status(), 400, "{}", reply.text());
-    assert!(reply.text().contains("table p shows how pages lie"), "{}", reply.text());
+    assert!(reply.text().contains("table p uses sqlite_dbpage"), "{}", reply.text());
+    assert!(load("dbstat").is_success());
+    assert_eq!(server.value("SELECT count(*) FROM p"), 2);
 }
 
 #[test]

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rusqlite::Connection;
 use serde_json::json;
 
-use crate::support::database;
 use crate::support::server::Server;
+use crate::support::{StopOnDrop, database};
 
 /// Copies of each kind taken under load.
 const COPIES: usize = 100;
@@ -102,13 +102,10 @@ fn under_load(server: &Server, work: impl FnOnce()) {
             }
             count
         });
-        // Stop the writer even if `work` panics.
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
-        is_over.store(true, Ordering::Relaxed);
+        let stop = StopOnDrop(&is_over);
+        work();
+        drop(stop);
         let count = writer.join().expect("the writer never fails");
-        if let Err(panic) = result {
-            std::panic::resume_unwind(panic);
-        }
         assert!(count >= 10, "only {count} writes were made meanwhile");
     });
 }

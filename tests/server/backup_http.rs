@@ -107,6 +107,32 @@ fn lengths_and_tags_and_indexes() {
     }
 }
 
+/// nginx speaks HTTP/1.0 to its upstream, where a body without a length ends with the connection.
+#[test]
+fn http_1_0_can_tell_a_whole_body_from_one_that_a_kill_has_cut() {
+    let mut server = Server::fresh();
+    // The dump of this is far larger than the buffers of two sockets.
+    server.execute(&["CREATE TABLE t AS SELECT zeroblob(100000) FROM generate_series(1, 200)"]);
+    let begin = |target: &str| {
+        let mut stream = std::net::TcpStream::connect(server.http()).unwrap();
+        stream.write_all(format!("GET {target} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
+        let mut start = [0; 12];
+        stream.read_exact(&mut start).unwrap();
+        assert_eq!(&start, b"HTTP/1.1 200");
+        stream
+    };
+    let targets = ["/db/backup?fmt=sql", "/db/query?q=SELECT+*+FROM+t"];
+    for target in targets {
+        assert!(io::copy(&mut begin(target), &mut io::sink()).unwrap() > 20_000_000, "{target}");
+    }
+    let streams = targets.map(begin);
+    server.kill9();
+    for mut stream in streams {
+        let error = io::copy(&mut stream, &mut io::sink()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+    }
+}
+
 #[test]
 fn a_restore_changes_the_tag() {
     let server = Server::fresh();

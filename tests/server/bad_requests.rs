@@ -54,14 +54,11 @@ fn statements_that_reach_for_files_or_the_files_form() {
         "PRAGMA locking_mode=EXCLUSIVE".into(),
         "PRAGMA wal_checkpoint(TRUNCATE)".into(),
         "/**/PRAGMA wal_autocheckpoint=1".into(),
-        "PRAGMA page_size=512; VACUUM".into(),
     ];
     for sql in &statements {
         for endpoint in ["/db/execute", "/db/request", "/db/query", "/db/query?level=strong"] {
             let reply = server.post(endpoint, &json!([sql]));
-            // SQLite silently ignores `PRAGMA page_size` here.
-            let is_ignored = reply.is_success() && sql.contains("page_size");
-            assert!(reply.is_refusal() || is_ignored, "{endpoint} {sql}: {}", reply.text());
+            assert!(reply.is_refusal(), "{endpoint} {sql}: {}", reply.text());
             server.post("/db/execute", &json!(["DELETE FROM t WHERE a = 'x'"]));
         }
         let queued = server.post("/db/execute?queue&wait", &json!([sql]));
@@ -73,7 +70,6 @@ fn statements_that_reach_for_files_or_the_files_form() {
         assert!(!victim.exists(), "{sql} made a file");
         server.assert_well(sql);
     }
-    assert_eq!(server.value("PRAGMA page_size"), json!(4096));
     assert_untouched(&mut server);
 }
 

@@ -9,15 +9,18 @@ use serde_json::{Value, json};
 
 use crate::support::client::Reply;
 use crate::support::disk::Disk;
-use crate::support::eventually;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server};
+use crate::support::{StopOnDrop, eventually};
 
 /// Size of the disk.
 const MEGABYTES: u32 = 96;
 
 /// Timeout for a node to notice free disk space.
 const RESUME_MAX: Duration = Duration::from_secs(30);
+
+/// Timeout for four writers to use up the room that a node has freed.
+const FILL_MAX: Duration = Duration::from_secs(300);
 
 /// The default `-disk-reserve`.
 const RESERVE: u64 = 16 << 20;
@@ -277,20 +280,19 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
             })
             .collect();
         let reader = scope.spawn(|| read(&server, &stop, &reads));
-        for leave in [24 << 20, 18 << 20, 0] {
+        let stop = StopOnDrop(&stop);
+        for leave in [18 << 20, 12 << 20, 0] {
             let began = Instant::now();
-            disk.fill(leave);
-            await_short(&server, true);
-            let full_after = began.elapsed();
-            // The node frees some space itself, so continue until it stays short of space.
             let is_short = |_| {
                 std::thread::sleep(Duration::from_millis(500));
                 disk_status(&server)["is_short"] == json!(true)
             };
-            while !(0..6).all(is_short) {
-                disk.release();
+            // The node frees some space itself, which is taken too.
+            eventually("the node stays short of space", FILL_MAX, || {
                 disk.fill(leave);
-            }
+                (0..4).all(is_short).then_some(())
+            });
+            let full_after = began.elapsed();
             // Keep the disk full for a while: reads continue and writes are rejected.
             std::thread::sleep(Duration::from_secs(2));
             let free = disk.free();
@@ -300,7 +302,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
             figures.push((leave, full_after, free, freed.elapsed()));
             std::thread::sleep(Duration::from_millis(500));
         }
-        stop.store(true, Ordering::Relaxed);
+        drop(stop);
         let seen: Vec<Seen> =
             writers.into_iter().map(|one| one.join().expect("no panic")).collect();
         (seen, reader.join().expect("no panic"))

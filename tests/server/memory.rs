@@ -1,12 +1,15 @@
-//! With little memory, the node rejects oversized requests and stays up.
+//! The memory budget: what waits, what is refused, and what spills to the disk.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::small_box::DEBUG_BYTES;
 use crate::support::golden::say;
-use crate::support::server::{Options, Server};
-use crate::support::{Random, eventually};
+use crate::support::server::{Options, Server, run};
+use crate::support::{Random, database, eventually};
 
 /// An address space limit of a few times an idle server's usage.
 const ADDRESS_SPACE: &str = "--as=400000000";
@@ -19,19 +22,246 @@ fn insert(bytes: usize) -> Value {
     json!([["INSERT INTO t VALUES(?)", "x".repeat(bytes)]])
 }
 
+fn budgeted(mib: u64) -> Server {
+    Options::default().flags(&["-memory-max", &((mib << 20) + DEBUG_BYTES).to_string()]).start()
+}
+
+fn figure(server: &Server, key: &str) -> usize {
+    server.get(&format!("/status?key=memory.{key}")).text().parse().expect("it is a number")
+}
+
 #[test]
-fn what_is_held_is_bounded_by_bytes_and_by_statements() {
+fn the_flag_for_all_bodies_still_bounds_each() {
     let server = Options::default().flags(&["-http-max-bodies", "1M"]).start();
     server.execute(&["CREATE TABLE t(a)"]);
     let refused = server.post("/db/execute", &insert(1_100_000));
     assert_eq!(refused.status(), 413, "{}", refused.text());
     assert!(refused.text().contains("exceeds 1048576 bytes"), "{}", refused.text());
-    let many = format!("[{}\"SELECT 1\"]", "\"SELECT 1\",".repeat(30_000));
-    let refused = server.post_bytes("/db/execute", many.as_bytes());
-    assert_eq!(refused.status(), 503, "{}", refused.text());
-    assert!(refused.text().contains("-http-max-bodies"), "{}", refused.text());
     let taken = server.post("/db/execute", &insert(1_000_000));
     assert!(taken.text().contains("rows_affected"), "{}", taken.text());
+}
+
+#[test]
+fn a_budget_that_cannot_be_kept_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let (code, _, said) = run(&["-memory-max", "64", folder.path().to_str().unwrap()]);
+    assert!(code == Some(1) && said.contains("-memory-max is 64 bytes"), "{code:?}: {said}");
+}
+
+#[test]
+fn what_can_never_fit_fails_alone_and_names_the_flag() {
+    let server = budgeted(48);
+    server.execute(&["CREATE TABLE t(a)"]);
+    let many = format!("[{}\";\"]", "\";\",".repeat(100_000));
+    let refused = server.post_bytes("/db/query", many.as_bytes());
+    assert!(
+        refused.status() == 413 && refused.text().contains("-memory-max"),
+        "{}",
+        refused.text()
+    );
+    let endless = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c)";
+    let wide = ["randomblob(500000)"; 60].join(",");
+    for (target, greedy) in [
+        ("/db/query", "SELECT zeroblob(100000000)".to_owned()),
+        ("/db/query", format!("{endless} SELECT json_group_array(i) FROM c")),
+        ("/db/execute", format!("{endless} INSERT INTO t SELECT json_group_array(i) FROM c")),
+        ("/db/query", format!("SELECT length(max({wide}))")),
+        ("/db/execute", "INSERT INTO t VALUES(randomblob(50000000))".to_owned()),
+        ("/db/execute", format!("INSERT INTO t VALUES(3), (length(max({wide})))")),
+    ] {
+        let other = if target == "/db/query" { "SELECT 1" } else { "INSERT INTO t VALUES(1)" };
+        let results = server.post(target, &json!([other, greedy, other])).json()["results"].take();
+        let errors: Vec<_> = (0..3).map(|place| results[place]["error"].as_str()).collect();
+        let is_named = errors[1].is_some_and(|error| error.contains("-memory-max"));
+        assert!(is_named && errors[0].is_none() && errors[2].is_none(), "{greedy}: {results}");
+    }
+    assert_eq!(server.query("SELECT a FROM t"), json!([[1], [1], [1], [1], [1], [1]]));
+    let log = server.log();
+    assert!(!log.contains("panicked") && !log.contains("has no limit"), "{log}");
+}
+
+#[test]
+fn a_transaction_without_memory_keeps_nothing() {
+    let server = budgeted(48);
+    server.execute(&["CREATE TABLE t(a)"]);
+    let greedy =
+        format!("INSERT INTO t VALUES(length(max({})))", ["randomblob(500000)"; 60].join(","));
+    let plain = "INSERT INTO t VALUES(1)";
+    let reply = server.post("/db/execute", &json!(["BEGIN", plain, greedy, plain, "ROLLBACK"]));
+    assert!(reply.text().contains("-memory-max"), "{}", reply.text());
+    let reply = server.post_bytes("/db/load", format!("{plain};{greedy};").as_bytes());
+    assert!(reply.text().contains("-memory-max"), "{}", reply.text());
+    assert_eq!(server.value("SELECT count(*) FROM t"), json!(0));
+}
+
+#[test]
+fn the_largest_values_come_back_from_a_backup_and_from_a_dump() {
+    let server = budgeted(48);
+    let insert =
+        format!("INSERT INTO t VALUES(randomblob({}))", figure(&server, "value_max_bytes") - 16);
+    server.execute(&["CREATE TABLE t(a UNIQUE)", &insert, &insert, &insert]);
+    let copies = ["/db/backup", "/db/backup?fmt=sql"].map(|target| server.get(target).body);
+    for copy in copies {
+        server.execute(&["DROP TABLE t"]);
+        let loaded = server.post_bytes("/db/load", &copy);
+        assert!(loaded.is_success(), "{}", loaded.text());
+        assert_eq!(server.value("SELECT count(*) FROM t"), json!(3));
+    }
+    let many = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<30000) SELECT \
+                count(DISTINCT printf('%099d',i)) + count(DISTINCT printf('%098d',i)) FROM c";
+    assert_eq!(server.value(many), json!(60_000), "temporary tables spill");
+}
+
+#[test]
+fn a_schema_that_reads_cannot_hold_is_refused() {
+    let server = budgeted(48);
+    let create = |tables: std::ops::Range<usize>| -> String {
+        let one = |n| {
+            let body = format!("UPDATE t{n} SET c = new.a + new.b WHERE a = new.a;").repeat(50);
+            format!(
+                "CREATE TABLE t{n}(a, b, c); CREATE TRIGGER g{n} AFTER INSERT ON t{n} BEGIN {body} END;"
+            )
+        };
+        tables.map(one).collect()
+    };
+    let add = |from| server.post("/db/execute?transaction", &json!([create(from..from + 2)]));
+    let tables = (0..200).step_by(2).find(|from| !add(*from).is_success()).expect("a limit");
+    let file_of = |count: usize| {
+        let path = server.scratch().join(format!("{count}.db"));
+        database::create(&path, &format!("BEGIN; {} COMMIT", create(0..count)))
+    };
+    let file = file_of(2 * tables + 4);
+    for refusal in [
+        add(tables),
+        server.post_bytes("/db/load", create(tables..2 * tables + 4).as_bytes()),
+        server.post_bytes("/db/load", &file),
+        server.post_bytes("/db/inspect", &file),
+    ] {
+        let text = refusal.text();
+        assert!(refusal.status() == 413 && text.contains("-memory-max"), "{text}");
+    }
+    assert!(add(tables).text().contains("holds the schema"));
+    assert!(tables >= 10, "only {tables} tables fit");
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), json!(2 * tables));
+    let largest = figure(&server, "value_max_bytes") - 32;
+    server
+        .execute(&[&format!("INSERT INTO t1(a) VALUES(1); UPDATE t1 SET c = zeroblob({largest})")]);
+    assert!(server.value("SELECT c FROM t1").as_str().is_some_and(|text| text.len() > largest));
+    for copy in ["/db/backup", "/db/backup?fmt=sql"].map(|target| server.get(target).body) {
+        let drops: String = (0..tables).map(|n| format!("DROP TABLE t{n};")).collect();
+        assert!(server.post("/db/execute?transaction", &json!([drops])).is_success());
+        let loaded = server.post_bytes("/db/load", &copy);
+        assert!(loaded.is_success(), "{}", loaded.text());
+    }
+    // A load may bring a larger schema, which then only cannot grow.
+    assert!(server.post_bytes("/db/load", &file_of(tables + 4)).is_success());
+    for _ in 0..2 {
+        server.execute(&[
+            "CREATE TABLE IF NOT EXISTS t1(a)",
+            "INSERT INTO t1(a) VALUES(1)",
+            "ANALYZE",
+        ]);
+    }
+    assert_eq!(server.value("SELECT count(*) FROM t1"), json!(2));
+    assert_eq!(add(tables + 4).status(), 413);
+}
+
+#[test]
+fn a_queued_request_that_can_never_fit_is_lost_alone() {
+    let budget = ((48 << 20) + DEBUG_BYTES).to_string();
+    let flags =
+        ["-memory-max", &budget, "-write-queue-timeout", "1h", "-write-queue-batch-size", "3"];
+    let server = Options::default().flags(&flags).start();
+    server.execute(&["CREATE TABLE t(a)"]);
+    let columns = (0..1_900).map(|n| format!("c{n}")).collect::<Vec<_>>().join(",");
+    let wide: String = (0..36).map(|n| format!("CREATE TABLE w{n}({columns});")).collect();
+    server.post("/db/execute?queue", &json!(["INSERT INTO t VALUES(1)"]));
+    server.post("/db/execute?queue", &json!([wide]));
+    let last = server.post("/db/execute?queue&wait", &json!(["INSERT INTO t VALUES(2)"]));
+    assert!(last.is_success(), "{}", last.text());
+    assert_eq!(server.query("SELECT a FROM t"), json!([[1], [2]]));
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), json!(1));
+}
+
+#[test]
+fn a_budget_too_small_for_the_passwords_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
+    let users = folder.path().join("users.json");
+    std::fs::write(&users, json!([{ "username": "a", "password": hash }]).to_string()).unwrap();
+    let (budget, data) = (((40 << 20) + DEBUG_BYTES).to_string(), folder.path().join("node"));
+    let (users, data) = (users.to_str().unwrap(), data.to_str().unwrap());
+    let (code, _, said) = run(&["-memory-max", &budget, "-auth", users, data]);
+    assert!(code == Some(1) && said.contains("argon2id"), "{code:?}: {said}");
+}
+
+#[test]
+fn the_largest_value_can_be_read_in_every_form() {
+    let server = budgeted(48);
+    let bytes = figure(&server, "value_max_bytes") - 16;
+    let insert =
+        format!("INSERT INTO t VALUES(CAST(zeroblob({bytes}) AS TEXT)), (zeroblob({bytes}))");
+    server.execute(&["CREATE TABLE t(a)", &insert]);
+    for form in ["", "pretty&blob_array", "lossless", "level=strong"] {
+        let read = server.post(&format!("/db/query?{form}"), &json!(["SELECT a FROM t"])).json();
+        assert_eq!(
+            read["results"][0]["values"][0][0].as_str().map(str::len),
+            Some(bytes),
+            "{form}"
+        );
+    }
+    assert!(server.get("/db/backup?fmt=sql").text().len() > 4 * bytes);
+    assert!(server.resident_peak() <= (48 << 20) + DEBUG_BYTES, "{}", server.resident_peak());
+}
+
+/// The first client never sends its body, and so keeps the place of the largest request.
+#[test]
+fn a_request_waits_for_memory_while_monitoring_goes_on() {
+    let server = budgeted(48);
+    server.execute(&["CREATE TABLE t(a)"]);
+    let bytes = figure(&server, "body_max_bytes");
+    let mut first = server.client();
+    let head =
+        format!("POST /db/execute HTTP/1.1\r\nHost: localhost\r\nContent-Length: {bytes}\r\n\r\n");
+    first.raw().write_all(head.as_bytes()).unwrap();
+    let socket = first.raw().try_clone().unwrap();
+    let mut await_figure = |key: &str| {
+        eventually(key, Duration::from_secs(60), || {
+            first.raw().write_all(&[b' '; 256]).unwrap();
+            (figure(&server, key) > 0).then_some(())
+        });
+    };
+    await_figure("requests.used_bytes");
+    let mut second = server.client();
+    let body = format!("{}{}", insert(1), " ".repeat(bytes / 2));
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| second.request("POST", "/db/execute", &[], body.as_bytes()));
+        await_figure("requests.waiting");
+        server.execute(&["INSERT INTO t VALUES(1)"]);
+        assert!(server.get("/metrics").text().contains("quorlite_memory_requests_waiting 1"));
+        socket.shutdown(std::net::Shutdown::Both).unwrap();
+        assert!(waiter.join().unwrap().unwrap().is_success());
+    });
+}
+
+#[test]
+fn sorts_spill_into_the_data_directory() {
+    let starter = ["env", "-u", "TMPDIR", "-u", "SQLITE_TMPDIR"];
+    let server = Options::default().starter(&starter).start();
+    let sort = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<50000) \
+                SELECT printf('%01000d', i) FROM c ORDER BY 1 DESC";
+    // The sort stays open while nobody reads its rows.
+    let mut client = server.client();
+    client.send("POST", "/db/query", &[], Some(json!([sort]).to_string().as_bytes())).unwrap();
+    assert_eq!(client.head("POST").unwrap().status, 200);
+    let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap();
+    let paths = open.flatten().filter_map(|file| std::fs::read_link(file.path()).ok());
+    let spilled: Vec<_> =
+        paths.filter(|path| path.to_string_lossy().ends_with("(deleted)")).collect();
+    assert!(
+        spilled.first().is_some_and(|path| path.starts_with(server.directory())),
+        "{spilled:?}"
+    );
 }
 
 #[test]
@@ -67,7 +297,7 @@ fn a_crowd_of_large_requests_ends_no_node() {
     say(&format!("12 clients with up to 12 MB each in 400 MB of address space: {all:?}"));
     assert!(all.keys().all(|status| [0, 200, 503].contains(status)), "{all:?}");
     assert!(all.get(&200).is_some_and(|done| *done > 10), "{all:?}");
-    eventually("nothing is held any more", std::time::Duration::from_secs(30), || {
-        server.post("/db/execute", &insert(20_000_000)).is_success().then_some(())
+    eventually("nothing is held any more", Duration::from_secs(30), || {
+        server.post("/db/execute", &insert(10_000_000)).is_success().then_some(())
     });
 }

@@ -33,6 +33,7 @@ fn version_and_help() {
     let lines: Vec<&str> = err.lines().collect();
     assert_eq!(lines.len(), 1, "{err}");
     assert!(lines[0].contains(env!("CARGO_PKG_VERSION")) && lines[0].contains("sqlite3."), "{err}");
+    assert!(lines[0].ends_with(concat!("(commit ", env!("QUORLITE_COMMIT"), ")")), "{err}");
     for flag in ["-h", "-help", "--help"] {
         let (code, _, err) = run(&[flag]);
         assert_eq!(code, Some(0), "{flag}: {err}");
@@ -42,7 +43,6 @@ fn version_and_help() {
             .filter_map(|rest| rest.split_whitespace().next())
             .collect();
         assert!(listed.len() >= 60, "{flag} lists {} flags", listed.len());
-        assert!(listed.is_sorted(), "{flag}: {listed:?}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! A small private tmpfs that a test can fill. Needs root.
 
-use std::io::ErrorKind;
+use std::fs::OpenOptions;
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -41,11 +42,12 @@ impl Disk {
         self.path().join("balloon")
     }
 
-    /// Fills the disk until only `leave` bytes are free.
+    /// Fills the disk until at most `leave` bytes are free. It never gives space back.
     pub(crate) fn fill(&self, leave: u64) {
         let bytes = self.free().saturating_sub(leave);
         let length = usize::try_from(bytes).expect("a small disk");
-        let written = std::fs::write(self.balloon(), vec![1; length]);
+        let balloon = OpenOptions::new().append(true).create(true).open(self.balloon());
+        let written = balloon.and_then(|mut balloon| balloon.write_all(&vec![1; length]));
         // A concurrent writer may fill the disk first.
         let is_full = written.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
         assert!(is_full || written.is_ok(), "a balloon: {written:?}");

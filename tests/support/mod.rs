@@ -7,15 +7,26 @@ pub(crate) mod database;
 pub(crate) mod disk;
 pub(crate) mod golden;
 mod names;
-mod ports;
+pub(crate) mod ports;
 pub(crate) mod server;
 pub(crate) mod skipping;
 pub(crate) mod synced;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Polling interval of `eventually`.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Sets a flag when dropped. A scope waits for its threads even after a panic, so a failed test would
+/// hang if its threads were not told to stop.
+pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
 
 /// Polls `look` until it returns `Some`. Panics with `what` after `deadline`.
 pub(crate) fn eventually<T>(

@@ -79,6 +79,12 @@ impl Ears {
                 Payload::HeartbeatReply { round: *round, matched: 0, last: 0 }
             }
             Payload::Vote { .. } => Payload::VoteReply { granted: true },
+            Payload::TimeoutNow => {
+                // A quick disk saves the node's own vote before the request has ended.
+                let payload = Payload::Vote { last: EntryId::default(), is_transfer: true };
+                let sent = reply.try_send(Message { term: message.term + 1, payload });
+                return assert!(sent.is_err(), "no response would carry the request for a vote");
+            }
             Payload::Append { prev, entries, round, .. } => {
                 Payload::Appended { matched: prev.index + entries.len() as u64, round: *round }
             }

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 
 use tempfile::TempDir;
 
-use crate::backup::target::{Copy, Found, Target};
 use crate::os;
+use crate::places::{Content, Metadata, Place, PlaceError, PlaceKind, Put, Reader};
 
 /// The disk's current fault mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,114 +37,107 @@ thread_local! {
 
 /// A backup target that injects faults.
 pub(super) struct Moody {
-    pub(super) target: Box<dyn Target>,
+    pub(super) place: Box<dyn Place>,
     pub(super) shared: Arc<Mutex<Shared>>,
 }
 
 impl Moody {
-    fn step(&self, writes: bool) -> Result<(), String> {
+    fn step(&self, writes: bool) -> Result<(), PlaceError> {
         let mut shared = os::lock(&self.shared);
         if let Some(left) = &mut shared.power {
             if *left == 0 {
-                return Err("there is no power".to_owned());
+                return Err(PlaceError::Temporary("there is no power".to_owned()));
             }
             *left -= 1;
         }
         if writes && shared.mood == Mood::ReadOnly {
-            return Err("the disk is read-only".to_owned());
+            return Err(PlaceError::Temporary("the disk is read-only".to_owned()));
         }
         Ok(())
     }
 }
 
-impl Target for Moody {
+impl Place for Moody {
+    fn kind(&self) -> PlaceKind {
+        self.place.kind()
+    }
+
+    fn locate(&self, name: &str) -> String {
+        self.place.locate(name)
+    }
+
     fn describe(&self) -> String {
-        self.target.describe()
+        self.place.describe()
     }
 
     fn name(&self) -> &str {
-        self.target.name()
+        self.place.name()
     }
 
-    fn probe(&mut self) -> Result<(), String> {
+    fn probe(&self) -> Result<(), PlaceError> {
         self.step(true)?;
-        self.target.probe()
+        self.place.probe()
     }
 
-    fn check(&mut self) -> Result<(), String> {
+    fn check(&self) -> Result<(), PlaceError> {
         self.step(false)?;
-        self.target.check()
+        self.place.check()
     }
 
-    fn find(&mut self, name: &str) -> Result<Found, String> {
+    fn stat(&self, name: &str) -> Result<Metadata, PlaceError> {
         self.step(false)?;
-        self.target.find(name)
+        self.place.stat(name)
     }
 
-    fn discard(&mut self, name: &str) -> Result<(), String> {
+    fn discard(&self, name: &str) -> Result<(), PlaceError> {
         self.step(true)?;
-        self.target.discard(name)
+        self.place.discard(name)
     }
 
-    fn mark(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
         self.step(false)?;
-        self.target.mark(name)
+        self.place.version(name)
     }
 
-    fn digest(&mut self, name: &str) -> Result<Option<String>, String> {
+    fn digest(&self, name: &str) -> Result<Option<String>, PlaceError> {
         self.step(false)?;
-        self.target.digest(name)
+        self.place.digest(name)
     }
 
-    fn set_aside(&mut self, name: &str, kept_as: &str) -> Result<(), String> {
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
         self.step(true)?;
-        self.target.set_aside(name, kept_as)
+        self.place.set_aside(name, kept_as)
     }
 
-    fn catalogue(&mut self) -> Result<Option<Vec<u8>>, String> {
+    fn get(&self, name: &str) -> Result<Reader, PlaceError> {
         self.step(false)?;
-        self.target.catalogue()
+        self.place.get(name)
     }
 
-    fn save_catalogue(&mut self, catalogue: &[u8]) -> Result<(), String> {
+    fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
+        self.step(false)?;
+        self.place.read(name)
+    }
+
+    fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
         self.step(true)?;
-        self.target.save_catalogue(catalogue)
-    }
-
-    fn save_catalogue_if(
-        &mut self,
-        catalogue: &[u8],
-        may_replace: &mut dyn FnMut() -> Result<(), String>,
-    ) -> Result<(), String> {
-        self.step(true)?;
-        self.target.save_catalogue_if(catalogue, may_replace)
-    }
-
-    fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> Result<(), String> {
-        self.put_if(copy, source, &mut || Ok(()))
-    }
-
-    fn put_if(
-        &mut self,
-        copy: &Copy,
-        source: &mut dyn Read,
-        may_replace: &mut dyn FnMut() -> Result<(), String>,
-    ) -> Result<(), String> {
-        self.step(true)?;
+        let Put { name, content: content @ Content::Copy(..), source, may_replace } = put else {
+            return self.place.put(put);
+        };
         let mood = os::lock(&self.shared).mood;
         let left = if let Mood::Full(bytes) = mood { bytes } else { u64::MAX };
-        self.target.put_if(copy, &mut Limited { source, left }, &mut || {
-            let meanwhile = MEANWHILE.take();
-            if let Some(meanwhile) = meanwhile {
+        let may_replace = &mut || {
+            if let Some(meanwhile) = MEANWHILE.take() {
                 meanwhile();
             }
             may_replace()
-        })
+        };
+        self.place.put(Put { name, content, source: &mut Limited { source, left }, may_replace })
     }
 
-    fn remove(&mut self, name: &str) -> Result<(), String> {
+    fn remove(&self, name: &str) -> Result<(), PlaceError> {
         self.step(true)?;
-        self.target.remove(name)
+        self.place.remove(name)
     }
 }
 

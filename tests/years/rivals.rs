@@ -1,13 +1,14 @@
 //! Tests backups into a folder where another cluster uses the same names.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
 
+use crate::archive::NotLeading;
 use crate::backup::catalogue::{Catalogue, Entry};
+use crate::backup::error::BackupError;
 use crate::backup::origin::Origin;
 use crate::backup::run::Runner;
 use crate::backup::{Board, Context, Stop, config};
@@ -23,7 +24,7 @@ impl Origin for Overtaken {
         true
     }
 
-    fn confirm_lead(&self) -> Result<u64, String> {
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
         for path in files(&self.0).filter(|path| path.to_string_lossy().contains(".upload-")) {
             let catalogue = Catalogue::parse(&fs::read(path).unwrap()).unwrap_or_default();
             for entry in catalogue.of_cluster("we").entries.iter().filter(|entry| !entry.is_taken) {
@@ -41,7 +42,7 @@ impl Origin for Overtaken {
         "we-1-1".to_owned()
     }
 
-    fn is_empty(&self) -> Result<bool, String> {
+    fn is_empty(&self) -> Result<bool, BackupError> {
         Ok(false)
     }
 
@@ -49,7 +50,7 @@ impl Origin for Overtaken {
         false
     }
 
-    fn pin(&self) -> Result<Content, String> {
+    fn pin(&self) -> Result<Content, BackupError> {
         let path = self.0.join("live");
         rusqlite::Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
@@ -70,26 +71,15 @@ fn runner(folder: &Path, timestamp: bool) -> Runner {
     });
     let context = Context { folder: folder.to_owned(), stop: Stop::default() };
     let (plan, target) = config::parse(&plan.to_string(), &|_| None, &context).unwrap();
-    Runner {
-        board: Board::new(target.describe(), plan.rhythm()),
-        plan,
-        target,
-        origin: Box::new(Overtaken(folder.to_owned())),
-        folder: context.folder,
-        stop: context.stop,
-        known: None,
-        term: 0,
-        proven: BTreeMap::new(),
-        sent_tag: None,
-        staged: None,
-    }
+    let board = Board::new(target.describe(), plan.rhythm(), None);
+    Runner::new(plan, target, Box::new(Overtaken(folder.to_owned())), context, board)
 }
 
 #[test]
 fn a_copy_that_arrives_after_the_check_stays() {
     for timestamp in [false, true] {
         let folder = tempfile::tempdir().unwrap();
-        let why = runner(folder.path(), timestamp).run().unwrap_err();
+        let why = runner(folder.path(), timestamp).run().unwrap_err().to_string();
         assert!(why.contains("another copy has taken the name"), "{why}");
         assert!(files(folder.path()).any(|path| fs::read(path).unwrap() == b"theirs"));
     }
@@ -101,12 +91,12 @@ fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let mut runner = runner(folder.path(), true);
         fs::write(folder.path().join("1_b"), "theirs").unwrap();
-        let mark = runner.target.mark("1_b").unwrap().filter(|_| is_taken);
+        let version = runner.target.version("1_b").unwrap().filter(|_| is_taken);
         let entry = |tag: &str| Entry { name: "1_b".into(), tag: tag.into(), ..Entry::default() };
         let mut catalogue = Catalogue::default();
-        catalogue.begin(Entry { sequence: 1, is_taken, mark, ..entry("they-1-1") });
+        catalogue.begin(Entry { sequence: 1, is_taken, version, ..entry("they-1-1") });
         catalogue.begin(Entry { sequence: 2, ..entry("we-1-1") });
-        runner.target.save_catalogue(&catalogue.to_bytes()).unwrap();
+        runner.target.save_catalogue(&catalogue.to_bytes(), &mut || Ok(())).unwrap();
         let loaded = runner.load().unwrap();
         assert_eq!((loaded.entries.len(), loaded.others.len()), (0, 1));
         assert!(folder.path().join("1_b").exists());

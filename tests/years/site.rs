@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use crate::archive::NotLeading;
+use crate::backup::error::BackupError;
 use crate::backup::origin::Origin;
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
@@ -106,9 +108,9 @@ impl Origin for Machine {
         self.with(|site| site.leader == self.number)
     }
 
-    fn confirm_lead(&self) -> Result<u64, String> {
+    fn confirm_lead(&self) -> Result<u64, NotLeading> {
         self.with(|site| (site.leader == self.number).then_some(site.term))
-            .ok_or_else(|| "this node leads no longer".to_owned())
+            .ok_or(NotLeading::Deposed)
     }
 
     fn cluster_name(&self) -> String {
@@ -119,7 +121,7 @@ impl Origin for Machine {
         self.with(Site::tag)
     }
 
-    fn is_empty(&self) -> Result<bool, String> {
+    fn is_empty(&self) -> Result<bool, BackupError> {
         Ok(false)
     }
 
@@ -127,14 +129,14 @@ impl Origin for Machine {
         false
     }
 
-    fn pin(&self) -> Result<Content, String> {
+    fn pin(&self) -> Result<Content, BackupError> {
         let never = Duration::MAX;
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 };
         self.with(|site| {
             let at = EntryId { term: site.term, index: site.index };
             let pinned =
                 snapshot::connect(&site.path).and_then(|open| open.pin(at, &Pins::new(limits)));
-            let snapshot = pinned.map_err(|fault| fault.to_string())?;
+            let snapshot = pinned.map_err(|fault| BackupError::Node(fault.to_string()))?;
             Ok(Content { snapshot, tag: site.tag() })
         })
     }

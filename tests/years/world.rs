@@ -12,14 +12,17 @@ use sha2::{Digest as _, Sha256};
 use super::disks::{Disks, MEANWHILE, Mood, Moody, Shared};
 use super::site::{Machine, Saved, Site, version_in};
 use crate::backup::board::Board;
+use crate::backup::config;
 use crate::backup::restore::fetch::fetch;
+use crate::backup::restore::source::Candidates;
 use crate::backup::run::Runner;
-use crate::backup::target::{Context, Stop};
+use crate::backup::target::Context;
 use crate::backup::thread::Timed;
-use crate::backup::{config, open_source};
 use crate::chance::Random;
+use crate::fields::Fields;
 use crate::os;
 use crate::os::simulated::{self, Machine as Clocks};
+use crate::stop::Stop;
 
 /// Event counts by name.
 pub(super) type Counts = BTreeMap<&'static str, u64>;
@@ -125,25 +128,13 @@ impl World {
     /// Creates the initial state of this node's backup thread.
     fn start(&self, node: usize) -> (Timed, Board) {
         let context = Context { folder: self.data(), stop: Stop::default() };
-        let (plan, target) =
+        let (plan, mut target) =
             config::parse(&self.plan, &|_| None, &context).expect("the configuration is good");
-        let mut target: Box<dyn crate::backup::Target> =
-            Box::new(Moody { target, shared: Arc::clone(&self.shared) });
-        let board = Board::new(target.describe(), plan.rhythm());
-        drop(target.probe());
-        let runner = Runner {
-            plan,
-            target,
-            origin: Box::new(Machine { number: node, site: Arc::clone(&self.site) }),
-            folder: context.folder,
-            stop: context.stop,
-            board: board.clone(),
-            known: None,
-            term: 0,
-            proven: BTreeMap::new(),
-            sent_tag: None,
-            staged: None,
-        };
+        target.place = Box::new(Moody { place: target.place, shared: Arc::clone(&self.shared) });
+        let board = Board::new(target.describe(), plan.rhythm(), None);
+        drop(target.place.probe());
+        let origin = Box::new(Machine { number: node, site: Arc::clone(&self.site) });
+        let runner = Runner::new(plan, target, origin, context, board.clone());
         (Timed::new(runner), board)
     }
 
@@ -167,7 +158,7 @@ impl World {
                 self.move_leadership();
             }
             self.tell_time();
-            timed.look();
+            timed.tick();
             self.note_copies();
             self.check_age(&board);
             self.now += self.random.between(MINUTE, 20 * MINUTE);
@@ -298,7 +289,7 @@ impl World {
                 os::lock(&history).push((version, BEGIN + now));
             }
             // The first check discovers the existing backups. A new one is due then or soon after.
-            other.look();
+            other.tick();
             let mut site = os::lock(&site);
             if comes_back {
                 (site.leader, site.term) = (0, site.term + 1);
@@ -313,7 +304,7 @@ impl World {
         for _ in 0..40 {
             self.now += 10 * MINUTE;
             self.tell_time();
-            timed.look();
+            timed.tick();
         }
         self.count("power cut");
     }
@@ -401,11 +392,11 @@ impl World {
         self.tell_time();
         let sub = json!({ "dir": self.disks.place(), "name": NAME });
         let stop = Stop::default();
-        let mut source =
-            open_source("file", sub, &Context { folder: self.data(), stop: stop.clone() })
-                .expect("the configuration is good");
+        let source = Fields::new("in sub", sub)
+            .and_then(|sub| Candidates::new("file", sub, Duration::MAX, &stop));
+        let mut source = source.expect("the configuration is good");
         let path = self.disks.data("restored");
-        fetch(source.as_mut(), &path, &stop).map(|_| path)
+        fetch(&mut source, &path, &stop).map(|_| path).map_err(|error| error.to_string())
     }
 
     fn check_restore(&mut self) {

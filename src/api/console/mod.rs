@@ -5,8 +5,11 @@
 
 use serde_json::json;
 
+use super::cluster::members;
+use super::copies::conditions;
+use super::encode::reply;
 use super::params::Params;
-use super::{Api, backup, cluster, dispatch, reply};
+use super::{Api, dispatch};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::backup::Board;
 use crate::http::{Reply, Request};
@@ -45,6 +48,7 @@ static FILES: &[(&str, &str)] = files![
     "format.js",
     "main.js",
     "results.js",
+    "revert.js",
     "sql.js",
     "stored.js",
     "transaction.js",
@@ -81,11 +85,11 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
         "svg" => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    let tag = format!("{:x}-{:x}", text.len(), crc32c::crc32c(text.as_bytes()));
-    let is_known = request.header("If-None-Match").is_some_and(|it| backup::matches_tag(it, &tag));
+    let tag = format!("\"{:x}-{:x}\"", text.len(), crc32c::crc32c(text.as_bytes()));
+    let is_known = conditions::is_known(request, &tag);
     let mut reply = if is_known { reply::empty(304) } else { reply::bytes(text.as_bytes().into()) };
     reply.headers.push(("Content-Type", content_type.into()));
-    reply.headers.push(("ETag", format!("\"{tag}\"").into()));
+    reply.headers.push(("ETag", tag.into()));
     Some(reply)
 }
 
@@ -114,7 +118,7 @@ fn session(api: &Api, request: &Request<'_>, params: &Params) -> Reply {
         "is_alone": nodes.members.len() == 1,
         "has_leader": nodes.leader.is_some(),
     });
-    cluster::json_reply(&session, params)
+    members::json_reply(&session, params)
 }
 
 /// Makes the browser ask for a password, even if everybody may use the console.

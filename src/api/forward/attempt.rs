@@ -11,11 +11,10 @@ use serde_json::Value;
 use ureq::http::Response;
 use ureq::{Body, BodyReader, Error, RequestBuilder, SendBody};
 
-use super::headers;
 use super::pool::{Link, Pool};
 use super::verdict::{Evidence, Fate};
 use super::wire::Signals;
-use super::{Outgoing, SecretHeader, Terms, Upload};
+use super::{Outgoing, SecretHeader, Terms, Upload, headers};
 use crate::http::{Content, Method, Reply};
 use crate::tls;
 
@@ -118,8 +117,11 @@ impl Attempt<'_> {
     ) -> RequestBuilder<B> {
         for (name, value) in self.outgoing.headers {
             let is_replaced = kind.is_some() && name.eq_ignore_ascii_case("Content-Type");
-            if headers::goes_on(name) && !is_replaced && value.is_ascii() {
-                builder = builder.header(name, value);
+            if headers::goes_on(name)
+                && !is_replaced
+                && let Some(value) = headers::in_ascii(name, value)
+            {
+                builder = builder.header(name, &*value);
             }
         }
         if let Some(kind) = kind {
@@ -224,7 +226,7 @@ struct Stream<'s> {
 
 impl Read for Stream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.signals.is_deaf() {
+        if self.signals.has_stopped_sending() {
             return Ok(0);
         }
         self.sent.is_stream_begun = true;

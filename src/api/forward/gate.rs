@@ -3,13 +3,13 @@
 //! They reach the normal endpoints with the client's own credentials, and are never forwarded
 //! again. Only endpoints that need the leader are available this way.
 
-use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{PREFIX, counts};
-use crate::api::{Api, reply};
-use crate::http::{Content, Handler, Reply, Request};
+use crate::api::Api;
+use crate::api::encode::reply;
+use crate::http::{Handler, Reply, Request};
 
 /// Limit on concurrent forwarded requests: three quarters of the Raft listener's connections. The
 /// rest stay available for Raft when a follower is flooded with requests.
@@ -32,18 +32,6 @@ struct Slot(Arc<AtomicUsize>);
 impl Drop for Slot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// A streamed response body that holds its request's slot.
-struct Slotted {
-    source: Box<dyn Read + Send>,
-    _slot: Slot,
-}
-
-impl Read for Slotted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.source.read(buffer)
     }
 }
 
@@ -75,21 +63,6 @@ impl Handler for Gate {
         request.path = inner;
         counts::received(&request.method, &request.path);
         let reply = self.api.answer_node(request);
-        Reply { content: held(reply.content, slot), ..reply }
-    }
-}
-
-/// Wraps streamed content so that it holds `slot` until it is sent.
-fn held(content: Content, slot: Slot) -> Content {
-    match content {
-        Content::Empty | Content::Bytes(_) => content,
-        Content::Stream { length, source } => {
-            Content::Stream { length, source: Box::new(Slotted { source, _slot: slot }) }
-        }
-        Content::Pushed(make) => Content::Pushed(Box::new(move |outlet| {
-            let made = make(outlet);
-            drop(slot);
-            made
-        })),
+        reply::holding(reply, slot)
     }
 }

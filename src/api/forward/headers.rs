@@ -3,6 +3,8 @@
 //! The leader gets all headers that are not specific to the connection. The client gets only those
 //! that describe the response; this node then adds its usual ones.
 
+use std::borrow::Cow;
+
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ureq::http::HeaderMap;
 
@@ -94,6 +96,13 @@ pub(super) fn uri(raft_address: &str, path: &str, query: &str) -> String {
     let query = utf8_percent_encode(query, NOT_IN_URI);
     let prefix = super::PREFIX;
     format!("http://{raft_address}{prefix}{path}{separator}{query}")
+}
+
+/// Returns the value to forward, which must be ASCII. A condition is escaped rather than dropped,
+/// because the leader would do the request without it.
+pub(super) fn in_ascii<'v>(name: &str, value: &'v str) -> Option<Cow<'v, str>> {
+    let is_condition = name.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("If-"));
+    (is_condition || value.is_ascii()).then(|| utf8_percent_encode(value, &AsciiSet::EMPTY).into())
 }
 
 #[cfg(test)]

@@ -13,18 +13,18 @@
 //! | `remote` | looks up the leader |
 //! | `attempt` | a single attempt |
 //! | `verdict` | classifies failures and decides on retries |
-//! | `wire`, `sealed`, `pool` | socket I/O, TLS, idle connections |
+//! | `wire`, `encrypted`, `pool` | socket I/O, TLS, idle connections |
 //! | `headers` | relayed headers and the target URI |
 //! | `counts` | the maps `cluster` and `proxy` of `/debug/vars` |
 //! | `gate` | the receiving side, on the Raft listener |
 
 mod attempt;
 mod counts;
+mod encrypted;
 mod gate;
 mod headers;
 mod pool;
 pub(super) mod remote;
-mod sealed;
 mod verdict;
 mod wire;
 

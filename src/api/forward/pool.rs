@@ -11,6 +11,7 @@ use ureq::Agent;
 use ureq::config::{AutoHeaderValue, Config};
 
 use super::wire::{Dial, NoResolver, Signals};
+use crate::memory;
 use crate::os;
 use crate::tls::Caller;
 
@@ -112,7 +113,7 @@ impl Pool {
             address.clone_into(&mut resting.address);
         }
         if resting.links.front().is_some_and(|(_, since)| since.elapsed() >= KEPT_FOR)
-            || resting.links.len() == KEPT_MAX
+            || resting.links.len() >= memory::scaled(KEPT_MAX)
         {
             resting.links.pop_front();
         }

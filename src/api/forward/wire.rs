@@ -2,7 +2,7 @@
 //!
 //! ureq formats and parses the messages, and this file does the socket I/O. It is needed because
 //! retry safety depends on the bytes sent, and because waits must be cancellable. It resolves names
-//! only when connecting, uses no proxy and never retries. TLS is in `sealed`.
+//! only when connecting, uses no proxy and never retries. TLS is in `encrypted`.
 //!
 //! The leader may respond before it has read a whole upload (invalid file, disk full). The
 //! connection then becomes *deaf*: it stops relaying the upload, still reads the response, and is
@@ -50,7 +50,7 @@ pub(super) struct Signals {
     /// A write failed: the leader cannot have the whole request.
     has_failed_to_send: AtomicBool,
     /// Sending has stopped, but the response is still read.
-    is_deaf: AtomicBool,
+    has_stopped_sending: AtomicBool,
     /// The response may arrive before the body is fully sent.
     is_upload: AtomicBool,
     watch: Mutex<Option<(Watch, String)>>,
@@ -61,7 +61,7 @@ impl Signals {
     pub(super) fn begin(&self, is_upload: bool, watch: Option<(Watch, String)>) {
         self.has_sent.store(false, Ordering::Relaxed);
         self.has_failed_to_send.store(false, Ordering::Relaxed);
-        self.is_deaf.store(false, Ordering::Relaxed);
+        self.has_stopped_sending.store(false, Ordering::Relaxed);
         self.is_upload.store(is_upload, Ordering::Relaxed);
         *os::lock(&self.watch) = watch;
     }
@@ -79,8 +79,8 @@ impl Signals {
         self.has_failed_to_send.load(Ordering::Relaxed)
     }
 
-    pub(super) fn is_deaf(&self) -> bool {
-        self.is_deaf.load(Ordering::Relaxed)
+    pub(super) fn has_stopped_sending(&self) -> bool {
+        self.has_stopped_sending.load(Ordering::Relaxed)
     }
 
     fn look(&self) -> Result<(), Error> {
@@ -254,10 +254,10 @@ impl Transport for Line {
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let signals = Arc::clone(&self.signals);
         let is_under_way = signals.is_upload.load(Ordering::Relaxed) && signals.has_sent();
-        if is_under_way && !signals.is_deaf() && self.has_input()? {
-            signals.is_deaf.store(true, Ordering::Relaxed);
+        if is_under_way && !signals.has_stopped_sending() && self.has_input()? {
+            signals.has_stopped_sending.store(true, Ordering::Relaxed);
         }
-        if signals.is_deaf() {
+        if signals.has_stopped_sending() {
             return Ok(());
         }
         let sent = self.send(amount, timeout);
@@ -268,7 +268,7 @@ impl Transport for Line {
             if !is_cut || !signals.has_sent() {
                 return Err(error);
             }
-            signals.is_deaf.store(true, Ordering::Relaxed);
+            signals.has_stopped_sending.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -289,7 +289,7 @@ impl Transport for Line {
 
     /// Whether the connection is reusable: not closed, and without unexpected input.
     fn is_open(&mut self) -> bool {
-        !self.signals.is_deaf() && self.has_input().is_ok_and(|has| !has)
+        !self.signals.has_stopped_sending() && self.has_input().is_ok_and(|has| !has)
     }
 }
 

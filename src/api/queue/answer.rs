@@ -5,7 +5,7 @@
 use std::fmt;
 use std::io::{BufReader, Read};
 
-use serde_core::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 
 use super::deliver::{Failure, failures};
 

@@ -12,6 +12,7 @@ use crate::api::forward::{Fate, Outgoing, Passed, Terms, Upload};
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
 use crate::http::{Content, Method, Reply};
+use crate::memory::Short;
 use crate::node::ProposeError;
 use crate::stats::{self, Stat};
 
@@ -96,6 +97,9 @@ impl Delivery {
                 stats::add(Stat::QueuedNotLeader, 1);
                 Err(Undelivered::NoLeader)
             }
+            Err(ProposeError::Refused(why)) if Short::named_in(&why) == Some(Short::Never) => {
+                Err(Undelivered::Lost(413, why))
+            }
             Err(
                 ProposeError::Refused(why)
                 | ProposeError::NoRoom(why)
@@ -138,7 +142,7 @@ impl Delivery {
 
 /// Derives the batch's outcome from the leader's response.
 fn judge(reply: Reply) -> Result<Vec<Failure>, Undelivered> {
-    // 500 means a failure during execution. The first releases add no outcome header to it.
+    // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
     let body = match reply.content {
         Content::Bytes(bytes) => bytes,

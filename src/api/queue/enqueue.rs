@@ -7,11 +7,12 @@ use crossbeam_channel::{RecvTimeoutError, SendTimeoutError, bounded};
 
 use super::pending::{Item, Unwritten, must_be_alone};
 use super::{Message, count};
-use crate::api::body::{self, Submission};
+use crate::api::Api;
+use crate::api::body::{self, Form, Submission};
+use crate::api::encode::reply;
+use crate::api::encode::results::{self, Endpoint, Envelope};
 use crate::api::params::{Flag, Params};
-use crate::api::results::{self, Endpoint, Envelope};
-use crate::api::sql::form;
-use crate::api::{Api, reply};
+use crate::api::sql::statements::form;
 use crate::command::BadBody;
 use crate::db::scan::disallowed_pragma;
 use crate::http::{Reply, Request};
@@ -23,11 +24,16 @@ impl Api {
         let started = Instant::now();
         stats::add(Stat::QueuedExecutions, 1);
         let waits = params.has(Flag::Wait);
-        let body = match body::read(request, &self.settings.limits, &self.memory) {
+        let body = match self.body(request, params) {
             Ok(body) => body,
             Err(refusal) => return refusal,
         };
         let is_empty = body.bytes.is_empty();
+        let patience = self.patience(request, params);
+        let body = match body.weighed(Form::Json, &patience, true) {
+            Ok(body) => body,
+            Err(refusal) => return refusal,
+        };
         let submission = match body::parse_json(body, &self.settings.limits) {
             Ok(submission) => submission,
             // An empty array with `wait` waits for the writes already queued.
@@ -35,10 +41,6 @@ impl Api {
                 Submission::without_body(Vec::new(), &self.memory)
             }
             Err(bad) => return body::refuse(&bad),
-        };
-        let submission = match submission.weighed() {
-            Ok(submission) => submission,
-            Err(refusal) => return refusal,
         };
         if submission.statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
             return self.disallowed(form(Endpoint::Execute, params));

@@ -31,7 +31,7 @@ use self::deliver::{Delivery, Failure, Undelivered};
 use self::pending::{Item, Pending, Unwritten};
 use super::Limits;
 use super::forward::remote::Remote;
-use super::limits::instructions;
+use super::guards::limits::instructions;
 use crate::command::{Statement, parse_statements};
 use crate::os;
 use crate::stats::{self, Stat};
@@ -206,7 +206,7 @@ impl Writer {
 
     fn flush(&self, mut pending: Pending) {
         stats::add(Stat::QueueFlushes, 1);
-        stats::add(Stat::QueueObjectsOut, pending.requests);
+        stats::add(Stat::QueueObjectsOut, pending.requests.len() as u64);
         if pending.statements.is_empty() {
             pending.tell(&Ok(Vec::new()), self.settings.transaction);
             return;
@@ -216,6 +216,10 @@ impl Writer {
         let number = count(&statements);
         let result = self.write(statements, &pending.payload, pending.credentials.as_deref());
         match &result {
+            // Nothing was written, and one request must not cost the others their writes.
+            Err(Unwritten::Lost(413, _)) if pending.requests.len() > 1 => {
+                return pending.one_by_one(|alone| self.flush(alone));
+            }
             Ok(_) => {
                 stats::add(Stat::QueuedOk, 1);
                 stats::add(Stat::QueuedStatementsOut, number);

@@ -7,11 +7,12 @@ use crossbeam_channel::Sender;
 use super::deliver::Failure;
 use crate::api::Limits;
 use crate::api::body::Submission;
-use crate::api::memory::Held;
-use crate::command::Statement;
+use crate::command::history::JOINT;
+use crate::command::{Statement, parse_statements};
 use crate::db::lexer::{Kind, Tokens};
 use crate::db::scan::must_run_alone;
 use crate::http::Reply;
+use crate::memory::Held;
 
 /// A request in the queue.
 pub(super) struct Item {
@@ -112,7 +113,8 @@ pub(super) struct Pending {
     /// The requests' memory reservations, which now cover `payload`.
     pub(super) held: Vec<Held>,
     pub(super) waiters: Vec<Waiter>,
-    pub(super) requests: u64,
+    /// For each request: its place in `payload`, and whether its client waits.
+    pub(super) requests: Vec<(Range<usize>, bool)>,
     /// Whether the batch holds a request that must run alone.
     pub(super) is_alone: bool,
 }
@@ -122,8 +124,9 @@ impl Pending {
     pub(super) fn takes(&self, item: &Item, limits: &Limits) -> bool {
         let Submission { statements, payload, .. } = &item.submission;
         let count = self.statements.len() + statements.len();
-        // The item's two brackets account for the joining comma and the final bracket.
-        let bytes = (self.payload.len() + payload.len()) as u64;
+        // The joint takes the place of the item's first bracket.
+        let joint = if self.payload.is_empty() { 0 } else { JOINT.len() - 1 };
+        let bytes = (self.payload.len() + joint + payload.len()) as u64;
         !(item.is_alone || self.is_alone)
             && item.credentials == self.credentials
             && count <= limits.statements_max
@@ -131,18 +134,38 @@ impl Pending {
     }
 
     pub(super) fn add(&mut self, mut item: Item) {
-        self.requests += 1;
         self.is_alone |= item.is_alone;
-        let start = self.statements.len();
+        let (start, is_awaited) = (self.statements.len(), item.waiter.is_some());
         let statements = start..start + item.submission.statements.len();
         self.waiters.extend(item.waiter.take().map(|sender| Waiter { sender, statements }));
         if item.submission.statements.is_empty() {
-            return;
+            return self.requests.push((0..0, is_awaited));
         }
         self.statements.append(&mut item.submission.statements);
-        self.payload.push(if self.payload.is_empty() { b'[' } else { b',' });
+        self.payload.extend_from_slice(if self.payload.is_empty() { b"[" } else { JOINT });
+        let start = self.payload.len();
         self.payload.extend_from_slice(inside(&item.submission.payload));
+        self.requests.push((start..self.payload.len(), is_awaited));
         self.held.push(item.submission.held);
+    }
+
+    /// Passes each request to `flush` as a batch of its own.
+    pub(super) fn one_by_one(self, mut flush: impl FnMut(Self)) {
+        let mut waiters = self.waiters.into_iter();
+        for (place, is_awaited) in self.requests {
+            let mut payload = [b"[", &self.payload[place], b"]"].concat();
+            let (statements, _) = parse_statements(&payload).expect("it was read before");
+            payload.pop();
+            let waiter = is_awaited.then(|| waiters.next()).flatten();
+            let waiter = waiter.map(|waiter| Waiter { statements: 0..statements.len(), ..waiter });
+            flush(Self {
+                credentials: self.credentials.clone(),
+                statements,
+                payload,
+                waiters: waiter.into_iter().collect(),
+                ..Self::default()
+            });
+        }
     }
 
     /// Sends each waiting client the outcome of its own statements.
@@ -167,11 +190,11 @@ pub(crate) fn inside(array: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{body, reply};
-    use crate::command::parse_statements;
+    use crate::api::body::parse_json;
+    use crate::api::encode::reply;
 
     fn item(body: &str) -> Item {
-        let submission = body::parse_json(body.as_bytes().into(), &Limits::default()).ok();
+        let submission = parse_json(body.as_bytes().into(), &Limits::default()).ok();
         let submission = submission.unwrap();
         let is_alone = must_be_alone(&submission.statements);
         Item { submission, credentials: None, is_alone, waiter: None }
@@ -186,8 +209,8 @@ mod tests {
             pending.add(item("[\"a\"]"));
             pending.takes(&item("[\"b\",\"c\"]"), &limits)
         };
-        assert_eq!("[\"a\",\"b\",\"c\"]".len(), 13);
-        assert!(takes(13, 3) && !takes(12, 3) && !takes(13, 2));
+        assert_eq!("[\"a\"\r,\"b\",\"c\"]".len(), 14);
+        assert!(takes(14, 3) && !takes(13, 3) && !takes(14, 2));
     }
 
     #[test]
@@ -257,8 +280,8 @@ mod tests {
             pending.add(item(body));
         }
         pending.payload.push(b']');
-        assert_eq!(pending.payload, b"[\"a\",[\"b\", [1]], \"c\" ]");
+        assert_eq!(pending.payload, b"[\"a\"\r,[\"b\", [1]], \"c\" ]");
         assert_eq!(parse_statements(&pending.payload).unwrap().0, pending.statements);
-        assert_eq!(pending.requests, 3);
+        assert_eq!(pending.requests.len(), 3);
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use crate::backup::catalogue::{Candidate, Catalogue};
+use crate::backup::catalogue::{Candidate, Catalogue, Log, Unreadable};
 
 /// The copies that are left to try, the best first.
-pub(in crate::backup) struct Choice {
+pub(super) struct Choice {
     /// The configured name, without a timestamp.
     plain: String,
     left: VecDeque<Candidate>,
@@ -13,20 +13,17 @@ pub(in crate::backup) struct Choice {
 
 impl Choice {
     /// Lists the catalogue's copies, then the configured name. Fails if the catalogue is invalid.
-    pub(in crate::backup) fn new(plain: &str, catalogue: Option<&[u8]>) -> Result<Self, String> {
-        let candidates = catalogue.map(Catalogue::candidates).transpose().map_err(|why| {
-            format!(
-                "the catalogue of the copies is not understood ({why}), so it is not known which is the \
-                 newest: name one by \"path\" in sub, as TIME_{plain} or {plain}"
-            )
-        })?;
-        let candidates = candidates.unwrap_or_default();
+    pub(super) fn new(plain: &str, catalogue: Option<&[u8]>) -> Result<Self, Unreadable> {
+        let candidates = catalogue.map(Catalogue::candidates).transpose()?.unwrap_or_default();
         warn_of_others(&candidates);
         let parsed = catalogue.and_then(|bytes| Catalogue::parse(bytes).ok());
-        if parsed.as_ref().and_then(Catalogue::newest).is_some_and(|copy| copy.start.is_some()) {
+        let newest = parsed.as_ref().and_then(Catalogue::newest);
+        if let Some(Log { timeline, .. }) = newest.and_then(|copy| copy.log.as_ref()) {
+            // By then, the latest state of all is that of the cluster which is starting now.
             log::warn!(
-                "the archive may have later writes than the copy that is restored. To get them, add \
-                 \"at\": \"latest\" to the file and begin with an empty data directory"
+                "the archive may have later writes than the copy that is restored. To get them, \
+                 add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the file and begin with \
+                 an empty data directory"
             );
         }
         let mut left = VecDeque::from(candidates);
@@ -39,18 +36,18 @@ impl Choice {
     }
 
     /// The copy to try now.
-    pub(in crate::backup) fn first(&self) -> Option<&Candidate> {
+    pub(super) fn first(&self) -> Option<&Candidate> {
         self.left.front()
     }
 
     /// Skips the current copy as unusable. Returns whether another is left.
-    pub(in crate::backup) fn pass_over(&mut self) -> bool {
+    pub(super) fn pass_over(&mut self) -> bool {
         drop(self.left.pop_front());
         !self.left.is_empty()
     }
 
     /// Skips the current copy as missing.
-    pub(in crate::backup) fn pass_missing(&mut self) {
+    pub(super) fn pass_missing(&mut self) {
         if let Some(missing) = self.left.pop_front()
             && missing.name != self.plain
         {

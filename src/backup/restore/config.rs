@@ -3,19 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::command::Output;
-use super::file::File;
-use crate::backup::archive::moment::Moment;
-use crate::backup::archive::place::Place;
-use crate::backup::bucket::Download;
-use crate::backup::places;
-use crate::backup::target::{Source, Stop};
-use crate::fields::Fields;
-use crate::fields::expand::{self, Lookup};
-use crate::text;
-
-/// The newest supported version of the format.
-const VERSION_MAX: u64 = 1;
+use super::source::Candidates;
+use crate::archive::{Moment, Store, TimeError};
+use crate::backup::config::{self, FileError};
+use crate::fields::ConfigError;
+use crate::fields::expand::Lookup;
+use crate::stop::Stop;
 
 /// Default idle timeout of a source.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,62 +23,39 @@ pub(in crate::backup) struct Plan {
 /// The database to restore.
 pub(super) enum Wanted {
     /// The newest good copy.
-    Copy(Box<dyn Source>),
+    Copy(Candidates),
     /// A moment of an archive, on the named timeline. A time that seems to be in the future must
     /// not keep a node with data from starting, so its error waits until the moment is needed.
-    Moment(Place, Option<String>, Result<Moment, String>),
+    Moment(Store, Option<String>, Result<Moment, TimeError>),
 }
 
 /// Reads the file and expands variables from the process environment.
-pub(super) fn read(path: &Path, stop: &Stop) -> Result<Plan, String> {
-    let text = text::read(path).map_err(|error| {
-        format!("failed to read auto-restore file: {}: {error}", path.display())
-    })?;
-    parse(&text, &|name| std::env::var(name).ok(), stop)
-        .map_err(|error| format!("failed to parse auto-restore file: {error}"))
+pub(super) fn read(path: &Path, stop: &Stop) -> Result<Plan, FileError> {
+    config::read_file("auto-restore", path, |text, lookup| parse(text, lookup, stop))
 }
 
 pub(in crate::backup) fn parse(
     text: &str,
     lookup: Lookup<'_>,
     stop: &Stop,
-) -> Result<Plan, String> {
-    let value = expand::parse(text, lookup)?;
-    let mut fields = Fields::new("in the file", value)?;
-    if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
-        return Err("invalid version".to_owned());
-    }
-    let kind = fields.word("type")?;
+) -> Result<Plan, ConfigError> {
+    let (kind, mut fields) = config::begin(text, lookup)?;
     // An idle timeout. In rqlite it limits the total time, which large databases exceed.
     let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
     let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
     let sub = fields.object("sub", "in sub")?;
     let moment = match (fields.text("at")?, fields.count("before")?) {
-        (Some(_), Some(_)) => return Err("at and before exclude each other".to_owned()),
-        (Some(at), None) => Some(Moment::parse(&at)),
+        (Some(_), Some(_)) => return Err(ConfigError::rule("at and before exclude each other")),
+        (Some(at), None) => Some(Moment::read(&at)),
         (None, before) => before.map(|entry| Ok(Moment::Before(entry))),
     };
     let timeline = if moment.is_some() { fields.text("timeline")? } else { None };
     fields.finish()?;
     let wanted = match moment {
-        Some(moment) => Wanted::Moment(Place(places::store(&kind, sub, stop)?), timeline, moment),
-        None => Wanted::Copy(source(&kind, sub, timeout, stop)?),
+        Some(moment) => Wanted::Moment(Store::new(&kind, sub, stop)?, timeline, moment),
+        None => Wanted::Copy(Candidates::new(&kind, sub, timeout, stop)?),
     };
     Ok(Plan { wanted, continues_on_failure })
-}
-
-/// Builds the source of this type from its part of the configuration.
-pub(in crate::backup) fn source(
-    kind: &str,
-    sub: Fields,
-    timeout: Duration,
-    stop: &Stop,
-) -> Result<Box<dyn Source>, String> {
-    match kind {
-        "file" => Ok(Box::new(File::new(sub)?)),
-        "exec" => Ok(Box::new(Output::new(sub, timeout, stop.clone())?)),
-        _ => Ok(Box::new(Download::new(places::service(kind, sub, timeout, stop)?))),
-    }
 }
 
 #[cfg(test)]
@@ -96,7 +66,7 @@ mod tests {
     fn what_cannot_be_restored_from_is_refused() {
         let refused = |text: &str| {
             let lookup = |name: &str| (name == "TYPE").then(|| "exec".to_owned());
-            parse(text, &lookup, &Stop::default()).err()
+            parse(text, &lookup, &Stop::default()).err().map(|error| error.to_string())
         };
         let good = r#"{"version": 1, "type": "$TYPE", "timeout": "5m", "continue_on_failure": true,
                       "sub": {"command": ["cat", "/x"]}}"#;

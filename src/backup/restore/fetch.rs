@@ -1,58 +1,35 @@
 //! Downloads, decompresses and checks a copy. The file gets its final name only when complete.
 
-use std::fs::File;
-use std::io::{self, Read, Write as _};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::path::Path;
 
-use sha2::{Digest as _, Sha256};
-
-use crate::backup::target::{Source, Stop};
-use crate::backup::throttle::hexadecimal;
-use crate::db::load::{self, LoadError};
-use crate::db::upload::{Kind, Room, Upload};
-use crate::os;
-use crate::stats::{self, Stat};
+use super::error::RestoreError;
+use super::source::Candidates;
+use crate::archive::download::{Fault, Unfit, download};
+use crate::db::load;
+use crate::places::Reader;
+use crate::stop::Stop;
 use crate::storage::durable;
-
-/// Bytes that stay free on the disk while the copy is staged.
-const FREE_BYTES_MIN: u64 = 32 << 20;
-
-const COPY_BYTES: usize = 256 << 10;
-
-/// Why a copy is not restored.
-pub(in crate::backup) struct Unfit {
-    pub(in crate::backup) why: String,
-    /// Whether the cause is a read error, bad content or a local problem.
-    pub(in crate::backup) fault: Fault,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::backup) enum Fault {
-    Reading,
-    Content,
-    Node,
-}
 
 /// Fetches the newest good copy into `path`, in bounded memory. On failure `path` is not created.
 pub(in crate::backup) fn fetch(
-    source: &mut dyn Source,
+    source: &mut Candidates,
     path: &Path,
     stop: &Stop,
-) -> Result<u64, String> {
+) -> Result<u64, RestoreError> {
     let staged = durable::temporary_path(path);
     let mut first = None;
     while let Some(stream) = source.open()? {
         let place = source.describe();
-        let Unfit { why, fault } = match stage(stream, &staged, source.sha256(), stop) {
+        let unfit = match stage(stream, &staged, source.sha256(), stop) {
             Ok(bytes) => {
                 log::info!("the copy at {place} passed its checks");
-                durable::rename(&staged, path).map_err(|error| error.to_string())?;
+                durable::rename(&staged, path)?;
                 return Ok(bytes);
             }
             Err(unfit) => unfit,
         };
-        let why = format!("the copy at {place}: {why}");
+        let fault = unfit.fault;
+        let why = RestoreError::Unfit { place, unfit };
         let is_ours = fault == Fault::Node || stop.is_set();
         if is_ours || !source.pass_over(fault == Fault::Reading) {
             return Err(first.unwrap_or(why));
@@ -60,91 +37,14 @@ pub(in crate::backup) fn fetch(
         log::error!("{why}; an older one is tried");
         first.get_or_insert(why);
     }
-    Err(first.unwrap_or_else(|| format!("there is no copy at {}", source.describe())))
+    Err(first.unwrap_or_else(|| RestoreError::NoCopy(source.describe())))
 }
 
-fn stage(
-    stream: Box<dyn Read + Send>,
-    path: &Path,
-    sha256: Option<String>,
-    stop: &Stop,
-) -> Result<u64, Unfit> {
+fn stage(stream: Reader, path: &Path, sha256: Option<String>, stop: &Stop) -> Result<u64, Unfit> {
     let bytes = download(stream, path, sha256, stop)?;
     let stop = stop.clone();
-    for warning in load::check_stranger(path, move || !stop.is_set())? {
+    for warning in load::check(path, move || !stop.is_set())? {
         log::warn!("the database to restore is intact, but: {warning}");
     }
     Ok(bytes)
-}
-
-/// Unpacks a stored copy into `path` and compares its SHA-256.
-pub(in crate::backup) fn download(
-    stream: Box<dyn Read + Send>,
-    path: &Path,
-    sha256: Option<String>,
-    stop: &Stop,
-) -> Result<u64, Unfit> {
-    let own = |why: String| Unfit { why, fault: Fault::Node };
-    let failed = |error: io::Error| own(durable::at(path, &error).to_string());
-    let folder = path.parent().map(PathBuf::from).unwrap_or_default();
-    let digest = Arc::new(Mutex::new(Sha256::new()));
-    let counted = Counted { stream, stop: stop.clone(), digest: Arc::clone(&digest) };
-    let mut upload = Upload::new(counted, Room { folder, reserve: FREE_BYTES_MIN })?;
-    if upload.kind() != Kind::Database {
-        let why = "it is no SQLite database".to_owned();
-        return Err(Unfit { why, fault: Fault::Content });
-    }
-    let mut file = File::create(path).map_err(failed)?;
-    let mut buffer = vec![0; COPY_BYTES];
-    let mut bytes = 0;
-    loop {
-        let count = match upload.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(LoadError::from(error).into()),
-        };
-        file.write_all(&buffer[..count]).map_err(failed)?;
-        bytes += count as u64;
-    }
-    drop(upload);
-    let found = hexadecimal(&std::mem::take(&mut *os::lock(&digest)).finalize());
-    if let Some(sha256) = sha256.filter(|sha256| *sha256 != found) {
-        let why = format!(
-            "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in the catalogue"
-        );
-        return Err(Unfit { why, fault: Fault::Content });
-    }
-    durable::sync_open(&file, path).map_err(|error| own(error.to_string()))?;
-    Ok(bytes)
-}
-
-impl From<LoadError> for Unfit {
-    fn from(error: LoadError) -> Self {
-        let fault = match error {
-            LoadError::Read(_) => Fault::Reading,
-            LoadError::NoSpace { .. } => Fault::Node,
-            _ => Fault::Content,
-        };
-        Self { why: error.to_string(), fault }
-    }
-}
-
-/// A reader that counts and hashes the download, and fails on shutdown.
-struct Counted {
-    stream: Box<dyn Read + Send>,
-    stop: Stop,
-    digest: Arc<Mutex<Sha256>>,
-}
-
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.stop.is_set() {
-            return Err(io::Error::other("the node is stopping"));
-        }
-        let count = self.stream.read(buffer)?;
-        os::lock(&self.digest).update(&buffer[..count]);
-        stats::add(Stat::DownloadBytes, count as u64);
-        Ok(count)
-    }
 }

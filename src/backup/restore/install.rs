@@ -5,14 +5,17 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use signal_hook::consts::SIGTERM;
+
 use super::{Restore, remove};
-use crate::backup::target::Stop;
+use crate::memory::Short;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
 use crate::os;
 use crate::stats::{self, Stat};
+use crate::stop::Stop;
 
 /// Interval between leadership checks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
@@ -25,7 +28,15 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A restore in progress. Dropping it stops and joins its thread.
 pub struct Installing {
     stop: Stop,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle<Option<String>>>,
+}
+
+impl Installing {
+    /// Stops the thread. Returns why it has stopped the node, if it has.
+    pub(crate) fn end(mut self) -> Option<String> {
+        self.stop.set();
+        self.thread.take()?.join().unwrap_or_else(|_| Some("its thread panicked".to_owned()))
+    }
 }
 
 impl Drop for Installing {
@@ -38,13 +49,15 @@ impl Drop for Installing {
 }
 
 /// The result of one attempt.
-enum Look {
+enum Attempt {
     /// The database is still empty, and this node cannot load the copy yet.
-    Waits,
+    TooEarly,
     /// The restore is over.
     Done(Restored),
     /// The attempt failed and will be retried.
     Failed(String),
+    /// The cluster needs the copy, which this node could not make or can never load.
+    NoCopy(String),
 }
 
 pub(super) fn start(restore: Restore, node: Handle, stop: Stop) -> io::Result<Installing> {
@@ -53,12 +66,21 @@ pub(super) fn start(restore: Restore, node: Handle, stop: Stop) -> io::Result<In
     Ok(Installing { stop, thread: Some(thread) })
 }
 
-fn run(restore: &Restore, node: &Handle, stop: &Stop) {
+fn run(restore: &Restore, node: &Handle, stop: &Stop) -> Option<String> {
     let (mut said, mut began) = (String::new(), Some(Instant::now()));
     while !stop.is_set() {
-        match look(restore, node) {
-            Look::Done(outcome) => return finish(restore, node, outcome),
-            Look::Failed(why) => {
+        match attempt(restore, node) {
+            Attempt::Done(outcome) => {
+                finish(restore, node, outcome);
+                break;
+            }
+            Attempt::NoCopy(why) => {
+                // Another node may have the copy, and a supervisor may start this one again.
+                log::error!("auto-restore: the cluster has no data, so this node stops");
+                signal_hook::low_level::raise(SIGTERM).ok();
+                return Some(why);
+            }
+            Attempt::Failed(why) => {
                 stats::add(Stat::AutoRestoresFailed, 1);
                 if why != said {
                     log::error!("auto-restore: {why}; it is tried again until it works");
@@ -66,7 +88,7 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop) {
                 }
                 pause(RETRY_AFTER, stop);
             }
-            Look::Waits => {
+            Attempt::TooEarly => {
                 if node.has_leader()
                     && !node.is_leader()
                     && began.is_some_and(|began| began.elapsed() > PATIENCE)
@@ -77,34 +99,43 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop) {
                          leader has none, start this node without -auto-restore"
                     );
                 }
-                pause(LOOK_EVERY, stop);
+                pause(POLL_EVERY, stop);
             }
         }
     }
+    None
 }
 
-fn look(restore: &Restore, node: &Handle) -> Look {
+fn attempt(restore: &Restore, node: &Handle) -> Attempt {
     let is_leader = node.is_leader();
     if is_leader && node.wait_applied(WAIT_MAX).is_err() {
-        return Look::Waits;
+        return Attempt::TooEarly;
     }
     match node.is_empty() {
-        Ok(false) => return Look::Done(Restored::NotEmpty),
-        Ok(true) if !is_leader => return Look::Waits,
+        Ok(false) => return Attempt::Done(Restored::NotEmpty),
+        Ok(true) if !is_leader => return Attempt::TooEarly,
         Ok(true) => {}
-        Err(why) => return Look::Failed(why),
+        Err(why) => return Attempt::Failed(why),
+    }
+    if let Some(why) = &restore.failure {
+        return Attempt::NoCopy(why.clone());
     }
     let path = restore.copy();
     let mut copy = match File::open(&path) {
         Ok(copy) => copy,
-        Err(error) => return Look::Failed(format!("cannot read {}: {error}", path.display())),
+        Err(error) => return Attempt::Failed(format!("cannot read {}: {error}", path.display())),
     };
     match node.restore(&mut copy, WAIT_MAX) {
-        Ok(outcome) => Look::Done(outcome),
+        Ok(outcome) => Attempt::Done(outcome),
         // The current leader takes over. If our entry is applied after all, the data shows it.
         Err(LoadError::Propose(
             ProposeError::NotLeader | ProposeError::OutcomeUnknown(_) | ProposeError::Stopped,
-        )) => Look::Waits,
+        )) => Attempt::TooEarly,
+        Err(LoadError::Propose(ProposeError::Refused(why)))
+            if Short::named_in(&why) == Some(Short::Never) =>
+        {
+            Attempt::NoCopy(why)
+        }
         Err(
             LoadError::Propose(
                 ProposeError::Refused(why)
@@ -115,7 +146,7 @@ fn look(restore: &Restore, node: &Handle) -> Look {
             | LoadError::Upload(why)
             | LoadError::BadFile(why)
             | LoadError::NoSpace(why),
-        ) => Look::Failed(why),
+        ) => Attempt::Failed(why),
     }
 }
 
@@ -140,6 +171,6 @@ fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
 fn pause(time: Duration, stop: &Stop) {
     let until = Instant::now() + time;
     while !stop.is_set() && Instant::now() < until {
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
 }

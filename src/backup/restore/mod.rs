@@ -7,32 +7,37 @@
 //! The first leader loads its copy through a log entry that can replace only an empty database. The
 //! other nodes then see data and discard their copies.
 //!
+//! A node that joins others may replace a lost member, long after the moment in its file has left
+//! the archive. So it starts without that state, and fails only if it leads an empty cluster.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file |
 //! | `fetch` | downloading and checking a copy |
-//! | `choice` | choosing among several copies |
-//! | `file`, `command` | the sources other than buckets |
+//! | `choice`, `source` | choosing among several copies; opening them |
+//! | `error` | why a restore fails |
+//! | `storing` | refusing a command that would overwrite the copy |
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
 
-pub(super) mod choice;
-pub(super) mod command;
+mod choice;
 pub(super) mod config;
+mod error;
 pub(super) mod fetch;
-pub(super) mod file;
 mod install;
+pub(super) mod source;
+mod storing;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use self::config::Wanted;
-use super::archive::moment::Moment;
-use super::archive::reader::Archive;
-use super::archive::rebuild::Step;
-use super::target::{Source, Stop};
+use self::error::{RestoreError, as_fields};
+use self::source::Candidates;
+use crate::archive::{Archive, Moment, Step};
 use crate::node::Handle;
 use crate::stats::{self, Stat};
+use crate::stop::Stop;
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 
@@ -47,16 +52,21 @@ const DONE: &str = "restore.done";
 /// File name of the completely fetched copy.
 const COPY: &str = "copy";
 
+/// A folder that shows that the node has started although it could not build the moment.
+const POSTPONED: &str = "postponed";
+
 /// The folder in which a moment of an archive is built.
 const SCRATCH: &str = "scratch";
 
 /// Entries that show that a data directory has been used.
 const USED: [&str; 3] = ["identity", "raft", "db"];
 
-/// A restore whose copy is fetched but not yet loaded.
+/// A restore whose copy is not yet loaded.
 #[derive(Debug)]
 pub struct Restore {
     folder: PathBuf,
+    /// Why there is no copy, if the node has started without one.
+    failure: Option<String>,
 }
 
 impl Restore {
@@ -67,52 +77,76 @@ impl Restore {
         directory: &Path,
         stop: &Stop,
     ) -> Result<Option<Self>, String> {
-        let text = |error: io::Error| error.to_string();
+        Self::begin_as(false, file, directory, stop).map_err(|error| error.to_string())
+    }
+
+    /// Like [`Self::begin`]. `joins` says whether the node may find a cluster that has data.
+    pub(crate) fn begin_as(
+        joins: bool,
+        file: Option<&Path>,
+        directory: &Path,
+        stop: &Stop,
+    ) -> Result<Option<Self>, RestoreError> {
         let plan = file.map(|file| config::read(file, stop)).transpose()?;
-        let restore = Self { folder: directory.join(FOLDER) };
+        let restore = Self { folder: directory.join(FOLDER), failure: None };
         if plan.is_none() && !restore.folder.exists() {
             return Ok(None);
         }
-        let _lock = DirectoryLock::take(directory).map_err(|error| error.to_string())?;
+        let _lock = DirectoryLock::take(directory).map_err(io::Error::other)?;
         let Some(plan) = plan else {
             log::warn!("-auto-restore is not given any more: the copy is thrown away");
-            remove(&restore.folder).map_err(text)?;
+            remove(&restore.folder)?;
             return Ok(None);
         };
         if restore.copy().exists() {
             log::info!("auto-restore resumes with the copy that was fetched before");
             return Ok(Some(restore));
         }
-        if USED.iter().any(|name| directory.join(name).exists()) {
-            remove(&restore.folder).map_err(text)?;
+        let is_used = USED.iter().any(|name| directory.join(name).exists());
+        if is_used && !restore.folder.join(POSTPONED).exists() {
+            remove(&restore.folder)?;
             log::info!("auto-restore is skipped: this node has data");
             stats::add(Stat::AutoRestoresSkipped, 1);
             return Ok(None);
         }
-        durable::create_folder(&restore.folder).map_err(text)?;
-        restore.fetch(plan, stop)
+        durable::create_folder(&restore.folder)?;
+        restore.fetch(plan, joins || is_used, stop)
     }
 
-    fn fetch(self, plan: config::Plan, stop: &Stop) -> Result<Option<Self>, String> {
+    fn fetch(
+        self,
+        plan: config::Plan,
+        joins: bool,
+        stop: &Stop,
+    ) -> Result<Option<Self>, RestoreError> {
+        let may_wait =
+            joins && matches!(plan.wanted, Wanted::Moment(..)) && !plan.continues_on_failure;
         let fetched = match plan.wanted {
-            Wanted::Copy(mut source) => self.fetch_copy(source.as_mut(), stop),
-            Wanted::Moment(place, timeline, moment) => moment
-                .and_then(|moment| {
+            Wanted::Copy(mut source) => self.fetch_copy(&mut source, stop),
+            Wanted::Moment(store, timeline, moment) => {
+                moment.map_err(RestoreError::from).and_then(|moment| {
                     self.rebuild(
-                        &Archive::choose(&place, timeline.as_deref(), moment, stop)?,
+                        &Archive::choose(&store, timeline.as_deref(), moment, stop)?,
                         moment,
                     )
                 })
-                .map_err(|why| as_fields(&why)),
+            }
         };
         match fetched {
             Ok(()) => {
                 stats::add(Stat::DownloadsOk, 1);
                 Ok(Some(self))
             }
+            Err(why) if may_wait => {
+                stats::add(Stat::DownloadsFailed, 1);
+                log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
+                sweep(&self.folder.join(SCRATCH))
+                    .and_then(|()| durable::create_folder(&self.folder.join(POSTPONED)))?;
+                Ok(Some(Self { failure: Some(why.to_string()), ..self }))
+            }
             Err(why) => {
                 stats::add(Stat::DownloadsFailed, 1);
-                remove(&self.folder).map_err(|error| error.to_string())?;
+                remove(&self.folder)?;
                 if !plan.continues_on_failure || stop.is_set() {
                     return Err(why);
                 }
@@ -122,27 +156,27 @@ impl Restore {
         }
     }
 
-    fn fetch_copy(&self, source: &mut dyn Source, stop: &Stop) -> Result<(), String> {
+    fn fetch_copy(&self, source: &mut Candidates, stop: &Stop) -> Result<(), RestoreError> {
         log::info!("auto-restore: fetching {}", source.describe());
         let (bytes, place) = (fetch::fetch(source, &self.copy(), stop)?, source.describe());
         log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
         Ok(())
     }
 
-    fn rebuild(&self, archive: &Archive, moment: Moment) -> Result<(), String> {
-        let text = |error: io::Error| error.to_string();
+    fn rebuild(&self, archive: &Archive, moment: Moment) -> Result<(), RestoreError> {
         let (point, _) = archive.locate(moment)?;
         if let Some(others) = archive.others() {
             log::warn!("auto-restore: {}", as_fields(&others));
         }
         log::info!("auto-restore: building the state after {point} from the archive");
         let scratch = self.folder.join(SCRATCH);
-        sweep(&scratch).and_then(|()| durable::create_folder(&scratch)).map_err(text)?;
+        sweep(&scratch).and_then(|()| durable::create_folder(&scratch))?;
         let built = archive.rebuild(point.entry, &scratch, &mut |step| match step {
             Step::Skipped(why) => log::error!("{why}; an older one is tried"),
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         })?;
-        durable::rename(&built, &self.copy()).and_then(|()| sweep(&scratch)).map_err(text)
+        durable::rename(&built, &self.copy())?;
+        Ok(sweep(&scratch)?)
     }
 
     /// Starts a thread that loads the copy once this node leads, unless the cluster has data by
@@ -154,13 +188,6 @@ impl Restore {
     fn copy(&self) -> PathBuf {
         self.folder.join(COPY)
     }
-}
-
-/// Turns advice about the client's options into advice about the configuration.
-fn as_fields(text: &str) -> String {
-    text.replace("--before", "\"before\":")
-        .replace("--at latest", "\"at\": \"latest\"")
-        .replace("--timeline", "\"timeline\"")
 }
 
 /// Ends the restore by removing its folder. Renames it first, since the removal is not atomic.

@@ -9,12 +9,12 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use super::source::is_dump;
 use super::tag::cluster_in;
 use crate::client::inspect;
-use crate::client::sidecar::{self, Sidecar, stamp};
+use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::db::upload;
 
@@ -71,7 +71,7 @@ impl Reason {
 impl Old {
     /// Decides whether a backup of `cluster` may overwrite `path`. May read the whole file.
     /// `cluster` is `None` if the server is not quorlited.
-    pub(super) fn look(path: &Path, cluster: Option<&str>, terminal: Terminal) -> Old {
+    pub(super) fn examine(path: &Path, cluster: Option<&str>, terminal: Terminal) -> Old {
         let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
         let reason = found.as_ref().and_then(|found| reason(path, found, cluster, terminal));
         Old { path: path.to_owned(), found, reason }
@@ -103,8 +103,8 @@ impl Old {
     }
 
     fn free_name(&self, reason: Reason, found: &Metadata) -> PathBuf {
-        let date = found.modified().map(|at| stamp(OffsetDateTime::from(at))).unwrap_or_default();
-        let date: String = date.chars().take_while(|&letter| letter != 'T').collect();
+        let modified = found.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
+        let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();
         let named = |number: u64| {
             let mut name = self.path.as_os_str().to_owned();
             name.push(format!(".{}-{date}", reason.word()));

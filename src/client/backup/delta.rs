@@ -8,12 +8,12 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Seek as _};
 use std::path::PathBuf;
 
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use super::download::{self, BUFFER_BYTES, Broken, Copied, START_BYTES};
 use super::fetch::{Request, check_room};
+use super::retention::Backups;
 use super::run::FileOrder;
-use super::shelf::Shelf;
 use super::source::Form;
 use super::target::Place;
 use crate::client::connection::{Answer, Opened};
@@ -27,22 +27,35 @@ pub(super) struct Base {
     bytes: u64,
 }
 
+/// Why a backup has no base, and is transferred whole.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoBase {
+    #[error(transparent)]
+    Folder(#[from] Failure),
+    #[error("there is no old copy {0}")]
+    Missing(String),
+    #[error("cannot read {0}: {1}")]
+    Unreadable(PathBuf, io::Error),
+    #[error("{0} is no plain SQLite file")]
+    NotPlain(PathBuf),
+}
+
 impl Base {
-    /// Opens the target, or the newest backup of a pattern. An error says why there is no base.
-    pub(super) fn find(place: &Place, form: &Form) -> Result<Base, String> {
+    /// Opens the target, or the newest backup of a pattern.
+    pub(super) fn find(place: &Place, form: &Form) -> Result<Base, NoBase> {
         let path = if place.pattern.has_fields() {
-            Shelf::read(place).map_err(|failure| failure.text)?.newest_path()
+            Backups::read(place)?.newest_path()
         } else {
-            Some(place.target(OffsetDateTime::UNIX_EPOCH)).filter(|path| path.exists())
+            Some(place.target(Timestamp::UNIX_EPOCH)).filter(|path| path.exists())
         };
-        let path = path.ok_or_else(|| format!("there is no old copy {}", place.shown()))?;
-        let unreadable = |error| format!("cannot read {}: {error}", path.display());
+        let path = path.ok_or_else(|| NoBase::Missing(place.shown()))?;
+        let unreadable = |error| NoBase::Unreadable(path.clone(), error);
         let file = File::open(&path).map_err(unreadable)?;
         let bytes = file.metadata().map_err(unreadable)?.len();
         let mut start = Vec::new();
         (&file).take(START_BYTES as u64).read_to_end(&mut start).map_err(unreadable)?;
         if !form.may_begin_with(&start) {
-            return Err(format!("{} is no plain SQLite file", path.display()));
+            return Err(NoBase::NotPlain(path));
         }
         Ok(Base { path, file, bytes })
     }

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use indicatif::DecimalBytes;
+use jiff::Timestamp;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 
 use super::delta::Base;
 use super::download::{self, Broken, Copied};
@@ -45,7 +45,7 @@ pub(super) struct Head {
     pub(super) term: Option<u64>,
     pub(super) etag: Option<String>,
     pub(super) node: String,
-    pub(super) taken_at: OffsetDateTime,
+    pub(super) taken_at: Timestamp,
 }
 
 impl Head {
@@ -72,7 +72,7 @@ pub(super) struct Request<'a> {
 impl Request<'_> {
     /// Checks that the requested tables exist. A dump silently omits missing tables, and a streamed
     /// dump is not verified afterwards. Skipped if the server refuses the query.
-    pub(super) fn look_for_tables(&mut self) -> Result<(), Failure> {
+    pub(super) fn check_tables(&mut self) -> Result<(), Failure> {
         let target = match self.level {
             Some(level) => format!("db/query?level={level}"),
             None => "db/query".to_owned(),
@@ -206,7 +206,7 @@ impl Request<'_> {
         }
     }
 
-    fn head(&self, answer: &Answer, taken_at: OffsetDateTime) -> Head {
+    fn head(&self, answer: &Answer, taken_at: Timestamp) -> Head {
         let number = |name: &str| answer.header(name).and_then(|text| text.parse().ok());
         let node = answer.header("x-rqlite-served-by").unwrap_or(self.client.node());
         Head {
@@ -227,10 +227,10 @@ pub(super) fn cut(why: &str) -> Failure {
     Failure::new(Status::Unreachable, format!("the server ended the copy early: {why}"))
 }
 
-fn now() -> OffsetDateTime {
+fn now() -> Timestamp {
     let seconds = i64::try_from(os::wall_clock().as_secs()).unwrap_or(0);
     // A clock beyond the year 9999 is treated as unset.
-    OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
+    Timestamp::from_second(seconds).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
 /// Checks that `bytes` fit on the disk and leave `--min-free` free.

@@ -2,10 +2,11 @@
 //!
 //! Every field has a fixed width. Names of sidecars and temporary files are longer and never match.
 
+use jiff::tz::TimeZone;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 /// Each `%` field: letter, digits, minimum and maximum.
 const FIELDS: [(u8, usize, u32, u32); 6] = [
@@ -38,9 +39,18 @@ pub(super) struct Pattern {
     parts: Vec<Part>,
 }
 
+/// A `%` sequence that is no field.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadField {
+    #[error("%{}", .0.escape_ascii())]
+    Unknown(u8),
+    #[error("a % at the end")]
+    Unfinished,
+}
+
 impl Pattern {
-    /// Parses `%Y %m %d %H %M %S` and `%%`. The error names any other `%` sequence.
-    pub(super) fn parse(text: &OsStr) -> Result<Pattern, String> {
+    /// Parses `%Y %m %d %H %M %S` and `%%`.
+    pub(super) fn parse(text: &OsStr) -> Result<Pattern, BadField> {
         let mut parts = Vec::new();
         let mut bytes = text.as_bytes().iter();
         while let Some(&byte) = bytes.next() {
@@ -53,8 +63,8 @@ impl Pattern {
                 Some(&letter) if FIELDS.iter().any(|field| field.0 == letter) => {
                     parts.push(Part::Field(letter));
                 }
-                Some(&letter) => return Err(format!("%{}", letter.escape_ascii())),
-                None => return Err("a % at the end".to_owned()),
+                Some(&letter) => return Err(BadField::Unknown(letter)),
+                None => return Err(BadField::Unfinished),
             }
         }
         Ok(Pattern { text: text.to_owned(), parts })
@@ -76,7 +86,7 @@ impl Pattern {
     }
 
     /// The name of a backup made at this time.
-    pub(super) fn name(&self, at: OffsetDateTime) -> OsString {
+    pub(super) fn name(&self, at: Timestamp) -> OsString {
         let mut name = Vec::new();
         for part in &self.parts {
             match *part {
@@ -115,14 +125,15 @@ fn matches(rest: &[u8], &(_, digits, least, greatest): &(u8, usize, u32, u32)) -
     is_number && (least..=greatest).contains(&value)
 }
 
-fn value(letter: u8, at: OffsetDateTime) -> u32 {
+fn value(letter: u8, at: Timestamp) -> i16 {
+    let at = TimeZone::UTC.to_datetime(at);
     match letter {
-        b'Y' => u32::try_from(at.year()).unwrap_or(0),
-        b'm' => u32::from(u8::from(at.month())),
-        b'd' => u32::from(at.day()),
-        b'H' => u32::from(at.hour()),
-        b'M' => u32::from(at.minute()),
-        _ => u32::from(at.second()),
+        b'Y' => at.year(),
+        b'm' => at.month().into(),
+        b'd' => at.day().into(),
+        b'H' => at.hour().into(),
+        b'M' => at.minute().into(),
+        _ => at.second().into(),
     }
 }
 
@@ -136,7 +147,7 @@ mod tests {
 
     #[test]
     fn the_time_fills_in_what_the_pattern_then_has() {
-        let at = OffsetDateTime::from_unix_timestamp(1_700_000_005).unwrap();
+        let at = Timestamp::from_second(1_700_000_005).unwrap();
         let daily = pattern("app-%Y%m%d.100%%.db");
         assert_eq!(daily.name(at), "app-20231114.100%.db");
         assert_eq!(pattern("%H:%M:%S").name(at), "22:13:25");
@@ -153,8 +164,8 @@ mod tests {
 
     #[test]
     fn what_means_nothing_is_refused() {
-        assert_eq!(Pattern::parse(OsStr::new("a%j")), Err("%j".to_owned()));
+        assert_eq!(Pattern::parse(OsStr::new("a%j")).unwrap_err().to_string(), "%j");
         assert!(Pattern::parse(OsStr::new("a%")).is_err());
-        assert_eq!(Pattern::literal(OsStr::new("a%Y")).name(OffsetDateTime::UNIX_EPOCH), "a%Y");
+        assert_eq!(Pattern::literal(OsStr::new("a%Y")).name(Timestamp::UNIX_EPOCH), "a%Y");
     }
 }

@@ -4,12 +4,13 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::pipe;
 use super::run::{self, FileOrder, Order, Output, Telling};
 use super::source::{Form, Format, Origin};
 use super::target::Place;
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::values::{read_duration, read_size};
+use crate::client::values::{BadValue, read_duration, read_size};
 
 /// Options shared by backup and dump.
 #[derive(Debug, clap::Args)]
@@ -53,8 +54,11 @@ struct Options {
 /// Help text below the options of `backup`.
 const BACKUP_HELP: &str = "\
 The copy is written to .FILE.part, checked, synced and then renamed: FILE is the old backup until
-it is the new one. FILE.json says what it is. FILE keeps its permissions if it is yours; else it is
-for you only. With a status other than 0 and 10 FILE is unchanged, unless the error says otherwise.
+it is the new one. FILE.json says what it is. With a status other than 0 and 10 FILE is unchanged,
+unless the error says otherwise. A copy to standard output or to a pipe is not verified.
+
+FILE keeps its permissions and its group if it is yours. Else it is for you only, and for the group
+of a folder with mode 2750.
 
 A backup never replaces a copy of another cluster. A server that lost its data directory begins a
 new cluster: the last copy of the old one is then kept as FILE.of-another-cluster-DATE, and a line
@@ -158,7 +162,7 @@ impl Backup {
             compress: self.options.compress,
             tables: self.tables.clone(),
         };
-        if self.delta && (self.fmt == Format::Sql || output == Path::new("-")) {
+        if self.delta && (self.fmt == Format::Sql || stream_at(output).is_some()) {
             let text = "--delta builds on an old database file: use -o FILE, and no --fmt sql";
             return Err(Failure::usage(text));
         }
@@ -191,8 +195,10 @@ impl Options {
             let text = "--max-age goes with --from any or a URL only: the leader is never stale";
             return Err(Failure::usage(text));
         }
-        let output =
-            if output == Path::new("-") { self.stdout(&form)? } else { self.file(output)? };
+        let output = match stream_at(output) {
+            Some(stream) => self.stream(&form, stream)?,
+            None => self.file(output)?,
+        };
         Ok(Order {
             form,
             from: self.from.clone(),
@@ -202,8 +208,9 @@ impl Options {
         })
     }
 
-    fn stdout(&self, form: &Form) -> Result<Output, Failure> {
-        if (form.compress || form.format != Format::Sql) && io::stdout().is_terminal() {
+    fn stream(&self, form: &Form, output: Output) -> Result<Output, Failure> {
+        let is_terminal = matches!(output, Output::Stdout) && io::stdout().is_terminal();
+        if (form.compress || form.format != Format::Sql) && is_terminal {
             let text = "a copy is no text for a terminal: -o FILE, or send it elsewhere";
             return Err(Failure::usage(text));
         }
@@ -215,10 +222,11 @@ impl Options {
         ];
         match needing_a_file.iter().find(|(is_given, _)| *is_given) {
             Some((_, name)) => {
-                let text = format!("{name} needs a file: -o FILE rather than standard output");
+                let text =
+                    format!("{name} needs a file: -o FILE rather than standard output or a pipe");
                 Err(Failure::usage(text))
             }
-            None => Ok(Output::Stdout),
+            None => Ok(output),
         }
     }
 
@@ -241,14 +249,19 @@ impl Options {
     }
 }
 
-fn read_age(text: &str) -> Result<Duration, String> {
+/// Returns the output for the value of `-o`, unless it is to be a file.
+fn stream_at(path: &Path) -> Option<Output> {
+    if path == Path::new("-") { Some(Output::Stdout) } else { pipe::output_at(path) }
+}
+
+fn read_age(text: &str) -> Result<Duration, BadValue> {
     match read_duration(text)? {
-        Duration::ZERO => Err("no copy is of this very moment: give it some time".to_owned()),
+        Duration::ZERO => Err(BadValue::NoAge),
         age => Ok(age),
     }
 }
 
-fn read_count(text: &str) -> Result<usize, String> {
+fn read_count(text: &str) -> Result<usize, BadValue> {
     let count = text.parse().ok().filter(|&count| count > 0);
-    count.ok_or_else(|| "not a positive number".to_owned())
+    count.ok_or(BadValue::Not("a positive number"))
 }

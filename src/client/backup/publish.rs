@@ -14,9 +14,9 @@
 //! from its hidden name (`recover`). If there is no old backup, the sidecar is renamed first,
 //! because a backup without one would never be pruned.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use super::aside::{Kept, Old};
@@ -60,11 +60,8 @@ impl Part {
             return Err(Failure::new(Status::LocalFile, text));
         }
         let what = || format!("set the permissions of {}", self.path().display());
-        let mode = self.mode(found.as_ref()).map_err(|error| failed(&what(), &error))?;
-        if mode != MODE {
-            let kept = self.file.set_permissions(Permissions::from_mode(mode));
-            kept.map_err(|error| failed(&what(), &error))?;
-        }
+        let given = self.give_access(found.as_ref(), place.folder());
+        let given = given.map_err(|error| failed(&what(), &error))?;
         let names = place.unfinished(NEW_SIDECAR);
         names.clear();
         let (description, mut file) = names
@@ -72,7 +69,7 @@ impl Part {
             .map_err(|error| failed(&format!("write {}", names.plain.display()), &error))?;
         // The sidecar gets the backup's permissions, plus owner access for the next run.
         durable::sync_open(&self.file, self.path())
-            .and_then(|()| file.set_permissions(Permissions::from_mode(mode | MODE)))
+            .and_then(|()| set_access(&file, given.mode() | MODE, given.gid()))
             .and_then(|()| file.write_all(sidecar.text().as_bytes()))
             .and_then(|()| durable::sync_open(&file, description.path()))
             .map_err(|error| failed("finish the copy", &error))?;
@@ -100,13 +97,24 @@ impl Part {
         Ok(kept.map(|kept| kept.path))
     }
 
-    /// Returns the mode for the new backup. It inherits the old file's mode only if the owner is
-    /// the same, so that another user cannot choose who may read it.
-    fn mode(&self, old: Option<&fs::Metadata>) -> io::Result<u32> {
+    /// Sets who may read the new backup, and returns its metadata. It follows the old file only if
+    /// the owner is the same, so that another user cannot choose who may read it.
+    fn give_access(&self, old: Option<&fs::Metadata>, folder: &Path) -> io::Result<fs::Metadata> {
         // Some file systems assign all files to one user, so compare with our own file.
         let owner = self.file.metadata()?.uid();
-        Ok(old.filter(|old| old.uid() == owner).map_or(MODE, |old| old.mode() & 0o777))
+        match old.filter(|old| old.uid() == owner) {
+            Some(old) => set_access(&self.file, old.mode(), old.gid())?,
+            None => copies::share(&self.file, folder),
+        }
+        self.file.metadata()
     }
+}
+
+/// Gives a private file a mode and a group. If we may not use that group, no group gets access.
+fn set_access(file: &File, mode: u32, group: u32) -> io::Result<()> {
+    let has_group = file.metadata()?.gid() == group || fchown(file, None, Some(group)).is_ok();
+    let mode = mode & if has_group { 0o777 } else { 0o707 };
+    if mode == MODE { Ok(()) } else { file.set_permissions(Permissions::from_mode(mode)) }
 }
 
 /// The preserved old file, if any, and the result of placing the sidecar.

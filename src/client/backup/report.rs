@@ -9,12 +9,15 @@ use serde_json::{Value, json};
 
 use super::download::Copied;
 use super::fetch::{Head, Request};
+use super::retention::Pruning;
 use super::run::{FileOrder, Telling};
-use super::shelf::Pruning;
 use super::source::Format;
 use crate::client::failure::Failure;
-use crate::client::sidecar::{Sidecar, hexadecimal, stamp};
+use crate::client::sidecar::{Sidecar, stamp};
+use crate::client::terminal::warn;
+use crate::db::load;
 use crate::duration::Span;
+use crate::hex;
 
 /// A finished backup.
 pub(super) struct Done {
@@ -24,13 +27,24 @@ pub(super) struct Done {
     pub(super) sequence: u64,
     /// Time from the start of the command until publishing.
     pub(super) took: Duration,
+    /// How the indexes of the copy are broken, if any are.
+    pub(super) index_damage: Option<String>,
+}
+
+impl Done {
+    pub(super) fn warn_of_indexes(&self) {
+        if let Some(how) = &self.index_damage {
+            let (target, why) = (self.target.display(), load::broken_live(how));
+            warn(format_args!("{target} is kept, but not verified: {why}"));
+        }
+    }
 }
 
 impl Request<'_> {
     pub(super) fn describe(
         &self,
         order: &FileOrder,
-        Done { target, head, copied, sequence, took }: &Done,
+        Done { target, head, copied, sequence, took, index_damage }: &Done,
     ) -> Sidecar {
         let format = match self.form.format {
             Format::Binary => "binary",
@@ -40,12 +54,12 @@ impl Request<'_> {
         Sidecar::new(json!({
             "name": target.file_name().map(|name| name.to_string_lossy()),
             "bytes": copied.bytes,
-            "sha256": hexadecimal(&copied.sha256),
+            "sha256": hex::encode(&copied.sha256),
             "raft_index": head.index,
             "raft_term": head.term,
             "etag": head.etag,
             "taken_at": stamp(head.taken_at),
-            "verified": order.verify,
+            "verified": order.verify && index_damage.is_none(),
             "fmt": format,
             "vacuum": self.form.vacuum,
             "compressed": self.form.compress,
@@ -73,7 +87,7 @@ impl Request<'_> {
             DecimalBytes(done.copied.bytes),
             delta.unwrap_or_default(),
             index.unwrap_or_default(),
-            if order.verify { "verified" } else { "not verified" },
+            if order.verify && done.index_damage.is_none() { "verified" } else { "not verified" },
             Span::from(took),
             in_words(pruning),
         ));

@@ -1,7 +1,7 @@
 //! One backup, from the request to its report.
 
 use std::io::{self, IsTerminal as _, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -10,8 +10,9 @@ use super::aside::Old;
 use super::delta::Base;
 use super::download::{self, Broken};
 use super::fetch::{ATTEMPTS, Request, cut, no_such_table};
+use super::pipe;
 use super::report::{Done, in_words, print};
-use super::shelf::{Pruning, Shelf};
+use super::retention::{Backups, Pruning};
 use super::source::{Form, Format, Origin};
 use super::tag::cluster_in;
 use super::target::{Folder, Part, Place};
@@ -36,6 +37,7 @@ pub(super) struct Order {
 
 pub(super) enum Output {
     Stdout,
+    Pipe(PathBuf),
     File(FileOrder),
 }
 
@@ -90,17 +92,21 @@ pub(super) fn run(order: &Order, session: &mut Session) -> Result<(), Failure> {
         base: None,
     };
     match &order.output {
-        Output::Stdout => {
-            request.look_for_tables()?;
-            request.stream(output)
-        }
+        Output::Stdout => request.stream(output),
+        Output::Pipe(path) => request.stream(&mut pipe::open(path)?).map_err(|mut failure| {
+            if failure.text.is_empty() {
+                failure.text = format!("the reader of {} ended before the copy", path.display());
+            }
+            failure
+        }),
         Output::File(file) => request.keep(file, output),
     }
 }
 
 impl Request<'_> {
-    /// Writes the backup to standard output. Retries only if nothing was written yet.
+    /// Writes the backup as it arrives. Retries only if nothing was written yet.
     fn stream(&mut self, output: &mut impl Write) -> Result<(), Failure> {
+        self.check_tables()?;
         // A progress bar would mix with the output on a terminal.
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
@@ -123,7 +129,7 @@ impl Request<'_> {
         let mut part = order.place.begin()?;
         order.place.recover_sidecars(self.terminal);
         let known = if order.if_changed {
-            Shelf::read(&order.place)?.newest_whole(order.verify, self.terminal)
+            Backups::read(&order.place)?.newest_whole(order.verify, self.terminal)
         } else {
             None
         };
@@ -140,18 +146,19 @@ impl Request<'_> {
         };
         let target = order.place.target(head.taken_at);
         // Hash the old file before taking the lock.
-        let mut old = self.examine(&part, order, &target, head.cluster())?;
+        let (mut old, index_damage) = self.examine(&part, order, &target, head.cluster())?;
         let folder = Folder::lock(order.place.folder());
         if old.has_changed() {
-            old = Old::look(&target, head.cluster(), self.terminal);
+            old = Old::examine(&target, head.cluster(), self.terminal);
         }
         let cluster = head.cluster().map(str::to_owned);
-        let sequence = Shelf::read(&order.place)?.next_sequence();
-        let done = Done { target, head, copied, sequence, took: began.elapsed() };
+        let sequence = Backups::read(&order.place)?.next_sequence();
+        let done = Done { target, head, copied, sequence, took: began.elapsed(), index_damage };
         let sidecar = self.describe(order, &done);
         part.check_target(&done.target, self.form)?;
         let kept = part.publish(&order.place, &folder, &old, &done.target, &sidecar)?;
         drop(folder);
+        done.warn_of_indexes();
         let mut pruning = Pruning::default();
         let pruned = self.prune(order, cluster.as_deref(), &mut pruning);
         if !copies::can_sync(order.place.folder()) {
@@ -191,17 +198,17 @@ impl Request<'_> {
         if order.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
     }
 
-    /// Verifies the new file and looks at the old one.
+    /// Verifies the new file and looks at the old one. Also returns what `verify` does.
     fn examine(
         &self,
         part: &Part,
         order: &FileOrder,
         target: &Path,
         cluster: Option<&str>,
-    ) -> Result<Old, Failure> {
-        let verify = || if order.verify { self.verify(part, order) } else { Ok(()) };
+    ) -> Result<(Old, Option<String>), Failure> {
+        let verify = || if order.verify { self.verify(part, order) } else { Ok(None) };
         if self.base.is_none() {
-            return verify().map(|()| Old::look(target, cluster, self.terminal));
+            return verify().map(|damage| (Old::examine(target, cluster, self.terminal), damage));
         }
         // After a delta, these steps and the sync take most of the time. So they run side by side.
         let failed = |error| Failure::local("cannot finish the copy", &error);
@@ -209,15 +216,17 @@ impl Request<'_> {
         let syncing =
             os::spawn("sync", move || durable::sync_open(&file, &path)).map_err(failed)?;
         let (target, cluster) = (target.to_owned(), cluster.map(str::to_owned));
-        let look = move || Old::look(&target, cluster.as_deref(), Terminal { is_quiet: true });
-        let looking = os::spawn("old-copy", look).map_err(failed)?;
-        verify()?;
+        let examine =
+            move || Old::examine(&target, cluster.as_deref(), Terminal { is_quiet: true });
+        let looking = os::spawn("old-copy", examine).map_err(failed)?;
+        let damage = verify()?;
         syncing.join().expect("a sync returns its errors").map_err(failed)?;
-        Ok(looking.join().expect("a look at a file has no errors"))
+        Ok((looking.join().expect("a look at a file has no errors"), damage))
     }
 
-    /// Checks every page of a database, or runs every statement of a dump.
-    fn verify(&self, part: &Part, order: &FileOrder) -> Result<(), Failure> {
+    /// Checks a database, or runs every statement of a dump. Returns how indexes are broken, if any
+    /// are. Such a copy is worth keeping, because it has all rows.
+    fn verify(&self, part: &Part, order: &FileOrder) -> Result<Option<String>, Failure> {
         let bad = |text: String| Failure::new(Status::BadFile, text);
         let scratch = order.place.make_scratch()?;
         let found =
@@ -235,7 +244,7 @@ impl Request<'_> {
             return Err(bad(text.to_owned()));
         }
         if self.form.tables.is_empty() {
-            return Ok(());
+            return Ok(found.index_damage);
         }
         let elements = found.elements()?;
         let is_there = |name: &String| {
@@ -243,7 +252,7 @@ impl Request<'_> {
         };
         match self.form.tables.iter().find(|name| !is_there(name)) {
             Some(name) => Err(no_such_table(name)),
-            None => Ok(()),
+            None => Ok(found.index_damage),
         }
     }
 
@@ -255,7 +264,7 @@ impl Request<'_> {
         pruning: &mut Pruning,
     ) -> Result<(), Failure> {
         match order.keep {
-            Some(keep) => Shelf::read(&order.place)?.prune(keep, cluster, self.terminal, pruning),
+            Some(keep) => Backups::read(&order.place)?.prune(keep, cluster, self.terminal, pruning),
             None => Ok(()),
         }
     }

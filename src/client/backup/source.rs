@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::client::connection::{Client, Scheme, Settings, read_url};
+use crate::client::connection::{BadAddress, Client, Scheme, Settings, read_url};
 use crate::client::failure::Failure;
 use crate::db::load::LoadError;
 use crate::db::upload;
@@ -51,9 +51,9 @@ pub(super) struct Form {
 }
 
 impl FromStr for Origin {
-    type Err = String;
+    type Err = BadAddress;
 
-    fn from_str(text: &str) -> Result<Origin, String> {
+    fn from_str(text: &str) -> Result<Origin, BadAddress> {
         match text {
             "leader" => Ok(Origin::Leader),
             "any" => Ok(Origin::Any),

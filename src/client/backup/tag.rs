@@ -5,7 +5,7 @@
 
 /// Returns the cluster id, or `None` if the tag is not from quorlited.
 pub(super) fn cluster_in(tag: &str) -> Option<&str> {
-    // Proxies that compress a response mark its tag as weak.
+    // The tag of a compressed backup or of a delta is weak.
     let tag = tag.strip_prefix("W/").unwrap_or(tag);
     let bare = tag.strip_prefix('"')?.strip_suffix('"')?;
     let parts: Vec<&str> = bare.split('-').collect();
@@ -35,6 +35,7 @@ mod tests {
             "\"c0-ffee-2-17-binary\"",
             "\"c0-ffee-2-17.5f3a-delete-gzip\"",
             "\"c0-ffee-2-17-sql-12345678\"",
+            "\"c0-ffee-2-17-sql-12345678.3.51.3\"",
             "W/\"c0-ffee-2-17-sql-12345678-gzip\"",
         ] {
             assert_eq!(cluster_in(tag), Some("c0-ffee"), "{tag}");

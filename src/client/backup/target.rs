@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use time::OffsetDateTime;
 
 use super::claim::{self, Names};
 use super::names::{Pattern, mentions_fields};
@@ -34,7 +34,7 @@ const TRIES_MAX: usize = 10;
 const FOLDER_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Polling interval for the folder lock.
-const FOLDER_LOOK_EVERY: Duration = Duration::from_millis(10);
+const FOLDER_POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Where the backups of a command go.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Folder {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => return Folder { _lock: Some(file) },
                 Err(Errno::WOULDBLOCK) if began.elapsed() < FOLDER_WAIT_MAX => {
-                    thread::sleep(FOLDER_LOOK_EVERY);
+                    thread::sleep(FOLDER_POLL_EVERY);
                 }
                 Err(_) => return Folder { _lock: None },
             }
@@ -117,7 +117,7 @@ impl Place {
 
     /// Follows a symlink, so that the backup replaces its target and not the link.
     fn resolved(self) -> Result<Place, Failure> {
-        let path = self.target(OffsetDateTime::UNIX_EPOCH);
+        let path = self.target(Timestamp::UNIX_EPOCH);
         refuse_strangers(&path)?;
         let Ok(found) = fs::symlink_metadata(&path) else { return Ok(self) };
         if found.is_symlink() {
@@ -129,8 +129,10 @@ impl Place {
             return Place::new(folder.to_owned(), Pattern::literal(name)).resolved();
         }
         if !found.is_file() {
-            let text =
-                format!("-o {}: this is no regular file; - is standard output", path.display());
+            let text = format!(
+                "-o {}: this is no regular file or pipe; - is standard output",
+                path.display()
+            );
             return Err(Failure::usage(text));
         }
         Ok(self)
@@ -141,7 +143,7 @@ impl Place {
     }
 
     /// Returns the path for a backup taken at `at`.
-    pub(super) fn target(&self, at: OffsetDateTime) -> PathBuf {
+    pub(super) fn target(&self, at: Timestamp) -> PathBuf {
         self.beside(self.pattern.name(at))
     }
 
@@ -210,7 +212,7 @@ impl Place {
 }
 
 /// Fails if `path` goes through another user's symlink.
-fn refuse_strangers(path: &Path) -> Result<(), Failure> {
+pub(super) fn refuse_strangers(path: &Path) -> Result<(), Failure> {
     let found = claim::stranger_in(path);
     let found = found.map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
     let Some(link) = found else { return Ok(()) };

@@ -3,7 +3,6 @@
 //! It must be cheap, because `bench` often shares the machine with the server. Requests are
 //! prebuilt, replies take as few reads as possible, and neither allocates.
 
-use std::fmt;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -21,13 +20,16 @@ const HEADERS_MAX: usize = 64;
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// Why an exchange failed. The connection cannot be reused.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
     /// Connecting, sending or receiving failed.
-    Io(io::Error),
+    #[error("{}", in_words(.0))]
+    Io(#[from] io::Error),
     /// The connection ended before the reply did.
+    #[error("the server closed the connection before the end")]
     CutShort,
     /// The reply is invalid or unsupported HTTP.
+    #[error("{0}")]
     Malformed(&'static str),
 }
 
@@ -303,24 +305,12 @@ fn shorter(left: u64, length: usize) -> usize {
     usize::try_from(left).map_or(length, |left| left.min(length))
 }
 
-impl From<io::Error> for Broken {
-    fn from(error: io::Error) -> Broken {
-        Broken::Io(error)
-    }
-}
-
-impl fmt::Display for Broken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Broken::Io(error)
-                if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) =>
-            {
-                f.write_str("the server did not answer in time")
-            }
-            Broken::Io(error) => write!(f, "{error}"),
-            Broken::CutShort => f.write_str("the server closed the connection before the end"),
-            Broken::Malformed(what) => f.write_str(what),
+fn in_words(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+            "the server did not answer in time".to_owned()
         }
+        _ => error.to_string(),
     }
 }
 

@@ -31,7 +31,7 @@ use self::url::Url;
 use self::workload::{Kind, Need, Workload};
 use super::failure::Failure;
 use super::session::Session;
-use super::values::read_size;
+use super::values::{BadValue, read_size};
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -183,9 +183,9 @@ fn measure(
     Ok(Line::Copies { workload: workload_name, figures })
 }
 
-fn read_seconds(text: &str) -> Result<Duration, String> {
+fn read_seconds(text: &str) -> Result<Duration, BadValue> {
     let seconds = text.parse().ok().filter(|time| (0.1..=3600.0).contains(time));
-    seconds.map(Duration::from_secs_f64).ok_or_else(|| "not a number from 0.1 to 3600".to_owned())
+    seconds.map(Duration::from_secs_f64).ok_or(BadValue::Not("a number from 0.1 to 3600"))
 }
 
 /// The progress line. Enabled on a terminal without `--quiet`.

@@ -4,11 +4,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
 
-use crate::client::connection::{Scheme, Settings, without_user};
+use crate::client::connection::{PORT, Scheme, Settings, host_and_port, without_user};
 use crate::client::failure::Failure;
-
-/// The default port.
-const PORT: u16 = 4001;
 
 /// A server's address and credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +39,9 @@ impl Url {
             Some((user, place)) => (Some(user), place),
             None => (None, rest),
         };
-        let (host, port) = split(place).ok_or_else(|| bad("not of the form host:port"))?;
+        let (host, port) = host_and_port(place).ok_or_else(|| bad("not of the form host:port"))?;
+        let host = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
+        let port = port.unwrap_or(PORT);
         let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '[' | ']' | '"');
         if host.is_empty() || !host.chars().all(is_plain) {
             return Err(bad("the host is missing or not valid"));
@@ -66,20 +65,6 @@ impl Url {
         };
         Ok(Url { authorization: settings.user_for(&settings.nodes[0]).map(encode), ..url })
     }
-}
-
-fn split(place: &str) -> Option<(&str, u16)> {
-    let (host, port) = match place.strip_prefix('[') {
-        Some(rest) => {
-            let (host, port) = rest.split_once(']')?;
-            (host, if port.is_empty() { None } else { Some(port.strip_prefix(':')?) })
-        }
-        None => match place.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (place, None),
-        },
-    };
-    port.map_or(Some((host, PORT)), |port| Some((host, port.parse().ok()?)))
 }
 
 /// Converts a percent-encoded `user:password` to a Basic header value (RFC 7617).

@@ -6,7 +6,7 @@ use super::password::without_user;
 use super::settings::Scheme;
 
 /// The default port.
-pub(super) const PORT: u16 = 4001;
+pub(in crate::client) const PORT: u16 = 4001;
 
 /// A parsed node address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +24,27 @@ pub(super) enum Form {
     Url,
     /// A URL or `host[:port]`.
     UrlOrPlace,
+}
+
+/// Why an address is refused. It never quotes a password.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::client) enum BadAddress {
+    #[error("{why}; it should be like {wanted}")]
+    Shape { why: &'static str, wanted: &'static str },
+    #[error("credentials are not allowed here: use QUORLITE_USER")]
+    Credentials,
+    #[error("the host is missing")]
+    NoHost,
+    #[error("{0} is a URL and not a host")]
+    UrlAsHost(String),
+    #[error("{0} is no host")]
+    Host(String),
+    #[error("{0} is not of the form HOST:PORT")]
+    NoPort(String),
+    #[error("-H and -p name different ports; give only one")]
+    TwoPorts,
+    #[error("its address is http, and with https a node is not asked in clear")]
+    Downgrade,
 }
 
 /// The hosts that may be sent a password.
@@ -44,12 +65,12 @@ impl Audience {
 
 impl Place {
     /// Reads `[scheme:]//host[:port]`, with or without a slash at its end.
-    pub(super) fn parse(text: &str, form: Form) -> Result<Place, String> {
+    pub(super) fn parse(text: &str, form: Form) -> Result<Place, BadAddress> {
         let wanted = match form {
             Form::Url => "http://HOST:PORT",
             Form::UrlOrPlace => "http://HOST:PORT or HOST:PORT",
         };
-        let refused = |why: &str| format!("{why}; it should be like {wanted}");
+        let refused = |why| BadAddress::Shape { why, wanted };
         let (scheme, rest) = match text.split_once("//") {
             Some((scheme, rest)) => (scheme, rest),
             None if form == Form::UrlOrPlace => ("", text),
@@ -63,7 +84,7 @@ impl Place {
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         if rest.contains('@') {
-            return Err("credentials are not allowed here: use QUORLITE_USER".to_owned());
+            return Err(BadAddress::Credentials);
         }
         if rest.contains(['/', '?', '#']) {
             return Err(refused("it goes on behind the port"));
@@ -74,51 +95,56 @@ impl Place {
 }
 
 /// Parses a node URL into its optional scheme and `host:port`.
-pub(in crate::client) fn read_url(text: &str) -> Result<(Option<Scheme>, String), String> {
+pub(in crate::client) fn read_url(text: &str) -> Result<(Option<Scheme>, String), BadAddress> {
     let Place { scheme, host, port } = Place::parse(text, Form::Url)?;
     Ok((scheme, format!("{host}:{}", port.unwrap_or(PORT))))
 }
 
 /// Validates a host without a port. Adds brackets to an IPv6 address.
-pub(super) fn host_of(text: &str) -> Result<String, String> {
+pub(super) fn host_of(text: &str) -> Result<String, BadAddress> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     if let Ok(address) = bare.unwrap_or(text).parse::<Ipv6Addr>() {
         return Ok(format!("[{address}]"));
     }
     if text.is_empty() {
-        return Err("the host is missing".to_owned());
+        return Err(BadAddress::NoHost);
     }
     let shown = without_user(text);
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     if text.contains("//") {
-        return Err(format!("{shown} is a URL and not a host"));
+        return Err(BadAddress::UrlAsHost(shown.to_owned()));
     }
-    if text.chars().all(is_name) { Ok(text.to_owned()) } else { Err(format!("{shown} is no host")) }
+    if text.chars().all(is_name) {
+        Ok(text.to_owned())
+    } else {
+        Err(BadAddress::Host(shown.to_owned()))
+    }
 }
 
 /// Validates `host:port`. An IPv6 address must be in brackets.
-pub(super) fn node_of(text: &str) -> Result<String, String> {
+pub(super) fn node_of(text: &str) -> Result<String, BadAddress> {
     match split(text) {
         Some((host, Some(port))) => Ok(format!("{}:{port}", host_of(host)?)),
-        Some((_, None)) | None => {
-            Err(format!("{} is not of the form HOST:PORT", without_user(text)))
-        }
+        Some((_, None)) | None => Err(BadAddress::NoPort(without_user(text).to_owned())),
     }
 }
 
 /// Splits host and port. Returns `None` if the port is invalid.
 pub(super) fn split(text: &str) -> Option<(&str, Option<u16>)> {
+    host_and_port(text).filter(|(_, port)| *port != Some(0))
+}
+
+/// Like [`split`], but takes port 0 too. An IPv6 address keeps its brackets.
+pub(in crate::client) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
     let end = if text.starts_with('[') {
         text.find(']')? + 1
     } else {
         text.find(':').unwrap_or(text.len())
     };
-    let (host, rest) = text.split_at(end);
-    if rest.is_empty() {
-        return Some((host, None));
+    match text.split_at(end) {
+        (host, "") => Some((host, None)),
+        (host, rest) => Some((host, Some(rest.strip_prefix(':')?.parse().ok()?))),
     }
-    let port = rest.strip_prefix(':')?.parse().ok().filter(|port| *port != 0)?;
-    Some((host, Some(port)))
 }
 
 #[cfg(test)]
@@ -162,7 +188,7 @@ mod tests {
             ("//a b", "no host"),
             ("//[::1", "not a number"),
         ] {
-            let error = Place::parse(text, Form::Url).unwrap_err();
+            let error = Place::parse(text, Form::Url).unwrap_err().to_string();
             assert!(error.contains(word), "{text}: {error}");
         }
     }

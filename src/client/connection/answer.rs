@@ -1,6 +1,7 @@
 //! Wraps an HTTP response and maps error responses to exit statuses.
 
-use std::io::Read;
+use std::fmt::Display;
+use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -57,12 +58,19 @@ impl Answer {
     pub(in crate::client) fn bytes(mut self) -> Result<Vec<u8>, Failure> {
         let effect = self.effect;
         let mut bytes = Vec::new();
-        match self.body.as_reader().read_to_end(&mut bytes) {
-            Ok(_) => Ok(bytes),
-            Err(error) if effect == Effect::Some => Err(lost::unknown(&error.to_string())),
-            Err(error) => {
-                let text = format!("the answer was cut short: {error}");
-                Err(Failure::new(Status::Unreachable, text))
+        let read = self.body.as_reader().read_to_end(&mut bytes);
+        read.map(|_| bytes).map_err(|error| cut_short(effect, &error))
+    }
+
+    /// Returns a function that reads more of the body.
+    pub(in crate::client) fn into_source(
+        self,
+    ) -> impl FnMut(&mut [u8]) -> Result<usize, Failure> + 'static {
+        let (mut body, effect) = (self.body.into_reader(), self.effect);
+        move |buffer| loop {
+            match body.read(buffer) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                read => return read.map_err(|error| cut_short(effect, &error)),
             }
         }
     }
@@ -129,6 +137,16 @@ impl Answer {
         let code = self.status;
         let reason = http::StatusCode::from_u16(code).ok().and_then(|code| code.canonical_reason());
         reason.map_or_else(|| code.to_string(), |reason| format!("{code} {reason}"))
+    }
+}
+
+/// Returns the failure for a body that did not arrive whole.
+pub(in crate::client) fn cut_short(effect: Effect, why: &dyn Display) -> Failure {
+    match effect {
+        Effect::Some => lost::unknown(&why.to_string()),
+        Effect::None => {
+            Failure::new(Status::Unreachable, format!("the answer was cut short: {why}"))
+        }
     }
 }
 

@@ -64,6 +64,8 @@ pub(in crate::client) enum Effect {
 pub(in crate::client) enum Patience {
     /// The whole exchange must finish within `--http-timeout`.
     Whole,
+    /// The server may be silent for `--http-timeout`. The time spent on printing does not count.
+    Printing,
     /// The whole exchange must finish within this time.
     Within(Duration),
     /// No limit while bytes flow. The server has this long to start its response.
@@ -192,7 +194,7 @@ impl Client {
     /// HTTP errors are returned as `Ok`; see [`Answer::successful`].
     pub(in crate::client) fn send(&mut self, mut call: Call<'_>) -> Result<Answer, Failure> {
         let mut left = match call.patience {
-            Patience::Whole => self.settings.timeout.min(BUSY_MAX),
+            Patience::Whole | Patience::Printing => self.settings.timeout.min(BUSY_MAX),
             Patience::Within(time) => time.min(BUSY_MAX),
             Patience::Moving(_) => BUSY_MAX,
         };
@@ -328,7 +330,9 @@ impl Client {
         }
         let is_copy = matches!(call.body, Body::Stream(_));
         let answered = self.run(request, SendBody::from_reader(&mut source), url, terms);
-        let is_cut = is_copy && self.wire.has_sent() && (!source.is_whole || self.wire.is_deaf());
+        let is_cut = is_copy
+            && self.wire.has_sent()
+            && (!source.is_whole || self.wire.has_stopped_sending());
         let answered = answered.map_err(|lost| match lost {
             // Servers discard a partial upload.
             Lost::Unanswered(why) | Lost::Unsent(why) if is_cut => {
@@ -372,11 +376,14 @@ impl Client {
         if effect == Effect::Some {
             configured = configured.max_idle_age(Duration::ZERO);
         }
+        let timeout = Some(self.settings.timeout).filter(|time| *time < Duration::MAX);
         let configured = match patience {
-            Patience::Whole => {
-                let timeout = Some(self.settings.timeout);
-                configured.timeout_global(timeout.filter(|time| *time < Duration::MAX))
-            }
+            Patience::Whole => configured.timeout_global(timeout),
+            Patience::Printing => configured
+                .timeout_resolve(timeout)
+                .timeout_connect(Some(self.settings.timeout.min(CONNECT_MAX)))
+                .timeout_per_read(timeout)
+                .timeout_per_write(timeout),
             Patience::Within(time) => configured.timeout_global(Some(time)),
             Patience::Moving(answer_max) => configured
                 .timeout_recv_response(Some(answer_max))
@@ -385,8 +392,16 @@ impl Client {
         };
         self.wire.begin(url.authority());
         let response = self.agent.run(configured.build()).map_err(|error| {
+            let is_late = match (&error, patience) {
+                (ureq::Error::Timeout(Timeout::Connect), Patience::Printing) => {
+                    self.settings.timeout <= CONNECT_MAX
+                }
+                (ureq::Error::Timeout(_), Patience::Printing)
+                | (ureq::Error::Timeout(Timeout::Global), Patience::Whole) => true,
+                _ => false,
+            };
             let why = match (&error, patience) {
-                (ureq::Error::Timeout(Timeout::Global), Patience::Whole) => {
+                _ if is_late => {
                     let time = duration::print(self.settings.timeout);
                     format!("{NO_ANSWER}{} within {time} (--http-timeout)", place(url))
                 }
@@ -396,7 +411,7 @@ impl Client {
                 (error, _) => format!("{}: {}", place(url), lost::describe(error)),
             };
             // A server that closed early lacks part of the request and runs none of it.
-            let is_whole = self.wire.has_sent() && !self.wire.is_deaf();
+            let is_whole = self.wire.has_sent() && !self.wire.has_stopped_sending();
             if is_whole && !lost::is_refused_by_tls(&error) {
                 Lost::Unanswered(why)
             } else {
@@ -411,7 +426,7 @@ impl Client {
 
 impl Read for Source<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.wire.is_deaf() {
+        if self.wire.has_stopped_sending() {
             // These bytes are discarded. Supply the right length so that ureq reads the response.
             let left = self.length.map_or(0, |length| length.saturating_sub(self.read));
             let count = usize::try_from(left).unwrap_or(usize::MAX).min(buffer.len());

@@ -24,8 +24,8 @@ mod sources;
 mod tests;
 mod wire;
 
-pub(super) use address::{Audience, read_url};
-pub(super) use answer::Answer;
+pub(super) use address::{Audience, BadAddress, PORT, host_and_port, read_url};
+pub(super) use answer::{Answer, cut_short};
 pub(super) use client::{Body, Call, Client, Effect, Opened, Patience};
 pub(super) use lost::{leaves_open, unknown};
 pub(super) use password::{first_line, prompt, without_user, without_users};

@@ -8,8 +8,19 @@ use ureq::http::Uri;
 use super::answer::Answer;
 use super::settings::Scheme;
 
+/// Why a redirect to this location is not followed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unfollowed {
+    #[error("it redirects to {0}, which is no URL")]
+    NoUrl(String),
+    #[error("it redirects to {0}, but an https request is not repeated in clear")]
+    Downgrade(String),
+    #[error("it redirects to {0}, which is neither http nor https")]
+    Scheme(String),
+}
+
 /// The URL that an answer redirects to, or why it is not followed; `None` if it is no redirect.
-pub(super) fn next(from: &Uri, answer: &Answer) -> Option<Result<Uri, String>> {
+pub(super) fn next(from: &Uri, answer: &Answer) -> Option<Result<Uri, Unfollowed>> {
     if !matches!(answer.status, 301 | 302 | 307 | 308) {
         return None;
     }
@@ -17,7 +28,7 @@ pub(super) fn next(from: &Uri, answer: &Answer) -> Option<Result<Uri, String>> {
 }
 
 /// Resolves a `Location`, which may be relative (RFC 3986, section 4.2).
-fn resolve(from: &Uri, location: &str) -> Result<Uri, String> {
+fn resolve(from: &Uri, location: &str) -> Result<Uri, Unfollowed> {
     let scheme = from.scheme_str().unwrap_or(Scheme::Http.name());
     let authority = from.authority().map_or("", |authority| authority.as_str());
     let text = if location.starts_with("//") {
@@ -30,13 +41,12 @@ fn resolve(from: &Uri, location: &str) -> Result<Uri, String> {
         let folder = from.path().rfind('/').map_or("/", |end| &from.path()[..=end]);
         format!("{scheme}://{authority}{folder}{location}")
     };
-    let refused = |why: &str| format!("it redirects to {text}, {why}");
-    let next: Uri = text.parse().map_err(|_| refused("which is no URL"))?;
+    let Ok(next) = text.parse::<Uri>() else { return Err(Unfollowed::NoUrl(text)) };
     match next.scheme_str() {
         Some("https") => Ok(next),
         Some("http") if scheme == Scheme::Http.name() => Ok(next),
-        Some("http") => Err(refused("but an https request is not repeated in clear")),
-        _ => Err(refused("which is neither http nor https")),
+        Some("http") => Err(Unfollowed::Downgrade(text)),
+        _ => Err(Unfollowed::Scheme(text)),
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::address::{Audience, PORT, host_of, node_of, split};
+use super::address::{Audience, BadAddress, PORT, host_of, node_of, split};
 use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
@@ -55,7 +55,7 @@ pub(in crate::client) struct Arguments {
     /// The key of that certificate (PEM)
     #[arg(short = 'k', long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(super) client_key: Option<PathBuf>,
-    /// Request timeout, except for database transfers [default: 30s]
+    /// Request timeout, except for database transfers and rows that keep coming [default: 30s]
     #[arg(short = 't', long, global = true, value_name = "DURATION", value_parser = read_duration)]
     pub(super) http_timeout: Option<Duration>,
 }
@@ -124,10 +124,10 @@ impl fmt::Debug for User {
 
 impl Arguments {
     /// Turns `-H HOST:PORT` into `-H HOST -p PORT`.
-    pub(super) fn split_host(mut self) -> Result<Arguments, String> {
+    pub(super) fn split_host(mut self) -> Result<Arguments, BadAddress> {
         if let Some((host, Some(port))) = self.host.as_deref().and_then(split) {
             if self.port.is_some_and(|other| other != port) {
-                return Err("-H and -p name different ports; give only one".to_owned());
+                return Err(BadAddress::TwoPorts);
             }
             (self.host, self.port) = (Some(host.to_owned()), Some(port));
         }
@@ -190,7 +190,8 @@ impl Settings {
         let (given, audience) = sources::complete(given.clone(), terminal)?;
         let node = format!(
             "{}:{}",
-            host_of(given.host.as_deref().unwrap_or(HOST)).map_err(Failure::usage)?,
+            host_of(given.host.as_deref().unwrap_or(HOST))
+                .map_err(|why| Failure::usage(why.to_string()))?,
             given.port.unwrap_or(PORT)
         );
         let mut nodes = vec![node];

@@ -23,7 +23,7 @@ pub(super) struct Wire {
     /// The destination server, as opposed to a proxy.
     target: Mutex<Option<Authority>>,
     has_sent: AtomicBool,
-    is_deaf: AtomicBool,
+    has_stopped_sending: AtomicBool,
 }
 
 impl Wire {
@@ -31,7 +31,7 @@ impl Wire {
     pub(super) fn begin(&self, target: Option<&Authority>) {
         *os::lock(&self.target) = target.cloned();
         self.has_sent.store(false, Ordering::Relaxed);
-        self.is_deaf.store(false, Ordering::Relaxed);
+        self.has_stopped_sending.store(false, Ordering::Relaxed);
     }
 
     /// Whether any byte of the request was handed to the system.
@@ -40,8 +40,8 @@ impl Wire {
     }
 
     /// Whether the server closed the connection during sending.
-    pub(super) fn is_deaf(&self) -> bool {
-        self.is_deaf.load(Ordering::Relaxed)
+    pub(super) fn has_stopped_sending(&self) -> bool {
+        self.has_stopped_sending.load(Ordering::Relaxed)
     }
 }
 
@@ -86,7 +86,7 @@ impl<T: Transport> Transport for Watched<T> {
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         self.is_shown = false;
         let Some(wire) = &self.wire else { return self.inner.transmit_output(amount, timeout) };
-        if wire.is_deaf() {
+        if wire.has_stopped_sending() {
             return Ok(());
         }
         wire.has_sent.store(true, Ordering::Relaxed);
@@ -94,7 +94,7 @@ impl<T: Transport> Transport for Watched<T> {
             Err(Error::Io(error))
                 if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) =>
             {
-                wire.is_deaf.store(true, Ordering::Relaxed);
+                wire.has_stopped_sending.store(true, Ordering::Relaxed);
                 Ok(())
             }
             sent => sent,

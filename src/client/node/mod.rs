@@ -6,18 +6,18 @@
 //! | nodes  | nodes, leader              |
 //! | ready  | ready                      |
 //! | orders | remove, stepdown, snapshot |
-//! | rot    | scrub, repair              |
+//! | damage | scrub, repair              |
 
+mod damage;
 mod nodes;
 mod orders;
 mod ready;
-mod rot;
 mod status;
 
+pub(super) use damage::{Repair, Scrub};
 pub(super) use nodes::{Leader, Nodes};
 pub(super) use orders::{Remove, Snapshot, Stepdown};
 pub(super) use ready::Ready;
-pub(super) use rot::{Repair, Scrub};
 pub(super) use status::Status;
 
 use serde_json::Value;

@@ -9,6 +9,7 @@ use super::fetch;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
+use crate::client::values::BadValue;
 
 /// Lists the members, with a short timeout for nodes that are down.
 const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";
@@ -16,8 +17,12 @@ const MEMBERS: &str = "nodes?ver=2&nonvoters&timeout=1s";
 /// Timeout for a follower to learn of a new leader, which normally takes a second or two.
 const HEARD_MAX: Duration = Duration::from_secs(10);
 
+/// How often a third node that wins the election is asked to step down too. That is rare, unless
+/// the named node cannot win.
+const PASSED_ON_MAX: u32 = 2;
+
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Remove {
@@ -70,24 +75,32 @@ impl Stepdown {
         let body = self.id.as_ref().map_or_else(|| json!({}), |id| json!({ "id": id }));
         let before = if self.wait { leader(session)? } else { None };
         order(session, "POST", target, &body, Effect::Some)?;
-        match before {
-            Some(before) => self.wait_for_other(session, &before),
-            None => Ok(()),
+        let Some(mut before) = before else { return Ok(()) };
+        for _ in 0..PASSED_ON_MAX {
+            let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
+            order(session, "POST", target, &body, Effect::Some)?;
+            before = third;
         }
+        let Some(third) = self.wait_for_other(session, &before)? else { return Ok(()) };
+        let text = format!("the node {third} was elected instead (see quorlite nodes)");
+        Err(Failure::new(Status::NotReady, text))
     }
 
     /// Polls until the current node knows the new leader. It may learn later than other nodes.
-    fn wait_for_other(&self, session: &mut Session, before: &str) -> Result<(), Failure> {
+    /// Returns the leader's id if it is not the one that was asked for.
+    fn wait_for_other(
+        &self,
+        session: &mut Session,
+        before: &str,
+    ) -> Result<Option<String>, Failure> {
         let began = Instant::now();
         let time = session.client.settings().timeout.min(HEARD_MAX);
         loop {
             match leader(session) {
-                Ok(None) => return Ok(()),
-                Ok(Some(now)) => match &self.id {
-                    Some(wanted) if now == *wanted => return Ok(()),
-                    None if now != before => return Ok(()),
-                    Some(_) | None => {}
-                },
+                Ok(None) => return Ok(None),
+                Ok(Some(now)) if self.id.as_ref() == Some(&now) => return Ok(None),
+                Ok(Some(now)) if now != before => return Ok(self.id.is_some().then_some(now)),
+                Ok(Some(_)) => {}
                 Err(failure) if failure.status == Status::NotReady => {}
                 Err(failure) => return Err(failure),
             }
@@ -96,7 +109,7 @@ impl Stepdown {
                     "the stepdown was accepted, but no other node leads yet (see quorlite leader)";
                 return Err(Failure::new(Status::NotReady, text));
             }
-            sleep(LOOK_EVERY);
+            sleep(POLL_EVERY);
         }
     }
 }
@@ -149,8 +162,8 @@ fn order(
     Ok(())
 }
 
-fn read_count(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| "not a number of entries such as 1000".to_owned())
+fn read_count(text: &str) -> Result<u64, BadValue> {
+    text.parse().map_err(|_| BadValue::Not("a number of entries such as 1000"))
 }
 
 fn has_member(members: &Value, id: &str) -> bool {

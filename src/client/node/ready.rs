@@ -11,7 +11,7 @@ use crate::client::values::read_duration;
 use crate::duration;
 
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Timeout of one poll, regardless of `--wait`. A stuck node may be restarted meanwhile.
 const TIME_MAX: Duration = Duration::from_secs(60);
@@ -51,11 +51,11 @@ impl Ready {
             let may_change = asked.as_ref().is_err_and(|failure| {
                 matches!(failure.status, Status::NotReady | Status::Unreachable)
             });
-            let has_time = left.is_some_and(|left| left > LOOK_EVERY);
+            let has_time = left.is_some_and(|left| left > POLL_EVERY);
             if !may_change || !has_time {
                 break asked;
             }
-            sleep(LOOK_EVERY);
+            sleep(POLL_EVERY);
         };
         match &asked {
             Ok(()) => writeln!(session.output, "ready")?,
@@ -71,7 +71,7 @@ impl Ready {
     /// Polls once. The error message names the failed check.
     fn ask(&self, session: &mut Session, left: Option<Duration>) -> Result<(), Failure> {
         // Give the last poll enough time for a response.
-        let left = left.map_or(Duration::MAX, |left| left.max(LOOK_EVERY));
+        let left = left.map_or(Duration::MAX, |left| left.max(POLL_EVERY));
         let time = left.min(session.client.settings().timeout).min(TIME_MAX);
         let mut target = "readyz?".to_owned();
         if self.noleader {

@@ -1,24 +1,37 @@
 //! Decodes one value of a row and formats it as text.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
-/// A value as the API gives it.
+use crate::db::dump::literal;
+
+/// The only key of an object that holds a blob, in base64.
+pub(super) const BLOB: &str = "$blob";
+
+/// The only key of an object that holds the bytes of a text, in base64.
+const TEXT: &str = "$text";
+
+/// A value as the API or a JSON file gives it.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Cell<'a> {
+pub(in crate::client) enum Cell<'a> {
     Null,
     Boolean(bool),
     /// The exact digits from the response.
     Number(&'a str),
     Text(Cow<'a, str>),
+    /// Text that is not UTF-8.
+    Bytes(Vec<u8>),
     Blob(Vec<u8>),
-    /// Unexpected JSON, printed unchanged.
+    /// Any other JSON, unchanged.
     Other(&'a str),
 }
 
 impl<'a> Cell<'a> {
-    pub(super) fn of(raw: &'a RawValue) -> Cell<'a> {
+    pub(in crate::client) fn of(raw: &'a RawValue) -> Cell<'a> {
         let json = raw.get();
         let other = Cell::Other(json);
         match json.as_bytes().first() {
@@ -30,8 +43,43 @@ impl<'a> Cell<'a> {
             }
             Some(b'"') => Cell::Text(json[1..json.len() - 1].into()),
             Some(b'[') => serde_json::from_str(json).map_or(other, Cell::Blob),
-            Some(b'{') | None => other,
+            Some(b'{') => Cell::of_object(json).unwrap_or(other),
+            None => other,
             Some(_) => Cell::Number(json),
+        }
+    }
+
+    fn of_object(json: &str) -> Option<Cell<'a>> {
+        let mut object: BTreeMap<&str, String> = serde_json::from_str(json).ok()?;
+        let (key, base64) = object.pop_first().filter(|_| object.is_empty())?;
+        let bytes = STANDARD.decode(base64).ok()?;
+        match key {
+            BLOB => Some(Cell::Blob(bytes)),
+            TEXT => Some(match String::from_utf8(bytes) {
+                Ok(text) => Cell::Text(text.into()),
+                Err(error) => Cell::Bytes(error.into_bytes()),
+            }),
+            _ => None,
+        }
+    }
+
+    /// Appends the value as an SQL literal, written as in a dump.
+    pub(in crate::client) fn push_literal(&self, out: &mut Vec<u8>) {
+        match self {
+            Cell::Null => out.extend_from_slice(b"NULL"),
+            Cell::Boolean(value) => out.push(if *value { b'1' } else { b'0' }),
+            Cell::Number(digits) => {
+                out.extend_from_slice(digits.as_bytes());
+                let is_whole = !digits.contains(['.', 'e', 'E']);
+                // Whole numbers beyond 64 bits and -0 must be REAL.
+                if is_whole && (*digits == "-0" || digits.parse::<i64>().is_err()) {
+                    out.extend_from_slice(b".0");
+                }
+            }
+            Cell::Text(text) => literal::push_text(out, text.as_bytes()),
+            Cell::Bytes(bytes) => literal::push_text(out, bytes),
+            Cell::Blob(bytes) => literal::push_blob(out, bytes),
+            Cell::Other(text) => literal::push_text(out, text.as_bytes()),
         }
     }
 
@@ -43,6 +91,7 @@ impl<'a> Cell<'a> {
             Cell::Boolean(false) => "false".into(),
             Cell::Number(text) | Cell::Other(text) => text.into(),
             Cell::Text(text) => text,
+            Cell::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),
             Cell::Blob(bytes) => byte_list(&bytes).into(),
         }
     }

@@ -1,9 +1,8 @@
 //! Writes rows as INSERT statements.
 //!
-//! Literals are written as in a dump, so `sqlite3` reads them the same way. JSON does not
-//! distinguish 1 from 1.0, so the column type decides. Only `dump` is exact.
+//! Literals are written as in a dump, so `sqlite3` reads them the same way. An older server gives
+//! infinity as text, so there the column type decides.
 
-use std::borrow::Cow;
 use std::io::{self, Write};
 
 use super::Style;
@@ -11,16 +10,32 @@ use super::cell::Cell;
 use crate::client::results::Rows;
 use crate::db::dump::literal;
 
+/// How far a decimal may be from its real, in steps between reals. At 0.5 it would mean the next
+/// one, and `sqlite3` 3.40 reads decimals with an error of some thousandths of a step.
+const DISTANCE_MAX: f64 = 0.495;
+
+/// Decimals with which that distance is measured. A real has 16, and a `u128` holds these.
+const MEASURED_DECIMALS: usize = 24;
+
 pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
     let head = head(style, rows);
-    let are_real: Vec<bool> = rows.types.iter().map(|kind| is_real(kind)).collect();
+    let may_be_infinite: Vec<bool> =
+        rows.types.iter().map(|kind| !rows.is_lossless && is_real(kind)).collect();
     let mut statement = Vec::new();
     for row in &rows.values {
         statement.clear();
         statement.extend_from_slice(&head);
         for (place, raw) in row.iter().enumerate() {
             statement.extend_from_slice(if place == 0 { b"" } else { b"," });
-            push(&mut statement, Cell::of(raw), are_real.get(place) == Some(&true));
+            let cell = match (raw.get(), may_be_infinite.get(place)) {
+                ("\"Infinity\"", Some(true)) => Cell::Number("9.0e+999"),
+                ("\"-Infinity\"", Some(true)) => Cell::Number("-9.0e+999"),
+                _ => Cell::of(raw),
+            };
+            match lengthened(&cell) {
+                Some(digits) => statement.extend_from_slice(digits.as_bytes()),
+                None => cell.push_literal(&mut statement),
+            }
         }
         statement.extend_from_slice(b");\n");
         output.write_all(&statement)?;
@@ -43,28 +58,24 @@ fn head(style: &Style, rows: &Rows<'_>) -> Vec<u8> {
     head
 }
 
+/// Returns 17 digits for a real whose shortest form an older `sqlite3` may read as its neighbour.
+fn lengthened(cell: &Cell<'_>) -> Option<String> {
+    let Cell::Number(digits) = cell else { return None };
+    let real: f64 = digits.parse().ok().filter(|_| digits.parse::<i64>().is_err())?;
+    let size = real.abs();
+    let scaled = |text: String| {
+        let digits = text.split_once('e')?.0.replace('.', "");
+        format!("{digits:0<width$}", width = MEASURED_DECIMALS + 1).parse::<u128>().ok()
+    };
+    let (short, long) =
+        (scaled(format!("{size:e}"))?, scaled(format!("{size:.MEASURED_DECIMALS$e}"))?);
+    let step = (size - size.next_down()) / size;
+    (short.abs_diff(long) as f64 > long as f64 * step * DISTANCE_MAX)
+        .then(|| format!("{real:.16e}"))
+}
+
 /// Whether a declared type has REAL affinity (SQLite: datatype3.html, section 3.1).
 fn is_real(kind: &str) -> bool {
     let has = |words: &[&str]| words.iter().any(|word| kind.contains(word));
     has(&["real", "floa", "doub"]) && !has(&["int", "char", "clob", "text", "blob"])
-}
-
-fn push(out: &mut Vec<u8>, cell: Cell<'_>, is_real: bool) {
-    match cell {
-        Cell::Null => out.extend_from_slice(b"NULL"),
-        Cell::Boolean(value) => out.push(if value { b'1' } else { b'0' }),
-        Cell::Number(digits) => {
-            out.extend_from_slice(digits.as_bytes());
-            let is_whole = !digits.contains(['.', 'e', 'E']);
-            // Whole numbers beyond 64 bits and -0 must be REAL.
-            if is_whole && (is_real || digits == "-0" || digits.parse::<i64>().is_err()) {
-                out.extend_from_slice(b".0");
-            }
-        }
-        Cell::Text(Cow::Borrowed("Infinity")) if is_real => out.extend_from_slice(b"9.0e+999"),
-        Cell::Text(Cow::Borrowed("-Infinity")) if is_real => out.extend_from_slice(b"-9.0e+999"),
-        Cell::Text(text) => literal::push_text(out, text.as_bytes()),
-        Cell::Blob(bytes) => literal::push_blob(out, &bytes),
-        Cell::Other(text) => literal::push_text(out, text.as_bytes()),
-    }
 }

@@ -6,20 +6,22 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
-use super::cell::Cell;
+use super::cell::{BLOB, Cell};
 use crate::client::results::Rows;
 
 /// Writes an array of objects, one per line.
 pub(super) fn write_array(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     let keys = keys(&rows.columns);
-    output.write_all(b"[")?;
+    output.write_all(if rows.is_continued { b"" } else { b"[" })?;
     for (place, row) in rows.values.iter().enumerate() {
-        output.write_all(if place == 0 { b"" } else { b",\n" })?;
+        output.write_all(if place == 0 && !rows.is_continued { b"" } else { b",\n" })?;
         write_object(output, &keys, row)?;
     }
-    output.write_all(b"]\n")
+    output.write_all(if rows.goes_on { b"" } else { b"]\n" })
 }
 
 /// Writes one object per line.
@@ -40,6 +42,7 @@ fn write_object(output: &mut dyn Write, keys: &[String], row: &[&RawValue]) -> i
         output.write_all(b":")?;
         match Cell::of(raw) {
             Cell::Text(text) => serde_json::to_writer(&mut *output, &text)?,
+            Cell::Blob(bytes) => write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?,
             _ => output.write_all(raw.get().as_bytes())?,
         }
     }
@@ -73,9 +76,9 @@ pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result
         next.is_none_or(|next| rows.columns[*next] != rows.columns[places[*at]])
     };
     let places: Vec<usize> = (0..places.len()).filter(is_last).map(|at| places[at]).collect();
-    output.write_all(b"[")?;
+    output.write_all(if rows.is_continued { b"" } else { b"[" })?;
     for (number, row) in rows.values.iter().enumerate() {
-        output.write_all(if number == 0 { b"\n  {" } else { b",\n  {" })?;
+        output.write_all(if number == 0 && !rows.is_continued { b"\n  {" } else { b",\n  {" })?;
         for (number, place) in places.iter().enumerate() {
             output.write_all(if number == 0 { b"\n    " } else { b",\n    " })?;
             go_string(output, &rows.columns[*place])?;
@@ -83,6 +86,9 @@ pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result
             go_value(output, row[*place])?;
         }
         output.write_all(b"\n  }")?;
+    }
+    if rows.goes_on {
+        return Ok(());
     }
     output.write_all(if rows.values.is_empty() { b"]\n" } else { b"\n]\n" })
 }

@@ -13,7 +13,7 @@ pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> i
     let padded = |name: &String| format!("{}{name}", " ".repeat(longest - name.width()));
     let names: Vec<String> = rows.columns.iter().map(padded).collect();
     for (number, row) in rows.values.iter().enumerate() {
-        output.write_all(if number == 0 { b"" } else { b"\n" })?;
+        output.write_all(if number == 0 && !rows.is_continued { b"" } else { b"\n" })?;
         for (name, raw) in names.iter().zip(row) {
             writeln!(output, "{name} = {}", Cell::of(raw).text(style.null_or("NULL")))?;
         }

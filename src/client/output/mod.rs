@@ -8,17 +8,21 @@
 //! | json      | json and jsonl     |
 //! | line      | one line per value |
 //! | insert    | SQL statements     |
+//! | losses    | inexact values     |
 
 mod cell;
 mod insert;
 mod json;
 mod line;
+mod losses;
 mod separated;
 mod table;
 
 use std::io::{self, Write};
 
 use super::results::Rows;
+pub(super) use cell::Cell;
+pub(super) use losses::Loss;
 
 /// How rows are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -51,6 +55,8 @@ pub(super) struct Style {
     pub(super) null: Option<String>,
     /// The table that INSERT statements name.
     pub(super) table: String,
+    /// Whether `--stored` was given.
+    pub(super) is_stored: bool,
     /// Whether to put `'` before text that a spreadsheet would run as a formula.
     pub(super) has_no_formulas: bool,
     /// Exactly as rqlite's shell writes it: JSON with sorted keys and escaped HTML.
@@ -61,37 +67,72 @@ pub(super) struct Style {
     pub(super) has_colours: bool,
 }
 
-impl Format {
-    /// Whether to request blobs as byte arrays, to distinguish them from text.
-    pub(super) fn needs_blob_array(self) -> bool {
-        self == Format::Insert
-    }
-
-    /// Whether to request dates and booleans as stored, for later import or comparison.
-    pub(super) fn needs_stored(self) -> bool {
-        matches!(self, Format::Csv | Format::Tsv | Format::Insert | Format::List | Format::Line)
-    }
-}
+/// Asks for values that lose nothing. An older server does its best with the first three.
+pub(super) const LOSSLESS: &str = "stored&blob_array&exact&lossless";
 
 impl Style {
+    /// Whether the output promises exactly the stored values.
+    fn is_lossless(&self) -> bool {
+        self.format == Format::Insert
+            || (self.is_stored && matches!(self.format, Format::Json | Format::Jsonl))
+    }
+
+    /// The query parameters that make the server give the values as this style needs them.
+    pub(super) fn parameters(&self) -> Option<&'static str> {
+        match self.format {
+            _ if self.is_lossless() => Some(LOSSLESS),
+            _ if self.is_stored => Some("stored&exact"),
+            Format::Table | Format::Json | Format::Jsonl => None,
+            Format::Csv | Format::Tsv | Format::Insert | Format::List | Format::Line => {
+                Some("stored")
+            }
+        }
+    }
+
     fn null_or<'s>(&'s self, habit: &'s str) -> &'s str {
         self.null.as_deref().unwrap_or(habit)
     }
 }
 
-/// Writes all rows of one result.
-pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
-    match style.format {
-        Format::Table => table::write(output, style, rows),
-        Format::Csv if style.is_rqlite => separated::write_as_go(output, style, rows),
-        Format::Csv => separated::write_csv(output, style, rows),
-        Format::Tsv => separated::write_tsv(output, style, rows),
-        Format::Json if style.is_rqlite => json::write_as_go(output, rows),
-        Format::Json => json::write_array(output, rows),
-        Format::Jsonl => json::write_lines(output, rows),
-        Format::Line => line::write(output, style, rows),
-        Format::List => separated::write_list(output, style, rows),
-        Format::Insert => insert::write(output, style, rows),
+/// Writes results, and keeps what the parts of one result share.
+#[derive(Debug, Default)]
+pub(super) struct Printer {
+    /// The widths of a table's columns so far.
+    widths: Vec<usize>,
+    /// The last loss that was reported.
+    loss: Option<String>,
+}
+
+impl Printer {
+    /// How `rows` differ from the stored values, unless an earlier part has said the same.
+    pub(super) fn new_loss<'r>(&mut self, style: &Style, rows: &'r Rows<'_>) -> Option<Loss<'r>> {
+        let loss = Loss::of(style, rows)?;
+        let told = self.loss.replace(loss.to_string());
+        (told != self.loss).then_some(loss)
+    }
+
+    /// Writes the rows of a result, or of one part of it.
+    pub(super) fn write(
+        &mut self,
+        output: &mut dyn Write,
+        style: &Style,
+        rows: &Rows<'_>,
+    ) -> io::Result<()> {
+        if !rows.is_continued {
+            *self = Printer::default();
+        }
+        match style.format {
+            Format::Table => table::write(output, style, rows, &mut self.widths),
+            Format::Csv if style.is_rqlite => separated::write_as_go(output, style, rows),
+            Format::Csv => separated::write_csv(output, style, rows),
+            Format::Tsv => separated::write_tsv(output, style, rows),
+            Format::Json if style.is_rqlite => json::write_as_go(output, rows),
+            Format::Json => json::write_array(output, rows),
+            Format::Jsonl => json::write_lines(output, rows),
+            Format::Line => line::write(output, style, rows),
+            Format::List => separated::write_list(output, style, rows),
+            Format::Insert => insert::write(output, style, rows),
+        }
     }
 }
 

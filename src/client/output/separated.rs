@@ -41,7 +41,7 @@ pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) 
         Cell::Text(text) => quoted(plain(text).into(), needs_quotes),
         other => quoted(other.text(null), needs_quotes),
     };
-    if style.headers != Some(false) {
+    if style.headers != Some(false) && !rows.is_continued {
         let names = rows.columns.iter();
         let names = names.map(|name| quoted(plain(name.into()).into(), name_needs_quotes));
         write_row(output, b",", names)?;
@@ -85,7 +85,7 @@ fn write_rows(
     (separator, has_header): (&[u8], bool),
     field: impl Fn(Cell<'_>) -> String,
 ) -> io::Result<()> {
-    if style.headers.unwrap_or(has_header) {
+    if style.headers.unwrap_or(has_header) && !rows.is_continued {
         let names = rows.columns.iter().map(|name| field(Cell::Text(name.into())));
         write_row(output, separator, names)?;
     }

@@ -17,43 +17,53 @@ use crate::client::screen;
 const BLANKS: &[u8] = &[b' '; 64];
 const DASHES: &[u8] = &[b'-'; 64];
 
-pub(super) fn write(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
-    let has_header = style.headers != Some(false);
-    let widths = widths(style, rows, has_header);
-    border(output, &widths)?;
+/// `widths` are those of the earlier parts. A column widens when a later part needs it.
+pub(super) fn write(
+    output: &mut dyn Write,
+    style: &Style,
+    rows: &Rows<'_>,
+    widths: &mut Vec<usize>,
+) -> io::Result<()> {
+    let has_header = style.headers != Some(false) && !rows.is_continued;
+    widen(widths, style, rows, has_header);
+    let widths = widths.as_slice();
+    if !rows.is_continued {
+        border(output, widths)?;
+    }
     if has_header {
         let (before, after) =
             if style.has_colours { (screen::CYAN, screen::PLAIN) } else { ("", "") };
-        for (name, width) in rows.columns.iter().zip(&widths) {
+        for (name, width) in rows.columns.iter().zip(widths) {
             let name = shown(style, name.into());
             write!(output, "| {before}{name}{after}")?;
             repeat(output, BLANKS, width - cells(&name) + 1)?;
         }
         output.write_all(b"|\n")?;
-        border(output, &widths)?;
+        border(output, widths)?;
     }
     for row in &rows.values {
-        for (raw, width) in row.iter().zip(&widths) {
+        for (raw, width) in row.iter().zip(widths) {
             let text = shown(style, Cell::of(raw).text(null(style)));
             write!(output, "| {text}")?;
             repeat(output, BLANKS, width - cells(&text) + 1)?;
         }
         output.write_all(b"|\n")?;
-        border(output, &widths)?;
+        border(output, widths)?;
     }
     Ok(())
 }
 
-fn widths(style: &Style, rows: &Rows<'_>, has_header: bool) -> Vec<usize> {
+fn widen(widths: &mut Vec<usize>, style: &Style, rows: &Rows<'_>, has_header: bool) {
     let name_width = |name: &String| if has_header { cells(&shown(style, name.into())) } else { 0 };
-    let mut widths: Vec<usize> = rows.columns.iter().map(name_width).collect();
+    if !rows.is_continued {
+        *widths = rows.columns.iter().map(name_width).collect();
+    }
     for row in &rows.values {
-        for (raw, width) in row.iter().zip(&mut widths) {
+        for (raw, width) in row.iter().zip(&mut *widths) {
             let text = shown(style, Cell::of(raw).text(null(style)));
             *width = cells(&text).max(*width);
         }
     }
-    widths
 }
 
 fn null(style: &Style) -> &str {

@@ -17,6 +17,7 @@ fn style(format: Format) -> Style {
         headers: None,
         null: None,
         table,
+        is_stored: false,
         has_no_formulas: false,
         is_rqlite: false,
         is_terminal: false,
@@ -32,7 +33,7 @@ fn written(style: &Style, json: &str) -> String {
     let results = Results::parse(json.as_bytes()).unwrap();
     let Outcome::Rows(rows) = &results.results[0] else { panic!("{results:?}") };
     let mut out = Vec::new();
-    write(&mut out, style, rows).unwrap();
+    Printer::default().write(&mut out, style, rows).unwrap();
     String::from_utf8(out).unwrap()
 }
 
@@ -102,7 +103,7 @@ fn tsv_escapes_and_list_does_not() {
 fn objects_keep_every_column_and_digit() {
     let rows = [
         "{\"n\":9223372036854775807,\"a\":1,\"a:1\":\"it's \\\"q\\\", x\",\"w>\":null}",
-        "{\"n\":-1,\"a\":1e+30,\"a:1\":\"two\\nlines\\t\\\\\",\"w>\":[0,255]}",
+        "{\"n\":-1,\"a\":1e+30,\"a:1\":\"two\\nlines\\t\\\\\",\"w>\":{\"$blob\":\"AP8=\"}}",
         "{\"n\":null,\"a\":\"Infinity\",\"a:1\":\"\",\"w>\":\"AP8=\"}",
         "{\"n\":0,\"a\":-0,\"a:1\":\" \u{4e16}\u{754c}<b>\",\"w>\":true}",
     ];
@@ -138,7 +139,7 @@ fn lines_are_aligned_at_the_sign() {
 #[test]
 fn inserts_are_sql_that_gives_the_values_back() {
     let expected = "\
-INSERT INTO \"my t\" VALUES(9223372036854775807,1.0,'it''s \"q\", x',NULL);
+INSERT INTO \"my t\" VALUES(9223372036854775807,1,'it''s \"q\", x',NULL);
 INSERT INTO \"my t\" VALUES(-1,1e+30,'two
 lines\t\\',X'00FF');
 INSERT INTO \"my t\" VALUES(NULL,9.0e+999,'','AP8=');

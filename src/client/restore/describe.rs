@@ -2,10 +2,9 @@
 
 use std::io::{self, Write};
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 
 use super::compare::{Pair, pairs};
 use super::live::{Live, sizes, totals};
@@ -30,8 +29,7 @@ pub(super) struct Description<'a> {
 /// Returns a file's modification time in the sidecar's format.
 pub(super) fn modified(path: &Path) -> Option<String> {
     let modified = path.metadata().ok()?.modified().ok()?;
-    let seconds = i64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok()?;
-    OffsetDateTime::from_unix_timestamp(seconds).ok().map(stamp)
+    Timestamp::try_from(modified).ok().filter(|at| *at >= Timestamp::UNIX_EPOCH).map(stamp)
 }
 
 impl Description<'_> {
@@ -181,7 +179,10 @@ impl Description<'_> {
 
     fn checks(&self) -> Vec<&'static str> {
         let mut checks = match self.found.kind {
-            Kind::Database => vec!["header", "length", "every page"],
+            Kind::Database if self.found.index_damage.is_some() => {
+                vec!["header", "length", "every page", "indexes built anew"]
+            }
+            Kind::Database => vec!["header", "length", "every page", "every index"],
             Kind::Script | Kind::Empty => vec!["every statement"],
         };
         if self.found.is_packed {

@@ -18,11 +18,11 @@ mod compare;
 mod delta;
 mod describe;
 mod live;
-mod question;
-mod source;
+pub(super) mod question;
+pub(super) mod source;
 mod table;
 mod undo;
-mod upload;
+pub(super) mod upload;
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -38,6 +38,7 @@ use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
 use super::local::Local;
 use super::past::Past;
+use super::reindex::{self, Broken};
 use super::results::{Outcome, Received};
 use super::session::Session;
 use super::sidecar::Sidecar;
@@ -52,8 +53,8 @@ const RESTORE_HELP: &str = "\
 A SQLite file replaces the database of the whole cluster; SQL text is run in it, which adds to what
 is there. All of it is done or nothing. Either may be packed with gzip.
 
-The file is checked before anything is sent, every page or statement of it, and against the sidecar
-FILE.json of a backup; then the server checks it too. An invalid file changes nothing.
+The file is checked before anything is sent: every page and index, or every statement, and against
+the sidecar FILE.json of a backup. Then the server checks it too. An invalid file changes nothing.
 
 On a terminal restore asks before it goes on; in a script, where standard input is no terminal, and
 of FILE - it does not.";
@@ -84,6 +85,9 @@ pub(super) struct Restore {
     /// With --dry-run: do not contact the server
     #[arg(long, requires = "dry_run")]
     offline: bool,
+    /// If an index is broken, build the indexes anew from the tables, in a temporary copy
+    #[arg(long, conflicts_with = "no_verify")]
+    reindex: bool,
     /// Send only the pages that the live database lacks
     #[arg(long, conflicts_with_all = ["dry_run", "tables"])]
     delta: bool,
@@ -93,6 +97,12 @@ pub(super) struct Restore {
     /// With --table: only add the rows that are gone, and keep newer rows and changes
     #[arg(long, requires = "tables")]
     only_missing: bool,
+    /// With --table: no key of this table was reused, so a row that differs is the same row
+    #[arg(long, value_name = "NAME", requires = "tables")]
+    trust_keys: Vec<String>,
+    /// With --table: tables and columns with the same names are the same ones
+    #[arg(long, requires = "tables")]
+    same_columns: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -141,11 +151,15 @@ struct Done {
 
 impl Restore {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let Some(state) = self.past.locate(session.terminal)? else {
+        let Some(state) = self.past.locate(session)? else {
             let file = self.file.as_ref().expect("it is required without a moment");
             return self.restore(file, file.display().to_string(), session);
         };
+        let state = state.with(self.broken());
         let Some(output) = &self.output else {
+            if !self.offline {
+                state.require_cluster(session)?;
+            }
             let (file, _scratch) = state.build(&inspect::scratch_folder())?;
             return self.restore(
                 &file,
@@ -163,6 +177,10 @@ impl Restore {
         Ok(())
     }
 
+    fn broken(&self) -> Broken {
+        if self.reindex { Broken::Reindex } else { Broken::Refuse }
+    }
+
     fn restore(&self, file: &Path, name: String, session: &mut Session) -> Result<(), Failure> {
         if !self.tables.is_empty() {
             let Common { yes, json, .. } = self.common;
@@ -170,10 +188,12 @@ impl Restore {
                 names: &self.tables,
                 dry_run: self.dry_run,
                 only_missing: self.only_missing,
+                trusted: &self.trust_keys,
+                same_columns: self.same_columns,
                 yes,
                 json,
             };
-            let mut local = Local::verified(file, session.terminal)?;
+            let mut local = Local::verified(file, self.broken(), session.terminal)?;
             local.name = name;
             return tables.restore(&local, session);
         }
@@ -181,8 +201,15 @@ impl Restore {
         if self.dry_run {
             return self.describe(&source, session);
         }
-        let found = self.common.verify(&source, session)?;
-        let kind = self.common.confirm(&source, found, session)?;
+        let is_stdin = source.is_stdin();
+        let spooled = (self.reindex && matches!(source, Source::Stream(_))).then(|| spool(&source));
+        let spooled = spooled.transpose()?;
+        let source = source.replaced(spooled.as_ref().map(Unfinished::path))?;
+        let mut found = self.common.verify(&source, self.broken(), session)?;
+        let mended = found.as_mut().filter(|found| found.index_damage.is_some());
+        let mended = mended.and_then(|found| found.scratch.pop());
+        let source = source.replaced(mended.as_ref().map(Unfinished::path))?;
+        let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
         let way = Way { target: "db/load", verb: "restored" };
         let send = if self.delta { delta::send } else { upload::send };
@@ -204,8 +231,7 @@ impl Restore {
         };
         let is_file = matches!(source, Source::File(_));
         let sidecar = if is_file { Sidecar::proven(&path, session.terminal)? } else { None };
-        let scratch = inspect::scratch_folder();
-        let found = inspect::check_as(&name, &path, &scratch, session.terminal).map_err(hint)?;
+        let found = reindex::check(&name, &path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
         let live = if self.offline { None } else { Some(live::ask(&mut session.client)) };
         let (live, failure) = match live {
@@ -234,13 +260,13 @@ impl Restore {
 impl Boot {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let source = Source::of(&self.file)?;
-        let found = self.common.verify(&source, session)?;
+        let found = self.common.verify(&source, Broken::Refuse, session)?;
         if found.as_ref().is_some_and(|found| found.kind != Kind::Database) {
             let text =
                 format!("{}: a node boots from SQLite files only; use restore", source.name());
             return Err(Failure::new(Status::BadFile, text));
         }
-        let kind = self.common.confirm(&source, found, session)?;
+        let kind = self.common.confirm(&source, source.is_stdin(), found, session)?;
         let started = Instant::now();
         let way = Way { target: "boot", verb: "booted from" };
         let Sent { answer, bytes } =
@@ -258,25 +284,30 @@ impl Boot {
 
 impl Common {
     /// Verifies a file. A stream can be read only once, so only the server checks it.
-    fn verify(&self, source: &Source, session: &Session) -> Result<Option<Found>, Failure> {
+    fn verify(
+        &self,
+        source: &Source,
+        broken: Broken,
+        session: &Session,
+    ) -> Result<Option<Found>, Failure> {
         let Source::File(kept) = source else { return Ok(None) };
         let path = kept.path();
         if self.no_verify {
             return Ok(None);
         }
         Sidecar::proven(path, session.terminal)?;
-        let found = inspect::check(path, &inspect::scratch_folder(), session.terminal);
-        found.map(Some).map_err(hint)
+        reindex::check(&source.name(), path, broken, session.terminal).map(Some).map_err(hint)
     }
 
     /// Asks for confirmation on a terminal. Drops `found`, which removes its scratch files.
     fn confirm(
         &self,
         source: &Source,
+        is_stdin: bool,
         found: Option<Found>,
         session: &mut Session,
     ) -> Result<Option<Kind>, Failure> {
-        if !source.is_stdin() && !self.yes && question::has_listener()? {
+        if !is_stdin && !self.yes && question::has_listener()? {
             ask(source, found.as_ref(), session)?;
         }
         Ok(found.map(|found| found.kind))

@@ -6,7 +6,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::screen;
 
 /// Whether a person types the input. Fails if that person could not see the question.
-pub(super) fn has_listener() -> Result<bool, Failure> {
+pub(in crate::client) fn has_listener() -> Result<bool, Failure> {
     if io::stdin().is_terminal() && !io::stderr().is_terminal() {
         let text = "nobody can be asked whether to go on, as standard error is no terminal; --yes \
                     goes on without asking";
@@ -16,7 +16,7 @@ pub(super) fn has_listener() -> Result<bool, Failure> {
 }
 
 /// Says what will happen, and fails unless the answer is yes.
-pub(super) fn ask(what: &str) -> Result<(), Failure> {
+pub(in crate::client) fn ask(what: &str) -> Result<(), Failure> {
     // An error on stderr cannot be reported.
     write!(io::stderr(), "{} Go on? [y/N] ", screen::message(what)).ok();
     let mut answer = String::new();

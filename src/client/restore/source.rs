@@ -50,7 +50,7 @@ struct Shared {
 
 impl Source {
     /// Opens a command-line argument. `-` is standard input.
-    pub(super) fn of(path: &Path) -> Result<Source, Failure> {
+    pub(in crate::client) fn of(path: &Path) -> Result<Source, Failure> {
         if path == Path::new("-") {
             let stdin = Box::new(io::stdin());
             return Ok(Source::Stream(Stream::new("standard input".to_owned(), true, stdin)));
@@ -80,6 +80,12 @@ impl Source {
             Source::File(kept) => Source::File(Kept { name, ..kept }),
             Source::Stream(_) => self,
         }
+    }
+
+    /// Reads `copy` instead, if there is one, under the same name.
+    pub(super) fn replaced(self, copy: Option<&Path>) -> Result<Source, Failure> {
+        let name = self.name();
+        copy.map_or(Ok(self), |copy| Ok(Source::of(copy)?.named(name)))
     }
 
     /// The name used in messages.

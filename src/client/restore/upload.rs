@@ -12,6 +12,7 @@ use super::source::Source;
 use crate::client::connection::{Answer, Body, Call, Client, Effect, Opened, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::{Progress, Terminal, Waiting};
+use crate::memory::Short;
 
 /// Longest time a server may check a file and replicate it to a quorum: a terabyte at the pace of
 /// a slow disk takes some hours.
@@ -25,7 +26,7 @@ pub(in crate::client) struct Sent {
 }
 
 /// Uploads `source` to `target` and fails on an error status.
-pub(super) fn send(
+pub(in crate::client) fn send(
     client: &mut Client,
     target: &'static str,
     source: &Source,
@@ -113,6 +114,8 @@ fn judge(answer: Answer) -> Result<Answer, Failure> {
     let code = answer.status;
     answer.successful().map_err(|failure| {
         match (code, failure.text.as_str()) {
+            // The file is sound, and a node with more memory takes it.
+            (413, text) if Short::named_in(text).is_some() => failure,
             (400 | 413 | 415 | 422, _) if failure.status == Status::Refused => {
                 Failure::new(Status::BadFile, failure.text)
             }

@@ -34,7 +34,7 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
     let mut lines = open(shell, &history)?;
     while !shell.is_over {
         shell.session.output.flush()?;
-        look_again(shell, &mut lines);
+        forget_stale_names(shell, &mut lines);
         let Some(text) = read(&mut lines, &shell.prompt())? else { break };
         let text = text.trim();
         if text.is_empty() {
@@ -78,7 +78,7 @@ fn broken(error: &ReadlineError) -> Failure {
 }
 
 /// Invalidates the completion cache if the schema or the node may have changed.
-fn look_again(shell: &mut Shell<'_>, lines: &mut Lines) {
+fn forget_stale_names(shell: &mut Shell<'_>, lines: &mut Lines) {
     let node = shell.session.client.node();
     if let Some(assistant) = lines.helper_mut() {
         let mut names = assistant.names.borrow_mut();

@@ -12,8 +12,8 @@ use crate::client::connection::{Answer, Effect};
 use crate::client::failure::{Failure, Status};
 use crate::client::restore::{self, Source};
 use crate::client::results::{self, Received};
-use crate::client::saved::Saved;
 use crate::client::session::Session;
+use crate::client::sql_text::SqlText;
 use crate::db::upload;
 
 /// How every SQLite file begins.
@@ -72,7 +72,7 @@ pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     let run = if by_line { script::run_lines } else { script::run };
     let file = File::open(&path).map_err(|error| unreadable(&error))?;
     shell.depth += 1;
-    let done = run(shell, &mut BufReader::new(Saved::new(file)), &path.display().to_string());
+    let done = run(shell, &mut BufReader::new(SqlText::new(file)), &path.display().to_string());
     shell.depth -= 1;
     done
 }

@@ -14,7 +14,7 @@ use std::os::fd::AsFd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::commands;
-use crate::client::saved::Saved;
+use crate::client::sql_text::SqlText;
 use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
@@ -26,7 +26,7 @@ const GRACE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 /// ends the statement.
 const PARSED_BYTES_MAX: usize = 32 << 20;
 
-/// Larger than a chunk of [`Saved`], so that no pending line stays hidden in its buffer.
+/// Larger than a chunk of [`SqlText`], so that no pending line stays hidden in its buffer.
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// Keywords that start a statement.
@@ -57,7 +57,7 @@ const BEGINNINGS: [&str; 22] = [
 
 /// The lines of an input.
 pub(super) struct Lines<'r> {
-    source: BufReader<Saved<Box<dyn Read + 'r>>>,
+    source: BufReader<SqlText<Box<dyn Read + 'r>>>,
     /// Polls for more input. `None` if reading never blocks.
     is_coming: Option<fn() -> bool>,
     /// Lines read ahead but not yet returned.
@@ -71,7 +71,7 @@ impl<'r> Lines<'r> {
     pub(super) fn of(source: impl Read + 'r) -> Lines<'r> {
         let source = BufReader::with_capacity(
             BUFFER_BYTES,
-            Saved::new(Box::new(source) as Box<dyn Read + 'r>),
+            SqlText::new(Box::new(source) as Box<dyn Read + 'r>),
         );
         Lines { source, is_coming: None, ahead: VecDeque::new(), count: 0 }
     }

@@ -63,6 +63,8 @@ struct Shell<'s> {
     depth: usize,
     /// Whether the completion cache may be stale.
     is_schema_changed: bool,
+    /// The status of a failure that came after some of its statement's rows were printed.
+    incomplete: Option<Status>,
 }
 
 /// How errors are handled.
@@ -87,7 +89,15 @@ type Outcome = Result<(), Trouble>;
 impl<'s> Shell<'s> {
     fn new(session: &'s mut Session, manner: Manner) -> Shell<'s> {
         let options = Options::default();
-        Shell { session, options, manner, is_over: false, depth: 0, is_schema_changed: false }
+        Shell {
+            session,
+            options,
+            manner,
+            is_over: false,
+            depth: 0,
+            is_schema_changed: false,
+            incomplete: None,
+        }
     }
 
     /// Prints the banner once a node responds. An error such as 401 shows at the first statement.

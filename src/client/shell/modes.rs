@@ -5,9 +5,9 @@ use std::io::{self, BufReader, IsTerminal as _, Write as _};
 use super::lines::Lines;
 use super::{Manner, Shell, Trouble, editor, script};
 use crate::client::failure::Failure;
-use crate::client::saved::Saved;
 use crate::client::session::Session;
 use crate::client::sql;
+use crate::client::sql_text::SqlText;
 
 /// Runs the shell when no command is given.
 pub(in crate::client) fn run_default(is_batch: bool, session: &mut Session) -> Result<(), Failure> {
@@ -53,11 +53,13 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
             shell.complain(trouble)?;
         }
     }
-    shell.farewell()
+    shell.farewell()?;
+    // Status 0 would make the rows before an error look like a whole result.
+    shell.incomplete.map_or(Ok(()), |status| Err(Failure::silent(status)))
 }
 
 fn batch(session: &mut Session) -> Result<(), Failure> {
     let mut shell = Shell::new(session, Manner::Strict);
-    let mut input = BufReader::new(Saved::new(io::stdin().lock()));
+    let mut input = BufReader::new(SqlText::new(io::stdin().lock()));
     script::run(&mut shell, &mut input, "standard input").map_err(Failure::from)
 }

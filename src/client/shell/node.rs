@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::tree::{self, Members};
 use super::{Outcome, Shell, Trouble, explain, usage};
-use crate::client::connection::{Audience, Client, Scheme, Settings, read_url};
+use crate::client::connection::{Audience, BadAddress, Client, Scheme, Settings, read_url};
 use crate::client::failure::{Failure, Status};
 
 /// The endpoints that `.sysdump` fetches from every node.
@@ -140,7 +140,7 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 }
 
 /// Returns the current settings for the node at `url`, or the reason to skip it.
-fn settings_of(client: &Client, url: &str) -> Result<Settings, String> {
+fn settings_of(client: &Client, url: &str) -> Result<Settings, BadAddress> {
     let used = client.settings();
     let (scheme, node) = place(used.scheme, url)?;
     // As with a redirect, a node that has the password may name others that get it.
@@ -149,12 +149,10 @@ fn settings_of(client: &Client, url: &str) -> Result<Settings, String> {
 }
 
 /// Parses a node's URL. Refuses a downgrade from https, which could expose the password.
-fn place(used: Scheme, url: &str) -> Result<(Scheme, String), String> {
+fn place(used: Scheme, url: &str) -> Result<(Scheme, String), BadAddress> {
     let (scheme, node) = read_url(url)?;
     match (used, scheme.unwrap_or(used)) {
-        (Scheme::Https, Scheme::Http) => {
-            Err("its address is http, and with https a node is not asked in clear".to_owned())
-        }
+        (Scheme::Https, Scheme::Http) => Err(BadAddress::Downgrade),
         (_, scheme) => Ok((scheme, node)),
     }
 }
@@ -198,7 +196,7 @@ mod tests {
         ] {
             assert_eq!(place(used, url), Ok((scheme, "a:1".to_owned())), "{url}");
         }
-        let refused = place(https, "http://a:1").unwrap_err();
+        let refused = place(https, "http://a:1").unwrap_err().to_string();
         assert!(refused.contains("not asked in clear"), "{refused}");
         assert!(place(https, "http://u:p@a:1").is_err() && place(http, "a:1").is_err());
     }

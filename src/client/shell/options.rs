@@ -81,6 +81,7 @@ impl Options {
             headers: None,
             null: None,
             table: INSERT_TABLE.to_owned(),
+            is_stored: false,
             has_no_formulas: false,
             is_rqlite: true,
             is_terminal: is_terminal && is_standard,

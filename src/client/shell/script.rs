@@ -38,7 +38,7 @@ pub(super) fn run(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -
             Piece::Statement(sql) => statement::run(shell, sql.trim()),
             Piece::Command(line) => shell.answer(&line),
         };
-        settle(shell, outcome, name, number)?;
+        report_or_fail(shell, outcome, name, number)?;
     }
     Ok(())
 }
@@ -50,13 +50,13 @@ pub(super) fn run_lines(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &
         let next = lines.next().map_err(|error| unreadable(name, &error))?;
         let Some((number, text)) = next else { break };
         let outcome = shell.answer(&text);
-        settle(shell, outcome, name, number)?;
+        report_or_fail(shell, outcome, name, number)?;
     }
     Ok(())
 }
 
 /// Returns an error with its location in strict mode, and otherwise prints it.
-fn settle(shell: &mut Shell<'_>, outcome: Outcome, name: &str, line: usize) -> Outcome {
+fn report_or_fail(shell: &mut Shell<'_>, outcome: Outcome, name: &str, line: usize) -> Outcome {
     match outcome {
         Ok(()) => Ok(()),
         Err(trouble) if shell.manner == Manner::Strict => {

@@ -6,8 +6,10 @@ use super::options::Consistency;
 use super::{Outcome, Shell, Trouble, explain};
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::Failure;
-use crate::client::output::{self, Format};
-use crate::client::results::{self, Done, Received, Results, Rows};
+use crate::client::output::{self, Format, Loss, Printer};
+use crate::client::parts::Parts;
+use crate::client::results::{self, Done, Rows};
+use crate::client::terminal;
 use crate::db::lexer::{Kind, Token, Tokens};
 use crate::db::scan;
 use crate::db::splitter::Splitter;
@@ -47,45 +49,54 @@ fn is_read<'s>(first: Token<'s>, rest: impl Iterator<Item = Token<'s>>) -> bool 
 fn send(shell: &mut Shell<'_>, path: &str, sql: &str, effect: Effect) -> Outcome {
     let mut parameters = Vec::new();
     let options = &shell.options;
-    let wants_arrays = options.blobarray || options.mode.needs_blob_array();
     // Omit the default level, as rqlite's shell does.
     if options.consistency != Consistency::Weak && !options.forcewrites {
         parameters.push(format!("level={}", options.consistency.name()));
     }
-    parameters.extend(wants_arrays.then(|| "blob_array".to_owned()));
-    parameters.extend((options.mode == Format::Insert).then(|| "stored".to_owned()));
+    parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));
+    parameters.extend((options.mode == Format::Insert).then(|| output::LOSSLESS.to_owned()));
     parameters.extend(options.timer.then(|| "timings".to_owned()));
     let target = match parameters.as_slice() {
         [] => path.to_owned(),
         some => format!("{path}?{}", some.join("&")),
     };
     let json = serde_json::to_vec(&[sql]).expect("a text is JSON");
-    let (body, patience) = (Body::Json(&json), Patience::Whole);
+    let (body, patience) = (Body::Json(&json), Patience::Printing);
     let call = Call { method: "POST", target: &target, headers: &[], body, effect, patience };
     let answer = shell.session.client.send(call)?.worded(explain)?;
-    let received = Received::of_success(answer, effect)?;
     // For other statements the server repeats the counts of the previous write.
     let counts = Splitter::pieces(sql).last().is_some_and(|last| scan::counts_changes(last));
-    print(shell, &received.results()?, counts)
+    print(shell, Parts::of_success(answer, effect), counts).inspect_err(|trouble| {
+        let (Trouble::Sql(failure) | Trouble::Other(failure)) = trouble;
+        if failure.text.ends_with(results::INCOMPLETE) {
+            shell.incomplete = Some(failure.status);
+        }
+    })
 }
 
-fn print(shell: &mut Shell<'_>, results: &Results<'_>, counts: bool) -> Outcome {
-    for outcome in &results.results {
-        match outcome {
-            results::Outcome::Rows(rows) => print_rows(shell, rows)?,
-            results::Outcome::Done(done) => print_done(shell, *done, counts)?,
-            results::Outcome::Failed(text) => return Err(Trouble::Sql(Failure::refused(text))),
+fn print(shell: &mut Shell<'_>, parts: Parts, counts: bool) -> Outcome {
+    let mut printer = Printer::default();
+    for part in parts {
+        for outcome in &part?.results()?.results {
+            match outcome {
+                results::Outcome::Rows(rows) => print_rows(shell, &mut printer, rows)?,
+                results::Outcome::Done(done) => print_done(shell, *done, counts)?,
+                results::Outcome::Failed(text) => return Err(Trouble::Sql(Failure::refused(text))),
+            }
         }
     }
     Ok(())
 }
 
-fn print_rows(shell: &mut Shell<'_>, rows: &Rows<'_>) -> Outcome {
+fn print_rows(shell: &mut Shell<'_>, printer: &mut Printer, rows: &Rows<'_>) -> Outcome {
     let has_colours = shell.session.terminal.has_colours();
     let style = shell.options.style(shell.session.output.is_terminal(), has_colours);
     let standard = &mut shell.session.output;
-    shell.options.write_rows(standard, |sink| output::write(sink, &style, rows))?;
-    if shell.options.timer {
+    shell.options.write_rows(standard, |sink| printer.write(sink, &style, rows))?;
+    if let Some(loss) = printer.new_loss(&style, rows).filter(Loss::breaks_promise) {
+        terminal::warn(loss);
+    }
+    if shell.options.timer && !rows.goes_on {
         let seconds = rows.seconds.unwrap_or_default();
         writeln!(shell.session.output, "Run Time: {seconds:.6} seconds")?;
     }

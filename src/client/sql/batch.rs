@@ -1,11 +1,19 @@
 //! Collects statements and their line numbers for one request.
 
+use std::io::{self, Read as _};
+use std::panic::resume_unwind;
+
 use crate::api::query_file;
-use crate::client::connection::Effect;
+use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::local::Local;
+use crate::client::parts::Parts;
 use crate::client::results::Received;
 use crate::client::session::Session;
+use crate::os;
+
+/// The stack of a query of a file: as much as a main thread has, because SQLite recurses.
+const STACK_BYTES: usize = 8 << 20;
 
 /// Builds a request body such as `[["SELECT 1"],["SELECT ?",2]]`.
 #[derive(Debug, Default)]
@@ -54,29 +62,48 @@ impl Batch {
         effect: Effect,
     ) -> Result<Received, Failure> {
         self.body.push(b']');
-        let target = if parameters.is_empty() {
-            path.to_owned()
-        } else {
-            format!("{path}?{}", parameters.join("&"))
-        };
-        let answer = session.client.post(&target, &self.body, effect)?;
-        Received::of(answer, effect)
+        Received::of(session.client.post(&target(path, parameters), &self.body, effect)?, effect)
     }
 
-    /// Like `send`, but runs the batch as queries of a file.
-    pub(super) fn query(
+    /// Like `send`, for results of any length.
+    pub(super) fn stream(
         &mut self,
-        file: &Local,
+        session: &mut Session,
+        path: &str,
         parameters: &[String],
-    ) -> Result<Received, Failure> {
+        effect: Effect,
+    ) -> Result<Parts, Failure> {
         self.body.push(b']');
-        let answer = query_file(&file.path, &parameters.join("&"), &self.body);
-        let bad = |why| Failure::new(Status::BadFile, format!("{}: {why}", file.name));
-        answer.map(Received::of_local).map_err(bad)
+        let (target, body) = (&target(path, parameters), Body::Json(&self.body));
+        let patience = Patience::Printing;
+        let call = Call { method: "POST", target, headers: &[], body, effect, patience };
+        Ok(Parts::of_success(session.client.send(call)?.successful()?, effect))
+    }
+
+    /// Like `stream`, but a thread runs the batch as queries of a file.
+    pub(super) fn query(&mut self, file: &Local, parameters: &[String]) -> Result<Parts, Failure> {
+        self.body.push(b']');
+        let (path, query, body) = (file.path.clone(), parameters.join("&"), self.body.clone());
+        let failed = |error: io::Error| Failure::local("cannot run the query", &error);
+        let (mut reader, mut writer) = io::pipe().map_err(failed)?;
+        let run = move || query_file(&path, &query, &body, &mut writer);
+        let mut thread = Some(os::spawn_with_stack("query", STACK_BYTES, run).map_err(failed)?);
+        let name = file.name.clone();
+        let source = move |buffer: &mut [u8]| {
+            let count = reader.read(buffer).map_err(failed)?;
+            let Some(ended) = thread.take_if(|_| count == 0) else { return Ok(count) };
+            let ran = ended.join().unwrap_or_else(|panic| resume_unwind(panic));
+            ran.map(|()| 0).map_err(|why| Failure::new(Status::BadFile, format!("{name}: {why}")))
+        };
+        Ok(Parts::new(Box::new(source), Effect::None))
     }
 
     pub(super) fn clear(&mut self) {
         self.body.clear();
         self.lines.clear();
     }
+}
+
+fn target(path: &str, parameters: &[String]) -> String {
+    if parameters.is_empty() { path.to_owned() } else { format!("{path}?{}", parameters.join("&")) }
 }

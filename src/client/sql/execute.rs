@@ -9,7 +9,7 @@ use super::query;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::output::Format;
-use crate::client::results::Done;
+use crate::client::results::{Done, Results};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
 use crate::db::scan;
@@ -41,6 +41,9 @@ pub(in crate::client) struct Execute {
     /// With --queue: wait until it is done
     #[arg(long, requires = "queue")]
     wait: bool,
+    /// Run it although the server's disk is full, to delete rows
+    #[arg(long, conflicts_with = "queue")]
+    use_reserve: bool,
     /// Longest time to wait for the queue, or for the leader when another node is asked
     #[arg(long, value_name = "DURATION", value_parser = read_duration)]
     timeout: Option<Duration>,
@@ -52,26 +55,33 @@ impl Execute {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let style = self.printing.style(session)?;
         let mut asked = Vec::new();
-        self.printing.add_to(&mut asked);
-        let flags = [(self.transaction, "transaction"), (self.queue, "queue"), (self.wait, "wait")];
+        self.printing.add_to(&style, &mut asked);
+        let flags = [
+            (self.transaction, "transaction"),
+            (self.queue, "queue"),
+            (self.wait, "wait"),
+            (self.use_reserve, "use_reserve"),
+        ];
         asked.extend(flags.iter().filter(|(is_on, _)| *is_on).map(|(_, name)| (*name).to_owned()));
         if let Some(timeout) = self.timeout {
             asked.push(format!("timeout={}ns", timeout.as_nanos()));
         }
         let (mut batch, statements) = query::batch(self.sql.as_deref(), &self.parameters)?;
-        let received = batch.send(session, "db/execute", &asked, Effect::Some)?;
-        let results = received.results_of(batch.len())?;
-        if let Some(number) = results.sequence_number {
-            let object = format!("{{\"sequence_number\":{number}}}");
-            return say(session, style.format, &format!("sequence number {number}"), &object);
-        }
-        if self.transaction
-            && let Some((place, why)) = results.failure()
-        {
-            let text = format!("statement {}: {why} (nothing was done)", place + 1);
-            return Err(Failure::refused(text));
-        }
-        printing::print_all(session, &style, &results, batch.len(), |session, place, done| {
+        let parts = batch.stream(session, "db/execute", &asked, Effect::Some)?;
+        let check = |session: &mut Session, results: &Results<'_>| {
+            if let Some(number) = results.sequence_number {
+                let object = format!("{{\"sequence_number\":{number}}}");
+                return say(session, style.format, &format!("sequence number {number}"), &object);
+            }
+            if self.transaction
+                && let Some((place, why)) = results.failure()
+            {
+                let text = format!("statement {}: {why} (nothing was done)", place + 1);
+                return Err(Failure::refused(text));
+            }
+            Ok(())
+        };
+        printing::print_all(session, &style, (parts, batch.len()), check, |session, place, done| {
             let sql = statements.get(place).map_or("", String::as_str);
             say(session, style.format, &sentence(sql, done), &object(sql, done))?;
             if is_read(sql) {

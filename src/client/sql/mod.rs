@@ -6,7 +6,7 @@
 //! | execute    | SQL that writes                               |
 //! | script     | many statements from a file                   |
 //! | catalog    | schema and tables                             |
-//! | import     | CSV into a table                              |
+//! | import     | CSV or JSON Lines into a table                |
 //! | source     | input from arguments, files or standard input |
 //! | parameters | values for the `?` and `:name` of a statement |
 //! | batch      | builds request bodies                         |

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use crate::client::failure::Failure;
 use crate::db::lexer::{Kind, Tokens};
+use crate::hex;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct Parameters {
@@ -202,9 +203,7 @@ fn is_taken_for_blob(text: &str) -> bool {
     let text = text.trim();
     let inner = text.strip_prefix(['x', 'X']).and_then(|rest| rest.strip_prefix('\''));
     let digits = inner.and_then(|rest| rest.strip_suffix('\''));
-    digits.is_some_and(|digits| {
-        digits.len() % 2 == 0 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
-    })
+    digits.and_then(hex::decode).is_some()
 }
 
 #[cfg(test)]

@@ -4,9 +4,11 @@ use std::io::Write as _;
 
 use super::complain;
 use crate::client::failure::{Failure, Status};
-use crate::client::output::{self, Format, Style};
+use crate::client::output::{Format, Printer, Style};
+use crate::client::parts::Parts;
 use crate::client::results::{Done, Outcome, Results, Rows};
 use crate::client::session::Session;
+use crate::client::terminal;
 
 /// The server's error for a write sent to `/db/query`.
 const WRITE_IN_QUERY: &str = "attempt to change database via query operation";
@@ -29,6 +31,10 @@ pub(super) struct Printing {
     /// With --format insert: the table that the statements name
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
+    /// Print dates, booleans and 2.0 as they are stored; json and jsonl then keep every value, and
+    /// `import` reads such jsonl back exactly
+    #[arg(long)]
+    stored: bool,
     /// With --format csv: put ' before text that a spreadsheet would run as a formula, as
     /// =HYPERLINK(...)
     #[arg(long)]
@@ -65,6 +71,7 @@ impl Printing {
             headers,
             null: self.null.clone(),
             table: self.table.clone().unwrap_or_default(),
+            is_stored: self.stored,
             has_no_formulas: self.no_formulas,
             is_rqlite: false,
             is_terminal: session.output.is_terminal(),
@@ -73,27 +80,28 @@ impl Printing {
     }
 
     /// Adds the query parameters that the output needs.
-    pub(super) fn add_to(&self, parameters: &mut Vec<String>) {
+    pub(super) fn add_to(&self, style: &Style, parameters: &mut Vec<String>) {
         if self.timings {
             parameters.push("timings".to_owned());
         }
-        if self.format.needs_blob_array() {
-            parameters.push("blob_array".to_owned());
-        }
-        if self.format.needs_stored() {
-            parameters.push("stored".to_owned());
-        }
+        parameters.extend(style.parameters().map(str::to_owned));
     }
 }
 
 /// Prints rows, and their timing if requested.
 pub(super) fn print_rows(
     session: &mut Session,
+    printer: &mut Printer,
     style: &Style,
     rows: &Rows<'_>,
 ) -> Result<(), Failure> {
-    output::write(&mut session.output, style, rows)?;
+    printer.write(&mut session.output, style, rows)?;
     session.output.flush()?;
+    match printer.new_loss(style, rows) {
+        Some(loss) if loss.breaks_promise() => terminal::warn(loss),
+        Some(loss) => session.terminal.remark(loss),
+        None => {}
+    }
     print_seconds(session, rows.seconds);
     Ok(())
 }
@@ -105,26 +113,32 @@ pub(super) fn print_seconds(session: &Session, seconds: Option<f64>) {
     }
 }
 
-/// Prints all results, and errors with their statement number. With a single statement, its error
-/// is returned instead.
+/// Prints the results of `count` statements, and errors with their statement number. With a single
+/// statement, its error is returned instead. `check` sees each part before it is printed.
 pub(super) fn print_all(
     session: &mut Session,
     style: &Style,
-    results: &Results<'_>,
-    count: usize,
+    (parts, count): (Parts, usize),
+    check: impl Fn(&mut Session, &Results<'_>) -> Result<(), Failure>,
     mut print_done: impl FnMut(&mut Session, usize, Done) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut has_failed = false;
-    for (place, outcome) in results.results.iter().enumerate() {
-        match outcome {
-            Outcome::Rows(rows) => print_rows(session, style, rows)?,
-            Outcome::Done(done) => print_done(session, place, *done)?,
-            Outcome::Failed(why) if count == 1 => return Err(Failure::refused(hinted(why))),
-            Outcome::Failed(why) => {
-                let why = hinted(why);
-                session.output.flush()?;
-                complain(format_args!("statement {}: {why}", place + 1));
-                has_failed = true;
+    let mut printer = Printer::default();
+    for part in parts {
+        let part = part?;
+        let results = part.results_of(count)?;
+        check(session, &results)?;
+        for (place, outcome) in results.numbered().filter(|_| results.sequence_number.is_none()) {
+            match outcome {
+                Outcome::Rows(rows) => print_rows(session, &mut printer, style, rows)?,
+                Outcome::Done(done) => print_done(session, place, *done)?,
+                Outcome::Failed(why) if count == 1 => return Err(Failure::refused(hinted(why))),
+                Outcome::Failed(why) => {
+                    let why = hinted(why);
+                    session.output.flush()?;
+                    complain(format_args!("statement {}: {why}", place + 1));
+                    has_failed = true;
+                }
             }
         }
     }

@@ -10,7 +10,9 @@ use super::source;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::local::Local;
+use crate::client::output::Loss;
 use crate::client::past::Past;
+use crate::client::results::{Outcome, Results};
 use crate::client::session::Session;
 
 /// Help text below the options.
@@ -50,17 +52,29 @@ impl Query {
         let style = self.printing.style(session)?;
         let mut asked = Vec::new();
         self.levels.add_to(&mut asked)?;
-        self.printing.add_to(&mut asked);
+        self.printing.add_to(&style, &mut asked);
         let (mut batch, _) = batch(self.sql.as_deref(), &self.parameters)?;
-        let received = match (&self.file, self.past.locate(session.terminal)?) {
-            (_, Some(state)) => batch.query(&Local::past(&state)?, &asked)?,
-            (Some(file), None) => {
-                batch.query(&Local::unverified(file, session.terminal)?, &asked)?
-            }
-            (None, None) => batch.send(session, "db/query", &asked, Effect::None)?,
+        let state = self.past.locate(session)?;
+        let local = match (&self.file, &state) {
+            (_, Some(state)) => Some(Local::past(state)?),
+            (Some(file), None) => Some(Local::unverified(file, session.terminal)?),
+            (None, None) => None,
         };
-        let results = received.results_of(batch.len())?;
-        printing::print_all(session, &style, &results, batch.len(), |session, _, done| {
+        let parts = match &local {
+            Some(file) => batch.query(file, &asked)?,
+            None => batch.stream(session, "db/query", &asked, Effect::None)?,
+        };
+        let check = |_: &mut Session, results: &Results<'_>| {
+            for outcome in &results.results {
+                if let Outcome::Rows(rows) = outcome
+                    && let Some(loss @ Loss::Bytes(_)) = Loss::of(&style, rows)
+                {
+                    return Err(results.place.explain(Failure::refused(loss.to_string())));
+                }
+            }
+            Ok(())
+        };
+        printing::print_all(session, &style, (parts, batch.len()), check, |session, _, done| {
             printing::print_seconds(session, done.seconds);
             Ok(())
         })

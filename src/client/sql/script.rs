@@ -11,10 +11,10 @@ use super::source::{self, Shown, Source};
 use crate::client::connection::Effect;
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
-use crate::client::output::Style;
-use crate::client::results::Outcome;
-use crate::client::saved::Saved;
+use crate::client::output::{Printer, Style};
+use crate::client::results::{End, Outcome};
 use crate::client::session::Session;
+use crate::client::sql_text::SqlText;
 use crate::db::part::foreign_keys;
 use crate::db::scan;
 use crate::db::splitter::Statements;
@@ -66,7 +66,7 @@ enum Part {
 }
 
 /// The script's progress, reported on a signal.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Done {
     statements: usize,
     line: u64,
@@ -97,7 +97,7 @@ impl Script {
         let style = self.printing.style(session)?;
         let mut asked = Vec::new();
         self.levels.add_to(&mut asked)?;
-        self.printing.add_to(&mut asked);
+        self.printing.add_to(&style, &mut asked);
         let source = Source::open(&self.file)?;
         let progress = source.show(session.terminal, "running");
         let mut runner = Runner {
@@ -114,7 +114,7 @@ impl Script {
             has_failed: false,
             progress,
         };
-        let mut text = Saved::new(source);
+        let mut text = SqlText::new(source);
         let mut statements = Statements::new(&mut text);
         loop {
             let next = statements.next();
@@ -223,39 +223,61 @@ impl Runner<'_> {
         if is_transaction || is_led {
             asked.push("transaction".to_owned());
         }
-        let received = match batch.send(self.session, "db/request", &asked, effect) {
-            Ok(received) => received,
+        let parts = match batch.stream(self.session, "db/request", &asked, effect) {
+            Ok(parts) => parts,
             Err(failure) => return self.fail_all_of(&batch, &failure),
         };
-        let results = match received.results_of(batch.len()) {
-            Ok(results) => results,
-            Err(failure) => return self.fail_all_of(&batch, &failure),
-        };
-        if (is_transaction || is_led)
-            && let Some((place, why)) = results.failure()
-        {
-            let what = if is_transaction { " (nothing of the transaction was done)" } else { "" };
-            return self.fail(batch.line(place), &format!("{why}{what}"));
-        }
-        for (place, outcome) in results.results.iter().enumerate().skip(usize::from(is_led)) {
-            match outcome {
-                Outcome::Rows(rows) => {
-                    self.progress.borrow_mut().take();
-                    printing::print_rows(self.session, &self.style, rows)?;
-                }
-                Outcome::Done(done) => printing::print_seconds(self.session, done.seconds),
-                Outcome::Failed(why) => {
-                    self.fail(batch.line(place), why)?;
-                    continue;
-                }
+        let mut printer = Printer::default();
+        // A transaction may still fail in a later part.
+        let mut done = self.done;
+        for part in parts {
+            let part = match part {
+                Ok(part) => part,
+                Err(failure) => return self.fail_all_of(&batch, &failure),
+            };
+            let results = match part.results_of(batch.len()) {
+                Ok(results) => results,
+                Err(failure) => return self.fail_all_of(&batch, &failure),
+            };
+            if (is_transaction || is_led)
+                && let Some((place, why)) = results.failure()
+            {
+                let what =
+                    if is_transaction { " (nothing of the transaction was done)" } else { "" };
+                return self.fail(batch.line(place), &format!("{why}{what}"));
             }
-            if effect == Effect::Some {
-                self.done.statements += 1;
-                self.done.line = batch.line(place);
+            for (place, outcome) in results.numbered().filter(|(place, _)| *place > 0 || !is_led) {
+                if self.print(&mut printer, outcome, batch.line(place))? && effect == Effect::Some {
+                    done = Done { statements: done.statements + 1, line: batch.line(place) };
+                }
+                if !(is_transaction || is_led) || results.place.end == End::WithResponse {
+                    self.done = done;
+                }
             }
         }
         self.note_done();
         Ok(())
+    }
+
+    /// Prints a result, or a part of one. Returns whether its statement has now succeeded.
+    fn print(
+        &mut self,
+        printer: &mut Printer,
+        outcome: &Outcome<'_>,
+        line: u64,
+    ) -> Result<bool, Failure> {
+        match outcome {
+            Outcome::Rows(rows) => {
+                self.progress.borrow_mut().take();
+                printing::print_rows(self.session, printer, &self.style, rows)?;
+                Ok(!rows.goes_on)
+            }
+            Outcome::Done(done) => {
+                printing::print_seconds(self.session, done.seconds);
+                Ok(true)
+            }
+            Outcome::Failed(why) => self.fail(line, why).map(|()| false),
+        }
     }
 
     fn note_done(&self) {

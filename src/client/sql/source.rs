@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal as _, Read};
 use std::rc::Rc;
 
 use crate::client::failure::{Failure, Status};
-use crate::client::saved::Saved;
+use crate::client::sql_text::SqlText;
 use crate::client::terminal::{Progress, Terminal};
 use crate::db::splitter::Statements;
 
@@ -22,7 +22,7 @@ pub(super) fn statements(sql: Option<&str>) -> Result<Vec<String>, Failure> {
         None if io::stdin().is_terminal() => {
             Err(Failure::usage("there is no SQL: give it as an argument, or on standard input"))
         }
-        Some(_) | None => cut(&mut Saved::new(io::stdin().lock())),
+        Some(_) | None => cut(&mut SqlText::new(io::stdin().lock())),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Holds the events of one log entry, and drops those of changes that are rolled back.
 
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use crate::db::write::draft::Scratch;
@@ -32,6 +32,9 @@ pub(super) struct Journal {
     stored: Scratch,
     stored_bytes: u64,
     tail: Vec<u8>,
+    /// The end of the kept events, and of those that have gone into an entry.
+    kept: u64,
+    taken: u64,
     /// The start of the open transaction.
     transaction: Option<u64>,
     /// The start of each savepoint, by SQLite's number.
@@ -50,6 +53,8 @@ impl Journal {
             stored: Scratch::new(folder),
             stored_bytes: 0,
             tail: Vec::new(),
+            kept: 0,
+            taken: 0,
             transaction: None,
             savepoints: Vec::new(),
             failure: None,
@@ -112,16 +117,33 @@ impl Journal {
         }
     }
 
+    /// Marks the events so far as those of the kept part of a batch.
+    pub(super) fn keep(&mut self) {
+        self.kept = self.end();
+    }
+
+    /// Writes the kept events to `into` and returns their size. `take` then gives the others.
+    pub(super) fn take_kept(&mut self, into: &mut impl Write) -> io::Result<u64> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        let (start, end) = (self.taken, self.kept);
+        if start < self.stored_bytes {
+            let mut stored = self.stored.reader().take(end);
+            io::copy(&mut stored.by_ref().take(start), &mut io::sink())?;
+            io::copy(&mut stored, into)?;
+        }
+        let in_tail = |at: u64| usize::try_from(at.saturating_sub(self.stored_bytes));
+        let [from, to] = [start, end].map(|at| in_tail(at).expect("the tail is in memory"));
+        into.write_all(&self.tail[from..to])?;
+        self.taken = end;
+        Ok(end - start)
+    }
+
     /// Moves all events to `into` and returns their size.
     pub(super) fn take(&mut self, into: &mut impl Write) -> io::Result<u64> {
-        self.failure.take().map_or(Ok(()), Err)?;
-        if self.stored_bytes > 0 {
-            io::copy(&mut self.stored.reader(), into)?;
-        }
-        into.write_all(&self.tail)?;
-        let bytes = self.end();
+        self.keep();
+        let bytes = self.take_kept(into)?;
         self.truncate(0);
-        self.limit = None;
+        (self.limit, self.kept, self.taken) = (None, 0, 0);
         Ok(bytes)
     }
 

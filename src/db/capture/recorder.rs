@@ -12,6 +12,7 @@ use super::event::{self, Table};
 use super::hooks::{self, Change, Observer, Step};
 use super::journal::Journal;
 use crate::db::run::connection::Writer;
+use crate::db::run::schema::Schema;
 use crate::db::sql::scan;
 use crate::os::lock;
 
@@ -50,7 +51,7 @@ impl Recorder {
     /// Records the changes of `step`, which runs the one statement `sql`.
     pub(in crate::db) fn record<T>(
         &self,
-        Writer { connection, generator, .. }: &Writer,
+        Writer { connection, counters, .. }: &Writer,
         sql: &str,
         step: impl FnOnce() -> T,
     ) -> Result<T> {
@@ -60,7 +61,7 @@ impl Recorder {
         if is_alone {
             lock(&self.journal).begin();
         } else if is_on && !lock(&self.journal).is_in_transaction() {
-            generator.keep_changes(connection.changes());
+            counters.keep_changes(connection.changes());
             connection.prepare_cached(hooks::JOIN)?.execute([])?;
         }
         self.is_on.store(is_on, Ordering::Relaxed);
@@ -70,7 +71,7 @@ impl Recorder {
             lock(&self.journal).commit();
         }
         if is_of_rows {
-            generator.forget_changes();
+            counters.forget_changes();
         } else {
             lock(&self.tables).clear();
         }
@@ -80,6 +81,16 @@ impl Recorder {
     /// Moves the events to `into` and returns their size. Call it between transactions.
     pub(in crate::db) fn take(&self, into: &mut impl Write) -> io::Result<u64> {
         lock(&self.journal).take(into)
+    }
+
+    /// Marks the events so far, for `take_kept`.
+    pub(in crate::db) fn keep(&self) {
+        lock(&self.journal).keep();
+    }
+
+    /// Like `take`, but only up to the last `keep`.
+    pub(in crate::db) fn take_kept(&self, into: &mut impl Write) -> io::Result<u64> {
+        lock(&self.journal).take_kept(into)
     }
 
     fn table(&self, change: &Change<'_>) -> Result<Option<Arc<Table>>> {
@@ -112,6 +123,8 @@ impl Recorder {
             }
             Ok(())
         })?;
+        // SQLite goes by the name, which a table of the user can have too.
+        let is_shadow = is_shadow && Schema::read(connection)?.has_shadow(name);
         Ok((!is_shadow).then_some(Table { has_rowid, columns }))
     }
 }

@@ -219,3 +219,31 @@ fn the_events_of_random_requests_rebuild_the_tables() {
     }
     assert!(count > 10_000, "only {count} events");
 }
+
+#[test]
+fn a_table_of_the_user_has_events_although_it_is_named_like_a_shadow_table() {
+    let schema = "CREATE VIRTUAL TABLE docs USING fts5(t, content=docs_content);
+                  CREATE TABLE docs_content(t)";
+    let mut leader = Leader::with(schema, true);
+    assert_eq!(
+        leader
+            .run("INSERT INTO docs_content VALUES('a'); INSERT INTO docs(docs) VALUES('rebuild')"),
+        json!([{"op": "INSERT", "table": "docs_content", "new_row_id": 1}])
+    );
+}
+
+#[test]
+fn the_events_of_a_sweeping_request_go_into_its_own_entry() {
+    let mut leader = Leader::with("CREATE TABLE t(a)", false);
+    for bytes in [1, 100_000] {
+        let insert = format!("INSERT INTO t VALUES(zeroblob({bytes}))");
+        let batches = [batch(vec![insert; 6], true), batch(["DELETE FROM t".to_owned()], false)];
+        let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
+        let (before, own) =
+            leader.machine.draft_entries(&batches.each_ref().map(task), true).unwrap();
+        for (drafted, operation) in [(before.unwrap(), "INSERT"), (own, "DELETE")] {
+            let found: Vec<Value> = events(&drafted).iter().map(|it| it["op"].clone()).collect();
+            assert_eq!(found, [operation; 6]);
+        }
+    }
+}

@@ -1,10 +1,14 @@
-//! Checks of databases: uploads before they are loaded, and the scrub of the live database.
+//! Checks of databases: files that are loaded or backed up, and the scrub of the live database.
 
 pub mod archive;
+pub(super) mod error;
 pub mod inventory;
 pub mod load;
 mod ownership;
 pub mod rehearse;
+mod scan;
 pub mod scrub;
 mod soundness;
+mod untrusted;
 pub mod upload;
+mod watch;

@@ -8,7 +8,7 @@
 
 use rusqlite::{Connection, OptionalExtension as _};
 
-use super::load::LoadError;
+use super::error::LoadError;
 
 /// Header offset of the number of reserved bytes per page (fileformat2.html, section 1.3).
 const RESERVED_AT: usize = 20;

@@ -2,7 +2,6 @@
 //!
 //! Only running a dump can verify it. This uses the server's load code, so the errors match.
 
-use std::fmt;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -17,12 +16,14 @@ use crate::db::write::size_limit::FULL;
 use crate::os;
 
 /// Why a dry run failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RehearsalError {
     /// The script is invalid. Holds the server's error message, with the statement number.
+    #[error("{0}")]
     Failed(String),
     /// Reading the script or writing the scratch database failed.
-    Fault(Fault),
+    #[error(transparent)]
+    Fault(#[from] Fault),
 }
 
 impl RehearsalError {
@@ -86,20 +87,3 @@ fn run(
         StatementResult::Written { .. } | StatementResult::Rows(_) => Ok(()),
     }
 }
-
-impl From<Fault> for RehearsalError {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
-    }
-}
-
-impl fmt::Display for RehearsalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Failed(message) => f.write_str(message),
-            Self::Fault(fault) => fault.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for RehearsalError {}

@@ -3,14 +3,25 @@
 //! SQLite's integrity check also reports constraint violations and stale full-text indexes. It
 //! fails if the schema needs an application's extension, such as a collation. These cases are not
 //! corruption and become warnings.
+//!
+//! `PRAGMA quick_check` checks the pages while `scan` compares the indexes with their tables.
+//! `PRAGMA integrity_check` then judges the tables for which the scans cannot vouch.
+
+use std::path::Path;
 
 use rusqlite::{Connection, ErrorCode};
 
-use super::load::LoadError;
+use super::error::LoadError;
 use super::ownership;
+use super::scan::{self, Doubts};
+use super::watch::Watch;
+use crate::db::copies::dump::literal::quote_name;
 
 /// Maximum number of errors, and of warnings, to report.
 const FINDINGS_MAX: usize = 3;
+
+/// SQLite ends the check of one table after this many messages.
+const TABLE_MESSAGES_MAX: usize = 100;
 
 /// Prefixes of SQLite's messages about row content (SQLite: pragma.html, integrity_check).
 const OF_ROWS: &[&str] = &[
@@ -32,28 +43,68 @@ const OF_ROWS: &[&str] = &[
 /// Part of the message for a valid index whose float differs in the last digit.
 const IMPRECISE: &str = " stores an imprecise floating-point value for row ";
 
-/// How thorough the check is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Depth {
-    /// Each page (`PRAGMA quick_check`): about a gigabyte a second from memory.
-    Pages,
-    /// Also each index entry (`PRAGMA integrity_check`): about ten times slower.
-    Indexes,
+/// Parts of the messages about an index that disagrees with its table.
+const OF_INDEXES: &[&str] = &[
+    " missing from index ",
+    " values differ from index ",
+    "non-unique entry in index ",
+    "rowid not at end-of-record for row ",
+    "wrong # of entries in index ",
+];
+
+/// Checks each page.
+const PAGES: &str = "quick_check";
+
+/// Also looks up each row in each index.
+const INDEXES: &str = "integrity_check";
+
+/// What the check found in a file whose pages and tables are sound.
+#[derive(Debug)]
+pub(crate) struct Verdict {
+    /// Oddities that are not corruption.
+    pub(crate) warnings: Vec<String>,
+    /// How indexes disagree with their tables, if any do.
+    pub(crate) index_damage: Option<String>,
 }
 
 /// The messages from the integrity check.
 #[derive(Default)]
 struct Findings {
+    /// Damage that rebuilding the indexes would not mend.
     faults: Vec<String>,
+    of_indexes: Vec<String>,
     warnings: Vec<String>,
 }
 
 impl Findings {
-    fn add(&mut self, message: &str) {
-        let list = if is_of_rows(message) { &mut self.warnings } else { &mut self.faults };
+    /// Files a message, and returns whether it is about damage.
+    fn add(&mut self, message: &str) -> bool {
+        let list = if is_of_rows(message) {
+            &mut self.warnings
+        } else if OF_INDEXES.iter().any(|part| message.contains(part)) {
+            &mut self.of_indexes
+        } else {
+            &mut self.faults
+        };
         // SQLite repeats a column's message for every affected row.
         if list.len() < FINDINGS_MAX && !list.iter().any(|said| said == message) {
             list.push(message.to_owned());
+        }
+        !is_of_rows(message)
+    }
+
+    fn needs_application(&mut self, table: &str, error: &rusqlite::Error) {
+        let start = format!("table {table} needs its application");
+        if !self.warnings.iter().any(|said| said.starts_with(&start)) {
+            self.warnings.push(format!("{start}: {error}"));
+        }
+    }
+
+    fn refuse_faults(&self) -> Result<(), LoadError> {
+        if self.faults.is_empty() {
+            Ok(())
+        } else {
+            Err(LoadError::Damaged(self.faults.join("; ")))
         }
     }
 }
@@ -64,46 +115,57 @@ pub(super) fn is_of_rows(message: &str) -> bool {
         || (message.starts_with("index ") && message.contains(IMPRECISE))
 }
 
-/// Checks the whole database and returns warnings. Corruption yields [`LoadError::Damaged`].
-pub(super) fn check(connection: &Connection, depth: Depth) -> Result<Vec<String>, LoadError> {
+/// Checks the whole database. Damage other than broken indexes yields [`LoadError::Damaged`].
+pub(super) fn check(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
+    let (mut found, doubts) = scan::beside(path, watch, check_pages)?;
+    if !matches!(&doubts, Doubts::Tables(tables) if tables.is_empty()) {
+        match check_indexes(&watch.open(path)?, doubts, &mut found) {
+            Ok(()) => {}
+            // The pages and the rows could be read, so this is an entry of an index.
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
+                found.of_indexes.push("an entry of an index is malformed".to_owned());
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    found.refuse_faults()?;
+    let index_damage = (!found.of_indexes.is_empty()).then(|| found.of_indexes.join("; "));
+    Ok(Verdict { warnings: found.warnings, index_damage })
+}
+
+fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
     let mut found = Findings::default();
     let mut is_whole = true;
-    match ask(connection, depth, &FINDINGS_MAX.to_string(), &mut found) {
-        Ok(()) => {}
+    let mut asked = ask(connection, PAGES, &FINDINGS_MAX.to_string(), &mut found);
+    if found.faults.is_empty() && matches!(asked, Ok(FINDINGS_MAX..)) {
+        // Lesser messages have used up the limit. The b-trees were checked before them.
+        asked = ask(connection, PAGES, &i32::MAX.to_string(), &mut found);
+    }
+    match asked {
+        Ok(_) => {}
         Err(error) if needs_an_application(&error) => {
             is_whole = false;
-            check_each(connection, depth, &mut found)?;
+            check_each(connection, &mut found)?;
         }
         Err(error) => return Err(error.into()),
     }
-    if found.faults.is_empty() && !found.warnings.is_empty() && is_whole {
-        // Row warnings may have used up the message limit. The b-trees were checked before them.
-        ask(connection, depth, &i32::MAX.to_string(), &mut found)?;
-    }
-    if found.faults.is_empty() {
-        // SQLite skips the free list if it visits a view first. Checking `sqlite_schema` covers the
-        // free list. See `ownership`.
-        ask(connection, depth, "sqlite_schema", &mut found)?;
-    }
-    if !found.faults.is_empty() {
-        return Err(LoadError::Damaged(found.faults.join("; ")));
-    }
+    found.refuse_faults()?;
+    // SQLite skips the free list if it visits a view first. Checking `sqlite_schema` covers the
+    // free list. See `ownership`.
+    ask(connection, PAGES, "sqlite_schema", &mut found)?;
+    found.refuse_faults()?;
     ownership::check(connection, is_whole)?;
-    Ok(found.warnings)
+    Ok(found)
 }
 
-/// Checks tables one by one, for a schema that needs an unavailable extension.
-fn check_each(connection: &Connection, depth: Depth, found: &mut Findings) -> rusqlite::Result<()> {
-    let sql = "SELECT name, rootpage > 0 FROM sqlite_schema WHERE type = 'table'";
-    let mut statement = connection.prepare(sql)?;
-    let tables = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    let tables: Vec<(String, bool)> = tables.collect::<rusqlite::Result<_>>()?;
+/// Checks the pages of the tables one by one, for a schema that needs an unavailable extension.
+fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result<()> {
     let mut unknown = Vec::new();
-    for (table, has_pages) in &tables {
-        match ask(connection, depth, &quoted(table), found) {
-            Ok(()) => {}
+    for (table, has_pages) in tables(connection)? {
+        match ask(connection, PAGES, &quoted(&table), found) {
+            Ok(_) => {}
             Err(error) if needs_an_application(&error) => {
-                found.warnings.push(format!("table {table} needs its application: {error}"));
+                found.needs_application(&table, &error);
                 unknown.extend(has_pages.then_some(table));
             }
             Err(error) => return Err(error),
@@ -112,7 +174,7 @@ fn check_each(connection: &Connection, depth: Depth, found: &mut Findings) -> ru
     // The page check ignores index order, so any collation will do.
     connection.collation_needed(|connection, name| connection.create_collation(name, str::cmp))?;
     for table in unknown {
-        match ask(connection, Depth::Pages, &quoted(table), found) {
+        match ask(connection, PAGES, &quoted(&table), found) {
             Err(error) if !needs_an_application(&error) => return Err(error),
             _ => {}
         }
@@ -120,29 +182,76 @@ fn check_each(connection: &Connection, depth: Depth, found: &mut Findings) -> ru
     Ok(())
 }
 
-/// Runs the check pragma. `argument` is a table name or a message limit.
-fn ask(
+/// Lets SQLite judge what the scans have left.
+fn check_indexes(
     connection: &Connection,
-    depth: Depth,
-    argument: &str,
+    doubts: Doubts,
     found: &mut Findings,
 ) -> rusqlite::Result<()> {
-    let pragma = match depth {
-        Depth::Pages => "quick_check",
-        Depth::Indexes => "integrity_check",
+    let check_all =
+        |found: &mut Findings| match ask(connection, INDEXES, &i32::MAX.to_string(), found) {
+            Err(error) if needs_an_application(&error) => Ok(false),
+            asked => asked.map(|_| true),
+        };
+    let doubted = match doubts {
+        Doubts::Tables(tables) => tables,
+        Doubts::Everything if check_all(found)? => return Ok(()),
+        Doubts::Everything => tables(connection)?.into_iter().map(|(table, _)| table).collect(),
     };
-    let mut statement = connection.prepare(&format!("PRAGMA main.{pragma}({argument})"))?;
-    let mut rows = statement.query([])?;
-    while let Some(row) = rows.next()? {
-        let message: String = row.get(0)?;
-        if message != "ok" {
-            found.add(&message.replace('\n', ", "));
+    let mut is_cut = false;
+    for table in doubted {
+        match ask(connection, INDEXES, &quoted(&table), found) {
+            Ok(messages) => is_cut |= messages >= TABLE_MESSAGES_MAX,
+            Err(error) if needs_an_application(&error) => found.needs_application(&table, &error),
+            Err(error) => return Err(error),
         }
-        if found.faults.len() == FINDINGS_MAX {
-            break;
+    }
+    if is_cut && found.faults.is_empty() && found.of_indexes.is_empty() {
+        // Warnings have used up the limit, which only a check of all tables can raise.
+        check_all(found)?;
+    }
+    Ok(())
+}
+
+/// Builds all indexes anew from their tables, except those that need an application.
+pub(super) fn reindex(connection: &Connection) -> rusqlite::Result<()> {
+    for (table, _) in tables(connection)?.iter().filter(|(_, has_pages)| *has_pages) {
+        match connection.execute_batch(&format!("REINDEX main.{}", quote_name(table))) {
+            Err(error) if !needs_an_application(&error) => return Err(error),
+            _ => {}
         }
     }
     Ok(())
+}
+
+/// Returns the name of each table, and whether it has pages.
+fn tables(connection: &Connection) -> rusqlite::Result<Vec<(String, bool)>> {
+    let sql = "SELECT name, rootpage > 0 FROM sqlite_schema WHERE type = 'table'";
+    connection.prepare(sql)?.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+}
+
+/// Runs a check pragma and counts its messages. `argument` is a table name or a message limit.
+fn ask(
+    connection: &Connection,
+    pragma: &str,
+    argument: &str,
+    found: &mut Findings,
+) -> rusqlite::Result<usize> {
+    let mut statement = connection.prepare(&format!("PRAGMA main.{pragma}({argument})"))?;
+    let mut rows = statement.query([])?;
+    let (mut messages, mut of_damage) = (0, 0);
+    while let Some(row) = rows.next()? {
+        let message: String = row.get(0)?;
+        if message != "ok" {
+            messages += 1;
+            of_damage += usize::from(found.add(&message.replace('\n', ", ")));
+        }
+        // A broken index can have a message for each row. The pages must be checked to the end.
+        if !found.faults.is_empty() || (pragma == INDEXES && of_damage == TABLE_MESSAGES_MAX) {
+            break;
+        }
+    }
+    Ok(messages)
 }
 
 /// Whether the error indicates a missing function, collation or tokenizer.

@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use flate2::write::GzEncoder;
 use flate2::{Compression, Crc};
 
-use super::pipe::{Pipe, Sink};
+use super::pipe::{Pipe, Sink, chunk_bytes};
 use crate::os;
 
 /// Block size. Each member costs about 30 bytes and resets the 32 KiB window.
@@ -34,6 +34,14 @@ const LAST_STORED_BLOCK: [u8; 5] = [1, 0, 0, 0xff, 0xff];
 /// Room for the headers and the trailer of a stored member.
 const STORED_OVERHEAD_BYTES: usize = 64;
 
+/// The window and the tables of one compressor.
+const PACKER_BYTES: usize = 384 << 10;
+
+/// The memory that `compress` takes: its compressors, and the blocks in the queues.
+pub(crate) fn memory_bytes() -> u64 {
+    (PACKERS * PACKER_BYTES + (2 * PACKERS + 5) * chunk_bytes()) as u64
+}
+
 /// A block to compress and the channel for its result.
 struct Job {
     block: Vec<u8>,
@@ -53,13 +61,14 @@ pub fn compress(source: impl Read + Send + 'static) -> io::Result<Pipe> {
 /// Sends blocks to the compression threads and writes the results in order.
 fn feed(mut source: impl Read, jobs: &Sender<Job>, sink: &mut Sink) -> io::Result<()> {
     let mut under_way = std::collections::VecDeque::new();
+    let block_bytes = BLOCK_BYTES.min(chunk_bytes());
     let mut is_over = false;
     let mut is_first = true;
     while !is_over || !under_way.is_empty() {
         while !is_over && under_way.len() <= PACKERS {
-            let mut block = Vec::with_capacity(BLOCK_BYTES);
-            source.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut block)?;
-            is_over = block.len() < BLOCK_BYTES;
+            let mut block = Vec::with_capacity(block_bytes);
+            source.by_ref().take(block_bytes as u64).read_to_end(&mut block)?;
+            is_over = block.len() < block_bytes;
             if block.is_empty() && !is_first {
                 break;
             }

@@ -6,13 +6,19 @@
 use std::io::{self, Read};
 
 use super::snapshot::Snapshot;
-use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
+use crate::db::files::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES, WAL_BYTES};
 
 /// Bytes read at a time, while the snapshot is locked: some tens of microseconds of work.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A caller's buffer of this size holds any page, so it is filled without the chunk.
 const PAGE_BYTES_MAX: usize = 64 << 10;
+
+/// Offsets in the header (SQLite: fileformat2.html, section 1.3). The page count is valid if the
+/// two change counters are equal.
+const COUNTERS_AT: [usize; 2] = [24, 92];
+const PAGE_COUNT_AT: usize = 28;
+const VERSION_AT: usize = 96;
 
 /// The journal mode written to the copy's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +34,8 @@ pub enum Journal {
 pub struct Pages {
     snapshot: Snapshot,
     journal: Journal,
+    /// Whether the header loses what differs between nodes.
+    is_uniform: bool,
     next_page: u32,
     chunk: Vec<u8>,
     chunk_at: usize,
@@ -41,9 +49,25 @@ impl Pages {
 
     /// Like `new`, but leaves out the first `offset` bytes.
     pub fn starting_at(snapshot: Snapshot, journal: Journal, offset: u64) -> io::Result<Self> {
+        Self::open(snapshot, journal, offset, false)
+    }
+
+    /// Like `starting_at`, but nodes with equal pages and one version of SQLite give equal bytes.
+    /// Entries are never applied to such a copy: those of old releases need the header as it was.
+    pub(crate) fn uniform(snapshot: Snapshot, journal: Journal, offset: u64) -> io::Result<Self> {
+        Self::open(snapshot, journal, offset, true)
+    }
+
+    fn open(
+        snapshot: Snapshot,
+        journal: Journal,
+        offset: u64,
+        is_uniform: bool,
+    ) -> io::Result<Self> {
         let (offset, page_bytes) = (offset.min(snapshot.bytes()), u64::from(snapshot.page_bytes()));
         let next_page = u32::try_from(offset / page_bytes).expect("it lies in the snapshot") + 1;
-        let mut pages = Self { snapshot, journal, next_page, chunk: Vec::new(), chunk_at: 0 };
+        let mut pages =
+            Self { snapshot, journal, is_uniform, next_page, chunk: Vec::new(), chunk_at: 0 };
         if next_page <= pages.snapshot.pages() {
             pages.fill()?;
             pages.chunk_at = usize::try_from(offset % page_bytes).expect("it lies in a page");
@@ -80,14 +104,26 @@ impl Pages {
         let buffer = &mut buffer[..pages as usize * page_bytes];
         self.snapshot.read_pages(self.next_page, buffer)?;
         if self.next_page == 1 {
-            let bytes = match self.journal {
-                Journal::Wal => WAL_BYTES,
-                Journal::Delete => [1, 1],
-            };
-            buffer[JOURNAL_BYTES_AT..JOURNAL_BYTES_AT + 2].copy_from_slice(&bytes);
+            self.adapt(buffer);
         }
         self.next_page += pages;
         Ok(buffer.len())
+    }
+
+    fn adapt(&self, header: &mut [u8]) {
+        let mut put = |at: usize, bytes: &[u8]| header[at..at + bytes.len()].copy_from_slice(bytes);
+        match self.journal {
+            Journal::Wal => put(JOURNAL_BYTES_AT, &WAL_BYTES),
+            Journal::Delete => put(JOURNAL_BYTES_AT, &ROLLBACK_BYTES),
+        }
+        if self.is_uniform {
+            // The counters count transactions, and each node batches its entries differently.
+            for at in COUNTERS_AT {
+                put(at, &1_u32.to_be_bytes());
+            }
+            put(PAGE_COUNT_AT, &self.snapshot.pages().to_be_bytes());
+            put(VERSION_AT, &rusqlite::version_number().to_be_bytes());
+        }
     }
 }
 

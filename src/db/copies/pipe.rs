@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 
-use crate::os;
+use crate::{memory, os};
 
-/// Chunk size: large enough to amortise system calls, small enough for any node's memory.
+/// The usual chunk size. It is large enough to amortise system calls.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Queued chunks, in addition to the one being filled and the one being read.
@@ -18,6 +18,14 @@ const CHUNKS_WAITING: usize = 1;
 
 /// How often a blocked producer checks for cancellation.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The least chunk size, under a small memory budget.
+const CHUNK_BYTES_MIN: usize = 64 << 10;
+
+/// The size of a chunk. Others use it for their buffers, so that all shrink with the budget.
+pub(super) fn chunk_bytes() -> usize {
+    memory::scaled(CHUNK_BYTES).max(CHUNK_BYTES_MIN)
+}
 
 /// A message from the producer.
 enum Piece {
@@ -52,7 +60,7 @@ impl Pipe {
     ) -> io::Result<Self> {
         let (pieces, receiver) = bounded(CHUNKS_WAITING);
         let (sender, empties) = bounded(CHUNKS_WAITING + 2);
-        let mut sink = Sink { pieces, empties, chunk: Vec::with_capacity(CHUNK_BYTES) };
+        let mut sink = Sink { pieces, empties, chunk: Vec::with_capacity(chunk_bytes()) };
         os::spawn(name, move || {
             let result = work(&mut sink).and_then(|()| sink.hand_on());
             let last = result.map_or_else(Piece::Failed, |()| Piece::End);
@@ -77,7 +85,7 @@ impl Pipe {
                 let empty = std::mem::replace(&mut self.chunk, chunk);
                 self.chunk_at = 0;
                 // Recycle the buffer, unless a large value has grown it or enough are queued.
-                if empty.capacity() <= 2 * CHUNK_BYTES {
+                if empty.capacity() <= 2 * chunk_bytes() {
                     drop(self.empties.try_send(empty));
                 }
                 Ok(())
@@ -113,7 +121,7 @@ impl Sink {
     /// Sends the chunk if it is full, polling `may_go_on` while blocked. Fails if `may_go_on` fails
     /// or the reader is gone.
     pub(super) fn turn(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
-        if self.chunk.len() < CHUNK_BYTES {
+        if self.chunk.len() < chunk_bytes() {
             return Ok(());
         }
         self.hand_on_while(may_go_on)

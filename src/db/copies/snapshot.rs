@@ -55,13 +55,16 @@ enum Purpose {
 }
 
 /// Which limit ended a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Breach {
     /// The WAL has grown past [`Limits::wal_bytes_max`].
+    #[error("the copy was ended: it kept the WAL from starting over")]
     WalBytes,
     /// The pin is older than [`Limits::age_max`].
+    #[error("the copy was ended: it took too long")]
     Age,
     /// Free disk space is below [`Limits::free_bytes_min`].
+    #[error("the copy was ended: the disk is nearly full")]
     FreeBytes,
 }
 
@@ -153,7 +156,6 @@ impl Unpinned {
 fn open(database: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(database, flags)?;
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
     extensions::add_to(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.pragma_update(None, "query_only", true)?;
@@ -375,15 +377,5 @@ impl Pin {
 impl fmt::Debug for Pin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Pin(since {:?}, {:?})", self.since, self.breach.get())
-    }
-}
-
-impl fmt::Display for Breach {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::WalBytes => "the copy was ended: it kept the WAL from starting over",
-            Self::Age => "the copy was ended: it took too long",
-            Self::FreeBytes => "the copy was ended: the disk is nearly full",
-        })
     }
 }

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::error::DiffError;
+use super::restore::Plan;
 use super::rows::{self, Counts};
 use super::schema::{Element, Schema};
-use super::table::Table;
-use crate::db::copies::dump::{Module, Rows};
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
@@ -17,6 +16,7 @@ pub struct Comparison {
     pub(super) old: Schema,
     pub(super) new: Schema,
     pub(super) purpose: Purpose,
+    pub(super) plan: Plan,
     /// The elements that differ, sorted by their table and with the table first.
     pub differences: Vec<Difference>,
     /// The header fields that differ. It is empty if tables were selected.
@@ -32,6 +32,7 @@ pub enum Purpose {
     Exact,
     /// It runs on a database in use, of which the first file is a copy. It checks foreign keys,
     /// and it lowers no AUTOINCREMENT counter. The second file must have the selected tables.
+    /// A table that has gained columns keeps them.
     Restore,
     /// Like `Restore`, but it only adds the rows whose keys the first file lacks.
     Missing,
@@ -80,25 +81,45 @@ impl Comparison {
     /// Compares `tables` with their indexes and triggers, or everything if none is named. The
     /// files must not change while the comparison exists.
     pub fn of(files: [&Path; 2], tables: &[String], purpose: Purpose) -> Result<Self, DiffError> {
+        Self::trusting(files, tables, purpose, &[])
+    }
+
+    /// Like [`Self::of`]. In the `trusted` tables, a restore takes rows with equal keys for the
+    /// same row.
+    pub(crate) fn trusting(
+        files: [&Path; 2],
+        tables: &[String],
+        purpose: Purpose,
+        trusted: &[String],
+    ) -> Result<Self, DiffError> {
         let (old, new) = (Schema::open(files[0])?, Schema::open(files[1])?);
         let exists = |name: &str| {
             new.find("table", name).is_some()
                 || (purpose == Purpose::Exact && old.find("table", name).is_some())
         };
-        if let Some(name) = tables.iter().find(|name| !exists(name)) {
+        let not_live = trusted.iter().filter(|name| old.find("table", name).is_none());
+        if let Some(name) = tables.iter().chain(not_live).find(|name| !exists(name)) {
             return Err(DiffError::NoTable(name.clone()));
         }
         let mut all = Self {
             old,
             new,
             purpose,
+            plan: Plan::default(),
             differences: Vec::new(),
             pragmas: Vec::new(),
             spared_rows: 0,
         };
-        all.differences = all.compare_elements(tables)?;
-        if purpose == Purpose::Missing {
-            all.keep_additions()?;
+        if purpose == Purpose::Exact {
+            all.differences = all.compare_elements(tables)?;
+        } else {
+            all.plan.tables = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
+            all.plan.trusted = trusted.iter().map(|name| name.to_ascii_lowercase()).collect();
+            if tables.is_empty() {
+                let both = all.old.elements.iter().chain(&all.new.elements);
+                all.plan.tables = both.map(|element| element.owner.clone()).collect();
+            }
+            all.plan_restore()?;
         }
         for pragma in PRAGMAS.into_iter().filter(|_| tables.is_empty()) {
             let sql = format!("PRAGMA {pragma}");
@@ -113,26 +134,7 @@ impl Comparison {
         self.differences.is_empty() && self.pragmas.is_empty()
     }
 
-    fn keep_additions(&mut self) -> Result<(), DiffError> {
-        for one in &mut self.differences {
-            if matches!(one.change(), Change::Removed | Change::Redefined) {
-                let Difference { kind, name, .. } = one;
-                return Err(DiffError::Unreadable(format!(
-                    "{kind} {name} is new or has another definition now, so the old rows may not \
-                 fit; leave out --only-missing, or copy them with quorlite query"
-                )));
-            }
-            if let Some(rows) = &mut one.rows {
-                self.spared_rows += rows.changed.rows;
-                *rows = Counts { added: rows.added.clone(), ..Counts::default() };
-            }
-        }
-        let adds_rows = |one: &Difference| one.rows.iter().any(|rows| rows.added.rows > 0);
-        self.differences.retain(|one| one.change() == Change::Added || adds_rows(one));
-        Ok(())
-    }
-
-    fn compare_elements(&self, tables: &[String]) -> Result<Vec<Difference>, DiffError> {
+    pub(super) fn compare_elements(&self, tables: &[String]) -> Result<Vec<Difference>, DiffError> {
         let is_selected = |element: &&Element| {
             tables.is_empty() || tables.iter().any(|name| name.eq_ignore_ascii_case(&element.owner))
         };
@@ -169,20 +171,17 @@ impl Comparison {
         let differs = old_sql != new_sql
             || counter.old != counter.new
             || rows.as_ref().is_some_and(|rows| *rows != Counts::default())
-            || (element.rows() == Rows::Unreadable && self.shadows_differ(element)?);
+            || (self.is_opaque(element) && self.shadows_differ(element)?);
         let (kind, name) = (element.kind.clone(), element.name.clone());
         Ok(differs.then_some(Difference { kind, name, old_sql, new_sql, rows, counter }))
     }
 
-    fn count(
+    pub(super) fn count(
         &self,
         old: Option<&Element>,
         new: Option<&Element>,
     ) -> Result<Option<Counts>, DiffError> {
-        let [old, new] = [(&self.old, old), (&self.new, new)].map(|(schema, side)| {
-            side.filter(|side| side.rows() == Rows::Own).map(|side| Table::read(schema, side))
-        });
-        match (old.transpose()?, new.transpose()?) {
+        match self.read_pair(old, new)? {
             (None, None) => Ok(None),
             (old, new) => rows::count(old.as_ref(), new.as_ref()).map(Some),
         }
@@ -190,10 +189,7 @@ impl Comparison {
 
     /// A full-text index without content can be compared only as it is stored.
     fn shadows_differ(&self, index: &Element) -> Result<bool, DiffError> {
-        for suffix in index.module.iter().flat_map(Module::shadow_suffixes) {
-            let (kind, name) = (index.kind.clone(), format!("{}_{suffix}", index.name));
-            let shadow =
-                Element { kind, name, owner: String::new(), sql: String::new(), module: None };
+        for shadow in index.shadows() {
             if self.count(Some(&shadow), Some(&shadow))? != Some(Counts::default()) {
                 return Ok(true);
             }
@@ -204,6 +200,13 @@ impl Comparison {
     /// The tables that differ.
     pub(super) fn tables(&self) -> impl Iterator<Item = &Difference> {
         self.differences.iter().filter(|difference| difference.kind == "table")
+    }
+
+    /// Whether a difference is in `table`, or in one of its indexes or triggers.
+    pub(super) fn owns(&self, table: &str, difference: &Difference) -> bool {
+        let sides =
+            [&self.old, &self.new].map(|side| side.find(&difference.kind, &difference.name));
+        sides.into_iter().flatten().any(|element| element.owner == table)
     }
 
     pub(super) fn change_of(&self, kind: &str, name: &str) -> Option<Change> {

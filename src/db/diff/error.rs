@@ -1,15 +1,18 @@
 //! The errors of a comparison.
 
-use std::{fmt, io};
+use std::io;
 
 /// Why two files were not compared, or their SQL was not written.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum DiffError {
     /// A selected table does not exist. The caller must name another.
+    #[error("there is no table {0}")]
     NoTable(String),
     /// A file or a table cannot be read, or its rows cannot be written as SQL.
+    #[error("{0}")]
     Unreadable(String),
     /// Writing the SQL failed.
+    #[error("cannot write the SQL: {0}")]
     Output(io::Error),
 }
 
@@ -32,15 +35,3 @@ impl From<io::Error> for DiffError {
         Self::Output(error)
     }
 }
-
-impl fmt::Display for DiffError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoTable(name) => write!(f, "there is no table {name}"),
-            Self::Unreadable(why) => f.write_str(why),
-            Self::Output(error) => write!(f, "cannot write the SQL: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for DiffError {}

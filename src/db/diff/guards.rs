@@ -8,9 +8,15 @@ use std::io::Write;
 
 use super::comparison::{Change, Comparison};
 use super::error::DiffError;
-use super::rows::literal_of;
+use super::parents::numbered;
+use super::rows::{self, literal_of, literals, write_outdated};
 use super::schema::Element;
 use crate::db::check::inventory::count_sql;
+use crate::db::copies::dump::literal::quote_name;
+
+/// All definitions count, because a new table, view or trigger may depend on a restored table.
+const DEFINITIONS: &str = "SELECT group_concat(sql, ';' ORDER BY sql) FROM main.sqlite_schema \
+                           WHERE substr(name, 1, 7) <> 'sqlite_'";
 
 const BEGINNING: &str = "\
 CREATE TEMP TABLE quorlite_orphans(child, id, parent, weight);
@@ -30,32 +36,73 @@ DROP TABLE temp.quorlite_refusals;";
 impl Comparison {
     pub(super) fn write_guards_before(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "{BEGINNING}")?;
+        self.guard_answer("the schema", DEFINITIONS, out)?;
         for table in self.tables() {
-            let mut questions = vec![format!(
-                "SELECT group_concat(sql, ';' ORDER BY sql) FROM main.sqlite_schema \
-                 WHERE tbl_name={} COLLATE NOCASE",
-                literal_of(table.name.as_str())
-            )];
             // Dropping the table would take rows with it that the preview did not show.
             if table.change() == Change::Redefined && table.rows.is_some() {
-                questions.push(count_sql(&table.name));
+                self.guard_answer(&format!("table {}", table.name), &count_sql(&table.name), out)?;
             }
-            let why = format!("table {} has changed since the preview; try again", table.name);
-            let refuse = format!("INSERT INTO quorlite_refusals SELECT {}", literal_of(&*why));
-            for sql in questions {
-                let seen = self
-                    .old
-                    .connection
-                    .query_row(&sql, [], |row| row.get_ref(0).map(literal_of))?;
-                writeln!(out, "{refuse} WHERE ({sql}) IS NOT {seen};")?;
-            }
+            self.guard_copies(&table.name, out)?;
         }
+        self.write_parent_guards(out)?;
         self.old.elements.iter().try_for_each(|element| self.weigh_orphans(element, -1, out))
     }
 
     pub(super) fn write_guards_after(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         self.resulting().try_for_each(|element| self.weigh_orphans(element, 1, out))?;
         Ok(writeln!(out, "{END}")?)
+    }
+
+    /// An index without content must hold what it held. Each write changes its structure record
+    /// in FTS5, and its directory in FTS4.
+    pub(super) fn guard_index(
+        &self,
+        index: &Element,
+        out: &mut dyn Write,
+    ) -> Result<(), DiffError> {
+        let sql = if index.is_of_module("fts5") {
+            format!("SELECT block FROM {} WHERE id=10", quote_name(&format!("{}_data", index.name)))
+        } else {
+            let directory = quote_name(&format!("{}_segdir", index.name));
+            format!("SELECT group_concat(hex(root) ORDER BY level, idx) FROM {directory}")
+        };
+        self.guard_answer(&format!("table {}", index.name), &sql, out)
+    }
+
+    /// The query must give the answer that it gives in the first file.
+    fn guard_answer(&self, what: &str, sql: &str, out: &mut dyn Write) -> Result<(), DiffError> {
+        let seen = self.old.connection.query_row(sql, [], |row| row.get_ref(0).map(literal_of))?;
+        write_outdated(what, &format!("({sql}) IS NOT {seen}"), out)
+    }
+
+    /// Without a key, nothing else stops a row that somebody has put back from coming twice.
+    fn guard_copies(&self, name: &str, out: &mut dyn Write) -> Result<(), DiffError> {
+        let Some(partners) = self.plan.partners.get(&name.to_ascii_lowercase()) else {
+            return Ok(());
+        };
+        let sides = self.read_pair(self.old.find("table", name), self.new.find("table", name))?;
+        let (Some(old), Some(new)) = sides else { return Ok(()) };
+        let columns = new.shared_with(&old);
+        let names = numbered(columns.len());
+        writeln!(out, "CREATE TEMP TABLE quorlite_back({0}, UNIQUE({0}));", names.join(","))?;
+        let types = columns.iter().map(|column| format!("typeof(t.{column})"));
+        let values = columns.iter().map(|column| format!("+t.{column}")).chain(types);
+        let types = names.iter().map(|name| format!("typeof(b.{name})"));
+        let back = names.iter().map(|name| format!("b.{name}")).chain(types);
+        rows::visit_returning(Some(&old), &new, &columns, false, |row, at| {
+            let values = literals(row, at..at + columns.len()).join(",");
+            Ok(writeln!(out, "INSERT OR IGNORE INTO quorlite_back VALUES({values});")?)
+        })?;
+        let condition = format!(
+            "(SELECT count(*) FROM {} t WHERE EXISTS(SELECT 1 FROM quorlite_back b \
+             WHERE ({}) IS ({}))) > {}",
+            old.name,
+            back.collect::<Vec<_>>().join(","),
+            values.collect::<Vec<_>>().join(","),
+            partners.copies_of_missing()?
+        );
+        write_outdated(&format!("table {name}"), &condition, out)?;
+        Ok(writeln!(out, "DROP TABLE temp.quorlite_back;")?)
     }
 
     /// Records the rows of `child` that have no parent, if the script changes it or a parent.

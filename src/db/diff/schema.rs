@@ -12,28 +12,29 @@ use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::{Kind, Tokens};
 use crate::db::sql::scan;
 
-pub(super) struct Schema {
-    pub(super) connection: Connection,
+pub(in crate::db) struct Schema {
+    pub(in crate::db) connection: Connection,
     /// In the order of their creation, without shadow tables and SQLite's own.
-    pub(super) elements: Vec<Element>,
+    pub(in crate::db) elements: Vec<Element>,
     /// The place of each element, by kind and lower-case name.
     places: BTreeMap<(String, String), usize>,
 }
 
 /// A table, index, view or trigger.
-pub(super) struct Element {
-    pub(super) kind: String,
-    pub(super) name: String,
+#[derive(Clone)]
+pub(in crate::db) struct Element {
+    pub(in crate::db) kind: String,
+    pub(in crate::db) name: String,
     /// The table or view that it belongs to, in lower case.
-    pub(super) owner: String,
+    pub(in crate::db) owner: String,
     /// The statements that create it, without the last semicolon.
-    pub(super) sql: String,
+    pub(in crate::db) sql: String,
     /// Set for a virtual table.
-    pub(super) module: Option<Module>,
+    pub(in crate::db) module: Option<Module>,
 }
 
 impl Schema {
-    pub(super) fn open(path: &Path) -> Result<Self, DiffError> {
+    pub(in crate::db) fn open(path: &Path) -> Result<Self, DiffError> {
         let connection =
             load::open_untrusted(path).map_err(|error| DiffError::Unreadable(error.to_string()))?;
         // Without a transaction, every lookup would begin its own.
@@ -47,20 +48,28 @@ impl Schema {
         let mut places = BTreeMap::new();
         for (place, element) in elements.iter_mut().enumerate() {
             places.insert((element.kind.clone(), element.name.to_ascii_lowercase()), place);
-            if element.is_of_module("fts5") {
+            if element.is_of_module("fts5") && !element.is_of_module("fts5vocab") {
                 element.sql += &fts5_settings(&connection, &element.name)?;
             }
         }
         Ok(Self { connection, elements, places })
     }
 
-    pub(super) fn find(&self, kind: &str, name: &str) -> Option<&Element> {
+    pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&Element> {
         let place = self.places.get(&(kind.to_owned(), name.to_ascii_lowercase()))?;
         self.elements.get(*place)
     }
 
+    /// Acts as if the file had `others` in place of the elements that `is_replaced` selects.
+    pub(super) fn replace(&mut self, is_replaced: impl Fn(&Element) -> bool, others: Vec<Element>) {
+        self.elements.retain(|element| !is_replaced(element));
+        self.elements.extend(others);
+        let key = |element: &Element| (element.kind.clone(), element.name.to_ascii_lowercase());
+        self.places = self.elements.iter().map(key).zip(0..).collect();
+    }
+
     /// The table's AUTOINCREMENT counter, or 0.
-    pub(super) fn counter(&self, table: &str) -> Result<i64> {
+    pub(in crate::db) fn counter(&self, table: &str) -> Result<i64> {
         if !self.connection.table_exists(None, "sqlite_sequence")? {
             return Ok(0);
         }
@@ -69,7 +78,7 @@ impl Schema {
         Ok(Option::flatten(counter).unwrap_or(0))
     }
 
-    pub(super) fn number(&self, sql: &str) -> Result<i64> {
+    pub(in crate::db) fn number(&self, sql: &str) -> Result<i64> {
         self.connection.query_row(sql, [], |row| row.get(0))
     }
 }
@@ -82,16 +91,27 @@ impl Element {
     }
 
     /// Where its rows are.
-    pub(super) fn rows(&self) -> Rows {
+    pub(in crate::db) fn rows(&self) -> Rows {
         let plain = if self.kind == "table" { Rows::Own } else { Rows::None };
         self.module.as_ref().map_or(plain, Module::rows)
     }
 
-    pub(super) fn is_of_module(&self, prefix: &str) -> bool {
+    /// The tables in which a virtual table keeps its data.
+    pub(super) fn shadows(&self) -> impl Iterator<Item = Self> {
+        self.module.iter().flat_map(Module::shadow_suffixes).map(|suffix| Self {
+            kind: self.kind.clone(),
+            name: format!("{}_{suffix}", self.name),
+            owner: String::new(),
+            sql: String::new(),
+            module: None,
+        })
+    }
+
+    pub(in crate::db) fn is_of_module(&self, prefix: &str) -> bool {
         self.module.as_ref().is_some_and(|module| module.name.starts_with(prefix))
     }
 
-    pub(super) fn has_word(&self, word: &str) -> bool {
+    pub(in crate::db) fn has_word(&self, word: &str) -> bool {
         Tokens::of(&self.sql).any(|token| token.is_word(word))
     }
 }

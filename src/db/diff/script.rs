@@ -5,6 +5,7 @@
 //!
 //! The second file already holds the effects of triggers and cascades, so neither may run. The
 //! script switches foreign keys off, and it drops a table's triggers while it changes the rows.
+//! Only the parts of triggers that `feeds` has chosen run.
 
 use std::io::Write;
 
@@ -20,6 +21,9 @@ impl Comparison {
     /// Writes the SQL that turns the first file into the second. After an error, the output has
     /// no COMMIT.
     pub fn write_sql(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        if let Some(obstacle) = self.obstacle() {
+            return Err(DiffError::Unreadable(obstacle.to_string()));
+        }
         writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
         if self.purpose != Purpose::Exact {
             self.write_guards_before(out)?;
@@ -31,7 +35,12 @@ impl Comparison {
             }
         }
         for table in self.tables() {
+            let owner = table.name.to_ascii_lowercase();
+            self.followers(&owner).try_for_each(|(_, sql)| writeln!(out, "{sql};"))?;
             self.write_table(table, out).map_err(|error| error.at(&table.name))?;
+            for (trigger, _) in self.followers(&owner) {
+                writeln!(out, "DROP TRIGGER {};", quote_name(&trigger.name))?;
+            }
         }
         for kind in ["index", "view", "trigger"] {
             let elements = self.new.elements.iter().filter(|element| element.kind == kind);
@@ -77,10 +86,17 @@ impl Comparison {
         let has_rows = format!("SELECT EXISTS(SELECT 1 FROM {})", quote_name(&new.name));
         match new.rows() {
             Rows::Own => {
-                let old = kept.map(|old| Table::read(&self.old, old)).transpose()?;
-                let is_whole = self.purpose != Purpose::Missing;
-                let write = if is_whole { rows::write } else { rows::write_missing };
-                write(old.as_ref(), &Table::read(&self.new, new)?, out)?;
+                let write = match self.purpose {
+                    Purpose::Exact => rows::write,
+                    Purpose::Restore => rows::write_guarded,
+                    Purpose::Missing => rows::write_missing,
+                };
+                if let (old, Some(new)) = self.read_pair(kept, Some(new))? {
+                    write(old.as_ref(), &new, out)?;
+                }
+            }
+            _ if self.purpose != Purpose::Exact && self.is_opaque(new) => {
+                self.write_shadows(new, out)?;
             }
             Rows::Unreadable if kept.is_some() || self.new.number(&has_rows)? != 0 => {
                 let why = "it is an index without content, so its rows cannot be written as SQL";
@@ -108,9 +124,25 @@ impl Comparison {
         Ok(())
     }
 
+    /// Copies an index without content as it is stored.
+    fn write_shadows(&self, index: &Element, out: &mut dyn Write) -> Result<(), DiffError> {
+        // A write to a table that feeds the index would be lost from it.
+        if self.change_of("table", &index.name) == Some(Change::Changed) {
+            self.guard_index(index, out)?;
+        }
+        for shadow in index.shadows() {
+            writeln!(out, "DELETE FROM {};", quote_name(&shadow.name))?;
+            rows::write(None, &Table::read(&self.new, &shadow)?, out)?;
+        }
+        Ok(())
+    }
+
     /// Whether this is a full-text index of content that the script may change.
     fn is_outdated(&self, index: &Element) -> bool {
         let Rows::Rebuilt(content) = index.rows() else { return false };
+        if self.plan.followed.contains(&index.owner) || self.is_opaque(index) {
+            return false;
+        }
         let is_touched = |table: &str| self.change_of("table", table).is_some();
         let mut named = self.resulting().filter(|one| one.name.eq_ignore_ascii_case(&content));
         named.any(|source| match source.kind.as_str() {

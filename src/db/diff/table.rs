@@ -2,6 +2,7 @@
 
 use rusqlite::{Connection, Result};
 
+use super::partners::Partners;
 use super::schema::{Element, Schema};
 use crate::db::copies::dump::literal::quote_name;
 
@@ -9,30 +10,34 @@ use crate::db::copies::dump::literal::quote_name;
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A table in one file. All names are quoted for SQL.
-pub(super) struct Table<'s> {
-    pub(super) connection: &'s Connection,
-    pub(super) name: String,
+pub(in crate::db) struct Table<'s> {
+    pub(in crate::db) connection: &'s Connection,
+    pub(in crate::db) name: String,
     /// The columns that take a value. Generated columns follow from them.
-    pub(super) columns: Vec<String>,
+    pub(in crate::db) columns: Vec<String>,
     /// The primary key. It is empty if there is none, or if a row has NULL in it.
-    pub(super) key: Vec<KeyPart>,
+    pub(in crate::db) key: Vec<KeyPart>,
     /// The name of the row id, if there is one and no column holds it.
-    pub(super) rowid: Option<&'static str>,
+    pub(in crate::db) rowid: Option<&'static str>,
     /// The columns that an UPDATE may not set, because another row may still hold the new value.
-    pub(super) unique: Vec<String>,
+    pub(in crate::db) unique: Vec<String>,
     /// Whether a constraint says ON CONFLICT, and so may drop a row silently.
-    pub(super) resolves_conflicts: bool,
+    pub(in crate::db) resolves_conflicts: bool,
+    /// Whether the key is the row id, which SQLite chooses for a new row.
+    pub(super) is_numbered: bool,
+    /// Set if row ids may have moved. The flag says whether this is the second file.
+    pub(super) partners: Option<(&'s Partners, bool)>,
 }
 
 #[derive(Clone)]
-pub(super) struct KeyPart {
-    pub(super) column: String,
+pub(in crate::db) struct KeyPart {
+    pub(in crate::db) column: String,
     /// A COLLATE clause, or nothing. The key's collation may differ from the column's.
-    pub(super) collate: String,
+    pub(in crate::db) collate: String,
 }
 
 impl<'s> Table<'s> {
-    pub(super) fn read(schema: &'s Schema, element: &Element) -> Result<Self> {
+    pub(in crate::db) fn read(schema: &'s Schema, element: &Element) -> Result<Self> {
         let connection = &schema.connection;
         let names = |filter: &str| -> Result<Vec<String>> {
             let sql =
@@ -52,6 +57,8 @@ impl<'s> Table<'s> {
             rowid: ROWID_NAMES.into_iter().find(is_free),
             unique: Vec::new(),
             resolves_conflicts: element.has_word("conflict"),
+            is_numbered: element.module.is_some(),
+            partners: None,
         };
         if element.module.is_some() {
             table.unique = all;
@@ -62,6 +69,7 @@ impl<'s> Table<'s> {
         if let ([], [id]) = (&table.key[..], &declared[..]) {
             table.key = vec![KeyPart::plain(id)];
             table.rowid = None;
+            table.is_numbered = true;
         } else if table.has_null_key()? {
             table.key.clear();
         }
@@ -106,7 +114,7 @@ impl<'s> Table<'s> {
     }
 
     /// What identifies a row of this table in `other`. It is empty if nothing does.
-    pub(super) fn key_towards(&self, other: &Self) -> Vec<KeyPart> {
+    pub(in crate::db) fn key_towards(&self, other: &Self) -> Vec<KeyPart> {
         let columns = |table: &Self| -> Vec<String> {
             table.key.iter().map(|part| part.column.to_ascii_lowercase()).collect()
         };
@@ -116,13 +124,18 @@ impl<'s> Table<'s> {
         other.rowid.and(self.rowid).map(KeyPart::plain).into_iter().collect()
     }
 
-    pub(super) fn has(&self, column: &str) -> bool {
+    /// The columns that `other` has too.
+    pub(super) fn shared_with(&self, other: &Table<'_>) -> Vec<String> {
+        self.columns.iter().filter(|column| other.has(column)).cloned().collect()
+    }
+
+    pub(in crate::db) fn has(&self, column: &str) -> bool {
         self.columns.iter().any(|own| own.eq_ignore_ascii_case(column))
     }
 }
 
 impl KeyPart {
-    fn plain(column: &str) -> Self {
+    pub(in crate::db) fn plain(column: &str) -> Self {
         Self { column: column.to_owned(), collate: String::new() }
     }
 }

@@ -5,23 +5,25 @@
 //!
 //! 1. Record the WAL's frame count and salts, and the last applied entry.
 //! 2. Sync the WAL.
-//! 3. Write the mark as `Draining`. The log may now drop everything before that entry.
+//! 3. Write the mark as `Draining`, with a new seal. The log may now drop all before that entry.
 //! 4. Copy the WAL into the main file as far as readers allow, sync it, and update `sums`.
 //! 5. If everything was copied, write the mark as `Whole`.
 //!
 //! Step 5 is needed because the next transaction restarts the WAL. A crash could then leave any mix
 //! of old and unsynced frames.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fmt, io};
 
 use rusqlite::Connection;
 
 use super::mark::{Mark, Stamp, Standing, State};
-use super::page_sums::Sums;
-use super::wal;
+use super::page_sums::{self, Sums};
+use super::seal::{Before, Seal};
+use super::wal::{self, Frames};
 use crate::db::run::fault::Fault;
+use crate::db::run::raw;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -30,6 +32,8 @@ use crate::storage::durable;
 pub struct Marked {
     folder: PathBuf,
     mark: Mark,
+    /// The seal in the mark. If it is unknown, the next start computes it.
+    seal: Option<Seal>,
     sums: Sums,
     /// Whether the folder has been synced since the WAL was created.
     has_synced_name: bool,
@@ -49,18 +53,23 @@ pub struct Checkpoint {
 }
 
 /// Why a checkpoint failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
     /// A sync failed: the kernel may have dropped the pages. The process must end.
+    #[error("cannot sync the WAL: {0}")]
     Sync(io::Error),
     /// SQLite failed, for example on a full disk. The mark on disk is valid. Retry later.
+    #[error("cannot checkpoint: {0}")]
     Database(rusqlite::Error),
     /// The WAL was copied, but the mark does not say so: no transaction may begin before a
     /// checkpoint has succeeded.
+    #[error("cannot write the mark file after a checkpoint: {0}")]
     Unmarked(io::Error),
     /// WAL frames are corrupt. The process must exit. The next start rebuilds them from the log.
+    #[error("the WAL is corrupt: {0}")]
     Damaged(io::Error),
     /// Writing the mark or reading a file failed. Retry later.
+    #[error("cannot checkpoint: {0}")]
     Files(io::Error),
 }
 
@@ -68,7 +77,8 @@ impl Marked {
     /// Takes over the mark that recovery found.
     pub fn new(folder: PathBuf, mark: Mark) -> Self {
         let sums = Sums::open(&folder, &mark.database);
-        Self { folder, mark, sums, has_synced_name: false }
+        let seal = Mark::seal_in(&folder);
+        Self { folder, mark, seal, sums, has_synced_name: false }
     }
 
     /// The checksums of the main file's pages.
@@ -99,14 +109,24 @@ impl Marked {
         self.mark.path(&self.folder)
     }
 
-    /// Replaces the mark on disk. On error, the mark in memory is unchanged.
+    /// Replaces the mark on disk. On error, the mark in memory is unchanged. If it names another
+    /// database file, that file is read and must not be open yet.
     pub fn replace(&mut self, mark: Mark) -> io::Result<()> {
-        mark.write(&self.folder)?;
+        let seal = if mark.database == self.mark.database {
+            self.seal
+        } else {
+            Seal::of(&mark.path(&self.folder), |_, _| ()).ok().flatten()
+        };
+        self.replace_sealed(mark, seal)
+    }
+
+    fn replace_sealed(&mut self, mark: Mark, seal: Option<Seal>) -> io::Result<()> {
+        mark.write_sealed(&self.folder, seal)?;
         if mark.database != self.mark.database {
             self.sums.begin(&mark.database);
             self.has_synced_name = false;
         }
-        self.mark = mark;
+        (self.mark, self.seal) = (mark, seal);
         Ok(())
     }
 
@@ -121,6 +141,17 @@ impl Marked {
         writer: &mut Connection,
         standing: &Standing,
         patience: Duration,
+    ) -> Result<Checkpoint, CheckpointError> {
+        self.checkpoint_with(writer, standing, patience, &mut || ())
+    }
+
+    /// Like `checkpoint`, and calls `on_marked` between steps 3 and 4.
+    pub(in crate::db) fn checkpoint_with(
+        &mut self,
+        writer: &mut Connection,
+        standing: &Standing,
+        patience: Duration,
+        on_marked: &mut dyn FnMut(),
     ) -> Result<Checkpoint, CheckpointError> {
         let (frames, copied) = count(writer).map_err(CheckpointError::Database)?;
         if frames == copied {
@@ -148,7 +179,9 @@ impl Marked {
             _ => CheckpointError::Files(error),
         })?;
         let state = State::Draining { frames, salts: header.salts };
-        self.write_state(standing, state).map_err(CheckpointError::Files)?;
+        let seal = self.seal_after(writer, &header, copied, &written);
+        self.write_state(standing, state, seal).map_err(CheckpointError::Files)?;
+        on_marked();
         self.sums.forget(&written);
         let copied = copy(writer, patience);
         match copied {
@@ -161,6 +194,38 @@ impl Marked {
             self.write_whole(standing).map_err(CheckpointError::Unmarked)?;
         }
         Ok(Checkpoint::at(standing, frames, copied))
+    }
+
+    /// Returns the seal for the main file together with `written`, the frames behind `copied`.
+    fn seal_after(
+        &self,
+        writer: &Connection,
+        header: &wal::Header,
+        copied: u32,
+        written: &Frames,
+    ) -> Option<Seal> {
+        let (seal, page_bytes) = (self.seal?, header.page_bytes);
+        // The old seal covers the marked frames, which the main file may lack.
+        let marked = match self.mark.state {
+            State::Draining { frames, .. } if frames > copied => {
+                wal::read_frames(&wal::path_of(&self.database()), header, copied, frames).ok()?
+            }
+            State::Draining { .. } | State::Whole(_) => {
+                let pages = Stamp::of(&self.database()).ok()?.bytes.div_ceil(page_bytes.into());
+                Frames { pages: Vec::new(), database_pages: pages.try_into().ok()? }
+            }
+        };
+        let mut bytes = vec![0; page_bytes as usize];
+        let mut sum_of = |page: u32| {
+            let at = marked.pages.binary_search_by_key(&page, |(page, _)| *page);
+            at.ok().map(|at| marked.pages[at].1).or_else(|| self.sums.of(page)).or_else(|| {
+                let offset = i64::from(page - 1) * i64::from(page_bytes);
+                raw::read_main_file(writer, offset, &mut bytes).ok()?;
+                Some(page_sums::sum(&bytes))
+            })
+        };
+        let (page_bytes, pages) = (page_bytes as usize, marked.database_pages);
+        seal.after(&mut Before { page_bytes, pages, sum_of: &mut sum_of }, written)
     }
 
     /// Writes the `Whole` mark if a failed checkpoint had already copied everything. No transaction
@@ -179,20 +244,25 @@ impl Marked {
 
     fn write_whole(&mut self, standing: &Standing) -> io::Result<()> {
         let stamp = Stamp::of(&self.database())?;
-        self.write_state(standing, State::Whole(stamp))?;
-        // Best effort: this lets a copy of a killed node's data directory pass recovery.
+        self.write_state(standing, State::Whole(stamp), self.seal)?;
+        // Best effort: this lets a scrub find rot after a kill too.
         self.sums.save_if_few(&self.folder).ok();
         Ok(())
     }
 
-    fn write_state(&mut self, standing: &Standing, state: State) -> io::Result<()> {
+    fn write_state(
+        &mut self,
+        standing: &Standing,
+        state: State,
+        seal: Option<Seal>,
+    ) -> io::Result<()> {
         let mark = Mark {
             database: self.mark.database.clone(),
             undo: self.mark.undo.clone(),
             standing: standing.clone(),
             state,
         };
-        if mark == self.mark { Ok(()) } else { self.replace(mark) }
+        if mark == self.mark { Ok(()) } else { self.replace_sealed(mark, seal) }
     }
 }
 
@@ -252,19 +322,3 @@ impl CheckpointError {
         }
     }
 }
-
-impl fmt::Display for CheckpointError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Sync(error) => write!(f, "cannot sync the WAL: {error}"),
-            Self::Database(error) => write!(f, "cannot checkpoint: {error}"),
-            Self::Unmarked(error) => {
-                write!(f, "cannot write the mark file after a checkpoint: {error}")
-            }
-            Self::Damaged(error) => write!(f, "the WAL is corrupt: {error}"),
-            Self::Files(error) => write!(f, "cannot checkpoint: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for CheckpointError {}

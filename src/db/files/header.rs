@@ -1,6 +1,6 @@
 //! Parses and validates the 100-byte header of a SQLite file. Does no I/O.
 
-use crate::db::check::load::LoadError;
+use crate::db::check::error::LoadError;
 
 /// Bytes of the header (SQLite: fileformat2.html, section 1.3).
 pub(in crate::db) const HEADER_BYTES: usize = 100;

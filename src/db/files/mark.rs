@@ -4,7 +4,8 @@
 //! its WAL is needed. If it is damaged or missing, recovery fails rather than guess. This module
 //! must not open a database.
 //!
-//! The file holds one line of JSON and a checksum line. It is always replaced atomically.
+//! The file holds one line of JSON and a checksum line. It is always replaced atomically. Older
+//! releases neither read nor write the field `seal`.
 //!
 //! ```text
 //! {"version":1,"database":"database-1.sqlite",...,"state":{"whole":{...}}}
@@ -12,10 +13,13 @@
 //! ```
 
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
+use std::{fs, io};
 
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
+use super::seal::Seal;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -29,21 +33,24 @@ const VERSION: u64 = 1;
 const BYTES_MAX: u64 = 4 << 20;
 
 /// Replicated settings that SQLite does not store in its file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// `PRAGMA foreign_keys`.
     pub foreign_keys: bool,
 }
 
 /// A database's position in the log, and the replicated metadata at that position.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// The last entry applied.
+    #[serde(with = "StoredEntryId")]
     pub applied: EntryId,
     /// The last entry that changed data; never after `applied`.
+    #[serde(with = "StoredEntryId")]
     pub changed: EntryId,
     /// The seed of `changed`. Unlike terms and indexes, seeds do not repeat after a data directory
     /// is restored from a copy. 0 if the mark has no such field.
+    #[serde(default)]
     pub changed_seed: u64,
     /// The last applied timestamp, in Unix milliseconds. It is the lower bound for new stamps.
     pub clock: i64,
@@ -55,11 +62,13 @@ pub struct Standing {
     pub chain: Option<u64>,
     /// Set when the database came from a leader. If the local log lacks `applied`, it must restart
     /// after that entry. Cleared once the log has reached it.
+    #[serde(default)]
     pub begins_log: bool,
 }
 
 /// Whether recovery needs the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum State {
     /// The database is the main file and exactly the first frames of its WAL, which are synced.
     Draining {
@@ -73,71 +82,55 @@ pub enum State {
 }
 
 /// File metadata used to detect that another program changed the main file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The file's length.
     pub bytes: u64,
     /// When it was last written, nanoseconds since 1970.
+    #[serde(serialize_with = "write_digits", deserialize_with = "read_digits")]
     pub modified: i128,
 }
 
 /// The content of the mark file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Name of the database file, in the mark's folder.
     pub database: String,
     /// Name of the database file before the last replacement, if it is kept.
     pub undo: Option<String>,
     /// The database's position in the log.
+    #[serde(flatten)]
     pub standing: Standing,
     /// Which files hold the data up to that position.
     pub state: State,
 }
 
 /// Why the mark could not be read.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum MarkError {
     /// An I/O or permission error.
+    #[error("cannot read {0}")]
     Read(io::Error),
     /// The file is not there.
+    #[error("the mark is missing")]
     Missing,
     /// The file is corrupt, for the given reason.
+    #[error("the mark is damaged: {0}")]
     Damaged(String),
 }
 
 impl Standing {
     /// Serializes the standing, to send with a database copy to another node.
     pub fn encode(&self) -> Vec<u8> {
-        json!({
-            "applied": entry_to_json(self.applied),
-            "changed": entry_to_json(self.changed),
-            "changed_seed": self.changed_seed,
-            "clock": self.clock,
-            "settings": {"foreign_keys": self.settings.foreign_keys},
-            "membership": self.membership,
-            "chain": self.chain,
-        })
-        .to_string()
-        .into_bytes()
+        let mut value = json!(self);
+        // The receiver decides this for its own log.
+        value.as_object_mut().expect("a struct is an object").remove("begins_log");
+        value.to_string().into_bytes()
     }
 
     /// Parses the output of [`Standing::encode`]. Returns `None` for invalid input.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        Self::from_json(&serde_json::from_slice(bytes).ok()?)
-    }
-
-    fn from_json(value: &Value) -> Option<Self> {
-        Some(Self {
-            applied: entry_from_json(&value["applied"])?,
-            changed: entry_from_json(&value["changed"])?,
-            changed_seed: value["changed_seed"].as_u64().unwrap_or(0),
-            clock: value["clock"].as_i64()?,
-            membership: value["membership"].as_str()?.to_owned(),
-            settings: Settings { foreign_keys: value["settings"]["foreign_keys"].as_bool()? },
-            chain: value["chain"].as_u64(),
-            // Older marks and the output of `encode` lack this field.
-            begins_log: value.get("begins_log").map_or(Some(false), Value::as_bool)?,
-        })
+        serde_json::from_slice(bytes).ok()
     }
 }
 
@@ -173,7 +166,18 @@ impl Mark {
 
     /// Atomically replaces a folder's mark. A crash or error leaves either the old or the new one.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
-        durable::replace(&folder.join(NAME), self.to_text().as_bytes())
+        self.write_sealed(folder, None)
+    }
+
+    /// Like `write`, with the seal of the database.
+    pub(super) fn write_sealed(&self, folder: &Path, seal: Option<Seal>) -> io::Result<()> {
+        durable::replace(&folder.join(NAME), self.to_sealed_text(seal).as_bytes())
+    }
+
+    /// Returns the seal in a folder's mark, which `read` has accepted.
+    pub(super) fn seal_in(folder: &Path) -> Option<Seal> {
+        let text = fs::read_to_string(folder.join(NAME)).ok()?;
+        serde_json::from_str::<Value>(text.lines().next()?).ok()?["seal"].as_u64().map(Seal)
     }
 
     /// The path of the database file.
@@ -181,30 +185,17 @@ impl Mark {
         folder.join(&self.database)
     }
 
+    #[cfg(any(test, fuzzing))]
     pub(in crate::db) fn to_text(&self) -> String {
-        let state = match self.state {
-            State::Draining { frames, salts } => {
-                json!({"draining": {"frames": frames, "salts": salts}})
-            }
-            State::Whole(stamp) => {
-                json!({"whole": {"bytes": stamp.bytes, "modified": stamp.modified.to_string()}})
-            }
-        };
-        let line = json!({
-            "version": VERSION,
-            "database": self.database,
-            "undo": self.undo,
-            "applied": entry_to_json(self.standing.applied),
-            "changed": entry_to_json(self.standing.changed),
-            "changed_seed": self.standing.changed_seed,
-            "clock": self.standing.clock,
-            "settings": {"foreign_keys": self.standing.settings.foreign_keys},
-            "membership": self.standing.membership,
-            "chain": self.standing.chain,
-            "begins_log": self.standing.begins_log,
-            "state": state,
-        })
-        .to_string();
+        self.to_sealed_text(None)
+    }
+
+    fn to_sealed_text(&self, seal: Option<Seal>) -> String {
+        // `json!` sorts the keys, as every release has written them.
+        let mut value = json!(self);
+        value["version"] = json!(VERSION);
+        value["seal"] = json!(seal.map(|seal| seal.0));
+        let line = value.to_string();
         let sum = crc32c::crc32c(line.as_bytes());
         format!("{line}\ncrc32c {sum:08x}\n")
     }
@@ -222,58 +213,34 @@ impl Mark {
             Some(later) => return Err(format!("version {later} needs a newer Quorlite")),
             None => return Err("it has no version".to_owned()),
         }
-        Self::from_json(&value).ok_or_else(|| "a field is missing".to_owned())
-    }
-
-    fn from_json(value: &Value) -> Option<Self> {
-        let state = match (value["state"].get("draining"), value["state"].get("whole")) {
-            (Some(draining), None) => State::Draining {
-                frames: number_u32(&draining["frames"])?,
-                salts: [number_u32(&draining["salts"][0])?, number_u32(&draining["salts"][1])?],
-            },
-            (None, Some(whole)) => State::Whole(Stamp {
-                bytes: whole["bytes"].as_u64()?,
-                modified: whole["modified"].as_str()?.parse().ok()?,
-            }),
-            _ => return None,
-        };
-        Some(Self {
-            database: file_name(&value["database"])?,
-            undo: if value["undo"].is_null() { None } else { Some(file_name(&value["undo"])?) },
-            standing: Standing::from_json(value)?,
-            state,
-        })
+        let is_inside =
+            |mark: &Self| mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name));
+        Self::deserialize(value)
+            .ok()
+            .filter(is_inside)
+            .ok_or_else(|| "a field is missing".to_owned())
     }
 }
 
-impl fmt::Display for MarkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Read(error) => write!(f, "cannot read {error}"),
-            Self::Missing => f.write_str("the mark is missing"),
-            Self::Damaged(how) => write!(f, "the mark is damaged: {how}"),
-        }
-    }
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "EntryId")]
+struct StoredEntryId {
+    term: u64,
+    index: u64,
 }
 
-impl std::error::Error for MarkError {}
-
-fn entry_to_json(entry: EntryId) -> Value {
-    json!({"index": entry.index, "term": entry.term})
+/// Writes a number as a string, because `serde_json` holds only 64 bits.
+fn write_digits<S: Serializer>(number: &i128, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(number)
 }
 
-fn entry_from_json(value: &Value) -> Option<EntryId> {
-    Some(EntryId { index: value["index"].as_u64()?, term: value["term"].as_u64()? })
-}
-
-fn number_u32(value: &Value) -> Option<u32> {
-    u32::try_from(value.as_u64()?).ok()
+fn read_digits<'de, D: Deserializer<'de>>(from: D) -> Result<i128, D::Error> {
+    String::deserialize(from)?.parse().map_err(D::Error::custom)
 }
 
 /// Accepts only a plain file name, so the mark cannot point outside its folder.
-fn file_name(value: &Value) -> Option<String> {
-    let name = value.as_str()?;
-    (!name.is_empty() && !name.contains('/') && name != "..").then(|| name.to_owned())
+fn is_file_name(name: &str) -> bool {
+    !name.is_empty() && !name.contains('/') && name != ".."
 }
 
 #[cfg(test)]
@@ -315,6 +282,52 @@ mod tests {
             flipped[at] ^= 4;
             assert!(Mark::from_text(&flipped).is_err(), "byte {at} flipped");
             assert!(Mark::from_text(&text[..at]).is_err(), "cut at {at}");
+        }
+    }
+
+    fn summed(line: &str) -> String {
+        format!("{line}\ncrc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
+    }
+
+    #[test]
+    fn the_bytes_stay() {
+        let standing = r#""chain":18446744073709551615,"changed":{"index":7,"term":3},"changed_seed":18446744073709551615,"clock":1795000000000"#;
+        let applied = r#""applied":{"index":1152921504606846976,"term":4}"#;
+        let membership = r#""membership":"{\"a\":\"line\\nbreak\"}""#;
+        let settings = r#""settings":{"foreign_keys":true}"#;
+        for (state, seal, sealed, written) in [
+            (
+                State::Draining { frames: 9, salts: [1, 2] },
+                None,
+                "null",
+                r#"{"draining":{"frames":9,"salts":[1,2]}}"#,
+            ),
+            (
+                State::Whole(Stamp { bytes: 8192, modified: -5 }),
+                Some(Seal(6)),
+                "6",
+                r#"{"whole":{"bytes":8192,"modified":"-5"}}"#,
+            ),
+        ] {
+            let line = format!(
+                r#"{{{applied},"begins_log":true,{standing},"database":"database-3.sqlite",{membership},"seal":{sealed},{settings},"state":{written},"undo":"database-2.sqlite","version":1}}"#
+            );
+            assert_eq!(mark(state).to_sealed_text(seal), summed(&line));
+            let sent = format!("{{{applied},{standing},{membership},{settings}}}").into_bytes();
+            assert_eq!(mark(state).standing.encode(), sent);
+            let received = Standing { begins_log: false, ..mark(state).standing };
+            assert_eq!(Standing::decode(&sent), Some(received));
+        }
+    }
+
+    #[test]
+    fn a_mark_may_lack_the_newer_fields_but_not_leave_its_folder() {
+        let line = r#"{"applied":{"index":6,"term":2},"changed":{"index":4,"term":2},"clock":1,"database":"d","membership":"","settings":{"foreign_keys":false},"state":{"whole":{"bytes":8192,"modified":"1"}},"undo":null,"version":1}"#;
+        let Standing { changed_seed, chain, begins_log, .. } =
+            Mark::from_text(summed(line).as_bytes()).unwrap().standing;
+        assert_eq!((changed_seed, chain, begins_log), (0, None, false));
+        for (good, bad) in [(r#""d""#, r#""../d""#), ("null", r#""..""#), (r#""clock":1,"#, "")] {
+            assert!(Mark::from_text(summed(&line.replace(good, bad)).as_bytes()).is_err(), "{bad}");
         }
     }
 }

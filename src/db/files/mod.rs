@@ -7,4 +7,5 @@ pub(super) mod page_check;
 pub(super) mod page_sums;
 pub mod recovery;
 pub mod replace;
+mod seal;
 pub mod wal;

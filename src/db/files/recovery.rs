@@ -4,17 +4,15 @@
 //! the WAL index, unmarked WAL frames and leftovers of an interrupted replacement. Any other
 //! difference is an error.
 
-use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, BufReader, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use rusqlite::Connection;
 
 use super::checkpoint::Marked;
-use super::header::{HEADER_BYTES, Header};
 use super::mark::{self, Mark, MarkError, Stamp, Standing, State};
-use super::page_sums::{self, Sums, Verdict};
+use super::page_sums::{Sums, Verdict};
+use super::seal::Seal;
 use super::wal;
 use crate::storage::durable;
 
@@ -31,13 +29,19 @@ const REMEDY: &str = "to use the file as it is, copy it elsewhere with sqlite3's
      `quorlited forget DIR`, and let it join again with -join";
 
 /// Why a node cannot start from its database folder.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// An I/O or permission error. Fix it and restart.
+    #[error("cannot recover the database: {0}")]
     Files(io::Error),
     /// SQLite could not make the first, empty database.
+    #[error("cannot make an empty database: {0}")]
     Create(rusqlite::Error),
     /// The mark is missing or damaged, so the database's state is unknown.
+    #[error(
+        "cannot start from {folder}: {error}; without it nothing is known of the database: \
+         {REMEDY}"
+    )]
     Mark {
         /// The folder it should be in.
         folder: PathBuf,
@@ -45,6 +49,7 @@ pub enum RecoveryError {
         error: MarkError,
     },
     /// The database files do not match the mark.
+    #[error("{database} is not as this node left it: {how}; {REMEDY}")]
     Changed {
         /// The database file.
         database: PathBuf,
@@ -72,18 +77,11 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     remove(&wal::shared_memory_of(&database))?;
     match mark.state {
         State::Draining { frames, salts } => cut_wal(&database, frames, salts)?,
-        State::Whole(expected) if expected == stamp => remove(&wal::path_of(&database))?,
         State::Whole(expected) => {
-            let sums = Sums::open(folder, &mark.database);
-            if expected.bytes != stamp.bytes || !is_as_summed(&database, &mark.database, &sums)? {
-                let how = describe_change(expected, stamp);
-                return Err(RecoveryError::Changed { database, how });
+            if expected != stamp || Mark::seal_in(folder).is_none() {
+                reseal(folder, &mut mark, expected, stamp)?;
             }
-            // Only the modification time differs, as after copying the data directory.
             remove(&wal::path_of(&database))?;
-            mark.state = State::Whole(stamp);
-            mark.write(folder).map_err(RecoveryError::Files)?;
-            sums.save(folder).map_err(RecoveryError::Files)?;
         }
     }
     sweep(folder, &mark)?;
@@ -128,7 +126,8 @@ fn create(folder: &Path) -> Result<Mark, RecoveryError> {
         standing: Standing::default(),
         state: State::Whole(stamp),
     };
-    mark.write(folder).map_err(RecoveryError::Files)?;
+    let seal = Seal::of(&path, |_, _| ()).map_err(RecoveryError::Files)?;
+    mark.write_sealed(folder, seal).map_err(RecoveryError::Files)?;
     Ok(mark)
 }
 
@@ -178,37 +177,56 @@ fn cut_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), Recovery
     wal::cut(&path, &header, frames).map_err(RecoveryError::Files)
 }
 
-/// Whether every page of the file matches a saved checksum.
-fn is_as_summed(database: &Path, name: &str, sums: &Sums) -> Result<bool, RecoveryError> {
-    let failed = |error: io::Error| RecoveryError::Files(durable::at(database, &error));
-    let mut file = BufReader::new(File::open(database).map_err(failed)?);
-    let mut head = [0; HEADER_BYTES];
-    if file.read_exact(&mut head).is_err() {
-        return Ok(false);
+/// Reads a main file that has a new stamp or no seal yet, and puts both into the mark. Fails if
+/// the content has changed, and not only the time, as after copying the data directory.
+fn reseal(
+    folder: &Path,
+    mark: &mut Mark,
+    expected: Stamp,
+    found: Stamp,
+) -> Result<(), RecoveryError> {
+    let (database, sealed) = (mark.path(folder), Mark::seal_in(folder));
+    let changed = || RecoveryError::Changed {
+        database: database.clone(),
+        how: describe_change(expected, found, sealed.is_some()),
+    };
+    if expected.bytes != found.bytes {
+        return Err(changed());
     }
-    let Ok(header) = Header::parse(&head) else { return Ok(false) };
-    let mut page = vec![0; header.page_bytes as usize];
-    file.rewind().map_err(failed)?;
-    for number in 1.. {
-        match file.read_exact(&mut page) {
-            Ok(()) if sums.compare(name, number, page_sums::sum(&page)) == Verdict::Same => {}
-            Ok(()) => return Ok(false),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
-            Err(error) => return Err(failed(error)),
-        }
+    // The checksums of the pages are the only proof in a directory of an older release.
+    let (sums, mut is_as_summed) = (Sums::open(folder, &mark.database), true);
+    let compare =
+        |page, sum| is_as_summed &= sums.compare(&mark.database, page, sum) == Verdict::Same;
+    let seal = Seal::of(&database, compare)
+        .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
+    let is_proven = seal.is_some() && (seal == sealed || is_as_summed);
+    if expected != found && !is_proven {
+        return Err(changed());
     }
-    Ok(true)
+    mark.state = State::Whole(found);
+    match mark.write_sealed(folder, seal).and_then(|()| sums.save(folder)) {
+        Err(error) if expected != found => Err(RecoveryError::Files(error)),
+        // A node must start on a full disk, and the old mark is still right.
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
-fn describe_change(expected: Stamp, found: Stamp) -> String {
-    if expected.bytes == found.bytes {
-        return "it was written to by another program while the node was stopped, or copied without \
-                its times, which `cp -a` keeps"
+fn describe_change(expected: Stamp, found: Stamp, is_sealed: bool) -> String {
+    if expected.bytes != found.bytes {
+        return format!(
+            "it has {} bytes, not {}: another program wrote to it while the node was stopped",
+            found.bytes, expected.bytes
+        );
+    }
+    if is_sealed {
+        return "its content differs: another program wrote to it while the node was stopped"
             .to_owned();
     }
+    let time = jiff::Timestamp::from_nanosecond(expected.modified).unwrap_or_default();
     format!(
-        "it has {} bytes, not {}: another program wrote to it while the node was stopped",
-        found.bytes, expected.bytes
+        "it was written to by another program while the node was stopped, or copied without its \
+         times, which `cp -a` keeps; if it was only copied, `touch -d {time} FILE` gives it its \
+         time back"
     )
 }
 
@@ -241,22 +259,3 @@ fn number_in(name: &str) -> Option<u64> {
 fn remove(path: &Path) -> Result<(), RecoveryError> {
     durable::remove(path).map_err(RecoveryError::Files)
 }
-
-impl fmt::Display for RecoveryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Files(error) => write!(f, "cannot recover the database: {error}"),
-            Self::Create(error) => write!(f, "cannot make an empty database: {error}"),
-            Self::Mark { folder, error } => write!(
-                f,
-                "cannot start from {}: {error}; without it nothing is known of the database: {REMEDY}",
-                folder.display()
-            ),
-            Self::Changed { database, how } => {
-                write!(f, "{} is not as this node left it: {how}; {REMEDY}", database.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for RecoveryError {}

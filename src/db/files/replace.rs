@@ -5,9 +5,9 @@
 //! be modified, because running reads finish on the old database.
 
 use std::fs::{self, File, OpenOptions};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
 use super::checkpoint::{Checkpoint, Marked};
 use super::mark::{Mark, Stamp, Standing, State};
@@ -27,15 +27,18 @@ pub const WAL_BYTES: [u8; 2] = [2, 2];
 pub const ROLLBACK_BYTES: [u8; 2] = [1, 1];
 
 /// Why a database was not replaced.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
     /// The new file cannot be linked, copied or synced here, as on a full disk. The old database
     /// is in place; try again later.
+    #[error("cannot install the new database: {0}")]
     Files(io::Error),
     /// SQLite cannot open the new file, on any node. The old database is still in place.
+    #[error("cannot use the new database: {0}")]
     Unusable(LoadError),
     /// The mark could not be written: the next start decides which of the two is the database.
     /// The process must end.
+    #[error("cannot write the new mark file: {0}")]
     Mark(io::Error),
 }
 
@@ -55,38 +58,54 @@ pub fn replace(
     standing: Standing,
 ) -> Result<PathBuf, ReplaceError> {
     let before = marked.mark().clone();
-    let name = recovery::next_name(&before.database);
-    let path = marked.folder().join(&name);
+    let old = old.filter(|_| before.standing.changed.index > 0);
+    let path = switch(marked, file, standing, old.map(|_| before.database.clone()))?;
+    if old.is_some_and(|old| old.complete) {
+        discard(&wal::path_of(&before.path(marked.folder())));
+    }
+    Ok(path)
+}
+
+/// Like [`replace`], for a file with the same data. The undo point stays as it is.
+pub(in crate::db) fn rewrite(
+    marked: &mut Marked,
+    file: &Path,
+    standing: Standing,
+) -> Result<PathBuf, ReplaceError> {
+    switch(marked, file, standing, marked.mark().undo.clone())
+}
+
+/// Makes `file` the database, and removes the databases that the new mark does not name.
+fn switch(
+    marked: &mut Marked,
+    file: &Path,
+    standing: Standing,
+    undo: Option<String>,
+) -> Result<PathBuf, ReplaceError> {
+    let before = marked.mark().clone();
+    let database = recovery::next_name(&before.database);
+    let path = marked.folder().join(&database);
     bring(file, &path).map_err(ReplaceError::Files)?;
     load::check_opens(&path).map_err(|error| match error {
         LoadError::Read(error) => ReplaceError::Files(error),
         error => ReplaceError::Unusable(error),
     })?;
-    let stamp = Stamp::of(&path).map_err(ReplaceError::Files)?;
-    let old = old.filter(|_| before.standing.changed.index > 0);
-    let mark = Mark {
-        database: name,
-        undo: old.map(|_| before.database.clone()),
-        standing,
-        state: State::Whole(stamp),
-    };
-    marked.replace(mark).map_err(ReplaceError::Mark)?;
-    let mut leftovers = Vec::new();
-    let unkept = if old.is_some() { None } else { Some(before.database.clone()) };
-    for name in before.undo.iter().chain(&unkept) {
-        let undone = marked.folder().join(name);
-        leftovers.extend([wal::path_of(&undone), wal::shared_memory_of(&undone), undone]);
-    }
-    if old.is_some_and(|old| old.complete) {
-        leftovers.push(wal::path_of(&before.path(marked.folder())));
-    }
-    for leftover in leftovers {
-        // The next start removes what cannot be removed now.
-        if let Err(error) = durable::remove(&leftover) {
-            log::warn!("a replaced file stays until the next start: {error}");
+    let state = State::Whole(Stamp::of(&path).map_err(ReplaceError::Files)?);
+    marked.replace(Mark { database, undo, standing, state }).map_err(ReplaceError::Mark)?;
+    let names = before.undo.into_iter().chain([before.database]);
+    for name in names.filter(|name| marked.mark().undo.as_ref() != Some(name)) {
+        let old = marked.folder().join(name);
+        for leftover in [wal::path_of(&old), wal::shared_memory_of(&old), old] {
+            discard(&leftover);
         }
     }
     Ok(path)
+}
+
+fn discard(leftover: &Path) {
+    if let Err(error) = durable::remove(leftover) {
+        log::warn!("a replaced file stays until the next start: {error}");
+    }
 }
 
 /// Hard-links or copies `file` to `path`, and puts the result in WAL mode.
@@ -139,15 +158,3 @@ impl ReplaceError {
         }
     }
 }
-
-impl fmt::Display for ReplaceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Files(error) => write!(f, "cannot install the new database: {error}"),
-            Self::Unusable(error) => write!(f, "cannot use the new database: {error}"),
-            Self::Mark(error) => write!(f, "cannot write the new mark file: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for ReplaceError {}

@@ -75,6 +75,16 @@ pub fn header(path: &Path) -> io::Result<Option<Header>> {
     }
 }
 
+/// Cuts off what follows `frame_bytes` of frames. No transaction may be writing.
+pub(in crate::db) fn trim(path: &Path, frame_bytes: u64) -> io::Result<()> {
+    let length = HEADER_BYTES as u64 + frame_bytes;
+    if !std::fs::metadata(path).is_ok_and(|found| found.len() > length) {
+        return Ok(());
+    }
+    let cut = OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(length));
+    cut.map_err(|error| durable::at(path, &error))
+}
+
 /// Counts the leading valid frames up to the last commit within `frames_max`.
 pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::Result<u32> {
     let count = || -> io::Result<u32> {

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
-use std::{error, fmt};
 
 use super::reading::Reader;
 use super::watch::Watch;
@@ -18,7 +17,7 @@ use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::Outcome;
 use crate::db::run::{compile, connection};
-use crate::db::sql::scan;
+use crate::memory;
 use crate::os::lock;
 
 pub use super::reading::Reading;
@@ -59,35 +58,24 @@ pub struct QueryOptions {
 }
 
 /// Why a set of queries has no outcome.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The client disconnected.
+    #[error("the client has closed the connection")]
     Gone,
     /// The queries held their read transaction too long. The client may retry.
+    #[error("the query held up the database too long and was ended; ask for less")]
     Expelled,
     /// No connection became free in time. The client may retry.
+    #[error("too many queries are running, try again soon")]
     Busy,
     /// The node is shutting down.
+    #[error("the node is shutting down")]
     Stopped,
     /// This node cannot read its database.
-    Fault(Fault),
+    #[error(transparent)]
+    Fault(#[from] Fault),
 }
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Gone => write!(f, "the client has closed the connection"),
-            Self::Expelled => {
-                write!(f, "the query held up the database too long and was ended; ask for less")
-            }
-            Self::Busy => write!(f, "too many queries are running, try again soon"),
-            Self::Stopped => write!(f, "the node is shutting down"),
-            Self::Fault(fault) => fault.fmt(f),
-        }
-    }
-}
-
-impl error::Error for ReadError {}
 
 /// A pool of read-only connections, shared by all threads that answer queries.
 pub struct Readers {
@@ -106,7 +94,7 @@ struct Shared {
 
 struct Pool {
     path: PathBuf,
-    /// Incremented when the file is replaced. Connections of older generations are not reused.
+    /// Incremented when the file or its schema changes. Connections of older generations are not reused.
     generation: u64,
     idle: Vec<Reader>,
     lent: usize,
@@ -156,10 +144,16 @@ impl Readers {
         let reader = lent.reader();
         reader.guard.take_passed_over();
         for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
-            // Pragmas bypass the cache, so the guard can flag those that only a write applies.
-            let reads = if compile::is_kept(piece) && !scan::is_pragma(piece) {
-                let compiled = reader.connection.prepare_cached(piece);
-                compiled.is_ok_and(|compiled| reads_only(&compiled, piece))
+            let reads = if compile::is_kept(piece) {
+                reader.guard.take_concern();
+                reader.connection.prepare_cached(piece).is_ok_and(|compiled| {
+                    let reads = reads_only(&compiled, piece);
+                    // A cached statement would run without the guard's concern.
+                    if reader.guard.take_concern().is_some() {
+                        compiled.discard();
+                    }
+                    reads
+                })
             } else {
                 let compiled = compile::one(&reader.connection, piece);
                 compiled.is_ok_and(|one| one.is_none_or(|compiled| reads_only(&compiled, piece)))
@@ -177,6 +171,11 @@ impl Readers {
         let watches = lock(&self.shared.pool).watches();
         let is_old = |watch: &&Arc<Watch>| watch.busy_for().is_some_and(|age| age > older_than);
         watches.iter().filter(is_old).inspect(|watch| watch.expel()).count()
+    }
+
+    /// Aborts the query that its client has stalled longest, because others wait for its memory.
+    pub(crate) fn expel_stillest(&self) {
+        lock(&self.shared.pool).expel_stillest();
     }
 
     /// Reads from another file from now on. Queries that are running finish on the old one.
@@ -226,8 +225,13 @@ impl Readers {
         let shared = &self.shared;
         let mut pool = shared.wait_for_turn(beyond)?;
         pool.lent += 1;
-        let mut lent = Lent { shared: Arc::clone(shared), reader: pool.idle.pop() };
-        if lent.reader.is_none() {
+        let (reader, used_before) = (pool.idle.pop(), memory::used());
+        let mut lent = Lent { shared: Arc::clone(shared), reader, used_before };
+        if let Some(reader) = &mut lent.reader {
+            drop(pool);
+            let bytes = usize::try_from(reader.bytes).unwrap_or(usize::MAX);
+            memory::charge(bytes).map_err(Fault::short_of)?;
+        } else {
             let (path, generation) = (pool.path.clone(), pool.generation);
             drop(pool);
             let reader = shared.open(&path, generation)?;
@@ -271,9 +275,10 @@ impl Shared {
             let watch = Arc::new(Watch::new(self.epoch, Arc::clone(&self.stopped)));
             let watched = Arc::clone(&watch);
             connection.progress_handler(PERIOD, Some(move || watched.must_end()))?;
-            Ok(Reader { connection, guard, watch, generation, foreign_keys: false })
+            Ok(Reader { connection, guard, watch, generation, foreign_keys: false, bytes: 0 })
         });
-        opened.map_err(|error| ReadError::Fault(Fault::of(&error)))
+        let fault = |error| memory::shortage().map_or_else(|| Fault::of(&error), Fault::short_of);
+        opened.map_err(|error| ReadError::Fault(fault(error)))
     }
 
     fn take_back(&self, reader: Option<Reader>) {
@@ -282,7 +287,10 @@ impl Shared {
         pool.lent -= 1;
         let mut surplus = None;
         if let Some(reader) = reader {
-            if reader.generation == pool.generation && pool.idle.len() < IDLE_MAX {
+            let bytes = pool.idle.iter().fold(reader.bytes, |sum, idle| sum + idle.bytes);
+            let has_room = pool.idle.len() < IDLE_MAX && bytes <= memory::shares().idle_readers;
+            if reader.generation == pool.generation && has_room {
+                memory::refund(usize::try_from(reader.bytes).unwrap_or(0));
                 pool.idle.push(reader);
             } else {
                 surplus = Some(reader);
@@ -313,16 +321,12 @@ impl Pool {
     }
 }
 
-impl From<Fault> for ReadError {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
-    }
-}
-
 /// A borrowed connection. It returns to the pool on drop, even during a panic.
 pub(super) struct Lent {
     shared: Arc<Shared>,
     reader: Option<Reader>,
+    /// What this thread's job used without the connection.
+    used_before: u64,
 }
 
 impl Lent {
@@ -333,6 +337,11 @@ impl Lent {
 
 impl Drop for Lent {
     fn drop(&mut self) {
+        if let Some(reader) = &mut self.reader
+            && memory::used() > self.used_before
+        {
+            reader.bytes = memory::used() - self.used_before;
+        }
         self.shared.take_back(self.reader.take());
     }
 }

@@ -4,8 +4,8 @@
 //! not count towards the query's timeout.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
@@ -15,15 +15,17 @@ use super::readers::{Gone, Lent, QueryOptions, ReadError};
 use super::watch::Watch;
 use crate::command::Statement;
 use crate::db::run::authorizer::{Access, Guard};
-use crate::db::run::connection::VALUE_BYTES_MAX;
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::db::run::rows::{Enough, Fetched, Sink};
-use crate::os;
+use crate::{memory, os};
 
-/// Lower bound of the row size limit, however little memory the machine has.
-const ROW_BYTES_MIN: usize = 4 << 20;
+/// A larger row is sent while it is encoded, because JSON can take six times its size.
+const ROW_BYTES_BUFFERED: usize = 16 << 10;
+
+/// A shorter query cannot have gone deep into the stack.
+const DEEP_QUERY: Duration = Duration::from_micros(200);
 
 /// A query that ran longer than this has filled its page cache, which is then released.
 const LONG_QUERY: Duration = Duration::from_millis(5);
@@ -36,6 +38,8 @@ pub(super) struct Reader {
     /// The pool generation in which it was opened.
     pub(super) generation: u64,
     pub(super) foreign_keys: bool,
+    /// The memory that its schema, cache and statements take, as far as jobs were charged for it.
+    pub(super) bytes: u64,
 }
 
 /// A connection borrowed for one set of queries.
@@ -123,7 +127,11 @@ impl Reader {
         if options.transaction {
             self.own("BEGIN")?;
         }
-        run()?;
+        let ran = run();
+        if memory::shares().is_small() && started.elapsed() > DEEP_QUERY {
+            os::shed_stack();
+        }
+        ran?;
         if started.elapsed() > LONG_QUERY {
             self.connection.release_memory().map_err(|error| Fault::of(&error))?;
         }
@@ -146,6 +154,7 @@ impl Reader {
             is_enclosed: false,
             qualify_columns: options.qualify_columns,
             keep_compiled: true,
+            may_write_shadows: false,
             counts: &counts,
             before_each: &|| self.watch.limit(options.timeout),
         };
@@ -166,16 +175,17 @@ impl Reader {
     /// Runs an internal statement uncached. Otherwise an identical user query would reuse it and
     /// bypass the guard.
     fn own(&self, sql: &str) -> Result<(), Fault> {
-        self.guard.trust(true);
-        let done = self.connection.execute(sql, []).map(drop).map_err(|error| Fault::of(&error));
-        self.guard.trust(false);
-        done
+        let done = self.guard.trusting(|| self.connection.execute(sql, []));
+        done.map(drop).map_err(|error| Fault::of(&error))
     }
 
-    /// Resets the connection for reuse. Returns false on failure.
+    /// Resets the connection for reuse. Returns false if it must be closed.
     pub(super) fn tidy(&self) -> bool {
         self.watch.rest();
-        self.connection.is_autocommit() || self.own("ROLLBACK").is_ok()
+        // A refusal may have left the schema half read.
+        !self.guard.has_session_state()
+            && memory::shortage().is_none()
+            && (self.connection.is_autocommit() || self.own("ROLLBACK").is_ok())
     }
 }
 
@@ -205,10 +215,6 @@ impl Sink for Paced<'_> {
         if !self.is_result {
             return Ok(());
         }
-        // Sending a row keeps at least two copies of it in memory.
-        if row.payload_bytes() > row_bytes_max() {
-            return Err(Enough::TooLarge(row_bytes_max() as u64));
-        }
         if self.bytes_max != 0 {
             // Estimate the JSON overhead at 8 bytes per value.
             self.bytes += (row.payload_bytes() + row.columns() * size_of::<u64>()) as u64;
@@ -216,20 +222,14 @@ impl Sink for Paced<'_> {
                 return Err(Enough::TooLarge(self.bytes_max));
             }
         }
-        if self.receiver.row(row) && !hand_on(self.receiver, self.watch) {
-            return Err(Enough::Unwanted);
-        }
-        Ok(())
+        let (receiver, watch) = (&mut *self.receiver, self.watch);
+        let is_taken = if row.payload_bytes() > ROW_BYTES_BUFFERED {
+            watch.while_sending(|| receiver.large_row(row, &|| watch.is_wanted()))
+        } else {
+            !receiver.row(row) || hand_on(receiver, watch)
+        };
+        if is_taken { Ok(()) } else { Err(Enough::Unwanted) }
     }
-}
-
-/// The row size limit: a sixteenth of the memory, capped at the value size limit.
-fn row_bytes_max() -> usize {
-    static MAX: OnceLock<usize> = OnceLock::new();
-    *MAX.get_or_init(|| {
-        let share = usize::try_from(os::memory_bytes() / 16).unwrap_or(usize::MAX);
-        share.clamp(ROW_BYTES_MIN, VALUE_BYTES_MAX.unsigned_abs() as usize)
-    })
 }
 
 fn hand_on(receiver: &mut dyn Receiver, watch: &Watch) -> bool {

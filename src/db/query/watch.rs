@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::readers::{Gone, ReadError};
 use crate::db::run::fault::{Fault, FaultKind};
+use crate::memory;
 use crate::os::lock;
 
 /// Interval between checks for a client disconnect. Each check is a system call.
@@ -113,7 +114,7 @@ impl Watch {
 
     /// Whether the progress handler must interrupt the query.
     pub(super) fn must_end(&self) -> bool {
-        if !self.is_wanted() {
+        if !self.is_wanted() || memory::is_refused() {
             return true;
         }
         let now = self.now();

@@ -4,13 +4,29 @@
 //! must leave no unreplicated state on the connection, and no SQL may access other files. This
 //! module must never inspect SQL text. Parsing is left to SQLite.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, Result};
 
+use super::pragmas::{self, Use};
+use super::refusal::Refusal;
 use super::released;
+use super::schema::{self, Schema};
+use crate::db::sql::part;
+use crate::os::lock;
+
+/// The rules under which a connection runs SQL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::db) enum Dialect {
+    /// Those of plain SQLite.
+    #[default]
+    Plain,
+    /// Those of [`released`], for log entries that hold SQL.
+    Released,
+}
 
 /// The kind of connection being guarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,136 +37,23 @@ pub(in crate::db) enum Access {
     Read,
 }
 
-/// Why a statement is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(in crate::db) enum Refusal {
-    Attach = 1,
-    Pragma,
-    WritableSchema,
-    Function,
-    Internal,
-    TransactionControl,
-    WriteInQuery,
-    NotUpgraded,
-    Unknown,
-}
-
-impl Refusal {
-    const ALL: [Self; 9] = [
-        Self::Attach,
-        Self::Pragma,
-        Self::WritableSchema,
-        Self::Function,
-        Self::Internal,
-        Self::TransactionControl,
-        Self::WriteInQuery,
-        Self::NotUpgraded,
-        Self::Unknown,
-    ];
-
-    /// The error message for the client.
-    pub(in crate::db) fn sentence(self) -> &'static str {
-        match self {
-            Self::Attach => "not authorized: ATTACH, DETACH and VACUUM INTO are not available",
-            Self::Pragma => "disallowed pragma",
-            Self::WritableSchema => {
-                "disallowed pragma: writable_schema (load a dump of the sqlite3 shell with \
-                 `quorlite restore`, or by /db/load)"
-            }
-            Self::Function => "not authorized: this function is not available",
-            Self::Internal => {
-                "not authorized: sqlite_dbpage and tables of dbstat are not available"
-            }
-            Self::TransactionControl => {
-                "not authorized: COMMIT and ROLLBACK are not available here"
-            }
-            Self::WriteInQuery => "attempt to change database via query operation",
-            Self::NotUpgraded => released::REFUSAL,
-            Self::Unknown => "not authorized",
-        }
-    }
-}
-
-/// How a PRAGMA may be used; those not in the list may not be used at all.
-#[derive(Clone, Copy)]
-enum Use {
-    /// Returns information about the object named by its argument.
-    Ask,
-    /// May be read but not set.
-    Show,
-    /// A server-controlled setting that affects no result. Setting it is silently ignored, because
-    /// many libraries do so on connect.
-    PassOver,
-    /// A setting that is part of the file: a write may set it.
-    Set,
-    /// A setting that affects writes. A write may set it. Setting it in a query is ignored.
-    Keep,
-    /// A write may set it until its request ends. Setting it in a query is ignored.
-    Lend,
-    /// Performs an action. Allowed only in writes.
-    Act,
-}
-
-const PRAGMAS: &[(&str, Use)] = &[
-    ("application_id", Use::Set),
-    ("auto_vacuum", Use::Show),
-    ("automatic_index", Use::Lend),
-    ("busy_timeout", Use::PassOver),
-    ("cache_size", Use::PassOver),
-    ("cache_spill", Use::PassOver),
-    ("case_sensitive_like", Use::Lend),
-    ("cell_size_check", Use::Lend),
-    ("checkpoint_fullfsync", Use::PassOver),
-    ("collation_list", Use::Show),
-    ("compile_options", Use::Show),
-    ("data_version", Use::Show),
-    ("database_list", Use::Show),
-    ("defer_foreign_keys", Use::Keep),
-    ("encoding", Use::PassOver),
-    ("foreign_key_check", Use::Ask),
-    ("foreign_key_list", Use::Ask),
-    ("foreign_keys", Use::Keep),
-    ("freelist_count", Use::Show),
-    ("fullfsync", Use::PassOver),
-    ("function_list", Use::Show),
-    ("ignore_check_constraints", Use::Lend),
-    ("incremental_vacuum", Use::Act),
-    ("index_info", Use::Ask),
-    ("index_list", Use::Ask),
-    ("index_xinfo", Use::Ask),
-    ("integrity_check", Use::Ask),
-    ("journal_mode", Use::Show),
-    ("journal_size_limit", Use::PassOver),
-    ("legacy_alter_table", Use::Lend),
-    ("locking_mode", Use::Show),
-    ("mmap_size", Use::PassOver),
-    ("module_list", Use::Show),
-    ("optimize", Use::Act),
-    ("page_count", Use::Show),
-    ("page_size", Use::Show),
-    ("pragma_list", Use::Show),
-    ("query_only", Use::Show),
-    ("quick_check", Use::Ask),
-    ("read_uncommitted", Use::PassOver),
-    ("recursive_triggers", Use::Lend),
-    ("reverse_unordered_selects", Use::Lend),
-    ("schema_version", Use::Show),
-    ("secure_delete", Use::Lend),
-    ("synchronous", Use::Show),
-    ("table_info", Use::Ask),
-    ("table_list", Use::Ask),
-    ("table_xinfo", Use::Ask),
-    ("temp_store", Use::PassOver),
-    ("threads", Use::PassOver),
-    ("trusted_schema", Use::Show),
-    ("user_version", Use::Set),
-    ("wal_autocheckpoint", Use::Show),
-    ("writable_schema", Use::Show),
-];
-
 /// Functions that load code or hand out pointers.
 const FUNCTIONS_REFUSED: &[&str] = &["load_extension", "fts3_tokenizer"];
+
+/// The pragmas that check the database, and their table-valued functions.
+const CHECKS: &[&str] =
+    &["integrity_check", "quick_check", "pragma_integrity_check", "pragma_quick_check"];
+
+/// Something about a compiled statement that must be dealt with before it runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::db) enum Concern {
+    /// It changes this shadow table, or a virtual table that it connected has prepared to.
+    Shadow(String),
+    /// It checks the database.
+    Check,
+    /// It sets `page_size` or `auto_vacuum`.
+    Layout,
+}
 
 /// The verdict on an action that is not refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,11 +67,18 @@ enum Leave {
 #[derive(Default)]
 pub(in crate::db) struct Guard {
     trusted: AtomicBool,
-    strict: AtomicBool,
+    dialect: Dialect,
     grouped: AtomicBool,
     running: AtomicBool,
-    virtual_tables: AtomicBool,
-    soiled: AtomicBool,
+    schema: Mutex<Schema>,
+    /// Whether the request may have changed the schema.
+    reshaped: AtomicBool,
+    analyzed: AtomicBool,
+    unparsed: AtomicBool,
+    concern: Mutex<Option<Concern>>,
+    /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
+    layout: Mutex<BTreeMap<&'static str, String>>,
+    session_state: AtomicBool,
     deferred: AtomicBool,
     passed_over: AtomicBool,
     refusal: AtomicU8,
@@ -176,8 +86,12 @@ pub(in crate::db) struct Guard {
 
 impl Guard {
     /// Installs the authorizer on `connection`.
-    pub(super) fn install(connection: &mut Connection, access: Access) -> Result<Arc<Self>> {
-        let guard = Arc::new(Self::default());
+    pub(super) fn install(
+        connection: &mut Connection,
+        access: Access,
+        dialect: Dialect,
+    ) -> Result<Arc<Self>> {
+        let guard = Arc::new(Self { dialect, ..Self::default() });
         let asked = Arc::clone(&guard);
         connection.authorizer(Some(move |context: AuthContext<'_>| {
             match asked.judge(access, &context) {
@@ -192,20 +106,22 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Applies the rules of [`released`] from now on. Call it before any user SQL is compiled.
-    pub(in crate::db) fn make_strict(&self, connection: &Connection) -> Result<()> {
-        released::refuse_total_changes(connection)?;
-        self.strict.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
+    /// Whether the rules of [`released`] apply.
     pub(in crate::db) fn is_strict(&self) -> bool {
-        self.strict.load(Ordering::Relaxed)
+        self.dialect == Dialect::Released
     }
 
     /// Sets whether everything is allowed, for the server's own statements.
     pub(in crate::db) fn trust(&self, trusted: bool) {
         self.trusted.store(trusted, Ordering::Relaxed);
+    }
+
+    /// Runs the server's own statements.
+    pub(in crate::db) fn trusting<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.trust(true);
+        let result = work();
+        self.trust(false);
+        result
     }
 
     /// Sets whether the request uses `transaction`, which only the server may end.
@@ -229,19 +145,81 @@ impl Guard {
         Refusal::ALL.into_iter().find(|&refusal| refusal as u8 == code)
     }
 
-    /// Whether a virtual table was made on this connection.
-    pub(in crate::db) fn made_virtual_table(&self) -> bool {
-        self.virtual_tables.load(Ordering::Relaxed)
+    /// Reads the schema if it has changed. Cached statements were judged by the old one.
+    pub(in crate::db) fn follow_schema(&self, connection: &Connection) -> Result<()> {
+        self.trusting(|| {
+            let version = Some(schema::version(connection)?);
+            if lock(&self.schema).version != version {
+                *lock(&self.schema) = Schema::read(connection)?;
+                connection.flush_prepared_statement_cache();
+            }
+            Ok(())
+        })
+    }
+
+    /// Makes SQLite load the schema and connect the virtual tables anew, as a new connection does.
+    pub(in crate::db) fn forget_schema(&self, connection: &Connection) -> Result<()> {
+        connection.flush_prepared_statement_cache();
+        self.trusting(|| connection.execute_batch("PRAGMA writable_schema=RESET"))
+    }
+
+    pub(in crate::db) fn has_virtual_tables(&self) -> bool {
+        lock(&self.schema).has_virtual_tables
+    }
+
+    /// Whether the schema may have changed. A rollback can change it back at any time, so this holds
+    /// until the request ends.
+    pub(in crate::db) fn is_reshaped(&self) -> bool {
+        self.reshaped.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::db) fn take_reshaped(&self) -> bool {
+        self.reshaped.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether the query planner's statistics may have changed since the last call.
+    pub(in crate::db) fn take_analyzed(&self) -> bool {
+        self.analyzed.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether the request has done something that must be undone or finished when it ends.
+    pub(in crate::db) fn is_unsettled(&self) -> bool {
+        self.has_session_state() || self.is_reshaped() || self.analyzed.load(Ordering::Relaxed)
+    }
+
+    /// Returns what was noticed since the last call.
+    pub(in crate::db) fn take_concern(&self) -> Option<Concern> {
+        lock(&self.concern).take()
+    }
+
+    /// Returns the pragmas and values that wait for a VACUUM.
+    pub(super) fn layout(&self) -> BTreeMap<&'static str, String> {
+        lock(&self.layout).clone()
+    }
+
+    /// Takes over the layout from the guard of a connection that is being replaced.
+    pub(in crate::db) fn inherit(&self, old: &Self) {
+        *lock(&self.layout) = old.layout();
+    }
+
+    /// Records that SQLite could not parse a schema element that a statement had just written.
+    pub(super) fn note_unparsed(&self) {
+        self.unparsed.store(true, Ordering::Relaxed);
+        self.note_session_state();
+    }
+
+    pub(super) fn has_unparsed(&self) -> bool {
+        self.unparsed.load(Ordering::Relaxed)
     }
 
     /// Whether the connection has a temporary object or setting that must not outlive the request.
-    pub(in crate::db) fn is_soiled(&self) -> bool {
-        self.soiled.load(Ordering::Relaxed)
+    pub(in crate::db) fn has_session_state(&self) -> bool {
+        self.session_state.load(Ordering::Relaxed)
     }
 
     /// Records that the connection must be replaced when the request ends.
-    pub(in crate::db) fn soil(&self) {
-        self.soiled.store(true, Ordering::Relaxed);
+    pub(in crate::db) fn note_session_state(&self) {
+        self.session_state.store(true, Ordering::Relaxed);
     }
 
     /// Whether foreign keys may have been deferred since the last call.
@@ -249,7 +227,7 @@ impl Guard {
         self.deferred.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether, since the last call, a pragma was ignored that a write would have applied.
+    /// Whether, since the last call, a query has set a pragma that can affect a write.
     pub(in crate::db) fn take_passed_over(&self) -> bool {
         self.passed_over.swap(false, Ordering::Relaxed)
     }
@@ -261,19 +239,61 @@ impl Guard {
         if self.is_strict() {
             return Err(Refusal::NotUpgraded);
         }
-        self.soil();
+        self.note_session_state();
         Ok(())
     }
 
     fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Leave, Refusal> {
         match context.action {
             _ if self.trusted.load(Ordering::Relaxed) => Ok(Leave::Given),
+            _ if self.is_strict() && released::refuses(context) => Err(Refusal::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
-                self.judge_pragma(access, pragma_name, pragma_value.is_some())
+                self.judge_pragma(access, context, pragma_name, pragma_value)
             }
-            _ if self.is_strict() && released::refuses_table(context) => Err(Refusal::NotUpgraded),
-            _ => self.judge_other(access, context).map(|()| Leave::Given),
+            _ => {
+                self.notice(context)?;
+                self.judge_other(access, context).map(|()| Leave::Given)
+            }
         }
+    }
+
+    /// Records the actions that have consequences.
+    fn notice(&self, context: &AuthContext<'_>) -> Result<(), Refusal> {
+        use AuthAction as A;
+        let reshapes = matches!(
+            context.action,
+            A::AlterTable { .. }
+                | A::Insert { table_name: "sqlite_master" }
+                | A::Delete { table_name: "sqlite_master" }
+        );
+        self.reshaped.fetch_or(reshapes, Ordering::Relaxed);
+        let changed = match context.action {
+            A::Insert { table_name } | A::Delete { table_name } | A::Update { table_name, .. }
+                if context.database_name == Some("main") =>
+            {
+                table_name
+            }
+            A::AlterTable { database_name: "main", table_name }
+            | A::CreateIndex { table_name, .. }
+            | A::CreateTrigger { table_name, .. }
+            | A::CreateTempTrigger { table_name, .. } => table_name,
+            A::Analyze { .. } => "sqlite_stat1",
+            A::Read { table_name, .. } if is_in(CHECKS, table_name) => {
+                lock(&self.concern).get_or_insert(Concern::Check);
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        if changed.starts_with("sqlite_stat") {
+            self.analyzed.store(true, Ordering::Relaxed);
+        } else if lock(&self.schema).has_shadow(changed) {
+            // A trigger can be compiled while a statement runs, when a concern comes too late.
+            if context.accessor.is_some() && !self.is_strict() {
+                return Err(Refusal::ShadowInTrigger);
+            }
+            *lock(&self.concern) = Some(Concern::Shadow(changed.to_owned()));
+        }
+        Ok(())
     }
 
     fn judge_other(&self, access: Access, context: &AuthContext<'_>) -> Result<(), Refusal> {
@@ -311,46 +331,63 @@ impl Guard {
             A::CreateVtable { module_name, .. } if shows_pages(module_name) => {
                 Err(Refusal::Internal)
             }
-            A::CreateVtable { .. } => {
-                self.virtual_tables.store(true, Ordering::Relaxed);
-                Ok(())
-            }
             A::Unknown { code: rusqlite::ffi::SQLITE_ATTACH, .. } => Err(Refusal::Attach),
             A::Unknown { .. } => Err(Refusal::Unknown),
             _ => Ok(()),
         }
     }
 
-    fn judge_pragma(&self, access: Access, name: &str, sets: bool) -> Result<Leave, Refusal> {
-        let found = PRAGMAS.iter().find(|(pragma, _)| name.eq_ignore_ascii_case(pragma));
-        if name.eq_ignore_ascii_case("defer_foreign_keys") {
-            self.deferred.store(true, Ordering::Relaxed);
+    fn judge_pragma(
+        &self,
+        access: Access,
+        context: &AuthContext<'_>,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<Leave, Refusal> {
+        // SQLite ignores a pragma that it does not know.
+        let Some((name, used)) = pragmas::find(name) else { return Ok(Leave::PassedOver) };
+        self.deferred.fetch_or(name == "defer_foreign_keys", Ordering::Relaxed);
+        if CHECKS.contains(&name) {
+            lock(&self.concern).get_or_insert(Concern::Check);
         }
-        match (found.map(|&(_, used)| used), access) {
-            (Some(Use::PassOver | Use::Lend), _)
-                if self.is_strict()
-                    && (sets || name.eq_ignore_ascii_case("case_sensitive_like")) =>
-            {
-                Err(Refusal::NotUpgraded)
+        match (used, access, value) {
+            (Use::Never, ..) => Err(Refusal::Pragma),
+            (Use::Act, Access::Read, _) => Err(Refusal::WriteInQuery),
+            (Use::Ask, ..) | (_, _, None) | (Use::Set | Use::Keep | Use::Act, Access::Write, _) => {
+                Ok(Leave::Given)
             }
-            (Some(Use::PassOver), _) if sets => Ok(Leave::PassedOver),
-            (Some(Use::Keep | Use::Lend), Access::Read) if sets => {
+            (Use::PassOver, ..) => Ok(Leave::PassedOver),
+            (_, _, Some(mode)) if name == "locking_mode" && mode.eq_ignore_ascii_case("normal") => {
+                Ok(Leave::PassedOver)
+            }
+            (Use::Keep | Use::Layout, Access::Read, _) => {
                 self.passed_over.store(true, Ordering::Relaxed);
                 Ok(Leave::PassedOver)
             }
-            (Some(Use::Lend), Access::Write) if sets => self.lend(access).map(|()| Leave::Given),
-            (Some(Use::Set | Use::Keep | Use::Act), Access::Write) | (Some(Use::Ask), _) => {
+            (_, Access::Write, Some(value))
+                if name == "case_sensitive_like"
+                    && part::is_on(value)
+                    && lock(&self.schema).has_like_in_index =>
+            {
+                Err(Refusal::LikeInIndex)
+            }
+            (Use::Lend, ..) => {
+                self.passed_over.store(true, Ordering::Relaxed);
+                self.note_session_state();
                 Ok(Leave::Given)
             }
-            (Some(Use::Show | Use::PassOver | Use::Set | Use::Keep | Use::Lend), _) if !sets => {
+            (Use::Layout, Access::Write, Some(value)) => {
+                if context.database_name.is_none_or(|name| name.eq_ignore_ascii_case("main")) {
+                    lock(&self.layout).insert(name, value.to_owned());
+                    *lock(&self.concern) = Some(Concern::Layout);
+                    self.reshaped.store(true, Ordering::Relaxed);
+                }
+                self.note_session_state();
                 Ok(Leave::Given)
             }
-            (Some(_), Access::Read) => Err(Refusal::WriteInQuery),
-            _ if self.is_strict() && name.eq_ignore_ascii_case("writable_schema") => {
-                Err(Refusal::NotUpgraded)
-            }
-            _ if name.eq_ignore_ascii_case("writable_schema") => Err(Refusal::WritableSchema),
-            _ => Err(Refusal::Pragma),
+            (Use::Set | Use::Show, Access::Read, _) => Err(Refusal::WriteInQuery),
+            (Use::Show, ..) if name == "writable_schema" => Err(Refusal::WritableSchema),
+            (Use::Show, ..) => Err(Refusal::Pragma),
         }
     }
 
@@ -370,9 +407,9 @@ impl Guard {
     }
 }
 
-/// Whether this module exposes the file's page layout, which can differ between nodes.
+/// Whether this module gives access to the raw pages, with which SQL could corrupt the file.
 pub(in crate::db) fn shows_pages(module: &str) -> bool {
-    is_in(&["dbstat", "sqlite_dbpage"], module)
+    module.eq_ignore_ascii_case("sqlite_dbpage")
 }
 
 fn is_in(names: &[&str], name: &str) -> bool {

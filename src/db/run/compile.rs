@@ -7,14 +7,22 @@
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Error, Result, Statement};
 
+use crate::db::sql::scan;
+use crate::memory;
+
 /// Maximum SQL length for the statement cache, which holds dozens of entries per connection. Long
 /// statements usually have inline values and do not repeat.
 const KEPT_BYTES_MAX: usize = 16 * 1024;
 
 /// Whether `sql` may be cached: it is short and has semicolons only at its end.
+///
+/// An EXPLAIN may not. It never runs the instruction that detects a new schema, and it would print
+/// tables of the old one that SQLite has freed. Nor may a PRAGMA, which acts while it is compiled.
 pub(in crate::db) fn is_kept(sql: &str) -> bool {
     let ends = |character: char| character == ';' || character.is_whitespace();
-    sql.len() <= KEPT_BYTES_MAX && !sql.trim_end_matches(ends).contains(';')
+    sql.len() <= memory::scaled(KEPT_BYTES_MAX)
+        && memchr::memchr(b';', sql.trim_end_matches(ends).as_bytes()).is_none()
+        && !scan::begins_with(sql, &["EXPLAIN", "PRAGMA"])
 }
 
 /// Compiles one statement. Returns `None` for blank SQL, and an error for a second statement.
@@ -39,6 +47,7 @@ mod tests {
         assert!(is_kept("SELECT 1 ; ;\n"));
         assert!(!is_kept("SELECT 1; SELECT 2"));
         assert!(!is_kept("SELECT ';'"));
+        assert!(!is_kept("/* plan */ explain SELECT 1"));
         assert!(!is_kept(&format!("SELECT '{}'", "x".repeat(KEPT_BYTES_MAX))));
     }
 

@@ -1,11 +1,12 @@
-//! Opens read and write connections and defines the limits shared by all nodes.
+//! Opens read and write connections.
 //!
-//! Connections are configured once, before any user SQL runs. Limits are constants, not settings.
-//! Otherwise one node could reject a write that the others accept.
+//! Connections are configured once, before any user SQL runs. A setting differs from SQLite's
+//! default only for a reason that the manual's page on SQLite gives.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
@@ -13,13 +14,16 @@ use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags, Result, version_number};
 
-use super::authorizer::{Access, Guard};
+use super::authorizer::{Access, Dialect, Guard};
+use super::counters::Counters;
 use super::fault::{Fault, FaultKind};
 use super::instruction_limit::{Interrupter, Meter};
 use super::random::{self, Generator};
 use super::vfs::Clock;
-use super::{extensions, raw, search};
+use super::{extensions, raw, released, search};
+use crate::db::sql::splitter::DUMPED_BYTES_MAX;
 use crate::db::write::draft;
+use crate::memory;
 
 /// How long to wait for a lock held by an external tool. Longer than it needs to copy a page.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,33 +32,38 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// node would then run out of memory on a statement that succeeds on a large one.
 pub(in crate::db) const VALUE_BYTES_MAX: i32 = 256 * 1024 * 1024;
 
-/// The longest text of one statement in bytes; a blob literal takes two characters a byte.
-const SQL_BYTES_MAX: i32 = 512 * 1024 * 1024 + 1024 * 1024;
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_possible_wrap,
+    reason = "it is below 1 GiB"
+)]
+const SQL_BYTES_MAX: i32 = DUMPED_BYTES_MAX as i32;
 
-/// SQLite's limits, set explicitly so that they do not depend on the build.
+/// The limits that are lower than SQLite's.
 const LIMITS: &[(Limit, i32)] = &[
     (Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX),
     (Limit::SQLITE_LIMIT_SQL_LENGTH, SQL_BYTES_MAX),
-    (Limit::SQLITE_LIMIT_COLUMN, 2_000),
-    (Limit::SQLITE_LIMIT_EXPR_DEPTH, 1_000),
-    (Limit::SQLITE_LIMIT_COMPOUND_SELECT, 500),
-    (Limit::SQLITE_LIMIT_VDBE_OP, 250_000_000),
-    (Limit::SQLITE_LIMIT_FUNCTION_ARG, 127),
     // VACUUM attaches its temporary copy. User SQL may not attach anything.
     (Limit::SQLITE_LIMIT_ATTACHED, 1),
     // LIKE and GLOB recurse per wildcard, using about 120 bytes of stack each time. This limit uses
     // half of a connection thread's stack. SQLite's default of 50,000 would overflow it.
     (Limit::SQLITE_LIMIT_LIKE_PATTERN_LENGTH, 10_000),
-    (Limit::SQLITE_LIMIT_VARIABLE_NUMBER, 32_766),
-    (Limit::SQLITE_LIMIT_TRIGGER_DEPTH, 1_000),
-    (Limit::SQLITE_LIMIT_WORKER_THREADS, 0),
 ];
+
+/// The default of `PRAGMA recursive_triggers` in this process.
+static RECURSIVE_TRIGGERS: AtomicBool = AtomicBool::new(false);
 
 /// Page cache of the write connection in KiB: one large transaction spills beyond it.
 const WRITER_CACHE_KIB: u32 = 4_096;
 
 /// Page cache of a read connection in KiB. There may be hundreds; the system caches the file too.
 const READER_CACHE_KIB: u32 = 512;
+
+/// The least page cache in KiB. It holds the upper levels of a few tables.
+const CACHE_KIB_MIN: u32 = 128;
+
+/// SQLite sorts 250 pages in memory, however small its cache is.
+const SORT_BYTES_MIN: u64 = 1 << 20;
 
 /// Compiled statements kept by the write connection, a few KiB each.
 const WRITER_STATEMENTS: usize = 64;
@@ -117,8 +126,30 @@ pub(in crate::db) struct Writer {
     pub(in crate::db) connection: Connection,
     pub(in crate::db) clock: Clock,
     pub(in crate::db) generator: Arc<Generator>,
+    pub(in crate::db) counters: Arc<Counters>,
     pub(in crate::db) guard: Arc<Guard>,
     pub(in crate::db) meter: Arc<Meter>,
+}
+
+/// Sets `PRAGMA recursive_triggers` for the connections that open from now on.
+pub(crate) fn set_recursive_triggers(on: bool) {
+    RECURSIVE_TRIGGERS.store(on, Ordering::Relaxed);
+}
+
+/// The largest value or row that SQL may write. The budget has room to read it again.
+pub(crate) fn written_bytes_max() -> i32 {
+    let covered = i32::try_from(memory::shares().value_bytes_max());
+    covered.map_or(VALUE_BYTES_MAX, |covered| covered.min(VALUE_BYTES_MAX))
+}
+
+/// The bytes that the write connection needs for its cache and for one sort.
+pub(in crate::db) fn writer_bytes() -> u64 {
+    let cache = u64::from(cache_kib(WRITER_CACHE_KIB)) << 10;
+    2 * cache + SORT_BYTES_MIN
+}
+
+fn cache_kib(usual: u32) -> u32 {
+    u32::try_from(memory::scaled(usual as usize)).unwrap_or(usual).max(CACHE_KIB_MIN)
 }
 
 /// The version of the SQLite that is built in.
@@ -151,13 +182,14 @@ pub(in crate::db) fn open_writer(
     let clock = Clock::register();
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, clock.name())?;
-        harden(&connection, true)?;
         connection.execute_batch(&format!("PRAGMA page_size={PAGE_BYTES}"))?;
+        prepare(&connection, Dialect::Plain)?;
         Ok(connection)
     };
     let connection = open().map_err(|error| Fault::of(&error))?;
     use_wal(&connection)?;
-    configure(connection, clock, settings, interrupter).map_err(|error| Fault::of(&error))
+    let writer = configure(connection, clock, settings, interrupter, Dialect::Plain);
+    writer.and_then(with_seeded_random).map_err(|error| Fault::of(&error))
 }
 
 /// Opens a connection that runs user SQL on a draft.
@@ -165,18 +197,26 @@ pub(in crate::db) fn open_draft(
     files: draft::Files,
     settings: WriterSettings,
     interrupter: Interrupter,
-    has_extensions: bool,
+    dialect: Dialect,
 ) -> std::result::Result<Writer, Fault> {
     let clock = Clock::of_draft(files);
     let open = || -> Result<Connection> {
         let connection = Connection::open_with_flags_and_vfs("draft", TO_WRITE, clock.name())?;
-        harden(&connection, has_extensions)?;
+        prepare(&connection, dialect)?;
+        if dialect == Dialect::Plain {
+            connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, written_bytes_max())?;
+        }
         // No other connection changes the draft, so cached pages stay valid.
         connection.execute_batch("PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=TRUNCATE")?;
         Ok(connection)
     };
     let connection = open().map_err(|error| Fault::of(&error))?;
-    configure(connection, clock, settings, interrupter).map_err(|error| Fault::of(&error))
+    let writer = configure(connection, clock, settings, interrupter, dialect);
+    let writer = match dialect {
+        Dialect::Plain => writer,
+        Dialect::Released => writer.and_then(with_seeded_random),
+    };
+    writer.map_err(|error| Fault::of(&error))
 }
 
 /// Opens the connection that writes replicated pages, creating the file if needed.
@@ -188,7 +228,7 @@ pub(in crate::db) fn open_base(
         let connection = Connection::open_with_flags_and_vfs(path, TO_WRITE, files.name())?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         raw::forbid_extensions(&connection);
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
+        raw::forbid_auto_vacuum(&connection);
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         connection.execute_batch(&format!("PRAGMA page_size={PAGE_BYTES}"))?;
         Ok(connection)
@@ -218,31 +258,41 @@ fn configure(
     clock: Clock,
     settings: WriterSettings,
     interrupter: Interrupter,
+    dialect: Dialect,
 ) -> Result<Writer> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, settings.foreign_keys)?;
     connection.execute_batch(&format!(
-        "PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0; PRAGMA recursive_triggers=ON;
-         PRAGMA automatic_index=ON; PRAGMA cache_size=-{WRITER_CACHE_KIB}"
+        "PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0; PRAGMA cache_size=-{}",
+        cache_kib(WRITER_CACHE_KIB)
     ))?;
     connection.set_prepared_statement_cache_capacity(WRITER_STATEMENTS);
-    let generator = Arc::new(Generator::default());
-    random::install(&connection, &generator, i64::from(VALUE_BYTES_MAX))?;
+    let counters = Counters::install(&connection)?;
+    if dialect == Dialect::Released {
+        released::refuse_total_changes(&connection)?;
+    }
     let meter = Meter::install(&mut connection, interrupter)?;
-    let guard = Guard::install(&mut connection, Access::Write)?;
-    Ok(Writer { connection, clock, generator, guard, meter })
+    let guard = Guard::install(&mut connection, Access::Write, dialect)?;
+    guard.follow_schema(&connection)?;
+    Ok(Writer { connection, clock, generator: Arc::default(), counters, guard, meter })
+}
+
+fn with_seeded_random(writer: Writer) -> Result<Writer> {
+    random::install(&writer.connection, &writer.generator, i64::from(VALUE_BYTES_MAX))?;
+    Ok(writer)
 }
 
 /// Opens a connection that can only read.
 pub(in crate::db) fn open_reader(path: &Path) -> Result<(Connection, Arc<Guard>)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(path, flags)?;
-    harden(&connection, true)?;
+    prepare(&connection, Dialect::Plain)?;
     connection.execute_batch(&format!(
-        "PRAGMA query_only=ON; PRAGMA synchronous=OFF; PRAGMA cache_size=-{READER_CACHE_KIB}"
+        "PRAGMA query_only=ON; PRAGMA synchronous=OFF; PRAGMA cache_size=-{}",
+        cache_kib(READER_CACHE_KIB)
     ))?;
     connection.set_limit(Limit::SQLITE_LIMIT_TRIGGER_DEPTH, READER_TRIGGER_DEPTH)?;
     connection.set_prepared_statement_cache_capacity(READER_STATEMENTS);
-    let guard = Guard::install(&mut connection, Access::Read)?;
+    let guard = Guard::install(&mut connection, Access::Read, Dialect::Plain)?;
     Ok((connection, guard))
 }
 
@@ -257,29 +307,29 @@ pub(in crate::db) fn pragmas(connection: &Connection) -> Result<Pragmas> {
     PRAGMAS.iter().map(|&pragma| Ok((pragma, value(pragma)?))).collect()
 }
 
-/// Applies the security settings common to readers and writers (SQLite: security.html).
-fn harden(connection: &Connection, has_extensions: bool) -> Result<()> {
+/// Applies the settings common to readers and writers.
+fn prepare(connection: &Connection, dialect: Dialect) -> Result<()> {
     connection.busy_timeout(BUSY_TIMEOUT)?;
     raw::forbid_extensions(connection);
-    for (config, on) in [
-        (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true),
-        (DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false),
-        (DbConfig::SQLITE_DBCONFIG_ENABLE_FTS3_TOKENIZER, false),
-        // Only the writer's explicit checkpoints may change the main file.
-        (DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true),
-        // Plans must not depend on the values bound, nor on what this node has cached.
-        (DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true),
-    ] {
-        connection.set_db_config(config, on)?;
-    }
+    // Only the writer's explicit checkpoints may change the main file.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     for &(limit, value) in LIMITS {
         connection.set_limit(limit, value)?;
     }
-    search::install(connection, VALUE_BYTES_MAX.unsigned_abs() as usize)?;
-    if has_extensions {
-        extensions::add_to(connection)?;
+    connection.execute_batch("PRAGMA cell_size_check=ON")?;
+    let bytes_max = VALUE_BYTES_MAX.unsigned_abs() as usize;
+    if dialect == Dialect::Released {
+        released::configure(connection)?;
+        return search::install(connection, bytes_max, true);
     }
-    connection.execute_batch("PRAGMA cell_size_check=ON; PRAGMA mmap_size=0; PRAGMA temp_store=0")
+    let is_recursive = RECURSIVE_TRIGGERS.load(Ordering::Relaxed);
+    connection.pragma_update(None, "recursive_triggers", is_recursive)?;
+    let encoding: String = connection.pragma_query_value(None, "encoding", |row| row.get(0))?;
+    // The replacements read a blob as UTF-8, and SQLite reads it in the database's encoding.
+    if encoding == "UTF-8" {
+        search::install(connection, bytes_max, false)?;
+    }
+    extensions::add_to(connection)
 }
 
 #[cfg(test)]
@@ -289,5 +339,17 @@ mod tests {
     #[test]
     fn this_build_has_everything() {
         assert_eq!(check_build(), Ok(()));
+    }
+
+    #[test]
+    fn the_manual_names_each_compile_option() {
+        let script = include_str!("../../../scripts/build.rs");
+        let list = script.split_once("SQLITE_OPTIONS").unwrap().1.split_once("];").unwrap().0;
+        let options: Vec<&str> = list.split('"').skip(1).step_by(2).collect();
+        assert!(options.contains(&"ENABLE_FTS5"), "{options:?}");
+        for option in options {
+            let page = include_str!("../../manual/sqlite.md");
+            assert!(page.contains(&format!("`{option}`")), "{option}");
+        }
     }
 }

@@ -9,10 +9,11 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Error, StatementStatus, ffi};
 
-use super::authorizer::{Access, Guard, Refusal};
+use super::authorizer::{Access, Concern, Guard};
 use super::connection::Writer;
 use super::fault::{self, Fault, Verdict};
 use super::outcome::{Columns, StatementResult};
+use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
 use super::{compile, raw};
 use crate::command::{Parameters, Statement, Value};
@@ -62,6 +63,8 @@ pub(in crate::db) struct Run<'c> {
     pub(in crate::db) qualify_columns: bool,
     /// Whether to cache statements. Must be false if the guard's verdict can change between uses.
     pub(in crate::db) keep_compiled: bool,
+    /// Whether statements may change the shadow tables of virtual tables, as dumps do.
+    pub(in crate::db) may_write_shadows: bool,
     /// The counts of the latest change, possibly from an earlier request.
     pub(in crate::db) counts: &'c Cell<Counts>,
     /// Called before each compile or run, to reset the instruction limit or timeout.
@@ -93,12 +96,15 @@ impl Run<'_> {
         if scan::is_blank(sql) {
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         }
-        (self.before_each)();
         if self.keep_compiled && compile::is_kept(sql) {
+            self.prepare_to_compile()?;
             let compiled = self.connection.prepare_cached(sql);
             let mut compiled = compiled.map_err(|error| self.stop(&error))?;
-            sink.begin(true);
-            return self.compiled(&mut compiled, sql, &mut values, sink);
+            if self.guard.take_concern().is_none() {
+                sink.begin(true);
+                return self.compiled(&mut compiled, sql, &mut values, sink);
+            }
+            compiled.discard();
         }
         let mut last = None;
         let pieces = Splitter::pieces(sql);
@@ -116,12 +122,82 @@ impl Run<'_> {
         values: &mut Values<'_>,
         sink: &mut dyn Sink,
     ) -> Result<StatementResult<()>, Stop> {
-        (self.before_each)();
-        let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error))?;
-        match compiled {
-            Some(mut compiled) => self.compiled(&mut compiled, sql, values, sink),
-            None => Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 }),
+        self.prepare_to_compile()?;
+        if self.access == Access::Write && scan::begins_with(sql, &["VACUUM"]) {
+            self.ask_for_layout().map_err(|error| self.stop(&error))?;
         }
+        let (compiled, concern) = self.compile(sql)?;
+        let Some(mut compiled) = compiled else {
+            return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
+        };
+        let result = self.compiled(&mut compiled, sql, values, sink)?;
+        if concern == Some(Concern::Layout) {
+            self.lay_out_if_empty().map_err(|error| self.stop(&error))?;
+        }
+        Ok(result)
+    }
+
+    fn prepare_to_compile(&self) -> Result<(), Stop> {
+        (self.before_each)();
+        if self.guard.is_reshaped() && self.access == Access::Write && !self.may_write_shadows {
+            self.guard.follow_schema(self.connection).map_err(|error| self.stop(&error))?;
+        }
+        self.guard.take_concern();
+        Ok(())
+    }
+
+    /// Compiles one statement, and deals with the guard's concern about it.
+    fn compile(
+        &self,
+        sql: &str,
+    ) -> Result<(Option<rusqlite::Statement<'_>>, Option<Concern>), Stop> {
+        let compile = || {
+            let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error))?;
+            Ok((compiled, self.guard.take_concern()))
+        };
+        let is_read = self.access == Access::Read;
+        if is_read && scan::begins_with(sql, &["EXPLAIN"]) {
+            self.forget_schema()?;
+        }
+        match compile()? {
+            (first, Some(Concern::Check)) if is_read => {
+                drop(first);
+                self.forget_schema()?;
+                compile()
+            }
+            // All virtual tables are connected now, so a second concern is about this statement.
+            (_, Some(Concern::Shadow(_))) if !self.may_write_shadows => match compile()? {
+                (_, Some(Concern::Shadow(table))) => {
+                    Err(Stop::Failed(format!("table {table} may not be modified")))
+                }
+                second => Ok(second),
+            },
+            first => Ok(first),
+        }
+    }
+
+    /// EXPLAIN does not notice that another connection has changed the schema. FTS5's check does not
+    /// notice new rows.
+    fn forget_schema(&self) -> Result<(), Stop> {
+        self.guard.forget_schema(self.connection).map_err(|error| self.stop(&error))
+    }
+
+    /// Repeats the pragmas that wait for a VACUUM. They may have come on another connection.
+    fn ask_for_layout(&self) -> rusqlite::Result<()> {
+        let ask = |(name, value)| self.connection.pragma_update(None, name, value);
+        self.guard.trusting(|| self.guard.layout().into_iter().try_for_each(ask))
+    }
+
+    /// SQLite needs no VACUUM to give a new database its layout. Ours has a first page already.
+    fn lay_out_if_empty(&self) -> rusqlite::Result<()> {
+        let sql = "SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema)";
+        if self.connection.is_autocommit()
+            && self.connection.query_row(sql, [], |row| row.get(0))?
+        {
+            self.ask_for_layout()?;
+            self.guard.trusting(|| self.connection.execute_batch("VACUUM"))?;
+        }
+        Ok(())
     }
 
     /// Binds and runs a statement, then checks that any enclosing transaction is still open.
@@ -151,6 +227,7 @@ impl Run<'_> {
             self.connection.set_db_config(config, on).map_err(|error| self.stop(&error))?;
         }
         (self.before_each)();
+        let was_open = !self.connection.is_autocommit();
         self.guard.run(true);
         let mut step = || self.step(compiled, sql, sink);
         let result = match self.recorder {
@@ -160,6 +237,7 @@ impl Run<'_> {
             None => step(),
         };
         self.guard.run(false);
+        let result = self.after_step(result, was_open);
         if self.is_enclosed && self.connection.is_autocommit() {
             // A fault also ends the transaction, and takes precedence.
             return Err(match result {
@@ -187,7 +265,12 @@ impl Run<'_> {
             let row = match cursor.next() {
                 Ok(Some(row)) => row,
                 Ok(None) => break,
-                Err(error) => return Err(self.stop(&error)),
+                Err(error) => {
+                    if is_unparsed(&error) && scan::begins_with(sql, &["CREATE", "ALTER"]) {
+                        self.guard.note_unparsed();
+                    }
+                    return Err(self.stop(&error));
+                }
             };
             if !wanted && reads {
                 break; // One step finds most errors; the rows are not returned.
@@ -205,14 +288,14 @@ impl Run<'_> {
             }
         }
         drop(cursor);
-        if !counts && !reads {
-            // Hide the internal inserts of VACUUM and ANALYZE from the client.
+        if !counts && !reads && self.guard.is_strict() {
+            // Entries of format 1 do not see the internal inserts of VACUUM and ANALYZE.
             raw::set_last_insert_rowid(self.connection, row_id_before);
         }
         if counts {
             self.count(sql);
         }
-        match enough {
+        match enough.map(|enough| if reads { enough } else { enough.of_write() }) {
             Some(Enough::TooLarge(bytes_max)) => {
                 let rest = match (reads, self.connection.is_autocommit()) {
                     (true, _) => Rest::Nothing,
@@ -224,6 +307,7 @@ impl Run<'_> {
                 return Err(Stop::Failed(too_large(bytes_max, rest)));
             }
             Some(Enough::Unwanted) => return Err(Stop::Interrupted),
+            Some(Enough::Short(short)) => return Err(Stop::short_of(short)),
             None => {}
         }
         if wanted {
@@ -267,6 +351,7 @@ impl Run<'_> {
     fn stop(&self, error: &Error) -> Stop {
         let refusal = self.guard.take_refusal();
         match error.sqlite_error().map(|error| error.extended_code & 0xff) {
+            Some(code) if let Some(stop) = self.beyond_budget(code, error) => return stop,
             Some(ffi::SQLITE_INTERRUPT) => return Stop::Interrupted,
             Some(ffi::SQLITE_AUTH) => {
                 if let Some(refusal) = refusal {
@@ -276,6 +361,10 @@ impl Run<'_> {
             Some(ffi::SQLITE_READONLY) if self.access == Access::Read => {
                 return Stop::Failed(Refusal::WriteInQuery.sentence().to_owned());
             }
+            // SQLite also refuses the rest of the transaction with this code.
+            Some(ffi::SQLITE_CORRUPT) if self.guard.has_unparsed() => {
+                return Stop::Failed(fault::message(error));
+            }
             _ => {}
         }
         match fault::classify(error) {
@@ -283,6 +372,12 @@ impl Run<'_> {
             Verdict::Fault(fault) => Stop::Fault(fault),
         }
     }
+}
+
+/// Whether SQLite could not parse an element of the schema. `CREATE TABLE IF NOT EXISTS if(a)`
+/// writes such an element, and SQLite takes it back.
+fn is_unparsed(error: &Error) -> bool {
+    fault::message(error).starts_with("malformed database schema")
 }
 
 /// Whether a read connection may run the statement. SQLite does not report every harmless PRAGMA as

@@ -1,4 +1,4 @@
-//! Loads the operator's SQLite extensions into connections.
+//! Adds extensions to connections: two of the `sqlite3` shell, and the operator's.
 //!
 //! A shared library belongs to the whole process, and so does the list of extensions.
 
@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
 
 use rusqlite::Connection;
-use rusqlite::config::DbConfig;
 
-use super::raw;
+use super::{raw, regexp, series};
 
 /// The libraries, and a connection that keeps them loaded even if their files are removed.
 static LOADED: OnceLock<(Vec<PathBuf>, Mutex<Connection>)> = OnceLock::new();
@@ -35,11 +34,16 @@ pub(crate) fn names() -> Vec<String> {
     names
 }
 
-/// Loads the extensions. Without any, the schema is not trusted. Call it before the schema is read.
+/// Loads the extensions. The operator's come last, so they can replace ours.
 pub(in crate::db) fn add_to(connection: &Connection) -> rusqlite::Result<()> {
-    // Few extensions declare themselves innocuous. Views, triggers and indexes could not use them.
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, !libraries().is_empty())?;
+    regexp::install(connection)?;
+    series::install(connection)?;
     libraries().iter().try_for_each(|path| raw::load_extension(connection, path))
+}
+
+/// Whether the operator has given any extension.
+pub(in crate::db) fn are_loaded() -> bool {
+    !libraries().is_empty()
 }
 
 fn libraries() -> &'static [PathBuf] {

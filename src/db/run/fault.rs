@@ -10,6 +10,7 @@ use std::fmt;
 use rusqlite::{Error, ffi};
 
 use super::codes::{self, Meaning};
+use crate::memory::Short;
 use crate::os;
 
 /// A failure local to this node. The operation has no outcome.
@@ -86,6 +87,11 @@ impl Fault {
     /// Creates a fault for a lack of disk space.
     pub fn disk_full(message: &str) -> Self {
         Self::new(FaultKind::DiskFull, message.to_owned())
+    }
+
+    /// Creates a fault for work that the memory budget has refused.
+    pub(in crate::db) fn short_of(short: Short) -> Self {
+        Self::new(FaultKind::OutOfMemory, short.to_string())
     }
 
     /// Creates a fault for a corrupt database.

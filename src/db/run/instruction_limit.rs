@@ -1,6 +1,7 @@
 //! Limits a write's duration in SQLite VM instructions rather than seconds.
 //!
-//! Instruction counts are the same on every node, so a statement fails everywhere or nowhere.
+//! Every node runs the SQL in entries of release 0.1.0. Instruction counts are the same on every
+//! node, so such a statement fails everywhere or nowhere.
 //! Shutdown also interrupts statements, but that is a fault and never an outcome.
 
 use std::sync::Arc;
@@ -80,6 +81,9 @@ impl Meter {
 
     fn tick(&self) -> bool {
         meanwhile::look();
+        if crate::memory::is_refused() {
+            return true;
+        }
         if self.interrupter.0.load(Ordering::Relaxed) {
             self.state.store(STOPPED, Ordering::Relaxed);
             return true;

@@ -16,6 +16,26 @@ pub struct Outcome<R = Rows> {
     pub seconds: Option<f64>,
 }
 
+impl Outcome {
+    /// The memory that its rows or its message take.
+    pub(crate) fn bytes(&self) -> u64 {
+        let bytes = match &self.result {
+            StatementResult::Written { .. } => 0,
+            StatementResult::Failed(message) => message.len(),
+            StatementResult::Rows(Rows { columns, declared, values }) => {
+                let name = |name: &String| 2 * size_of::<String>() + name.len();
+                let value = |value: &Value| match value {
+                    Value::Null | Value::Integer(_) | Value::Real(_) => size_of::<Value>(),
+                    Value::Text(text) => size_of::<Value>() + text.len(),
+                    Value::Blob(bytes) => size_of::<Value>() + bytes.len(),
+                };
+                columns.iter().chain(declared).map(name).chain(values.iter().map(value)).sum()
+            }
+        };
+        bytes as u64
+    }
+}
+
 /// Rows, counts or an error.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StatementResult<R = Rows> {
@@ -33,7 +53,7 @@ pub enum StatementResult<R = Rows> {
 }
 
 impl<R> StatementResult<R> {
-    pub(in crate::db) fn map_rows<S>(self, map: impl FnOnce(R) -> S) -> StatementResult<S> {
+    pub(crate) fn map_rows<S>(self, map: impl FnOnce(R) -> S) -> StatementResult<S> {
         match self {
             Self::Written { last_insert_id, rows_affected } => {
                 StatementResult::Written { last_insert_id, rows_affected }
@@ -95,6 +115,12 @@ impl<'v> From<&'v Value> for Cell<'v> {
 pub trait Row {
     /// Returns the value in the zero-based `column`.
     fn cell(&self, column: usize) -> Cell<'_>;
+
+    /// Returns the stored bytes of a text, which need not be UTF-8. A buffered row has lost them.
+    #[doc(hidden)]
+    fn text_bytes(&self, _column: usize) -> Option<&[u8]> {
+        None
+    }
 }
 
 /// Receives the results of a set of statements, in order.
@@ -107,6 +133,12 @@ pub trait Receiver {
 
     /// Receives a row. Returns true if the buffer should be sent.
     fn row(&mut self, row: &dyn Row) -> bool;
+
+    /// Receives a row that is too large to buffer, and sends it as `send` does.
+    #[doc(hidden)]
+    fn large_row(&mut self, row: &dyn Row, is_wanted: &dyn Fn() -> bool) -> bool {
+        !self.row(row) || self.send(is_wanted)
+    }
 
     /// Receives a statement's outcome, which may be a failure even after some rows. Returns true if
     /// the buffer should be sent.

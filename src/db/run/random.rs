@@ -1,16 +1,15 @@
-//! Deterministic `random()`, `randomblob()` and `changes()` for writes.
+//! Repeatable `random()` and `randomblob()`, for SQL that runs more than once: entries of format 1,
+//! and writes to a standalone file. The leader's draft has SQLite's own functions.
 //!
 //! The generator is SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number
 //! generators", OOPSLA 2014), reseeded from each request's stamp. A value depends only on that seed
 //! and the number of earlier draws. Never use these values for secrets.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, Error, Result, ffi};
-
-use super::raw;
 
 /// The increment of SplitMix64: the odd integer nearest to 2^64 divided by the golden ratio.
 const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -19,30 +18,12 @@ const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 #[derive(Default)]
 pub(in crate::db) struct Generator {
     state: AtomicU64,
-    changes_asked: AtomicBool,
-    /// The value of `changes()` before a statement of the server reset it.
-    changes_kept: AtomicU64,
 }
 
 impl Generator {
     /// Starts the sequence of one request.
     pub(in crate::db) fn seed(&self, seed: u64) {
         self.state.store(seed, Ordering::Relaxed);
-        self.forget_changes();
-    }
-
-    /// Makes `changes()` return `count` in place of 0, until the user changes rows again.
-    pub(in crate::db) fn keep_changes(&self, count: u64) {
-        self.changes_kept.fetch_max(count, Ordering::Relaxed);
-    }
-
-    pub(in crate::db) fn forget_changes(&self) {
-        self.changes_kept.store(0, Ordering::Relaxed);
-    }
-
-    /// Whether SQL has used `changes()` since the last call.
-    pub(in crate::db) fn take_changes_asked(&self) -> bool {
-        self.changes_asked.swap(false, Ordering::Relaxed)
     }
 
     fn next(&self) -> u64 {
@@ -88,12 +69,6 @@ pub(super) fn install(
             return Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_TOOBIG), None));
         }
         Ok(source.bytes(usize::try_from(length.max(1)).unwrap_or(1)))
-    })?;
-    let source = Arc::clone(generator);
-    connection.create_scalar_function("changes", 0, flags, move |context| {
-        source.changes_asked.store(true, Ordering::Relaxed);
-        let kept = source.changes_kept.load(Ordering::Relaxed).cast_signed();
-        raw::changes(context).map(|count| if count == 0 { kept } else { count })
     })
 }
 

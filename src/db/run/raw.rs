@@ -2,7 +2,9 @@
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
+use std::ffi::{c_char, c_void};
 use std::path::Path;
+use std::ptr::null_mut;
 
 use rusqlite::functions::Context;
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -10,6 +12,14 @@ use rusqlite::{Connection, Result, ffi};
 
 /// SQLite's Unix VFS expects reads below 128 KiB.
 const READ_BYTES_MAX: usize = 64 << 10;
+
+/// The heap that the loaded schema takes.
+pub(in crate::db) fn schema_bytes(connection: &Connection) -> u64 {
+    let (what, mut bytes, mut peak) = (ffi::SQLITE_DBSTATUS_SCHEMA_USED, 0, 0);
+    // SAFETY: the connection is borrowed, and the call only writes the two numbers.
+    unsafe { ffi::sqlite3_db_status(connection.handle(), what, &raw mut bytes, &raw mut peak, 0) };
+    bytes.unsigned_abs().into()
+}
 
 /// Reads the main file through SQLite's own descriptor. Closing a second descriptor would drop
 /// SQLite's POSIX locks. Bytes behind the end of the file read as zeros, as they do for SQLite.
@@ -19,7 +29,7 @@ pub(in crate::db) fn read_main_file(
     bytes: &mut [u8],
 ) -> Result<()> {
     let failure = |code| rusqlite::Error::SqliteFailure(ffi::Error::new(code), None);
-    let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
+    let mut file: *mut ffi::sqlite3_file = null_mut();
     // SAFETY: this opcode writes one pointer to its argument. The file and its methods live as long
     // as the connection, which is borrowed.
     let read = unsafe {
@@ -70,12 +80,21 @@ pub(super) fn load_extension(connection: &Connection, path: &Path) -> Result<()>
     loaded
 }
 
-/// Returns the current value of the built-in `changes()`, even inside a trigger.
-pub(super) fn changes(context: &Context<'_>) -> Result<i64> {
+/// Keeps a commit from moving pages, which it does in a database with `auto_vacuum=FULL`.
+pub(super) fn forbid_auto_vacuum(connection: &Connection) {
+    extern "C" fn no_pages(_: *mut c_void, _: *const c_char, _: u32, _: u32, _: u32) -> u32 {
+        0
+    }
+    // SAFETY: the handle is open, and the callback ignores its arguments.
+    unsafe { ffi::sqlite3_autovacuum_pages(connection.handle(), Some(no_pages), null_mut(), None) };
+}
+
+/// Returns the built-in `changes()` and `total_changes()`, even inside a trigger.
+pub(super) fn changes(context: &Context<'_>) -> Result<(u64, u64)> {
     // SAFETY: the reference is dropped before this returns, so it does not outlive the function
     // call that SQLite is making; it is only read from.
     let connection = unsafe { context.get_connection()? };
-    Ok(i64::try_from(connection.changes()).unwrap_or(i64::MAX))
+    Ok((connection.changes(), connection.total_changes()))
 }
 
 /// Formats a number as SQLite does.

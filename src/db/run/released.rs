@@ -1,15 +1,19 @@
-//! The stricter rules under which release `2b47f80` ran SQL.
+//! The rules under which release 0.1.0 ran SQL.
 //!
 //! A log entry that holds SQL must have the same effect on every node and at every replay. If the
 //! release refused a statement, it must fail here too. These rules therefore never change.
 
+use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{AuthAction, AuthContext};
+use rusqlite::limits::Limit;
 use rusqlite::{Connection, Error, Result};
 
 /// The error for SQL that is allowed only once the cluster replicates pages.
 pub(super) const REFUSAL: &str = "not authorized until all nodes are upgraded: temporary objects, \
     connection settings, and values that differ between nodes";
+
+const FUNCTION_ARGUMENTS_MAX: i32 = 127;
 
 /// Built-in tables whose rows differ between nodes.
 const LOCAL_TABLES: &[&str] = &[
@@ -23,9 +27,40 @@ const LOCAL_TABLES: &[&str] = &[
     "pragma_schema_version",
 ];
 
-/// Whether an action reads a node-local table, or changes statistics from a trigger.
-pub(super) fn refuses_table(context: &AuthContext<'_>) -> bool {
+/// Pragmas that may have an argument.
+const PRAGMAS_SET: &str = "application_id defer_foreign_keys foreign_key_check foreign_key_list \
+    foreign_keys incremental_vacuum index_info index_list index_xinfo integrity_check optimize \
+    quick_check table_info table_list table_xinfo user_version";
+
+/// Pragmas that may be read.
+const PRAGMAS_READ: &str = "auto_vacuum automatic_index busy_timeout cache_size cache_spill \
+    cell_size_check checkpoint_fullfsync collation_list compile_options data_version database_list \
+    encoding freelist_count fullfsync function_list ignore_check_constraints journal_mode \
+    journal_size_limit legacy_alter_table locking_mode mmap_size module_list page_count page_size \
+    pragma_list query_only read_uncommitted recursive_triggers reverse_unordered_selects \
+    schema_version secure_delete synchronous temp_store threads trusted_schema wal_autocheckpoint \
+    writable_schema";
+
+/// Gives a connection the settings of the release.
+pub(super) fn configure(connection: &Connection) -> Result<()> {
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
+    // Plans must not depend on the values bound, nor on what this node has cached.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+    connection.set_limit(Limit::SQLITE_LIMIT_FUNCTION_ARG, FUNCTION_ARGUMENTS_MAX)?;
+    connection.pragma_update(None, "recursive_triggers", true)
+}
+
+/// Whether the release refused an action that is allowed today.
+pub(super) fn refuses(context: &AuthContext<'_>) -> bool {
     match context.action {
+        AuthAction::Pragma { pragma_name, pragma_value } => {
+            let is_in = |names: &str| {
+                names.split_whitespace().any(|name| pragma_name.eq_ignore_ascii_case(name))
+            };
+            !(is_in(PRAGMAS_SET) || (pragma_value.is_none() && is_in(PRAGMAS_READ)))
+        }
+        AuthAction::CreateVtable { module_name, .. } => module_name.eq_ignore_ascii_case("dbstat"),
         AuthAction::Read { table_name, .. } => {
             LOCAL_TABLES.iter().any(|local| table_name.eq_ignore_ascii_case(local))
         }

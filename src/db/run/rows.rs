@@ -1,16 +1,21 @@
 //! Sinks for the rows of a running statement. Rows are copied only if they must be buffered.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
 use rusqlite::types::ValueRef;
 
 use super::outcome::{Cell, Columns, Row, Rows};
 use crate::command::Value;
+use crate::memory::{self, Short};
 
 /// Maximum size of a request's buffered rows. Writes must buffer rows until their outcome is known.
-/// Twice this size would not fit a small node.
-pub(super) const HELD_BYTES_MAX: u64 = 128 * 1024 * 1024;
+const HELD_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
 /// Memory overhead per buffered value.
 const VALUE_BYTES: usize = size_of::<Value>();
+
+/// What malloc adds to a text or a blob.
+const ALLOCATION_BYTES: usize = 16;
 
 /// Why a sink accepts no more rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +24,20 @@ pub(in crate::db) enum Enough {
     TooLarge(u64),
     /// The client disconnected or the query was aborted.
     Unwanted,
+    /// The memory budget has no room for a row.
+    Short(Short),
+}
+
+impl Enough {
+    /// A write runs to its end without its rows, so its error must say that it has.
+    pub(super) fn of_write(self) -> Self {
+        if self == Self::Short(Short::Never) { Self::TooLarge(held_bytes_max()) } else { self }
+    }
+}
+
+/// SQLite keeps the rows of RETURNING too, so the rows get only a part of a job's memory.
+fn held_bytes_max() -> u64 {
+    HELD_BYTES_MAX.min(memory::work().size_for_one() / 3)
 }
 
 /// A consumer of result rows.
@@ -40,24 +59,32 @@ const KEPT_COLUMNS: usize = 16;
 pub(in crate::db) struct Fetched<'r, 's> {
     row: &'r rusqlite::Row<'s>,
     kept: [ValueRef<'r>; KEPT_COLUMNS],
+    columns: usize,
     payload_bytes: usize,
 }
 
 impl<'r, 's> Fetched<'r, 's> {
     pub(super) fn pass(row: &'r rusqlite::Row<'s>, sink: &mut dyn Sink) -> Result<(), Enough> {
-        let mut fetched = Self { row, kept: [ValueRef::Null; KEPT_COLUMNS], payload_bytes: 0 };
-        for column in 0..fetched.columns() {
-            let value = row.get_ref_unwrap(column);
-            fetched.payload_bytes += payload_bytes(value);
-            if let Some(kept) = fetched.kept.get_mut(column) {
-                *kept = value;
+        let (kept, columns) = ([ValueRef::Null; KEPT_COLUMNS], row.as_ref().column_count());
+        let mut fetched = Self { row, kept, columns, payload_bytes: 0 };
+        // SQLite may allocate a value only now, and rusqlite panics if it cannot.
+        let read = catch_unwind(AssertUnwindSafe(|| {
+            for column in 0..columns {
+                let value = row.get_ref_unwrap(column);
+                fetched.payload_bytes += payload_bytes(value);
+                if let Some(kept) = fetched.kept.get_mut(column) {
+                    *kept = value;
+                }
             }
+        }));
+        if let Err(panic) = read {
+            return Err(Enough::Short(memory::shortage().unwrap_or_else(|| resume_unwind(panic))));
         }
         sink.row(&fetched)
     }
 
-    pub(in crate::db) fn columns(&self) -> usize {
-        self.row.as_ref().column_count()
+    pub(in crate::db) const fn columns(&self) -> usize {
+        self.columns
     }
 
     /// Bytes of its texts and blobs.
@@ -65,6 +92,7 @@ impl<'r, 's> Fetched<'r, 's> {
         self.payload_bytes
     }
 
+    #[inline]
     fn value(&self, column: usize) -> ValueRef<'_> {
         self.kept.get(column).copied().unwrap_or_else(|| self.row.get_ref_unwrap(column))
     }
@@ -83,6 +111,10 @@ impl Row for Fetched<'_, '_> {
             ValueRef::Blob(bytes) => Cell::Blob(bytes),
         }
     }
+
+    fn text_bytes(&self, column: usize) -> Option<&[u8]> {
+        if let ValueRef::Text(bytes) = self.value(column) { Some(bytes) } else { None }
+    }
 }
 
 fn payload_bytes(value: ValueRef<'_>) -> usize {
@@ -99,20 +131,29 @@ pub(in crate::db) struct Held {
     /// Bytes buffered, including those of the request's earlier statements.
     bytes: u64,
     before: u64,
+    /// Bytes charged to the memory budget.
+    charged: usize,
 }
 
 impl Held {
     /// Creates a sink for a request that has already buffered `before` bytes.
     pub(in crate::db) fn after(before: u64) -> Self {
-        Self { rows: Rows::default(), bytes: before, before }
+        Self { rows: Rows::default(), bytes: before, before, charged: 0 }
     }
 
     pub(in crate::db) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(in crate::db) fn into_rows(self) -> Rows {
-        self.rows
+    /// The caller charges the rows anew if it keeps them.
+    pub(in crate::db) fn into_rows(mut self) -> Rows {
+        std::mem::take(&mut self.rows)
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        memory::refund(self.charged);
     }
 }
 
@@ -127,12 +168,15 @@ impl Sink for Held {
     }
 
     fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
-        self.bytes += (VALUE_BYTES * row.columns() + row.payload_bytes()) as u64;
-        if self.bytes > HELD_BYTES_MAX {
-            self.rows.values = Vec::new();
-            self.bytes = self.before;
-            return Err(Enough::TooLarge(HELD_BYTES_MAX));
+        let bytes = VALUE_BYTES * row.columns() + row.payload_bytes();
+        self.bytes += bytes as u64;
+        if self.bytes > held_bytes_max() {
+            *self = Self::after(self.before);
+            return Err(Enough::TooLarge(held_bytes_max()));
         }
+        let charge = bytes + ALLOCATION_BYTES * row.columns();
+        memory::charge(charge).map_err(Enough::Short)?;
+        self.charged += charge;
         self.rows.values.extend((0..row.columns()).map(|column| owned(row.cell(column))));
         Ok(())
     }
@@ -170,5 +214,7 @@ pub(super) fn too_large(bytes_max: u64, rest: Rest) -> String {
         bytes if bytes % (1 << 20) == 0 => format!("{} MiB", bytes >> 20),
         bytes => format!("{bytes} bytes"),
     };
-    format!("the rows take more than {limit}: {rest}")
+    let is_budget = bytes_max < HELD_BYTES_MAX && bytes_max == held_bytes_max();
+    let flag = if is_budget { " (-memory-max)" } else { "" };
+    format!("the rows take more than {limit}{flag}: {rest}")
 }

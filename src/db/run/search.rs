@@ -11,6 +11,7 @@ use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Error, Result, ffi};
 
 use super::raw;
+use crate::memory;
 
 /// Patterns up to this length use a naive search, which is cheaper when matches are frequent.
 const SHORT_BYTES: usize = 16;
@@ -19,21 +20,30 @@ const SHORT_BYTES: usize = 16;
 enum Replaced {
     /// The first argument, with its original type.
     Unchanged,
-    /// Text that may be invalid UTF-8.
-    Text(Vec<u8>),
+    /// Text that may be invalid UTF-8, and the bytes charged to the memory budget for it.
+    Text(Vec<u8>, usize),
+}
+
+impl Drop for Replaced {
+    fn drop(&mut self) {
+        if let Self::Text(_, charged) = self {
+            memory::refund(*charged);
+        }
+    }
 }
 
 impl ToSql for Replaced {
     fn to_sql(&self) -> Result<ToSqlOutput<'_>> {
         Ok(match self {
             Self::Unchanged => ToSqlOutput::Arg(0),
-            Self::Text(text) => ToSqlOutput::Borrowed(ValueRef::Text(text)),
+            Self::Text(text, _) => ToSqlOutput::Borrowed(ValueRef::Text(text)),
         })
     }
 }
 
-/// Overrides the built-in functions. Results are limited to `bytes_max` bytes.
-pub(super) fn install(connection: &Connection, bytes_max: usize) -> Result<()> {
+/// Overrides the built-in functions. Results are limited to `bytes_max` bytes. With `keeps_type`,
+/// an empty pattern gives the first argument back as it is, as in entries of format 1.
+pub(super) fn install(connection: &Connection, bytes_max: usize, keeps_type: bool) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8
         | FunctionFlags::SQLITE_DETERMINISTIC
         | FunctionFlags::SQLITE_INNOCUOUS;
@@ -49,17 +59,27 @@ pub(super) fn install(connection: &Connection, bytes_max: usize) -> Result<()> {
             return Ok(None);
         };
         if pattern.first().is_none_or(|first| *first == 0) {
-            return Ok(Some(Replaced::Unchanged));
+            let text = || Replaced::Text(searched.into_owned(), 0);
+            return Ok(Some(if keeps_type { Replaced::Unchanged } else { text() }));
         }
         let Some(replacement) = text(context, 2)? else { return Ok(None) };
+        let error = |code| Error::SqliteFailure(ffi::Error::new(code), None);
+        // The result is built here, and then SQLite copies it.
+        let growth = replacement.len().saturating_sub(pattern.len());
+        let matches = if growth > 0 { memmem::find_iter(&searched, &pattern).count() } else { 0 };
+        let bytes = matches.saturating_mul(growth).saturating_add(searched.len());
+        if growth > 0 && bytes > bytes_max {
+            return Err(error(ffi::SQLITE_TOOBIG));
+        }
+        memory::charge(bytes).map_err(|_| error(ffi::SQLITE_NOMEM))?;
         let replaced = replace(&searched, &pattern, &replacement, bytes_max);
-        let too_long = || Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_TOOBIG), None);
-        replaced.map(|text| Some(Replaced::Text(text))).ok_or_else(too_long)
+        let replaced = replaced.map(|text| Some(Replaced::Text(text, bytes)));
+        replaced.ok_or_else(|| error(ffi::SQLITE_TOOBIG))
     })
 }
 
 /// Returns an argument as text, or `None` for NULL.
-fn text<'c>(context: &'c Context<'_>, at: usize) -> Result<Option<Cow<'c, [u8]>>> {
+pub(super) fn text<'c>(context: &'c Context<'_>, at: usize) -> Result<Option<Cow<'c, [u8]>>> {
     match context.get_raw(at) {
         ValueRef::Null => Ok(None),
         ValueRef::Text(bytes) | ValueRef::Blob(bytes) => Ok(Some(Cow::Borrowed(bytes))),
@@ -162,7 +182,7 @@ mod tests {
     fn answers_are_those_of_sqlite() {
         let (plain, ours) =
             (Connection::open_in_memory().unwrap(), Connection::open_in_memory().unwrap());
-        install(&ours, 1000).unwrap();
+        install(&ours, 1000, false).unwrap();
         let ask = |connection: &Connection, sql: &str| -> Vec<u8> {
             let quoted = format!("SELECT typeof({sql}) || hex({sql})");
             connection.query_row(&quoted, [], |row| row.get::<_, String>(0)).unwrap().into_bytes()
@@ -173,10 +193,7 @@ mod tests {
                 assert_eq!(ask(&ours, &sql), ask(&plain, &sql), "{sql}");
                 for third in ["NULL", "''", "'a'", "'longer'", "x'ff'", "2.50"] {
                     let sql = format!("replace({one}, {other}, {third})");
-                    // The documented result is the unchanged input. Some versions cast it to text.
-                    let is_unchanged = ["''", "x''", "CAST(x'0061' AS TEXT)"].contains(&other);
-                    let expected = if is_unchanged { one } else { &sql };
-                    assert_eq!(ask(&ours, &sql), ask(&plain, expected), "{sql}");
+                    assert_eq!(ask(&ours, &sql), ask(&plain, &sql), "{sql}");
                 }
             }
         }
@@ -188,7 +205,7 @@ mod tests {
     #[test]
     fn long_patterns_take_no_longer_than_short_ones() {
         let ours = Connection::open_in_memory().unwrap();
-        install(&ours, 1 << 28).unwrap();
+        install(&ours, 1 << 28, false).unwrap();
         let begin = Instant::now();
         let sql = "SELECT instr(hex(zeroblob(5000000)), hex(zeroblob(2500000)) || '1')
                    + length(replace(hex(zeroblob(5000000)), hex(zeroblob(2500000)) || '1', ''))";

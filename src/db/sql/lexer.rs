@@ -31,12 +31,21 @@ pub struct Token<'s> {
 }
 
 impl<'s> Token<'s> {
+    /// The first token of `sql`, if it is a word that begins with an ASCII letter.
+    #[inline]
+    pub(super) fn leading_word(sql: &'s str) -> Option<Self> {
+        let is_word = sql.as_bytes().first()?.is_ascii_alphabetic();
+        is_word.then(|| Self { kind: Kind::Word, text: &sql[..run(sql, is_name)] })
+    }
+
     /// Whether this is the unquoted `word`, ignoring case.
+    #[inline]
     pub fn is_word(&self, word: &str) -> bool {
         self.kind == Kind::Word && self.text.eq_ignore_ascii_case(word)
     }
 
     /// Whether this is the punctuation character `sign`.
+    #[inline]
     pub fn is_sign(&self, sign: &str) -> bool {
         self.kind == Kind::Sign && self.text == sign
     }
@@ -105,7 +114,15 @@ fn is_blank(byte: u8) -> bool {
 
 /// Whether SQLite allows `byte` in an identifier.
 fn is_name(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || !byte.is_ascii()
+    const IS_NAME: [bool; 256] = {
+        let (mut table, mut byte) = ([true; 256], 0_u8);
+        while byte.is_ascii() {
+            table[byte as usize] = byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$';
+            byte += 1;
+        }
+        table
+    };
+    IS_NAME[usize::from(byte)]
 }
 
 /// Length of the prefix whose bytes all satisfy `is_part`.

@@ -30,6 +30,9 @@ const PRAGMAS_PASSED_OVER: &[&str] = &[
 /// Names of the schema table. The sqlite3 shell dumps a virtual table as an INSERT into it.
 const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 
+/// The words of [`Part::Counters`].
+const COUNTERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
+
 /// The kind of a statement in a script.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Part {
@@ -48,12 +51,21 @@ pub(in crate::db) enum Part {
         /// The `CREATE VIRTUAL TABLE` statement.
         sql: String,
     },
+    /// Another definition for an ordinary table, under which a dump inserts rows that violate it.
+    Definition {
+        /// The table's name.
+        name: String,
+        /// The `CREATE TABLE` statement.
+        sql: String,
+    },
+    /// The creation of `sqlite_sequence`, which newer shells write.
+    Counters,
     /// Anything else.
     Work,
 }
 
 impl Part {
-    /// Classifies as release `2b47f80` did. A script in the log must keep its meaning.
+    /// Classifies as release 0.1.0 did. A script in the log must keep its meaning.
     pub(in crate::db) fn as_released(sql: &str) -> Self {
         let words: Vec<_> = scan::words(sql, 2).into_iter().map(str::to_ascii_lowercase).collect();
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -90,6 +102,8 @@ impl Part {
             Some("INSERT") if SCHEMA_TABLES.iter().any(|table| word(2, table)) => {
                 virtual_table(sql).unwrap_or(Self::Work)
             }
+            Some("CREATE") if scan::words(sql, 9).join(" ") == COUNTERS => Self::Counters,
+            Some("UPDATE") if word(1, "sqlite_schema") => definition(sql).unwrap_or(Self::Work),
             _ => Self::Work,
         }
     }
@@ -109,11 +123,15 @@ pub fn foreign_keys(statement: &str) -> Option<bool> {
     tokens.next_if(|token| token.is_sign("=") || token.is_sign("("))?;
     tokens.next_if(|token| token.is_sign("+"));
     let value = tokens.next()?;
-    let text = value.name().unwrap_or(value.text);
+    Some(is_on(value.name().unwrap_or(value.text)))
+}
+
+/// Reads the value of a pragma that is a switch.
+pub(in crate::db) fn is_on(text: &str) -> bool {
     let digits = text.bytes().take_while(u8::is_ascii_digit);
     // SQLite keeps the lowest byte of a number, and takes any other word for "off".
     let number = digits.fold(0_u8, |sum, digit| sum.wrapping_mul(10).wrapping_add(digit - b'0'));
-    Some(number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word)))
+    number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
 /// Reads `INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',NAME,NAME,0,SQL)`, and
@@ -124,9 +142,6 @@ fn virtual_table(sql: &str) -> Option<Part> {
     let at = tokens.iter().position(|token| token.is_word("VALUES"))?;
     let columns: String = tokens.get(3..at)?.iter().map(|token| token.text).collect();
     let is_usual = columns.is_empty() || columns == "(type,name,tbl_name,rootpage,sql)";
-    let text = |token: &Token<'_>| {
-        (token.kind == Kind::Text).then(|| token.name().unwrap_or_default().replace("''", "'"))
-    };
     match &tokens[at + 1..] {
         [open, kind, _, name, _, table, _, root, _, sql, close]
             if is_usual
@@ -148,6 +163,22 @@ fn virtual_table(sql: &str) -> Option<Part> {
     }
 }
 
+/// Reads `UPDATE sqlite_schema SET sql=SQL WHERE type='table' AND name=NAME`.
+fn definition(sql: &str) -> Option<Part> {
+    let tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank && !token.is_sign(";"));
+    let tokens: Vec<Token<'_>> = tokens.collect();
+    let joined = |tokens: &[Token<'_>]| tokens.iter().map(|token| token.text).collect::<String>();
+    let (start, [sql, middle @ .., name]) = tokens.split_at_checked(5)? else { return None };
+    let is_usual = joined(start) == "UPDATEsqlite_schemaSETsql="
+        && joined(middle) == "WHEREtype='table'ANDname=";
+    is_usual.then_some(Part::Definition { name: text(name)?, sql: text(sql)? })
+}
+
+/// The value of a text literal.
+fn text(token: &Token<'_>) -> Option<String> {
+    (token.kind == Kind::Text).then(|| token.name().unwrap_or_default().replace("''", "'"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,6 +196,11 @@ mod tests {
             ("PRAGMA foreign_key_check;", Part::Work),
             ("PRAGMA user_version = 7;", Part::Work),
             ("INSERT VALUES sqlite_schema", Part::Work),
+            (
+                "UPDATE sqlite_schema SET sql='it''s' WHERE type='table' AND name='t';",
+                Part::Definition { name: "t".to_owned(), sql: "it's".to_owned() },
+            ),
+            ("UPDATE sqlite_schema SET sql='x' WHERE name='t';", Part::Work),
             ("INSERT (VALUES sqlite_master", Part::Work),
             ("INSERT INTO t VALUES('table','x','x',0,'CREATE VIRTUAL TABLE x')", Part::Work),
         ] {

@@ -101,6 +101,11 @@ pub fn is_pragma(sql: &str) -> bool {
     head(sql).is_some_and(|token| token.is_word("PRAGMA"))
 }
 
+/// Whether the first statement begins with one of these keywords.
+pub(in crate::db) fn begins_with(sql: &str, words: &[&str]) -> bool {
+    head(sql).is_some_and(|token| is_one_of(token, words))
+}
+
 /// Whether the first statement looks like a query.
 pub(in crate::db) fn is_query(sql: &str) -> bool {
     head(sql).is_some_and(|token| is_one_of(token, &["SELECT", "VALUES", "WITH"]))
@@ -148,7 +153,8 @@ pub(in crate::db) fn first_word(sql: &str) -> Option<usize> {
 
 /// Returns the first token of the first statement.
 fn head(sql: &str) -> Option<Token<'_>> {
-    solid(sql).find(|token| !is_end(token))
+    // Each statement of a bulk insert is asked many times, and nearly all begin with a keyword.
+    Token::leading_word(sql).or_else(|| solid(sql).find(|token| !is_end(token)))
 }
 
 /// Whether a statement may end here.
@@ -156,6 +162,7 @@ fn is_end(token: &Token<'_>) -> bool {
     token.is_sign(";")
 }
 
+#[inline]
 fn is_one_of(token: Token<'_>, words: &[&str]) -> bool {
     words.iter().any(|word| token.is_word(word))
 }

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use super::lexer::{Kind, Tokens};
 use super::scan;
+use crate::memory;
 use crate::text::Utf8;
 
 /// Bytes read at a time.
@@ -12,6 +13,9 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The longest statement of a script in bytes: it is in memory several times while it runs.
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// The same for a script that is loaded. A dump writes the largest row with two digits a byte.
+pub(in crate::db) const DUMPED_BYTES_MAX: usize = 513 * 1024 * 1024;
 
 /// Ignored sqlite3 shell settings, as found in `.recover` output and hand-written scripts.
 const SHELL_SETTINGS: &[&str] = &[
@@ -91,12 +95,11 @@ impl Splitter {
         let (mut pieces, mut start) = (Vec::new(), 0);
         for (at, byte) in sql.bytes().enumerate() {
             if splitter.ends_at(byte) {
-                pieces.push(&sql[start..=at]);
+                pieces.extend(Some(&sql[start..=at]).filter(|piece| !scan::is_blank(piece)));
                 start = at + 1;
             }
         }
-        pieces.push(&sql[start..]);
-        pieces.retain(|piece| !scan::is_blank(piece));
+        pieces.extend(Some(&sql[start..]).filter(|piece| !scan::is_blank(piece)));
         pieces
     }
 
@@ -222,8 +225,10 @@ pub struct Statements<'r> {
     line_next: u64,
     /// The line of the first word of the last statement returned.
     line: u64,
-    /// Passes shell commands, NULs and carriage returns on to SQLite, as release `2b47f80` did.
+    /// Passes shell commands, NULs and carriage returns on to SQLite, as release 0.1.0 did.
     pub(in crate::db) is_verbatim: bool,
+    /// Bytes charged to the memory budget for the last statement.
+    charged: usize,
 }
 
 impl<'r> Statements<'r> {
@@ -238,6 +243,7 @@ impl<'r> Statements<'r> {
             line_next: 1,
             line: 1,
             is_verbatim: false,
+            charged: 0,
         }
     }
 
@@ -253,6 +259,7 @@ impl<'r> Statements<'r> {
     #[expect(clippy::should_implement_trait, reason = "an iterator would give its errors again")]
     pub fn next(&mut self) -> io::Result<Option<String>> {
         let mut text = Vec::new();
+        memory::refund(std::mem::take(&mut self.charged));
         self.line = self.line_next;
         loop {
             if self.at == self.chunk.len() {
@@ -267,9 +274,12 @@ impl<'r> Statements<'r> {
             let rest = &self.chunk[self.at..];
             let end = rest.iter().position(|&byte| self.splitter.ends_at(byte));
             let length = end.map_or(rest.len(), |position| position + 1);
+            memory::charge(length).map_err(|short| invalid(short.sentence()))?;
+            self.charged += length;
             text.extend_from_slice(&rest[..length]);
             self.at += length;
-            if text.len() > STATEMENT_BYTES_MAX {
+            let bytes_max = if self.is_verbatim { STATEMENT_BYTES_MAX } else { DUMPED_BYTES_MAX };
+            if text.len() > bytes_max {
                 return Err(invalid("a statement of the script is too long"));
             }
             if end.is_some() {

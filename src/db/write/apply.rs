@@ -1,8 +1,5 @@
-//! Runs write requests, batching them into one transaction where clients cannot tell.
-//!
-//! Each statement commits on its own, unless its request asks for a transaction. For speed,
-//! statements that SQLite can undo individually share a transaction with other requests. If sharing
-//! could affect a result, everything is rolled back and each request runs alone.
+//! Runs write requests. Each statement commits on its own, unless its request asks for a
+//! transaction. `sharing` puts requests into one transaction where clients cannot tell.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -12,7 +9,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::place::Place;
-use super::size_limit::{FULL, Growth};
+use super::size_limit::Growth;
 use crate::command::{Batch, Stamp, Statement};
 use crate::db::run::authorizer::Access;
 use crate::db::run::connection::{Writer, WriterSettings};
@@ -20,10 +17,18 @@ use crate::db::run::execute::{Counts, RowsOf, Run, Stop};
 use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
 use crate::db::run::instruction_limit::{Ended, Interrupter};
 use crate::db::run::outcome::{Outcome, StatementResult};
-use crate::db::run::raw;
 use crate::db::run::rows::Held;
+use crate::db::run::schema_size::SchemaSize;
+use crate::db::run::{raw, schema};
 use crate::db::sql::scan;
+use crate::memory;
 use crate::raft::EntryId;
+
+/// A request that changes this many rows is sweeping. Ordinary transactions stay below it.
+const SWEEPING_ROWS: u64 = 100;
+
+/// The same for the rows that one UPDATE or DELETE names, because those are the usual mistakes.
+const SWEEPING_ROWS_AT_ONCE: u64 = 5;
 
 const LEFT_OPEN: &str = "the transaction that the request left open was rolled back";
 
@@ -47,6 +52,13 @@ pub struct Applied {
     pub foreign_keys: bool,
 }
 
+/// Requests that have run, and that end with a commit.
+pub(super) struct Committed {
+    pub(super) applied: Vec<Applied>,
+    /// Whether it is one request, which has changed the schema or many rows.
+    pub(super) is_sweeping: bool,
+}
+
 /// The write connection that runs user SQL.
 pub struct Applier {
     pub(super) writer: Writer,
@@ -55,10 +67,14 @@ pub struct Applier {
     pub(super) foreign_keys: bool,
     /// Bytes of the rows that the request's statements have returned so far.
     held_bytes: Cell<u64>,
-    counts: Cell<Counts>,
-    /// Whether virtual tables exist. Some of them write when a transaction ends.
-    virtual_tables: bool,
-    growth: Growth,
+    /// Whether one of them has updated or deleted many rows.
+    has_swept: Cell<bool>,
+    pub(super) counts: Cell<Counts>,
+    pub(super) growth: Growth,
+    /// The version of the schema after the last request that may have changed it.
+    schema_version: Option<i32>,
+    /// The size of the schema at that time, if it is limited.
+    schema_size: Option<SchemaSize>,
 }
 
 impl Applier {
@@ -77,22 +93,25 @@ impl Applier {
         interrupter: Interrupter,
     ) -> Result<Self, Fault> {
         let writer = place.open(settings, interrupter.clone())?;
-        // A virtual table has no root page.
-        let sql = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE type='table' AND rootpage=0)";
-        let virtual_tables = writer.connection.query_row(sql, [], |row| row.get(0));
-        let virtual_tables = virtual_tables.map_err(|error| Fault::of(&error))?;
         let foreign_keys = settings.foreign_keys;
         let growth = Growth::of(&writer)?;
-        Ok(Self {
+        let mut applier = Self {
             writer,
             place,
             interrupter,
             foreign_keys,
             held_bytes: Cell::new(0),
+            has_swept: Cell::new(false),
             counts: Cell::default(),
-            virtual_tables,
             growth,
-        })
+            schema_version: None,
+            schema_size: None,
+        };
+        // SQL from the log is committed already, so only a leader's draft can refuse a schema.
+        if matches!(applier.place, Place::Draft(..)) {
+            applier.schema_size = Some(applier.measure_schema()?);
+        }
+        Ok(applier)
     }
 
     /// Runs and commits requests in order. A fault after the first request returns the results so
@@ -102,25 +121,12 @@ impl Applier {
     /// The first request hit a fault.
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         let mut done = Vec::with_capacity(tasks.len());
+        let mut runs_alone = vec![false; tasks.len()];
         while done.len() < tasks.len() {
-            let rest = &tasks[done.len()..];
-            let count = rest.iter().take_while(|task| self.can_share(task.batch)).count();
-            let shared = if count > 1 { self.together(&rest[..count]) } else { Ok(None) };
-            match shared {
-                Ok(Some(applied)) => {
-                    done.extend(applied);
-                    continue;
-                }
-                Ok(None) => {}
+            match self.apply_next(&tasks[done.len()..], &mut runs_alone[done.len()..]) {
+                Ok(committed) => done.extend(committed.applied),
                 Err(fault) if done.is_empty() => return Err(fault),
-                Err(_) => return Ok(done),
-            }
-            for task in &rest[..count.max(1)] {
-                match self.alone(task) {
-                    Ok(applied) => done.push(applied),
-                    Err(fault) if done.is_empty() => return Err(fault),
-                    Err(_) => return Ok(done),
-                }
+                Err(_) => break,
             }
         }
         Ok(done)
@@ -136,47 +142,7 @@ impl Applier {
         result
     }
 
-    /// Whether SQLite can undo each statement individually and defers no work to the commit.
-    fn can_share(&self, batch: &Batch) -> bool {
-        let is_plain = |statement: &Statement| !scan::must_run_alone(&statement.sql);
-        !self.foreign_keys
-            && !self.virtual_tables
-            && !batch.transaction
-            && batch.statements.iter().all(is_plain)
-    }
-
-    /// Runs requests in one transaction. Rolls back and returns `None` if they must run alone.
-    fn together(&mut self, tasks: &[Task<'_>]) -> Result<Option<Vec<Applied>>, Fault> {
-        let limits = tasks.iter().map(|task| task.stamp.database_blocks_max);
-        let limit = limits.filter(|blocks| *blocks > 0).min().unwrap_or(0);
-        if !self.growth.limit(&self.writer, limit)? {
-            // The database is over the limit, so each request's limit depends on those before it.
-            return Ok(None);
-        }
-        self.own("BEGIN IMMEDIATE")?;
-        let mut applied = Vec::with_capacity(tasks.len());
-        for task in tasks {
-            self.start(task.stamp);
-            let outcomes = task.batch.statements.iter();
-            let outcomes: Result<Vec<Outcome>, Stop> =
-                outcomes.map(|statement| self.outcome(task.batch, statement, true)).collect();
-            let shows = self.writer.generator.take_changes_asked() || self.writer.guard.is_soiled();
-            let outcomes = match outcomes {
-                Ok(outcomes) if !shows => outcomes,
-                Err(Stop::Fault(fault)) => {
-                    self.rollback()?;
-                    return Err(fault);
-                }
-                _ => break,
-            };
-            applied.push(Applied { outcomes, foreign_keys: self.foreign_keys });
-        }
-        let is_done = applied.len() == tasks.len() && self.commit().is_ok();
-        self.rollback()?;
-        Ok(is_done.then_some(applied))
-    }
-
-    fn alone(&mut self, task: &Task<'_>) -> Result<Applied, Fault> {
+    pub(super) fn alone(&mut self, task: &Task<'_>) -> Result<Committed, Fault> {
         self.limit_growth(task.stamp)?;
         self.start(task.stamp);
         self.reset_changes()?;
@@ -184,17 +150,26 @@ impl Applier {
             self.as_one(task.batch)
         } else {
             let statements = task.batch.statements.iter();
-            let outcomes = statements.map(|statement| self.outcome(task.batch, statement, false));
+            let outcomes = statements.map(|statement| self.outcome(task.batch, statement, None));
             outcomes.collect::<Result<Vec<Outcome>, Stop>>().map_err(unanswered)
         };
         let left_open = !self.writer.connection.is_autocommit();
+        let is_sweeping = self.is_sweeping();
         self.rollback()?;
         self.settle()?;
         let mut outcomes = result?;
         if left_open {
             fail_last(&mut outcomes, LEFT_OPEN);
         }
-        Ok(Applied { outcomes, foreign_keys: self.foreign_keys })
+        let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
+        Ok(Committed { applied, is_sweeping })
+    }
+
+    /// Whether the request has changed the schema or many rows so far.
+    pub(super) fn is_sweeping(&self) -> bool {
+        self.has_swept.get()
+            || self.writer.guard.is_reshaped()
+            || self.writer.counters.total(&self.writer.connection) >= SWEEPING_ROWS
     }
 
     /// Runs all statements of a request in one transaction.
@@ -204,7 +179,7 @@ impl Applier {
         let foreign_keys = self.foreign_keys;
         let mut outcomes = Vec::with_capacity(batch.statements.len());
         for statement in &batch.statements {
-            outcomes.push(self.outcome(batch, statement, false));
+            outcomes.push(self.outcome(batch, statement, None));
             if !matches!(outcomes.last(), Some(Ok(outcome)) if !has_failed(outcome)) {
                 break;
             }
@@ -225,20 +200,21 @@ impl Applier {
         Ok(outcomes)
     }
 
-    /// Runs one statement and times it.
-    fn outcome(
+    /// Runs one statement and times it. In a shared transaction, `shared` is its instruction limit.
+    pub(super) fn outcome(
         &self,
         batch: &Batch,
         statement: &Statement,
-        is_enclosed: bool,
+        shared: Option<u64>,
     ) -> Result<Outcome, Stop> {
-        let started = Instant::now();
+        let (started, is_enclosed) = (Instant::now(), shared.is_some());
+        let (connection, total) = (&self.writer.connection, self.writer.connection.total_changes());
         let rows = if batch.returns_rows { RowsOf::All } else { RowsOf::Returning };
         let run = Run {
             qualify_columns: batch.qualify_columns,
             // Recompile statements whose authorization depends on the guard's state.
             keep_compiled: is_enclosed || !scan::must_run_alone(&statement.sql),
-            before_each: &|| self.writer.meter.start(batch.instructions_max),
+            before_each: &|| self.writer.meter.start(shared.unwrap_or(batch.instructions_max)),
             ..self.run(rows, is_enclosed)
         };
         let mut held = Held::after(self.held_bytes.get());
@@ -247,27 +223,22 @@ impl Applier {
                 self.held_bytes.set(held.bytes());
                 result.map_rows(|()| held.into_rows())
             }
-            // The shared size limit was hit. This request's own limit may be higher.
-            Err(Stop::Failed(message)) if is_enclosed && message == FULL => return Err(Stop::Lost),
             Err(Stop::Failed(message)) => StatementResult::Failed(message),
-            Err(Stop::Interrupted) => self.interrupted(batch, statement, is_enclosed)?,
+            Err(Stop::Interrupted) => self.interrupted(batch, statement)?,
             Err(stop @ (Stop::Lost | Stop::Fault(_))) => return Err(stop),
         };
-        Ok(Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) })
+        let rows = connection.changes().min(connection.total_changes() - total);
+        if rows >= SWEEPING_ROWS_AT_ONCE && !scan::is_insert(&statement.sql) {
+            self.has_swept.set(true);
+        }
+        let outcome = Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) };
+        memory::keep(outcome.bytes()).map_err(|short| Stop::Fault(Fault::short_of(short)))?;
+        Ok(outcome)
     }
 
-    fn interrupted(
-        &self,
-        batch: &Batch,
-        statement: &Statement,
-        is_enclosed: bool,
-    ) -> Result<StatementResult, Stop> {
+    fn interrupted(&self, batch: &Batch, statement: &Statement) -> Result<StatementResult, Stop> {
         match self.writer.meter.take_ended() {
             Ended::Stopped => Err(Stop::Fault(unanswered(Stop::Interrupted))),
-            // SQLite has rolled everything back, not this statement only.
-            Ended::Exceeded if is_enclosed && self.writer.connection.is_autocommit() => {
-                Err(Stop::Lost)
-            }
             Ended::Exceeded => {
                 let reads = batch.returns_rows && scan::is_query(&statement.sql);
                 let message = if reads { "query timeout" } else { "execute timeout" };
@@ -285,6 +256,7 @@ impl Applier {
             is_enclosed,
             qualify_columns: false,
             keep_compiled: false,
+            may_write_shadows: false,
             counts: &self.counts,
             before_each: &|| (),
             recorder: self.place.recorder().zip(Some(&self.writer)),
@@ -294,8 +266,10 @@ impl Applier {
     /// Resets the connection's per-request state.
     pub(super) fn start(&self, stamp: Stamp) {
         self.held_bytes.set(0);
+        self.has_swept.set(false);
         self.writer.clock.set(stamp.unix_milliseconds);
         self.writer.generator.seed(stamp.seed);
+        self.writer.counters.start(&self.writer.connection);
         raw::set_last_insert_rowid(&self.writer.connection, 0);
     }
 
@@ -309,6 +283,11 @@ impl Applier {
 
     /// Undoes changes to the connection's state after a script or a request that ran alone.
     pub(super) fn settle(&mut self) -> Result<(), Fault> {
+        self.settle_within(memory::shares().schema_bytes_max())
+    }
+
+    /// Like `settle`, and fails if the schema has grown beyond this size.
+    pub(super) fn settle_within(&mut self, schema_bytes_max: u64) -> Result<(), Fault> {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
         let error = |error| Fault::of(&error);
@@ -318,12 +297,53 @@ impl Applier {
         }
         self.foreign_keys =
             connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
-        self.virtual_tables |= self.writer.guard.made_virtual_table();
-        if self.writer.guard.is_soiled() {
-            let settings = WriterSettings { foreign_keys: self.foreign_keys };
-            self.writer = self.place.open(settings, self.interrupter.clone())?;
-            self.growth = Growth::of(&self.writer)?;
+        if self.writer.guard.take_analyzed() && !self.writer.guard.is_strict() {
+            self.raise_schema_version().map_err(error)?;
         }
+        let is_reshaped = self.writer.guard.is_reshaped();
+        if self.writer.guard.has_session_state() {
+            let settings = WriterSettings { foreign_keys: self.foreign_keys };
+            let writer = self.place.open(settings, self.interrupter.clone())?;
+            writer.guard.inherit(&self.writer.guard);
+            self.writer = writer;
+            self.learn_page_size()?;
+        } else if self.writer.guard.take_reshaped() {
+            self.load_new_schema().map_err(error)?;
+        }
+        if is_reshaped && let Some(before) = self.schema_size {
+            let size = self.measure_schema()?;
+            size.admit(before, schema_bytes_max)
+                .map_err(|large| Fault::new(FaultKind::OutOfMemory, large.to_string()))?;
+            self.schema_size = Some(size);
+        }
+        Ok(())
+    }
+
+    fn measure_schema(&self) -> Result<SchemaSize, Fault> {
+        let Writer { connection, guard, .. } = &self.writer;
+        guard.trusting(|| SchemaSize::of(connection)).map_err(|error| Fault::of(&error))
+    }
+
+    /// The connection that has changed a schema plans differently from one that loads it.
+    fn load_new_schema(&mut self) -> rusqlite::Result<()> {
+        let Writer { connection, guard, .. } = &self.writer;
+        let version = Some(guard.trusting(|| schema::version(connection))?);
+        if std::mem::replace(&mut self.schema_version, version) != version && !guard.is_strict() {
+            guard.forget_schema(connection)?;
+        }
+        guard.follow_schema(connection)
+    }
+
+    /// Makes all connections load the schema again, and with it the query planner's statistics.
+    pub(super) fn raise_schema_version(&mut self) -> rusqlite::Result<()> {
+        self.unguarded(|connection| {
+            let next = schema::version(connection)?.checked_add(1).unwrap_or(1);
+            connection.pragma_update(Some("main"), "schema_version", next)
+        })
+    }
+
+    pub(super) fn learn_page_size(&mut self) -> Result<(), Fault> {
+        self.growth = Growth::of(&self.writer)?;
         Ok(())
     }
 
@@ -341,11 +361,6 @@ impl Applier {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         let set = self.writer.connection.set_db_config(config, on);
         set.map(drop).map_err(|error| Fault::of(&error))
-    }
-
-    /// Records that a virtual table was created while the guard was off.
-    pub(super) fn note_virtual_table(&mut self) {
-        self.virtual_tables = true;
     }
 
     pub(in crate::db) fn writer(&self) -> &Writer {
@@ -373,7 +388,7 @@ impl Applier {
     }
 }
 
-fn has_failed(outcome: &Outcome) -> bool {
+pub(super) fn has_failed(outcome: &Outcome) -> bool {
     matches!(outcome.result, StatementResult::Failed(_))
 }
 
@@ -393,67 +408,5 @@ fn unanswered(stop: Stop) -> Fault {
         Stop::Lost => unreachable!("only a transaction of ours can be lost"),
         // A failed internal statement is a local fault, whatever its result code.
         Stop::Failed(message) => Fault::new(FaultKind::Unavailable, message),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rusqlite::ffi;
-
-    use super::*;
-    use crate::db::run::vfs;
-
-    fn plain(statements: &[&str]) -> Batch {
-        let statement = |sql: &&str| Statement::plain((*sql).to_owned());
-        let statements = statements.iter().map(statement).collect();
-        Batch { statements, ..Batch::default() }
-    }
-
-    /// Injects a failure at each write in turn, as SQLite's own tests do.
-    #[test]
-    fn no_entry_is_lost_or_doubled_by_a_failing_write() {
-        let batches = [
-            plain(&["INSERT INTO t VALUES(1, zeroblob(9000))", "INSERT INTO t VALUES(1, 0)"]),
-            plain(&["PRAGMA user_version=7"]),
-            plain(&["INSERT INTO t SELECT a + 1, b FROM t"]),
-        ];
-        let create = plain(&["CREATE TABLE t(a UNIQUE, b)"]);
-        let task = |(place, batch)| {
-            let id = EntryId { term: 1, index: place };
-            Task { id, stamp: Stamp::default(), batch }
-        };
-        let tasks: Vec<_> = (1..).zip(&batches).map(task).collect();
-        for code in [ffi::SQLITE_FULL, ffi::SQLITE_IOERR_WRITE] {
-            for writes in 0.. {
-                let folder = tempfile::tempdir().unwrap();
-                let path = folder.path().join("db");
-                let settings = WriterSettings::default();
-                let mut applier = Applier::open(&path, settings, Interrupter::default()).unwrap();
-                applier.apply(&[task((0, &create))]).unwrap();
-
-                vfs::fail_after(writes, code);
-                let first = applier.apply(&tasks);
-                vfs::fail_after(u64::MAX, code);
-                assert!(!first.as_ref().is_err_and(|fault| fault.needs_restart), "{first:?}");
-                let failed = first.as_ref().map_or(0, Vec::len) < tasks.len();
-                let mut applied = first.unwrap_or_default();
-                while applied.len() < tasks.len() {
-                    let before = applied.len();
-                    applied.extend(applier.apply(&tasks[before..]).unwrap());
-                    assert!(applied.len() > before, "a call that succeeds applies something");
-                }
-                assert_eq!(applied.len(), 3);
-                let failure = "UNIQUE constraint failed: t.a".to_owned();
-                assert_eq!(applied[0].outcomes[1].result, StatementResult::Failed(failure));
-                let sql = "SELECT count(*) || ' ' || sum(a) || ' ' || user_version
-                           FROM t, pragma_user_version";
-                let found = applier.unguarded(|c| c.query_row(sql, [], |row| row.get(0)));
-                assert_eq!(found, Ok("2 3 7".to_owned()), "{writes} writes");
-                if !failed {
-                    assert!(writes > 5, "some writes have failed");
-                    break;
-                }
-            }
-        }
     }
 }

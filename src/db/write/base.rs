@@ -13,7 +13,7 @@ use std::path::Path;
 use rusqlite::types::Null;
 use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 
-use super::changes::{Chain, Decoder, without_counters};
+use super::changes::{Chain, Decoder, PAGE_COUNT, without_counters};
 use super::draft::Step;
 use crate::db::files::page_sums::{self, Sums};
 use crate::db::run::fault::{Fault, FaultKind};
@@ -22,6 +22,9 @@ use crate::db::run::{connection, meanwhile, raw};
 
 /// The page with this byte holds SQLite's locks and nothing else (SQLite: fileformat2.html, section 1.4).
 const PENDING_BYTE: usize = 1 << 30;
+
+/// The schema's version in page 1 (SQLite: fileformat2.html, section 1.3.9).
+const SCHEMA_COOKIE: Range<usize> = 40..44;
 
 /// The connection that writes pages. Field order matters: it must drop before its VFS.
 pub(in crate::db) struct Base {
@@ -32,7 +35,14 @@ pub(in crate::db) struct Base {
     pages: Cell<Option<u32>>,
     /// Whether SQLite's cache may hold parsed b-tree pages.
     has_read_tables: bool,
+    /// Page counts that the header may have had before SQLite corrected it.
+    stale_counts: Vec<[u8; 4]>,
+    /// Bytes of pages written since the disk last had room for a checkpoint.
+    unchecked_bytes: Cell<usize>,
 }
+
+/// Bytes of pages between two checks of the disk, so that small transactions rarely pay for one.
+const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum pages buffered in memory. Few steps change more. Buffering writes a page once even if
 /// many steps change it.
@@ -73,13 +83,25 @@ impl Base {
         let page_bytes = connection.pragma_query_value(None, "page_size", |row| row.get(0));
         let page_bytes: u32 = page_bytes.map_err(|error| Fault::of(&error))?;
         let page_bytes = page_bytes as usize;
-        Ok(Self {
+        let mut base = Self {
             connection,
             _files: files,
             page_bytes,
             pages: Cell::new(None),
             has_read_tables: true,
-        })
+            stale_counts: vec![[0; 4]],
+            unchecked_bytes: Cell::new(0),
+        };
+        let stale = base.stale_count().map_err(|error| Fault::of(&error))?;
+        base.stale_counts.extend(stale);
+        Ok(base)
+    }
+
+    fn stale_count(&self) -> rusqlite::Result<Option<[u8; 4]>> {
+        let mut start = [0; PAGE_COUNT.end];
+        self.read(1, &mut start)?;
+        let [.., a, b, c, d] = start;
+        Ok(([a, b, c, d] != self.pages()?.to_be_bytes()).then_some([a, b, c, d]))
     }
 
     /// Returns the connection for internal use between transactions.
@@ -122,6 +144,15 @@ impl Base {
         Ok(())
     }
 
+    /// Like `read`, but returns the page as a write transaction finds it.
+    pub(super) fn read_to_write(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
+        self.read(number, into)?;
+        if number == 1 {
+            into[PAGE_COUNT].copy_from_slice(&self.pages()?.to_be_bytes());
+        }
+        Ok(())
+    }
+
     /// Computes the missing page checksums. The main file must hold the whole database.
     pub(in crate::db) fn learn_sums(&self, known: &Sums, database: &str) {
         let mut page = vec![0; self.page_bytes];
@@ -151,15 +182,26 @@ impl Base {
         summed.map(|()| chain)
     }
 
-    /// Writes steps in order in one transaction and returns how many it wrote. Stops early when the
-    /// page buffer fills or the database shrinks.
-    pub(super) fn write(&mut self, steps: &mut [Changed<'_>]) -> Result<usize, Unwritten> {
+    /// Writes steps in order in one transaction. Stops early when the page buffer fills or the
+    /// database shrinks. `check_size` may refuse the database's new size in bytes.
+    pub(super) fn write(
+        &mut self,
+        steps: &mut [Changed<'_>],
+        check_size: &dyn Fn(u64) -> Result<(), Fault>,
+    ) -> Result<Written, Unwritten> {
         if self.has_read_tables {
             raw::forget_pages(&self.connection);
             self.has_read_tables = false;
         }
         self.run("BEGIN IMMEDIATE")?;
         let written = self.write_steps(steps).and_then(|written| {
+            if self.unchecked_bytes.get() > UNCHECKED_BYTES_MAX {
+                // The WAL must have its full size before the free space is measured.
+                self.connection.cache_flush()?;
+                let bytes = u64::from(written.pages) * self.page_bytes as u64;
+                check_size(bytes).map_err(Unwritten::Fault)?;
+                self.unchecked_bytes.set(0);
+            }
             self.run("COMMIT")?;
             Ok(written)
         });
@@ -170,29 +212,27 @@ impl Base {
                 self.run("ROLLBACK")?;
             }
         }
-        let Written { count, has_first, .. } = written?;
-        if has_first {
+        let written = written?;
+        if written.has_first {
             // The schema may have changed. Load it now, then drop the pages parsed for it.
             self.count_pages()?;
             raw::forget_pages(&self.connection);
         }
-        Ok(count)
+        Ok(written)
     }
 
     fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<Written, Unwritten> {
         let mut writing = Writing::new(self)?;
         let mut count = 0;
         for Changed { changes, step } in steps {
-            if writing.take(*changes, step.from)? != step.to {
-                return Err(Unwritten::Differs);
-            }
+            writing.take(*changes, *step)?;
             count += 1;
             if writing.is_over {
                 break;
             }
         }
-        let pages = writing.pages;
-        Ok(Written { count, pages, has_first: writing.finish()? })
+        let (pages, has_new_schema) = (writing.pages, writing.has_new_schema);
+        Ok(Written { count, pages, has_new_schema, has_first: writing.finish()? })
     }
 
     fn run(&self, sql: &str) -> rusqlite::Result<()> {
@@ -201,9 +241,10 @@ impl Base {
 }
 
 /// The result of a write transaction.
-struct Written {
+pub(super) struct Written {
     /// Number of steps written.
-    count: usize,
+    pub(super) count: usize,
+    pub(super) has_new_schema: bool,
     /// Pages in the database.
     pages: u32,
     /// Whether page 1 has changed.
@@ -221,6 +262,7 @@ struct Writing<'b> {
     held: BTreeMap<u32, Vec<u8>>,
     /// Set when no further step may be applied, because `page` could return stale content.
     is_over: bool,
+    has_new_schema: bool,
 }
 
 impl<'b> Writing<'b> {
@@ -228,12 +270,20 @@ impl<'b> Writing<'b> {
         let sql = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
         let insert = base.connection.prepare_cached(sql)?;
         let before = base.pages()?;
-        Ok(Self { base, insert, before, pages: before, held: BTreeMap::new(), is_over: false })
+        Ok(Self {
+            base,
+            insert,
+            before,
+            pages: before,
+            held: BTreeMap::new(),
+            is_over: false,
+            has_new_schema: false,
+        })
     }
 
-    /// Applies one step and returns the resulting chain checksum.
-    fn take(&mut self, changes: &mut dyn BufRead, from: Chain) -> Result<Chain, Unwritten> {
-        let mut changes = Decoder::new(changes, from)?;
+    /// Applies one step, which must end with the leader's checksum.
+    fn take(&mut self, changes: &mut dyn BufRead, step: Step) -> Result<(), Unwritten> {
+        let mut changes = Decoder::new(changes, step.from)?;
         if changes.page_bytes != self.base.page_bytes {
             return Err(Unwritten::Differs);
         }
@@ -244,7 +294,13 @@ impl<'b> Writing<'b> {
                 last = number;
             }
             let mut page = self.page(number)?;
-            changes.patch(&mut page)?;
+            if number == 1 {
+                let cookie = page[SCHEMA_COOKIE].to_vec();
+                changes.patch_first(&mut page, &self.base.stale_counts)?;
+                self.has_new_schema |= page[SCHEMA_COOKIE] != cookie;
+            } else {
+                changes.patch(&mut page)?;
+            }
             self.hold(number, page)?;
         }
         self.add_empty(last + 1..changes.pages.saturating_add(1))?;
@@ -254,7 +310,10 @@ impl<'b> Writing<'b> {
         }
         self.is_over |= self.held.len() > HELD_MAX / 2;
         self.pages = changes.pages;
-        Ok(changes.chain())
+        if changes.chain() != step.to {
+            self.held.insert(1, changes.other_first(step.to).ok_or(Unwritten::Differs)?);
+        }
+        Ok(())
     }
 
     /// Returns a page with the steps so far applied.
@@ -294,6 +353,7 @@ impl<'b> Writing<'b> {
         let first = self.held.remove(&1);
         while let Some((number, page)) = self.held.pop_first() {
             self.insert.execute((number, &page))?;
+            self.base.unchecked_bytes.update(|bytes| bytes.saturating_add(page.len()));
         }
         self.held.extend(first.map(|first| (1, first)));
         Ok(())

@@ -33,6 +33,10 @@ pub(super) const PAGE_BYTES_MAX: usize = 65_536;
 /// (SQLite: fileformat2.html, section 1.3).
 const COUNTERS: [std::ops::Range<usize>; 2] = [24..28, 92..100];
 
+/// The page count in page 1. SQLite before 3.7.0 left it stale, and a later one corrects it when a
+/// write transaction begins.
+pub(super) const PAGE_COUNT: std::ops::Range<usize> = 28..32;
+
 /// The checksum of all changes since a database began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::db) struct Chain(pub u64);
@@ -47,7 +51,10 @@ impl Chain {
 
     /// Mixes a page change into the checksum.
     pub(super) fn add(&mut self, page: u32, before: &[u8], after: &[u8]) {
-        let sums = u64::from(crc32c::crc32c(before)) << 32 | u64::from(crc32c::crc32c(after));
+        self.add_sums(page, sums(before, after));
+    }
+
+    fn add_sums(&mut self, page: u32, sums: u64) {
         // The SplitMix64 finalizer: every input bit affects every output bit.
         let mut bits = self.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sums;
         bits = bits.wrapping_add(u64::from(page));
@@ -55,6 +62,10 @@ impl Chain {
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         self.0 = bits ^ (bits >> 31);
     }
+}
+
+fn sums(before: &[u8], after: &[u8]) -> u64 {
+    u64::from(crc32c::crc32c(before)) << 32 | u64::from(crc32c::crc32c(after))
 }
 
 /// Zeroes the node-specific fields of page 1.
@@ -145,6 +156,15 @@ pub(super) struct Decoder<R> {
     pub(super) pages: u32,
     chain: Chain,
     last: u32,
+    /// The chain and page 1 for each of the other forms that the leader may have had of that page.
+    others: Vec<(Chain, Vec<u8>)>,
+}
+
+impl Decoder<()> {
+    /// Returns the page size of a step and consumes nothing.
+    pub(super) fn peek_page_bytes(from: &mut dyn BufRead) -> Option<usize> {
+        usize::try_from(read_number(&mut from.fill_buf().ok()?).ok()?).ok()
+    }
 }
 
 impl<R: BufRead> Decoder<R> {
@@ -161,7 +181,7 @@ impl<R: BufRead> Decoder<R> {
         let mut mark = [0; 8];
         from.read_exact(&mut mark)?;
         chain.add(0, &mark, &[]);
-        Ok(Self { from, page_bytes, pages, chain, last: 0 })
+        Ok(Self { from, page_bytes, pages, chain, last: 0, others: Vec::new() })
     }
 
     /// Returns the number of the next changed page.
@@ -180,6 +200,26 @@ impl<R: BufRead> Decoder<R> {
 
     /// Applies the changes for the page that `next_page` returned.
     pub(super) fn patch(&mut self, page: &mut [u8]) -> io::Result<()> {
+        self.patch_each(page, &mut [])
+    }
+
+    /// Like `patch`, for page 1. Release 0.2.0 could compute its changes from a header whose
+    /// page count was still stale. So the page is also patched with each of these counts in it.
+    pub(super) fn patch_first(&mut self, page: &mut [u8], stale: &[[u8; 4]]) -> io::Result<()> {
+        let with_count =
+            |count: &[u8; 4]| [&page[..PAGE_COUNT.start], count, &page[PAGE_COUNT.end..]].concat();
+        let before: Vec<Vec<u8>> = stale.iter().map(with_count).collect();
+        let (mut after, chain) = (before.clone(), self.chain);
+        self.patch_each(page, &mut after)?;
+        for (before, after) in before.iter().zip(after) {
+            let mut chain = chain;
+            chain.add(1, before, &after);
+            self.others.push((chain, after));
+        }
+        Ok(())
+    }
+
+    fn patch_each(&mut self, page: &mut [u8], others: &mut [Vec<u8>]) -> io::Result<()> {
         let before = page.to_vec();
         let mut end = 0_usize;
         for _ in 0..read_number(&mut self.from)? {
@@ -190,9 +230,21 @@ impl<R: BufRead> Decoder<R> {
             let run =
                 page.get_mut(from..end).ok_or_else(|| bad("a change lies outside its page"))?;
             self.from.read_exact(run)?;
+            for other in &mut *others {
+                other[from..end].copy_from_slice(run);
+            }
         }
-        self.chain.add(self.last, &before, page);
+        let sums = sums(&before, page);
+        self.chain.add_sums(self.last, sums);
+        for (chain, _) in &mut self.others {
+            chain.add_sums(self.last, sums);
+        }
         Ok(())
+    }
+
+    /// Returns the other form of page 1 with which the chain is `expected`, if there is one.
+    pub(super) fn other_first(self, expected: Chain) -> Option<Vec<u8>> {
+        self.others.into_iter().find(|(chain, _)| *chain == expected).map(|(_, page)| page)
     }
 
     /// The chain after the pages so far.

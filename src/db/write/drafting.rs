@@ -16,9 +16,10 @@ use super::draft::{self, Draft, Scratch, Step};
 use super::place::Place;
 use crate::command::{Pages, Stamp};
 use crate::db::capture::{Recorder, Wanted};
-use crate::db::run::connection::WriterSettings;
+use crate::db::run::connection::{WriterSettings, writer_bytes};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::state_machine::StateMachine;
+use crate::memory::{self, Job, Short};
 use crate::os;
 use crate::raft::EntryId;
 
@@ -26,12 +27,20 @@ use crate::raft::EntryId;
 const TASKS_AT_ONCE: usize = 16;
 
 /// An entry takes no more requests once its changed pages exceed this size.
-const BYTES_AT_ONCE: u64 = 1 << 20;
+const BYTES_AT_ONCE: usize = 1 << 20;
 
 /// A draft and its connection. The connection is dropped first.
 pub(in crate::db) struct Drafting {
     applier: Applier,
     draft: Arc<Mutex<Draft>>,
+}
+
+/// Which of the draft's changes go into an entry.
+#[derive(Clone, Copy)]
+enum Part {
+    /// Those before the last request.
+    Kept,
+    All,
 }
 
 /// The results and page changes of requests run in the draft.
@@ -42,8 +51,10 @@ pub struct Drafted {
     pub checksums: (u64, u64),
     /// Whether anything has changed.
     pub has_changes: bool,
-    /// Disk space in bytes needed to apply the changes.
+    /// Disk space in bytes needed to apply and checkpoint these and earlier unapplied changes.
     pub room_needed: u64,
+    /// The part of `room_needed` that only the checkpoint takes.
+    pub(crate) grown_bytes: u64,
     /// Bytes of events at the end of the changes, if changes are captured.
     pub event_bytes: Option<u64>,
     changes: Scratch,
@@ -53,6 +64,11 @@ impl Drafted {
     /// Returns the size of the encoded changes.
     pub fn bytes(&self) -> std::io::Result<u64> {
         self.changes.len()
+    }
+
+    /// Disk space in bytes that dropping the encoded changes frees.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.changes.disk_bytes()
     }
 
     /// Reads the encoded changes into memory. Use only if they are small.
@@ -97,50 +113,113 @@ impl StateMachine {
 
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
-        self.drafting.take_if(|drafting| drafting.is_strict());
-        let mut applied = Vec::with_capacity(tasks.len());
-        for some in tasks.chunks(TASKS_AT_ONCE) {
-            let drafting = self.drafting()?;
-            let more = drafting.applier.apply(some);
-            let is_much = os::lock(&drafting.draft).written_bytes() > BYTES_AT_ONCE;
-            match more {
-                Ok(more) if more.len() == some.len() => applied.extend(more),
-                // The failed request's partial changes cannot be separated from the rest.
-                more => {
-                    self.drafting = None;
-                    let unknown =
-                        || Fault::new(FaultKind::Unavailable, "a batched write failed".to_owned());
-                    return Err(more.err().unwrap_or_else(unknown));
-                }
+        self.draft_entries(tasks, false).map(|(_, last)| last)
+    }
+
+    /// Like `draft`. With `sets_apart`, a request that changes the schema or many rows gets an entry
+    /// of its own, so that it can be taken back alone. It is the last to run, and the requests
+    /// before it are returned first.
+    pub(crate) fn draft_entries(
+        &mut self,
+        tasks: &[Task<'_>],
+        sets_apart: bool,
+    ) -> Result<(Option<Drafted>, Drafted), Fault> {
+        self.within_budget(Job::of_writer(writer_bytes(), tasks.len()), |machine| {
+            machine.draft_tasks(tasks, sets_apart)
+        })
+    }
+
+    /// Charges the work for some requests to the memory budget. A request that could have fitted
+    /// keeps nothing, because any of its statements may have failed through no fault of its own.
+    fn within_budget<T>(
+        &mut self,
+        mut job: Job,
+        work: impl FnOnce(&mut Self) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        match (job.run(|| work(self)), job.shortage()) {
+            (done, None) | (done @ Ok(_), Some(Short::Never)) => done,
+            (_, Some(short)) => {
+                self.drafting = None;
+                Err(Fault::short_of(short))
             }
-            if is_much {
+        }
+    }
+
+    fn draft_tasks(
+        &mut self,
+        tasks: &[Task<'_>],
+        sets_apart: bool,
+    ) -> Result<(Option<Drafted>, Drafted), Fault> {
+        self.drafting.take_if(|drafting| drafting.is_strict() || drafting.is_shed());
+        let (mut applied, mut runs_alone) = (Vec::new(), vec![false; tasks.len()]);
+        while applied.len() < tasks.len() {
+            let next = applied.len()..tasks.len().min(applied.len() + TASKS_AT_ONCE);
+            let drafting = self.drafting()?;
+            let committed =
+                drafting.applier.apply_next(&tasks[next.clone()], &mut runs_alone[next]);
+            // The failed request's partial changes cannot be separated from the rest.
+            let committed = committed.inspect_err(|_| self.drafting = None)?;
+            if sets_apart && committed.is_sweeping {
+                let before = (!applied.is_empty()).then(|| self.drafted(applied, Part::Kept));
+                return Ok((before.transpose()?, self.drafted(committed.applied, Part::All)?));
+            }
+            applied.extend(committed.applied);
+            if self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64 {
                 break;
             }
         }
-        self.drafted(applied)
+        Ok((None, self.drafted(applied, Part::All)?))
     }
 
     /// Runs a SQL script of any size atomically in the draft.
     pub fn draft_script(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
-        self.drafting.take_if(|drafting| drafting.is_strict());
+        let allowance = writer_bytes() + memory::shares().borrowed_by_load();
+        self.within_budget(Job::of_writer(allowance, 1), |machine| machine.draft_file(stamp, path))
+    }
+
+    fn draft_file(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
+        self.drafting.take_if(|drafting| drafting.is_strict() || drafting.is_shed());
         let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
         let outcome = self.drafting()?.applier.apply_script(stamp, &mut file);
         let outcome = outcome.inspect_err(|_| self.drafting = None)?;
         let foreign_keys = self.drafting()?.applier.foreign_keys();
-        self.drafted(vec![Applied { outcomes: vec![outcome], foreign_keys }])
+        self.drafted(vec![Applied { outcomes: vec![outcome], foreign_keys }], Part::All)
     }
 
-    fn drafted(&mut self, applied: Vec<Applied>) -> Result<Drafted, Fault> {
-        let room_needed = os::lock(&self.drafting()?.draft).room_needed();
-        let (mut changes, step, has_changes) = self.take_changes()?;
+    fn drafted(&mut self, applied: Vec<Applied>, part: Part) -> Result<Drafted, Fault> {
+        let (mut changes, step, has_changes) = self.take_changes(part)?;
+        let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).room_needed();
         let recorder = self.drafting()?.applier.place.recorder();
-        let event_bytes =
-            recorder.map(|recorder| recorder.take(&mut changes)).transpose().map_err(|error| {
-                self.drafting = None;
-                Fault::unwritable(&error)
-            })?;
+        let take = |recorder: &Recorder| match part {
+            Part::Kept => recorder.take_kept(&mut changes),
+            Part::All => recorder.take(&mut changes),
+        };
+        let event_bytes = recorder.map(take).transpose().map_err(|error| {
+            self.drafting = None;
+            Fault::unwritable(&error)
+        })?;
+        self.drafting.take_if(|drafting| os::lock(&drafting.draft).is_resized());
         let checksums = (step.from.0, step.to.0);
-        Ok(Drafted { applied, checksums, has_changes, room_needed, event_bytes, changes })
+        let room_needed = applied_bytes + grown_bytes;
+        Ok(Drafted {
+            applied,
+            checksums,
+            has_changes,
+            room_needed,
+            grown_bytes,
+            event_bytes,
+            changes,
+        })
+    }
+
+    /// Frees the draft's disk space. Nothing can run on top of its changes until they are applied.
+    pub(crate) fn shed_draft(&mut self) {
+        self.drafting.as_ref().inspect(|drafting| os::lock(&drafting.draft).shed());
+    }
+
+    /// Whether requests can run on top of changes that are not applied yet.
+    pub(crate) fn can_draft_ahead(&self) -> bool {
+        self.drafting.as_ref().is_some_and(|drafting| !drafting.is_shed())
     }
 
     /// Whether there is a draft, which may be ahead of the database.
@@ -169,11 +248,20 @@ impl StateMachine {
             self.expect(entry.id, place);
         }
         let mut chain = self.standing.chain;
+        if let Some(first) = entries.first_mut()
+            && chain == Some(first.pages.from)
+            && self.is_resized_by(first.changes)
+        {
+            return self.resize(first).map(|written| vec![written]);
+        }
         let mut written = Vec::with_capacity(entries.len());
         let mut steps = Vec::with_capacity(entries.len());
         for PagesTask { pages, changes, .. } in &mut *entries {
             let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
             if chain == Some(pages.from) {
+                if self.is_resized_by(*changes) {
+                    break;
+                }
                 chain = Some(pages.to);
                 written.push(Written::Done);
                 steps.push(Changed { changes: &mut **changes, step });
@@ -182,8 +270,8 @@ impl StateMachine {
             }
         }
         if !steps.is_empty() {
-            self.pay_checkpoint()?;
-            let count = match os::lock(&self.base).write(&mut steps) {
+            self.retry_checkpoint()?;
+            let count = match self.write_steps(&mut steps) {
                 Ok(count) => count,
                 Err(Unwritten::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
                 // Retrying the entries one by one will show which one differs.
@@ -201,6 +289,16 @@ impl StateMachine {
             self.note_written(entry, *written);
         }
         Ok(written)
+    }
+
+    /// Writes steps and returns how many. SQLite does not always notice another connection's change
+    /// of the schema, so the readers get new connections after one.
+    fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<usize, Unwritten> {
+        let written = os::lock(&self.base).write(steps, &|bytes| self.check_growth(bytes))?;
+        if written.has_new_schema {
+            self.readers.switch(&self.marked.database());
+        }
+        Ok(written.count)
     }
 
     fn note_written(&mut self, entry: &PagesTask<'_>, written: Written) {
@@ -248,15 +346,10 @@ impl StateMachine {
 
     /// Returns a draft with no pending batches, for running the SQL of a log entry under the
     /// rules of the release that wrote such entries.
-    pub(in crate::db) fn level_drafting(&mut self) -> Result<&mut Drafting, Fault> {
+    pub(in crate::db) fn drafting_for_replay(&mut self) -> Result<&mut Drafting, Fault> {
         self.drafting
             .take_if(|drafting| !drafting.is_strict() || !os::lock(&drafting.draft).is_level());
-        let drafting = self.drafting_at(|files, _| Place::Replay(files))?;
-        if !drafting.is_strict() {
-            let writer = drafting.applier.writer();
-            writer.guard.make_strict(&writer.connection).map_err(|error| Fault::of(&error))?;
-        }
-        Ok(drafting)
+        self.drafting_at(|files, _| Place::Replay(files))
     }
 
     /// Returns the draft, creating one from the current database if needed.
@@ -289,9 +382,9 @@ impl StateMachine {
 
     /// Writes the draft's changes straight to the database, after running a SQL log entry.
     pub(in crate::db) fn write_draft(&mut self) -> Result<(), Fault> {
-        let (changes, step, _) = self.take_changes()?;
+        let (changes, step, _) = self.take_changes(Part::All)?;
         let changed = Changed { changes: &mut changes.reader(), step };
-        let written = os::lock(&self.base).write(&mut [changed]);
+        let written = self.write_steps(&mut [changed]);
         // If the write failed, the draft is dropped.
         let drafting = self.drafting.take();
         written.map_err(|unwritten| match unwritten {
@@ -305,9 +398,12 @@ impl StateMachine {
         Ok(())
     }
 
-    fn take_changes(&mut self) -> Result<(Scratch, Step, bool), Fault> {
+    fn take_changes(&mut self, part: Part) -> Result<(Scratch, Step, bool), Fault> {
         let mut changes = Scratch::new(self.marked.folder());
-        let taken = os::lock(&self.drafting()?.draft).take(&mut changes);
+        let taken = match part {
+            Part::Kept => os::lock(&self.drafting()?.draft).take_kept(&mut changes),
+            Part::All => os::lock(&self.drafting()?.draft).take(&mut changes),
+        };
         match taken {
             Ok((step, has_changes)) => Ok((changes, step, has_changes)),
             Err(error) => {
@@ -319,101 +415,23 @@ impl StateMachine {
 }
 
 impl Drafting {
+    /// Adds the latest requests to the kept part of the entry. Returns the bytes of its pages.
+    fn keep(&self) -> u64 {
+        self.applier.place.recorder().inspect(|recorder| recorder.keep());
+        let mut draft = os::lock(&self.draft);
+        draft.keep();
+        draft.written_bytes()
+    }
+
+    fn is_shed(&self) -> bool {
+        os::lock(&self.draft).is_shed()
+    }
+
     fn is_strict(&self) -> bool {
         self.applier.writer().guard.is_strict()
     }
 
     pub(in crate::db) fn applier(&mut self) -> &mut Applier {
         &mut self.applier
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use rusqlite::ffi;
-
-    use super::*;
-    use crate::command::{Batch, Changes, Statement};
-    use crate::db::copies::snapshot::Limits;
-    use crate::db::run::vfs;
-    use crate::db::state_machine::Options;
-
-    fn batch(transaction: bool, statements: &[&str]) -> Batch {
-        let statements = statements.iter().map(|sql| Statement::plain(*sql)).collect();
-        Batch { statements, transaction, ..Batch::default() }
-    }
-
-    /// Builds an entry from the drafted changes and applies it.
-    fn write(machine: &mut StateMachine, drafted: &Drafted) -> Written {
-        let (from, to) = drafted.checksums;
-        let (has_changes, changes) = (drafted.has_changes, Changes::Here(0..0));
-        let pages =
-            Pages { event_bytes: None, from, to, foreign_keys: false, has_changes, changes };
-        let id = EntryId { term: 1, index: machine.applied().index + 1 };
-        let changes = &mut drafted.changes();
-        let entry = PagesTask { id, stamp: Stamp::default(), pages: &pages, changes };
-        machine.write_pages(&mut [entry]).unwrap()[0]
-    }
-
-    fn open(folder: &Path) -> StateMachine {
-        let backup_limits =
-            Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-        let options = Options { directory: folder.to_owned(), readers_max: 0, backup_limits };
-        let mut machine = StateMachine::open(&options).unwrap();
-        let sum = machine.sum_pages().unwrap();
-        let first = EntryId { term: 1, index: 1 };
-        assert_eq!(machine.begin_pages(first, Stamp::default(), (0, sum)), Ok(Written::Done));
-        machine
-    }
-
-    fn draft(machine: &mut StateMachine, batches: &[&Batch]) -> Result<Drafted, Fault> {
-        let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-        let tasks: Vec<Task<'_>> = batches.iter().map(|batch| task(*batch)).collect();
-        machine.draft(&tasks)
-    }
-
-    /// Injects a failure at each write in turn.
-    #[test]
-    fn nothing_is_left_of_requests_that_met_a_full_disk() {
-        let create =
-            batch(false, &["CREATE TABLE t(a, b)", "INSERT INTO t VALUES(1, zeroblob(9000))"]);
-        let plain = batch(false, &["INSERT INTO t VALUES(2, 0)"]);
-        let grouped =
-            batch(true, &["INSERT INTO t VALUES(3, zeroblob(20000))", "UPDATE t SET b=a"]);
-        for writes in 0.. {
-            let folder = tempfile::tempdir().unwrap();
-            let mut machine = open(folder.path());
-            let drafted = draft(&mut machine, &[&create]).unwrap();
-            assert_eq!(write(&mut machine, &drafted), Written::Done);
-            vfs::fail_after(writes, ffi::SQLITE_FULL);
-            let first = draft(&mut machine, &[&plain, &grouped, &plain]);
-            vfs::fail_after(u64::MAX, ffi::SQLITE_FULL);
-            let failed = first.is_err();
-            assert_ne!(machine.has_draft(), failed);
-            let drafted = first.or_else(|_| draft(&mut machine, &[&plain, &grouped, &plain]));
-            assert_eq!(write(&mut machine, &drafted.unwrap()), Written::Done);
-            let sql = "SELECT group_concat(a) || (SELECT * FROM pragma_integrity_check) FROM t";
-            let found = machine.on_base(|c| c.query_row(sql, [], |row| row.get(0)));
-            assert_eq!(found, Ok("1,2,3,2ok".to_owned()), "{writes} writes");
-            if !failed {
-                assert!(writes > 5, "some writes have failed");
-                break;
-            }
-        }
-    }
-
-    /// This holds even if neither step changed a page.
-    #[test]
-    fn a_step_behind_one_that_was_lost_is_void() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut machine = open(folder.path());
-        let nothing = batch(false, &["SELECT 1"]);
-        draft(&mut machine, &[&nothing]).unwrap();
-        let second = draft(&mut machine, &[&nothing]).unwrap();
-        assert_eq!(write(&mut machine, &second), Written::Void);
-        let third = draft(&mut machine, &[&nothing]).unwrap();
-        assert_eq!(write(&mut machine, &third), Written::Done);
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::draft;
 use crate::db::capture::Recorder;
+use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, Writer, WriterSettings};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::Interrupter;
@@ -14,7 +15,7 @@ pub(super) enum Place {
     File(PathBuf),
     /// The leader's draft, with a recorder if changes are captured.
     Draft(draft::Files, Option<Arc<Recorder>>),
-    /// A draft for SQL from the log. It has no extensions, because all nodes must run it alike.
+    /// A draft for SQL from the log. All nodes must run it alike, so it has no extensions.
     Replay(draft::Files),
 }
 
@@ -27,8 +28,9 @@ impl Place {
         let mut writer = match self {
             Self::File(path) => connection::open_writer(path, settings, interrupter)?,
             Self::Draft(files, _) | Self::Replay(files) => {
-                let has_extensions = matches!(self, Self::Draft(..));
-                connection::open_draft(files.clone(), settings, interrupter, has_extensions)?
+                let is_replay = matches!(self, Self::Replay(_));
+                let dialect = if is_replay { Dialect::Released } else { Dialect::Plain };
+                connection::open_draft(files.clone(), settings, interrupter, dialect)?
             }
         };
         if let Self::Draft(_, Some(recorder)) = self {

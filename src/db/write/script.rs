@@ -12,13 +12,15 @@ use rusqlite::config::DbConfig;
 
 use super::apply::Applier;
 use crate::command::{Stamp, Statement};
-use crate::db::copies::dump::Module;
-use crate::db::run::authorizer::{self, Refusal};
+use crate::db::copies::dump::{Loosened, Module};
+use crate::db::run::authorizer;
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
 use crate::db::run::instruction_limit::Ended;
 use crate::db::run::outcome::{Outcome, StatementResult};
+use crate::db::run::refusal::Refusal;
 use crate::db::sql::part::Part;
+use crate::db::sql::scan;
 use crate::db::sql::splitter::Statements;
 
 /// The error for a script that ends inside its own transaction.
@@ -33,7 +35,7 @@ impl Applier {
     /// only the cleanup after its commit failed.
     pub fn apply_script(&mut self, stamp: Stamp, sql: &mut dyn Read) -> Result<Outcome, Fault> {
         let outcome = self.apply_script_unsettled(stamp, sql);
-        let settled = self.settle();
+        let settled = self.settle_within(crate::memory::shares().loaded_schema_bytes_max());
         outcome.and_then(|outcome| settled.map(|()| outcome))
     }
 
@@ -45,10 +47,10 @@ impl Applier {
     ) -> Result<Outcome, Fault> {
         let started = Instant::now();
         let foreign_keys = self.foreign_keys();
-        self.set_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)?;
+        self.defend(false)?;
         let result = self.script(stamp, sql);
         let restored = self.rollback().and_then(|()| {
-            self.set_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+            self.defend(self.writer().guard.is_strict())?;
             self.enforce_foreign_keys(foreign_keys)
         });
         restored?;
@@ -75,12 +77,15 @@ impl Applier {
         statements.is_verbatim = is_strict;
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
-        let (version, mut has_added) = (self.schema_version()?, false);
+        let (mut has_added, mut loosened) = (false, Loosened::default());
         while let Some(sql) = next(&mut statements)? {
             number += 1;
             match if is_strict { Part::as_released(&sql) } else { Part::of(&sql) } {
                 Part::Begin => is_open = true,
                 Part::Commit => is_open = false,
+                Part::PassedOver if !begun && !is_strict && sets_layout(&sql) => {
+                    self.lay_out(sql, stamp)?;
+                }
                 Part::PassedOver => {}
                 Part::ForeignKeys(_) if is_strict && begun => {}
                 Part::ForeignKeys(on) => self.enforce_foreign_keys(on).map_err(Stop::Fault)?,
@@ -92,6 +97,11 @@ impl Applier {
                     if let Part::VirtualTable { name, sql } = &part {
                         self.add_virtual_table(name, sql, number)?;
                         has_added = true;
+                    } else if let Part::Definition { name, sql } = &part {
+                        self.define(&mut loosened, name, sql, number)?;
+                        has_added = true;
+                    } else if part == Part::Counters {
+                        self.unguarded(add_counters).map_err(|error| stop(&error))?;
                     } else if let Some(written) = self.script_statement(sql, number)? {
                         last = written;
                     }
@@ -101,11 +111,8 @@ impl Applier {
         if is_open {
             return Err(Stop::Failed(CUT_SHORT.to_owned()));
         }
-        if has_added && self.schema_version()? == version {
-            // Other connections reload the schema only when its version changes.
-            let sql = format!("PRAGMA main.schema_version={}", version.checked_add(1).unwrap_or(1));
-            self.unguarded(|connection| connection.execute_batch(&sql))
-                .map_err(|error| stop(&error))?;
+        if has_added {
+            self.raise_schema_version().map_err(|error| stop(&error))?;
         }
         if begun {
             self.commit().map_err(|error| stop(&error))?;
@@ -118,6 +125,7 @@ impl Applier {
         let statement = Statement::plain(sql);
         let run = Run {
             before_each: &|| self.writer().meter.start(0),
+            may_write_shadows: true,
             ..self.run(RowsOf::Returning, true)
         };
         match run.text(&statement) {
@@ -144,7 +152,7 @@ impl Applier {
             return failed(format!("the SQL given for virtual table {name} does not create it"));
         }
         // A rollback would not remove the table from this connection's cached schema.
-        self.writer().guard.soil();
+        self.writer().guard.note_session_state();
         let added = self.unguarded(|connection| {
             let known = "SELECT EXISTS(SELECT 1 FROM sqlite_schema WHERE name=?1 COLLATE NOCASE)";
             if connection.query_row(known, [name], |row| row.get(0))? {
@@ -153,10 +161,7 @@ impl Applier {
             insert_schema_row(connection, name, sql).map(|()| true)
         });
         match added {
-            Ok(true) => {
-                self.note_virtual_table();
-                Ok(())
-            }
+            Ok(true) => Ok(()),
             Ok(false) => failed(format!("table {name} already exists")),
             Err(error) => match fault::classify(&error) {
                 Verdict::Outcome(message) => failed(message),
@@ -165,16 +170,52 @@ impl Applier {
         }
     }
 
-    fn schema_version(&mut self) -> Result<i32, Stop> {
-        let sql = "PRAGMA main.schema_version";
-        let version = self.unguarded(|connection| connection.query_row(sql, [], |row| row.get(0)));
-        version.map_err(|error| Stop::Fault(Fault::of(&error)))
+    /// Lets a pragma choose the layout of a database that is still empty.
+    fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), Stop> {
+        let is_empty = "SELECT NOT EXISTS(SELECT 1 FROM main.sqlite_schema)";
+        let is_empty = self.writer().connection.query_row(is_empty, [], |row| row.get(0));
+        if is_empty.map_err(|error| stop(&error))? {
+            self.run(RowsOf::Returning, false).text(&Statement::plain(sql))?;
+            self.learn_page_size().and_then(|()| self.limit_growth(stamp)).map_err(Stop::Fault)?;
+        }
+        Ok(())
     }
 
-    fn set_config(&self, config: DbConfig, on: bool) -> Result<(), Fault> {
-        let set = self.writer().connection.set_db_config(config, on);
+    /// Changes a table's definition as a dump does around rows that violate it.
+    fn define(
+        &mut self,
+        loosened: &mut Loosened,
+        name: &str,
+        sql: &str,
+        number: u64,
+    ) -> Result<(), Stop> {
+        // A rollback would not undo the change in this connection's cached schema.
+        self.writer().guard.note_session_state();
+        let is_done = self.unguarded(|connection| loosened.define(connection, name, sql));
+        if is_done.map_err(|error| stop(&error))? {
+            return Ok(());
+        }
+        Err(Stop::Failed(format!("table sqlite_master may not be modified (statement {number})")))
+    }
+
+    fn defend(&self, on: bool) -> Result<(), Fault> {
+        let set = self.writer().connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on);
         set.map(drop).map_err(|error| Fault::of(&error))
     }
+}
+
+/// Creates `sqlite_sequence`, which SQLite allows only in a writable schema.
+fn add_counters(connection: &mut Connection) -> rusqlite::Result<()> {
+    connection.execute_batch("PRAGMA writable_schema=ON")?;
+    let added = connection.execute_batch("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)");
+    connection.execute_batch("PRAGMA writable_schema=OFF").and(added)
+}
+
+fn sets_layout(pragma: &str) -> bool {
+    let is_it = |word: &str| {
+        ["page_size", "auto_vacuum"].iter().any(|name| word.eq_ignore_ascii_case(name))
+    };
+    scan::words(pragma, 3).into_iter().any(is_it)
 }
 
 fn insert_schema_row(connection: &Connection, name: &str, sql: &str) -> rusqlite::Result<()> {

@@ -40,10 +40,9 @@ impl Growth {
             return Ok(true);
         }
         writer.meter.start(0);
-        writer.guard.trust(true);
         let sql = format!("PRAGMA main.max_page_count={pages}");
-        let set = writer.connection.query_row(&sql, [], |row| row.get::<_, i64>(0));
-        writer.guard.trust(false);
+        let set = || writer.connection.query_row(&sql, [], |row| row.get::<_, i64>(0));
+        let set = writer.guard.trusting(set);
         let set = set.map_err(|error| Fault::of(&error))?;
         let is_exact = u64::try_from(set) == Ok(pages);
         self.in_force = is_exact.then_some(pages);

@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, ffi};
 use tempfile::TempDir;
 
-use super::apply::Task;
+use super::apply::{Applier, Task};
+use super::base::{Base, Changed};
+use super::changes::{Chain, Encoder, PAGE_COUNT, without_counters};
+use super::draft::Step;
 use crate::command::{Batch, Stamp, Statement};
 use crate::db::check::rehearse;
 use crate::db::copies::snapshot::Limits;
+use crate::db::run::connection::WriterSettings;
+use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
+use crate::db::run::vfs;
 use crate::db::state_machine::{Options, StateMachine};
 use crate::raft::EntryId;
 
@@ -168,4 +174,135 @@ fn scripts_that_the_release_took_keep_their_effect_in_the_log() {
     db.replay("INSERT INTO t VALUES(1); PRAGMA foreign_keys=ON; INSERT INTO t VALUES(2);").unwrap();
     db.replay("-- a comment\rand more\nINSERT INTO t VALUES(3);").unwrap();
     assert_eq!(db.count("t"), 3);
+}
+
+fn plain(statements: &[&str]) -> Batch {
+    let statement = |sql: &&str| Statement::plain((*sql).to_owned());
+    let statements = statements.iter().map(statement).collect();
+    Batch { statements, ..Batch::default() }
+}
+
+/// Injects a failure at each write in turn, as SQLite's own tests do.
+#[test]
+fn no_entry_is_lost_or_doubled_by_a_failing_write() {
+    let batches = [
+        plain(&["INSERT INTO t VALUES(1, zeroblob(9000))", "INSERT INTO t VALUES(1, 0)"]),
+        plain(&["PRAGMA user_version=7"]),
+        plain(&["INSERT INTO t SELECT a + 1, b FROM t"]),
+    ];
+    let create = plain(&["CREATE TABLE t(a UNIQUE, b)"]);
+    let task = |(place, batch)| {
+        let id = EntryId { term: 1, index: place };
+        Task { id, stamp: Stamp::default(), batch }
+    };
+    let tasks: Vec<_> = (1..).zip(&batches).map(task).collect();
+    for code in [ffi::SQLITE_FULL, ffi::SQLITE_IOERR_WRITE] {
+        for writes in 0.. {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("db");
+            let settings = WriterSettings::default();
+            let mut applier = Applier::open(&path, settings, Interrupter::default()).unwrap();
+            applier.apply(&[task((0, &create))]).unwrap();
+
+            vfs::fail_after(writes, code);
+            let first = applier.apply(&tasks);
+            vfs::fail_after(u64::MAX, code);
+            assert!(!first.as_ref().is_err_and(|fault| fault.needs_restart), "{first:?}");
+            let failed = first.as_ref().map_or(0, Vec::len) < tasks.len();
+            let mut applied = first.unwrap_or_default();
+            while applied.len() < tasks.len() {
+                let before = applied.len();
+                applied.extend(applier.apply(&tasks[before..]).unwrap());
+                assert!(applied.len() > before, "a call that succeeds applies something");
+            }
+            assert_eq!(applied.len(), 3);
+            let failure = "UNIQUE constraint failed: t.a".to_owned();
+            assert_eq!(applied[0].outcomes[1].result, StatementResult::Failed(failure));
+            let sql = "SELECT count(*) || ' ' || sum(a) || ' ' || user_version
+                       FROM t, pragma_user_version";
+            let found = applier.unguarded(|c| c.query_row(sql, [], |row| row.get(0)));
+            assert_eq!(found, Ok("2 3 7".to_owned()), "{writes} writes");
+            if !failed {
+                assert!(writes > 5, "some writes have failed");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn sql_in_the_log_runs_with_the_settings_of_its_release() {
+    let schema = "CREATE TABLE o(id INTEGER PRIMARY KEY); CREATE TABLE t(a);
+        CREATE TRIGGER g AFTER DELETE ON o BEGIN INSERT INTO t VALUES(1); END;
+        CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES('b'); INSERT INTO o VALUES(1);
+        CREATE VIEW v AS SELECT a FROM f WHERE f MATCH 'b';";
+    let many = format!("INSERT INTO t VALUES(max({}1));", "1, ".repeat(127));
+    for (script, in_log, as_pages) in [
+        ("REPLACE INTO o VALUES(1);", 1, 0),
+        ("INSERT INTO t SELECT * FROM v;", 0, 1),
+        (&many, 0, 1),
+        ("INSERT INTO t SELECT 1 WHERE typeof(replace(1, '', '')) = 'text';", 0, 1),
+        ("INSERT INTO t SELECT value FROM generate_series(1, 1);", 0, 1),
+        ("INSERT INTO t VALUES('a' REGEXP 'a');", 0, 1),
+        ("PRAGMA analysis_limit; INSERT INTO t VALUES(1);", 0, 1),
+        ("PRAGMA no_such_pragma; INSERT INTO t VALUES(1);", 0, 1),
+        ("CREATE VIRTUAL TABLE s USING dbstat; INSERT INTO t VALUES(1);", 0, 1),
+    ] {
+        let mut db = Database::with(schema);
+        db.replay(script).ok();
+        assert_eq!(db.count("t"), in_log, "{script}");
+        db.machine.drop_draft();
+        db.load(script).unwrap();
+        assert_eq!(db.count("t") - in_log, as_pages, "{script}");
+    }
+}
+
+/// Release 0.2.0 committed such an entry, and then no node could apply it.
+#[test]
+fn an_entry_that_was_made_from_a_stale_header_is_applied() {
+    for (stale, is_restarted) in [(0_u32, false), (0, true), (255, false)] {
+        let folder = tempfile::tempdir().unwrap();
+        let (old, new) = (folder.path().join("old"), folder.path().join("new"));
+        let run = |path, sql| Connection::open(path).unwrap().execute_batch(sql).unwrap();
+        run(&old, "PRAGMA journal_mode=WAL; CREATE TABLE t(a)");
+        let mut before = std::fs::read(&old).unwrap();
+        before[PAGE_COUNT].copy_from_slice(&stale.to_be_bytes());
+        before[92..100].fill(0);
+        [&old, &new].iter().for_each(|path| std::fs::write(path, &before).unwrap());
+        run(&new, "INSERT INTO t VALUES(zeroblob(5000))");
+        let mut after = std::fs::read(&new).unwrap();
+        before.resize(after.len(), 0);
+        let mut encoder = Encoder::new(Vec::new(), Chain(1), (4096, 3), 0).unwrap();
+        for (number, pages) in (1..).zip(before.chunks_mut(4096).zip(after.chunks_mut(4096))) {
+            without_counters(number, pages.0);
+            without_counters(number, pages.1);
+            encoder.page(number, pages.0, pages.1).unwrap();
+        }
+        let (changes, to, _) = encoder.finish().unwrap();
+
+        let mut base = Base::open(&old).unwrap();
+        // An entry without changes comes first. SQLite corrects the header then.
+        base.write(&mut [], &|_| Ok(())).unwrap();
+        if is_restarted {
+            base = Base::open(&old).unwrap();
+        }
+        let step = Step { from: Chain(1), to };
+        base.write(&mut [Changed { changes: &mut &changes[..], step }], &|_| Ok(())).unwrap();
+        let sql = "SELECT length(a) || (SELECT * FROM pragma_integrity_check) FROM t";
+        let found = base.connection().query_row(sql, [], |row| row.get(0));
+        assert_eq!(found, Ok("5000ok".to_owned()), "{stale}");
+    }
+}
+
+#[test]
+fn a_dump_of_a_newer_shell_may_create_the_table_of_counters() {
+    for schema in ["CREATE TABLE t(a);", "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT);"] {
+        let mut db = Database::with(schema);
+        let script =
+            "PRAGMA writable_schema=ON; CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);
+            DELETE FROM sqlite_sequence; INSERT INTO sqlite_sequence VALUES('t',3);";
+        db.load(script).unwrap();
+        assert_eq!(db.count("sqlite_sequence"), 1);
+        assert!(db.load("DELETE FROM sqlite_schema;").is_err());
+    }
 }

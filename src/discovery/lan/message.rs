@@ -15,7 +15,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use simple_dns::rdata::{RData, TXT};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
 
-use crate::os;
+use crate::{hex, os};
 
 const SERVICE: &str = "._quorlite._tcp.local";
 
@@ -43,7 +43,7 @@ impl Key {
 
     pub(super) fn query(&self) -> Query {
         let challenge = self.seal(SERVICE, Vec::new());
-        let name = challenge.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + SERVICE;
+        let name = hex::encode(&challenge) + SERVICE;
         let mut packet = Packet::new_query(0);
         let asked = Name::new_unchecked(&name);
         packet.questions.push(Question::new(asked, TYPE::TXT.into(), CLASS::IN.into(), false));
@@ -55,8 +55,7 @@ impl Key {
     pub(super) fn answer(&self, packet: &[u8], address: &str) -> Option<Vec<u8>> {
         let asked = Packet::parse(packet).ok()?.questions.pop()?.qname;
         let digits = str::from_utf8(asked.as_bytes().next()?).ok()?;
-        let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-        self.open(SERVICE, (0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?)?;
+        self.open(SERVICE, hex::decode(digits)?)?;
         let name = format!("{digits}{SERVICE}");
         let sealed = self.seal(&name, format!("{address:ADDRESS_BYTES_MAX$}").into_bytes());
         let sealed = STANDARD.encode(sealed);

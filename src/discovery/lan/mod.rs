@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 use self::message::{ADDRESS_BYTES_MAX, Key};
-use super::filled;
+use super::{StartError, filled};
 use crate::config::{Also, Config};
-use crate::fields::Fields;
+use crate::fields::{ConfigError, Fields};
 use crate::node::List;
 use crate::os;
 
@@ -37,11 +37,23 @@ pub(super) struct Lan {
     interface: Ipv4Addr,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use multicast DNS on {0}: {1}")]
+pub(crate) struct NoMulticast(Ipv4Addr, io::Error);
+
 impl Lan {
     /// Starts the thread that answers. It owns nothing durable and ends with the process.
-    pub(super) fn start(fields: &mut Fields, name: &str, config: &Config) -> Result<Self, String> {
-        let secret = config.cluster.secret.as_ref().ok_or("lan requires -cluster-secret")?;
-        let interface = interface(fields, config)?.ok_or("this machine has no IPv4 address")?;
+    pub(super) fn start(
+        fields: &mut Fields,
+        name: &str,
+        config: &Config,
+    ) -> Result<Self, StartError> {
+        let secret = config
+            .cluster
+            .secret
+            .as_ref()
+            .ok_or_else(|| ConfigError::rule("lan requires -cluster-secret"))?;
+        let interface = interface(fields, config)?.ok_or(StartError::NoIpv4)?;
         if interface.is_loopback() {
             log::warn!(
                 "only nodes on this machine can find this node: use -raft-addr 0.0.0.0:4002"
@@ -49,7 +61,8 @@ impl Lan {
         }
         let address = config.raft_advertised.to_string();
         if address.len() > ADDRESS_BYTES_MAX {
-            return Err(format!("{address} is longer than {ADDRESS_BYTES_MAX} bytes"));
+            let rule = format!("{address} is longer than {ADDRESS_BYTES_MAX} bytes");
+            return Err(ConfigError::rule(rule).into());
         }
         let mut keys = vec![Key::new(secret.bytes(), name)];
         if let Some(Also::Other(bytes)) = secret.also() {
@@ -57,7 +70,7 @@ impl Lan {
         }
         open(interface)
             .and_then(|socket| os::spawn("lan", move || answer(&socket, &keys, &address)))
-            .map_err(|error| failure(interface, &error))?;
+            .map_err(|error| NoMulticast(interface, error))?;
         Ok(Self { key: Key::new(secret.bytes(), name), interface })
     }
 
@@ -90,7 +103,7 @@ impl Lan {
 
 impl List for Lan {
     fn addresses(&self) -> Result<Vec<String>, String> {
-        let found = self.ask().map_err(|error| failure(self.interface, &error))?;
+        let found = self.ask().map_err(|error| NoMulticast(self.interface, error).to_string())?;
         if found.is_empty() {
             return Err("this node does not even hear itself: allow UDP port 5353".to_owned());
         }
@@ -124,15 +137,13 @@ fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-fn failure(interface: Ipv4Addr, error: &io::Error) -> String {
-    format!("cannot use multicast DNS on {interface}: {error}")
-}
-
 /// Picks the interface and returns its address: the named one, that of the Raft address, that of
 /// the route, or the first that is up.
-pub(super) fn interface(fields: &mut Fields, config: &Config) -> Result<Option<Ipv4Addr>, String> {
-    let all = if_addrs::get_if_addrs();
-    let all = all.map_err(|error| format!("cannot list the network interfaces: {error}"))?;
+pub(super) fn interface(
+    fields: &mut Fields,
+    config: &Config,
+) -> Result<Option<Ipv4Addr>, StartError> {
+    let all = if_addrs::get_if_addrs().map_err(StartError::Interfaces)?;
     let first = |fits: &dyn Fn(&if_addrs::Interface) -> bool| {
         all.iter().filter(|one| fits(one)).find_map(|one| match one.ip() {
             IpAddr::V4(ip) => Some(ip),

@@ -20,7 +20,6 @@
 //! A responsive member is never replaced by a node that claims its id or address. The operator must
 //! resolve that conflict.
 
-use std::fmt;
 use std::time::Duration;
 
 use super::membership::{Member, Membership, is_address};
@@ -59,14 +58,9 @@ pub(in crate::node) enum Change {
 }
 
 /// The error message for a refused change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub(in crate::node) struct Refused(pub(in crate::node) String);
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// How long members may be unreachable before they are removed. `None` disables removal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

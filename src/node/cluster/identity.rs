@@ -14,12 +14,13 @@
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
 //! It must not be copied to another directory, because two nodes would then vote as one.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::membership::Membership;
+use super::membership::{Membership, read_incarnation};
 use crate::os;
 use crate::raft::NodeId;
 use crate::storage::durable;
@@ -32,22 +33,35 @@ const VERSION: u64 = 1;
 /// File size limit. A membership of a thousand nodes needs a tenth of it.
 const BYTES_MAX: u64 = 4 << 20;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct IdentityFile {
+    #[serde(skip)]
     path: PathBuf,
     pub(in crate::node) id: String,
+    #[serde(deserialize_with = "read_incarnation")]
     pub(in crate::node) incarnation: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     forced: Option<Membership>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum IdentityError {
     /// Reading or writing the file failed.
+    #[error("{0}")]
     Files(io::Error),
     /// The file is corrupt, for the given reason.
+    #[error(
+        "{0} is damaged: {1}; run quorlited forget on the data directory and let the node join \
+         again with -join, or restore a backup into an empty directory"
+    )]
     Damaged(PathBuf, &'static str),
     /// The directory belongs to another cluster.
+    #[error(
+        "this node belongs to cluster {own}, and cannot join cluster {other}: start it with an \
+         empty data directory"
+    )]
     OtherCluster { own: String, other: String },
 }
 
@@ -136,13 +150,8 @@ impl IdentityFile {
 
     /// Returns the file's content.
     pub(in crate::node) fn text(&self) -> String {
-        let mut value = json!({"version": VERSION, "id": self.id, "incarnation": self.incarnation});
-        if let Some(cluster) = &self.cluster {
-            value["cluster"] = json!(cluster);
-        }
-        if let Some(forced) = &self.forced {
-            value["forced"] = forced.to_json();
-        }
+        let mut value = json!(self);
+        value["version"] = json!(VERSION);
         let line = value.to_string();
         format!("{line}\n{}", sum_of(&line))
     }
@@ -158,46 +167,17 @@ pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, 
     if value["version"].as_u64() != Some(VERSION) {
         return Err("another version has written it");
     }
-    let text = |key: &str| value[key].as_str().map(str::to_owned);
-    let forced = match value.get("forced") {
-        None => None,
-        Some(forced) => Some(Membership::from_json(forced).ok_or("its members cannot be read")?),
-    };
-    let incarnation = text("incarnation").filter(|name| !name.contains('/'));
-    Ok(IdentityFile {
-        path: path.to_owned(),
-        id: text("id").filter(|id| !id.is_empty()).ok_or("it names no node")?,
-        incarnation: incarnation.ok_or("it names no incarnation")?,
-        cluster: text("cluster"),
-        forced,
-    })
+    let read = IdentityFile::deserialize(value).map_err(|_| "a field cannot be read")?;
+    if read.id.is_empty() {
+        return Err("it names no node");
+    }
+    Ok(IdentityFile { path: path.to_owned(), ..read })
 }
 
 /// Returns the checksum line.
 pub(in crate::node) fn sum_of(line: &str) -> String {
     format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }
-
-impl fmt::Display for IdentityError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Files(error) => write!(f, "{error}"),
-            Self::Damaged(path, why) => write!(
-                f,
-                "{} is damaged: {why}; run quorlited forget on the data directory and let the node \
-                 join again with -join, or restore a backup into an empty directory",
-                path.display()
-            ),
-            Self::OtherCluster { own, other } => write!(
-                f,
-                "this node belongs to cluster {own}, and cannot join cluster {other}: start it \
-                 with an empty data directory"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for IdentityError {}
 
 #[cfg(test)]
 mod tests {
@@ -241,6 +221,18 @@ mod tests {
         }
         for line in ["{", "{\"version\":2}", r#"{"version":1,"id":"","incarnation":"x"}"#] {
             refused(format!("{line}\n{}", sum_of(line)).as_bytes(), line);
+        }
+    }
+
+    #[test]
+    fn the_bytes_are_those_of_the_releases() {
+        for line in [
+            r#"{"id":"1","incarnation":"","version":1}"#,
+            r#"{"cluster":"c","id":"1","incarnation":"i","version":1}"#,
+            r#"{"cluster":"c","forced":{"cluster":"c","members":[{"http":"a:1","id":"1","incarnation":"i","pages":true,"raft":"a:2","voter":true}],"since":1048576},"id":"1","incarnation":"i","version":1}"#,
+        ] {
+            let text = format!("{line}\n{}", sum_of(line));
+            assert_eq!(parse(Path::new(NAME), text.as_bytes()).unwrap().text(), text);
         }
     }
 }

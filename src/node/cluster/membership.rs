@@ -14,7 +14,9 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::json;
 
 use crate::raft::{Configuration, NodeId, Term};
 
@@ -22,14 +24,16 @@ use crate::raft::{Configuration, NodeId, Term};
 const ADDRESS_BYTES_MAX: usize = 512;
 
 /// The members of a cluster, and the cluster's name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct Membership {
     /// The cluster id, which keeps clusters apart. Empty when there are no members.
     pub(in crate::node) cluster: String,
     /// Keyed by node id, without the incarnation.
+    #[serde(serialize_with = "write_list", deserialize_with = "read_list")]
     pub(in crate::node) members: BTreeMap<String, Member>,
     /// The term at which the last manual recovery began, or 0. Membership entries from older terms
     /// are ignored wherever they are in the log, so they cannot undo the recovery.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(in crate::node) since: Term,
 }
 
@@ -41,33 +45,13 @@ impl Membership {
 
     /// Parses the output of [`Membership::encode`].
     pub(in crate::node) fn decode(text: &[u8]) -> Option<Self> {
-        let value: Value = serde_json::from_slice(text).ok()?;
-        Self::from_json(&value)
-    }
-
-    pub(super) fn from_json(value: &Value) -> Option<Self> {
-        let mut members = BTreeMap::new();
-        for member in value.get("members")?.as_array()? {
-            let member = member_from_json(member)?;
-            let is_first = members.insert(member.id.clone(), member).is_none();
-            is_first.then_some(())?;
-        }
-        let since = value.get("since").map_or(Some(0), Value::as_u64)?;
-        Some(Self { cluster: value.get("cluster")?.as_str()?.to_owned(), members, since })
+        serde_json::from_slice(text).ok()
     }
 
     /// The body of a membership entry.
     pub(in crate::node) fn encode(&self) -> String {
-        self.to_json().to_string()
-    }
-
-    pub(super) fn to_json(&self) -> Value {
-        let members: Vec<Value> = self.members.values().map(member_to_json).collect();
-        let mut value = json!({ "cluster": self.cluster, "members": members });
-        if self.since > 0 {
-            value["since"] = json!(self.since);
-        }
-        value
+        // `json!` sorts the keys, as every release has written them.
+        json!(self).to_string()
     }
 
     /// Returns the effective membership when an entry of `term` holds `self` and follows `before`.
@@ -120,59 +104,53 @@ pub(in crate::node) fn is_address(text: &str) -> bool {
     is_whole && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-/// Serializes a member for log entries and calls.
-pub(in crate::node) fn member_to_json(member: &Member) -> Value {
-    let mut value = json!({
-        "id": member.id,
-        "incarnation": member.incarnation,
-        "raft": member.raft_address,
-        "http": member.http_address,
-        "voter": member.is_voter,
-    });
-    if member.is_joining {
-        value["joining"] = json!(true);
-    }
-    if member.writes_pages {
-        value["pages"] = json!(true);
-    }
-    value
-}
-
-/// Parses the output of [`member_to_json`]. Early single-node releases wrote no incarnation.
-pub(in crate::node) fn member_from_json(value: &Value) -> Option<Member> {
-    let text = |key: &str| Some(value.get(key)?.as_str()?.to_owned());
-    let incarnation = match value.get("incarnation") {
-        None => String::new(),
-        Some(name) => name.as_str().filter(|name| !name.contains('/'))?.to_owned(),
-    };
-    Some(Member {
-        id: text("id")?,
-        incarnation,
-        raft_address: text("raft")?,
-        http_address: text("http")?,
-        is_voter: value.get("voter")?.as_bool()?,
-        is_joining: value.get("joining").map_or(Some(false), Value::as_bool)?,
-        writes_pages: value.get("pages").map_or(Some(false), Value::as_bool)?,
-    })
-}
-
 /// Another node or this one, as `/nodes` shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The node id.
     pub id: String,
-    /// The random name given to its data directory at creation; see `membership`.
+    /// The random name given to its data directory at creation; see `membership`. Early
+    /// single-node releases wrote none.
+    #[serde(default, deserialize_with = "read_incarnation")]
     pub incarnation: String,
     /// Advertised Raft address, host:port as given.
+    #[serde(rename = "raft")]
     pub raft_address: String,
     /// Advertised HTTP address, host:port as given.
+    #[serde(rename = "http")]
     pub http_address: String,
     /// Whether it counts towards a quorum.
+    #[serde(rename = "voter")]
     pub is_voter: bool,
     /// Whether it becomes a voter once it has caught up.
+    #[serde(rename = "joining", default, skip_serializing_if = "is_default")]
     pub is_joining: bool,
-    /// Whether it understands entries that hold pages: the first releases do not.
+    /// Whether it understands entries that hold pages: release 0.1.0 does not.
+    #[serde(rename = "pages", default, skip_serializing_if = "is_default")]
     pub writes_pages: bool,
+}
+
+type Members = BTreeMap<String, Member>;
+
+fn write_list<S: Serializer>(members: &Members, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(members.values())
+}
+
+fn read_list<'de, D: Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
+    let list = Vec::<Member>::deserialize(from)?;
+    let count = list.len();
+    let members: Members = list.into_iter().map(|member| (member.id.clone(), member)).collect();
+    if members.len() == count { Ok(members) } else { Err(D::Error::custom("an id comes twice")) }
+}
+
+/// A slash would make [`id_of`] cut a Raft id at the wrong place.
+pub(super) fn read_incarnation<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let name = String::deserialize(from)?;
+    if name.contains('/') { Err(D::Error::custom("an incarnation has a slash")) } else { Ok(name) }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[cfg(test)]
@@ -206,13 +184,27 @@ mod tests {
         for text in [
             "garbage",
             "{\"cluster\":\"x\"}",
-            &"{\"cluster\":\"x\",\"members\":[M,M]}"
-                .replace('M', &member_to_json(&voter).to_string()),
+            &"{\"cluster\":\"x\",\"members\":[M,M]}".replace('M', &json!(voter).to_string()),
         ] {
             assert_eq!(Membership::decode(text.as_bytes()), None, "{text}");
         }
         let old =
             br#"{"cluster":"c","members":[{"id":"1","raft":"a:2","http":"a:1","voter":true}]}"#;
         assert_eq!(Membership::decode(old).unwrap().members["1"].node_id(), "1/");
+    }
+
+    #[test]
+    fn the_bytes_are_those_of_the_releases() {
+        let member = r#"{"http":"a:1","id":"1","incarnation":"i","raft":"a:2","voter":true}"#;
+        let flagged = r#"{"http":"b:1","id":"2","incarnation":"j","joining":true,"pages":true,"raft":"b:2","voter":false}"#;
+        for text in [
+            r#"{"cluster":"","members":[]}"#.to_owned(),
+            format!(r#"{{"cluster":"c","members":[{member},{flagged}],"since":7}}"#),
+        ] {
+            let later = text.replace(r#""id""#, r#""unknown":[1],"id""#);
+            assert_eq!(Membership::decode(text.as_bytes()).unwrap().encode(), text);
+            assert_eq!(Membership::decode(later.as_bytes()).unwrap().encode(), text);
+        }
+        assert!(serde_json::from_str::<Member>(&member.replace(r#""i""#, r#""i/j""#)).is_err());
     }
 }

@@ -52,17 +52,64 @@ const TERMS_PER_RECOVERY: Term = 1 << 20;
 
 const BYTES_MAX: u64 = 1 << 20;
 
+/// Why the file is refused. The operator corrects or removes it.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum BadFile {
+    #[error(transparent)]
+    Read(io::Error),
+    #[error("it is too long")]
+    TooLong,
+    #[error("it is not JSON ({0})")]
+    NotJson(#[from] serde_json::Error),
+    #[error("it is not a list of nodes")]
+    NoList,
+    #[error("it names no node")]
+    Empty,
+    #[error("it names no voter")]
+    NoVoter,
+    #[error("node {0}: {1}")]
+    Peer(usize, BadPeer),
+    #[error("it names node {0} twice")]
+    SameId(String),
+    #[error("it names address {0} twice")]
+    SameAddress(String),
+    #[error(
+        "node {id} is none of the members that this node knows ({}); recover with those, and let \
+         it join",
+        .known.join(", ")
+    )]
+    UnknownNode { id: String, known: Vec<String> },
+    #[error("this node, {0}, is not in it")]
+    LeftOut(String),
+    #[error("the members know node {0} by another data directory than this one")]
+    OtherIncarnation(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum BadPeer {
+    #[error("it is not an object")]
+    NoObject,
+    #[error("there is no field {0:?}; there are id, address and non_voter")]
+    UnknownField(String),
+    #[error("{0} is not a text")]
+    NoText(&'static str),
+    #[error("{0} is not of the form host:port")]
+    Address(String),
+    #[error("non_voter is neither true nor false")]
+    NonVoter,
+}
+
 /// Reads `peers.json`, if it exists.
-pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, String> {
+pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, BadFile> {
     let path = log.join(NAME);
     match std::fs::metadata(&path) {
-        Ok(found) if found.len() > BYTES_MAX => Err(refusal(&"it is too long")),
+        Ok(found) if found.len() > BYTES_MAX => Err(BadFile::TooLong),
         Ok(_) => {
             let read = text::read(&path).map(|text| Some(text.into_bytes()));
-            read.map_err(|error| refusal(&durable::at(&path, &error)))
+            read.map_err(|error| BadFile::Read(durable::at(&path, &error)))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(refusal(&durable::at(&path, &error))),
+        Err(error) => Err(BadFile::Read(durable::at(&path, &error))),
     }
 }
 
@@ -78,8 +125,8 @@ pub(in crate::node) fn membership(
     known: &Membership,
     own: &Member,
     term: Term,
-) -> Result<Membership, String> {
-    let peers = parse(text).map_err(|why| refusal(&why))?;
+) -> Result<Membership, BadFile> {
+    let peers = parse(text)?;
     let mut forced = Membership {
         cluster: known.cluster.clone(),
         since: (term / TERMS_PER_RECOVERY + 1) * TERMS_PER_RECOVERY,
@@ -87,13 +134,8 @@ pub(in crate::node) fn membership(
     };
     for peer in peers {
         let Some(member) = known.members.get(&peer.id) else {
-            let ids: Vec<&str> = known.members.keys().map(String::as_str).collect();
-            return Err(refusal(&format!(
-                "node {} is none of the members that this node knows ({}); recover with those, \
-                 and let it join",
-                peer.id,
-                ids.join(", ")
-            )));
+            let known = known.members.keys().cloned().collect();
+            return Err(BadFile::UnknownNode { id: peer.id, known });
         };
         let member = Member {
             raft_address: peer.address,
@@ -104,17 +146,14 @@ pub(in crate::node) fn membership(
         forced.members.insert(peer.id, member);
     }
     let Some(own_entry) = forced.members.get_mut(&own.id) else {
-        return Err(refusal(&format!("this node, {}, is not in it", own.id)));
+        return Err(BadFile::LeftOut(own.id.clone()));
     };
     if own_entry.incarnation != own.incarnation {
-        return Err(refusal(&format!(
-            "the members know node {} by another data directory than this one",
-            own.id
-        )));
+        return Err(BadFile::OtherIncarnation(own.id.clone()));
     }
     own_entry.http_address.clone_from(&own.http_address);
     if forced.voters() == 0 {
-        return Err(refusal(&"it names no voter"));
+        return Err(BadFile::NoVoter);
     }
     Ok(forced)
 }
@@ -125,46 +164,45 @@ struct Peer {
     is_voter: bool,
 }
 
-fn parse(text: &[u8]) -> Result<Vec<Peer>, String> {
-    let value: Value =
-        serde_json::from_slice(text).map_err(|error| format!("it is not JSON ({error})"))?;
-    let list = value.as_array().ok_or("it is not a list of nodes")?;
+fn parse(text: &[u8]) -> Result<Vec<Peer>, BadFile> {
+    let value: Value = serde_json::from_slice(text)?;
+    let list = value.as_array().ok_or(BadFile::NoList)?;
     if list.is_empty() {
-        return Err("it names no node".to_owned());
+        return Err(BadFile::Empty);
     }
     let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
     let mut peers = Vec::new();
     for (place, value) in list.iter().enumerate() {
-        let peer = parse_peer(value).map_err(|why| format!("node {}: {why}", place + 1))?;
+        let peer = parse_peer(value).map_err(|why| BadFile::Peer(place + 1, why))?;
         if !ids.insert(peer.id.clone()) {
-            return Err(format!("it names node {} twice", peer.id));
+            return Err(BadFile::SameId(peer.id));
         }
         if !addresses.insert(peer.address.clone()) {
-            return Err(format!("it names address {} twice", peer.address));
+            return Err(BadFile::SameAddress(peer.address));
         }
         peers.push(peer);
     }
     Ok(peers)
 }
 
-fn parse_peer(value: &Value) -> Result<Peer, String> {
-    let fields = value.as_object().ok_or("it is not an object")?;
+fn parse_peer(value: &Value) -> Result<Peer, BadPeer> {
+    let fields = value.as_object().ok_or(BadPeer::NoObject)?;
     if let Some(name) =
         fields.keys().find(|name| !["id", "address", "non_voter"].contains(&name.as_str()))
     {
-        return Err(format!("there is no field {name:?}; there are id, address and non_voter"));
+        return Err(BadPeer::UnknownField(name.clone()));
     }
-    let text = |name: &str| {
+    let text = |name| {
         let text = fields.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
-        text.map(str::to_owned).ok_or(format!("{name} is not a text"))
+        text.map(str::to_owned).ok_or(BadPeer::NoText(name))
     };
     let address = text("address")?;
     if !is_address(&address) {
-        return Err(format!("{address} is not of the form host:port"));
+        return Err(BadPeer::Address(address));
     }
     let is_voter = match fields.get("non_voter") {
         None => true,
-        Some(value) => !value.as_bool().ok_or("non_voter is neither true nor false")?,
+        Some(value) => !value.as_bool().ok_or(BadPeer::NonVoter)?,
     };
     Ok(Peer { id: text("id")?, address, is_voter })
 }
@@ -226,11 +264,17 @@ mod tests {
             (r#"[{"id":"2","address":"2:2"}]"#, "this node, 1, is not in it"),
             (r#"[{"id":"1","address":"1:2","non_voter":true}]"#, "it names no voter"),
         ] {
-            let refused = membership(text.as_bytes(), &known(), &member("1"), 1).unwrap_err();
+            let refused =
+                refusal(&membership(text.as_bytes(), &known(), &member("1"), 1).unwrap_err());
             assert!(refused.contains(why) && refused.contains("nothing was changed"), "{refused}");
         }
         let stranger = Member { incarnation: "x".to_owned(), ..member("1") };
         let text = br#"[{"id":"1","address":"1:2"}]"#;
-        assert!(membership(text, &known(), &stranger, 1).unwrap_err().contains("another data"));
+        assert!(
+            membership(text, &known(), &stranger, 1)
+                .unwrap_err()
+                .to_string()
+                .contains("another data")
+        );
     }
 }

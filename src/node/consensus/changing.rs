@@ -13,6 +13,7 @@ use super::Consensus;
 use super::moves::Moves;
 use crate::node::cluster::changes::{self, Change, ChangeRequest, ReapAfter};
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::joining::error::Setback;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
@@ -212,7 +213,7 @@ impl Consensus {
     }
 
     /// Begins the log of a new cluster.
-    pub(super) fn found(&mut self, members: Membership, reply: &Sender<Result<(), String>>) {
+    pub(super) fn found(&mut self, members: Membership, reply: &Sender<Result<(), Setback>>) {
         let body = members.encode().into_bytes();
         let result = match self.core.found(members.configuration()) {
             Ok(id) => {
@@ -221,7 +222,7 @@ impl Consensus {
                 self.members_changed();
                 Ok(())
             }
-            Err(_) => Err("this node has members or a log already".to_owned()),
+            Err(_) => Err(Setback::NotEmpty),
         };
         drop(reply.try_send(result));
     }
@@ -331,8 +332,7 @@ impl Consensus {
                 self.changes.handing_over = Some(reply);
                 return;
             }
-            let text = "leadership was not taken over in time; this node goes on leading";
-            let result = Err(MemberError::Refused(text.to_owned()));
+            let result = Err(MemberError::late_hand_over());
             answer(Some(reply), if is_leader { result } else { Ok(()) });
         }
     }

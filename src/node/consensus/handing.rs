@@ -88,7 +88,8 @@ impl Consensus {
         let is_there = |id: &NodeId| {
             *id == own || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
         };
-        self.peers.handing.retain(|_, handing| {
+        let links = &self.peers.links;
+        self.peers.handing.retain(|sha256, handing| {
             if !configuration.is_majority(|id| handing.holders.contains(id)) {
                 return true;
             }
@@ -96,6 +97,9 @@ impl Consensus {
             let mut live = configuration.members().filter(|id| is_there(id));
             let is_over = live.all(|id| handing.holders.contains(id)) || handing.is_overdue();
             if is_over {
+                // A member that refuses the body would get nothing that is queued behind it. One
+                // that still needs the body asks for it when the entry arrives.
+                links.withdraw_body(sha256);
                 // The caller may have stopped waiting.
                 handing.reply.try_send(()).ok();
             }

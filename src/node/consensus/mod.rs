@@ -2,7 +2,7 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes) and `changing` (membership and leadership).
+//! nodes), `changing` (membership and leadership) and `resting` (when ticks run).
 
 mod changing;
 mod handing;
@@ -10,6 +10,7 @@ mod memberships;
 mod moves;
 mod peers;
 mod proposing;
+mod resting;
 mod turns;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -87,6 +88,18 @@ struct State {
     /// This node has asked for the leader's database.
     awaits_copy: bool,
     posted: Option<Posted>,
+    ticks: Ticks,
+}
+
+/// The schedule of the ticks.
+#[derive(Default)]
+struct Ticks {
+    /// When the next tick is due. `None` before the first.
+    next: Option<Instant>,
+    /// The coming ticks that the thread sleeps through.
+    slept: u32,
+    /// Ticks since the last work.
+    quiet: u32,
 }
 
 /// The values last posted on the board.
@@ -120,7 +133,7 @@ impl Consensus {
             board: Arc::clone(&wires.board),
             clock: if directory.clock > 0 { directory.clock } else { standing.clock },
             seed: os::random_u64(),
-            tick: settings.election_timeout / TICKS_PER_ELECTION,
+            tick: settings.tick(),
             memberships: Memberships::new(std::mem::take(&mut directory.memberships)),
             own: settings.own_member(&directory.identity),
             peers,
@@ -136,10 +149,10 @@ impl Consensus {
     }
 
     fn on_tick(&mut self) {
-        self.core.saved(self.board.saved());
+        self.core.saved(self.board.writer.saved());
         self.leave_bad_disk();
         self.core.tick();
-        self.hear_of_introduction();
+        self.poll_introduction();
         self.introduce();
         self.look_after_peers();
         self.changes.tick();
@@ -151,7 +164,8 @@ impl Consensus {
     }
 
     fn step(&mut self, event: Event) {
-        self.core.saved(self.board.saved());
+        self.stir(&event);
+        self.core.saved(self.board.writer.saved());
         match event {
             Event::Propose(proposal) => self.propose(proposal),
             Event::Place(proposal) => self.propose_as_is(proposal),
@@ -324,7 +338,7 @@ impl Consensus {
         // Do not report this node as leader until it knows the commit index.
         let leader = self.core.leader().filter(|_| is_leading || !self.core.is_leader());
         let leader = leader.map(|node| id_of(node).to_owned());
-        self.board.post_raft(is_leading, |view| {
+        self.board.consensus.post_raft(is_leading, |view| {
             view.role = role;
             view.term = self.core.term();
             view.leader = leader;

@@ -11,11 +11,12 @@ use crossbeam_channel::Sender;
 
 use super::Consensus;
 use super::handing::Handing;
+use crate::memory;
 use crate::node::board::Needs;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::copying::Seen;
 use crate::node::messages::{Arrival, Copy, Install, Order};
-use crate::node::settings::TICKS_PER_ELECTION;
+use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
 use crate::node::status::PeerStatus;
 use crate::os;
 use crate::raft::{Append, EntryId, Index, Message, NodeId, Payload, Term};
@@ -121,7 +122,7 @@ impl Peers {
         self.recent_bytes += entry.body.len();
         self.recent.push_back(entry.clone());
         // Entries that are not durable yet cannot be read from the log, so keep them.
-        while self.recent_bytes > RECENT_BYTES_MAX
+        while self.recent_bytes > memory::scaled(RECENT_BYTES_MAX)
             && let Some(oldest) = self.recent.pop_front_if(|oldest| oldest.id.index <= durable)
         {
             self.recent_bytes -= oldest.body.len();
@@ -236,7 +237,7 @@ impl Consensus {
         if self.core.leader() != Some(from) {
             return;
         }
-        self.board.post_leader_heard();
+        self.board.consensus.post_leader_heard();
         if let Some(commit) = commit {
             self.board.post_catch_up_to(commit);
         }
@@ -279,7 +280,7 @@ impl Consensus {
     /// entries that they replace.
     pub(super) fn send_append(&mut self, mut append: Append) {
         let from = append.prev.index + 1;
-        let recent = self.peers.recent_from(from, append.last, APPEND_BYTES_MAX);
+        let recent = self.peers.recent_from(from, append.last, memory::scaled(APPEND_BYTES_MAX));
         let trusted = recent.last().map_or(self.core.durable(), |entry| entry.id.index);
         append.last = append.last.min(trusted).max(append.prev.index);
         self.peers.links.append(append, recent, self.memberships.index());
@@ -287,12 +288,15 @@ impl Consensus {
 
     pub(super) fn look_after_peers(&mut self) {
         self.board.copying().review(self.core.last().index, |id| self.seen(id));
-        self.board.post_needs(self.needs());
+        self.board.consensus.post_needs(self.needs());
         self.answer_if_held();
         self.ask_holders_again();
         self.note_forgetful();
+        // While its connection is open, a silent leader is probably resting.
+        let patience =
+            if self.peers.own.rest().has_line() { TICKS_TO_MISS_REST } else { PROBE_TICKS };
         if !self.core.is_leader()
-            && self.core.ticks_without_leader() >= PROBE_TICKS
+            && self.core.ticks_without_leader() >= patience
             && let Some(leader) = self.core.leader()
         {
             self.peers.links.probe(leader);
@@ -369,14 +373,14 @@ impl Consensus {
     /// Gives up leadership if the disk stalls, entries cannot be applied or the node is otherwise
     /// unfit. If it is re-elected because the others are no better, it tries again later.
     pub(super) fn leave_bad_disk(&mut self) {
-        let sync_time = self.board.sync_time();
+        let sync_time = self.board.writer.sync_time();
         let ticks = sync_time.as_micros().div_ceil(self.tick.as_micros().max(1));
         self.core.set_disk_ticks(u32::try_from(ticks).unwrap_or(u32::MAX));
         let limit = (self.tick * TICKS_PER_ELECTION).max(SYNCS_TO_STALL * sync_time);
-        let stalled = self.board.syncing_for() > limit;
-        let fault = self.board.fault().map(|fault| fault.to_string());
+        let stalled = self.board.writer.syncing_for() > limit;
+        let fault = self.board.writer.fault().map(|fault| fault.to_string());
         let fault = fault.or_else(|| self.board.damage());
-        let is_short = self.board.room().is_short;
+        let is_short = self.board.writer.room().is_short;
         let is_exchanging = self.awaits_copy();
         let clock = self.board.clock();
         let wrong_clock = clock.and_then(|reading| reading.fault());

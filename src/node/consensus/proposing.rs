@@ -1,6 +1,7 @@
 //! Proposes client writes and the leader's own entries.
 //!
-//! Each entry is stamped with the leader's time and seed, so it applies identically on any node.
+//! Each entry is stamped with the leader's time and a seed. An entry that holds SQL needs both to
+//! apply identically on any node.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -177,7 +178,7 @@ impl Consensus {
     }
 
     /// Checks the request that `introduce` submitted, and schedules a retry if it failed.
-    pub(super) fn hear_of_introduction(&mut self) {
+    pub(super) fn poll_introduction(&mut self) {
         let Some(answer) = &self.state.introduction else { return };
         match answer.try_recv() {
             Err(TryRecvError::Empty) => {}
@@ -201,7 +202,7 @@ impl Consensus {
     fn stamp(&mut self) -> Stamp {
         self.clock = self.clock.max(self.board.now());
         self.seed = self.seed.wrapping_add(SEED_STEP);
-        let database_blocks_max = self.board.database_blocks_max();
+        let database_blocks_max = self.board.writer.database_blocks_max();
         Stamp { unix_milliseconds: self.clock, seed: self.seed, database_blocks_max }
     }
 }
@@ -400,7 +401,7 @@ mod tests {
         let (board, ahead) = (Arc::clone(&consensus.board), clocks::own() + 1_000_000_000);
         board.post_clock(Reading::of(ahead, &[], 0));
         assert!(board.now() < ahead, "a single node has only its own clock");
-        board.post_raft(true, |view| {
+        board.consensus.post_raft(true, |view| {
             view.membership.members.insert("b".to_owned(), consensus.own.clone());
         });
         assert!(board.now() < ahead, "a join does not bring the wrong time back");
@@ -415,9 +416,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
         consensus.settle();
-        assert!(consensus.board.is_leading());
+        assert!(consensus.board.consensus.is_leading());
         assert!(consensus.board.wait_inherited(Duration::ZERO).is_err());
-        consensus.board.post_disk(|disk| disk.applied = EntryId { term: 2, index: 2 });
+        consensus.board.writer.post_disk(|disk| disk.applied = EntryId { term: 2, index: 2 });
         assert_eq!(consensus.board.wait_inherited(Duration::ZERO), Ok(()));
     }
 }

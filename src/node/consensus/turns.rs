@@ -70,16 +70,15 @@ impl Turns {
         let events = self.take(|consensus| {
             consensus.members_changed();
             consensus.state.is_running = true;
-            consensus.events.clone()
+            (consensus.events.clone(), consensus.peers.own.rest().alarm().clone())
         });
-        let Some(events) = events else { return };
+        let Some((events, alarm)) = events else { return };
         let mut waiting = Select::new();
         waiting.recv(&events);
-        let mut next_tick = os::now();
-        while let Some(Some(at)) = self.take(|consensus| consensus.turn(next_tick)) {
-            next_tick = at;
+        waiting.recv(&alarm);
+        while let Some(Some(next_turn)) = self.take(Consensus::turn) {
             // The next turn handles the event or the tick.
-            waiting.ready_timeout(next_tick.saturating_duration_since(os::now())).ok();
+            waiting.ready_timeout(next_turn.saturating_duration_since(os::now())).ok();
         }
         // Stop the links outside the lock, because that can be slow and may need the writer.
         let consensus = os::lock(&self.0).take();
@@ -119,15 +118,12 @@ impl EventSender {
 }
 
 impl Consensus {
-    /// Handles a due tick and queued events. Returns the time of the next tick, or `None` to stop.
-    fn turn(&mut self, mut next_tick: Instant) -> Option<Instant> {
-        if os::now() >= next_tick {
-            self.on_tick();
-            next_tick = os::now() + self.tick;
-        }
+    /// Handles due ticks and queued events. Returns the time of the next turn, or `None` to stop.
+    fn turn(&mut self) -> Option<Instant> {
+        self.keep_time();
         let goes_on = self.take_events();
         self.settle();
-        goes_on.then_some(next_tick)
+        goes_on.then(|| self.plan_sleep())
     }
 
     /// Handles queued events. Returns false once the node is stopping.

@@ -23,6 +23,7 @@ use super::settings::Settings;
 use crate::command::Command;
 use crate::db::mark;
 use crate::db::state_machine::{self, StateMachine};
+use crate::memory;
 use crate::os;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, Index, Term};
 use crate::stats::{self, Stat};
@@ -40,16 +41,9 @@ const SCAN_BYTES: usize = 4 << 20;
 const START_BYTES: u64 = 1 << 20;
 
 /// A message that tells the operator why a node did not start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct StartError(pub(super) String);
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for StartError {}
 
 pub(super) fn sentence(error: impl fmt::Display) -> StartError {
     StartError(error.to_string())
@@ -211,11 +205,12 @@ impl Directory {
 
     fn recover_by_hand(&mut self, settings: &Settings) -> Result<(), StartError> {
         let folder = settings.directory.join("raft");
-        let Some(text) = peers_file::read(&folder).map_err(StartError)? else { return Ok(()) };
+        let refused = |why| StartError(peers_file::refusal(&why));
+        let Some(text) = peers_file::read(&folder).map_err(refused)? else { return Ok(()) };
         let known = self.membership().map(|(_, known)| known.clone()).unwrap_or_default();
         let own = settings.own_member(&self.identity);
         let term = self.hard_state.term.max(self.log.last().term);
-        let mut forced = peers_file::membership(&text, &known, &own, term).map_err(StartError)?;
+        let mut forced = peers_file::membership(&text, &known, &own, term).map_err(refused)?;
         // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
         if self.identity.forced() == Some(&known) && known.members == forced.members {
             forced = known;
@@ -338,7 +333,7 @@ fn look_through(log: &Log) -> Result<LogContent, StartError> {
     let mut content = LogContent::default();
     let mut next = log.start().index + 1;
     while next <= log.last().index {
-        for entry in log.entries(next, SCAN_BYTES).map_err(sentence)? {
+        for entry in log.entries(next, memory::scaled(SCAN_BYTES)).map_err(sentence)? {
             next = entry.id.index + 1;
             content.terms.push(entry.id.term);
             content.take(&entry)?;

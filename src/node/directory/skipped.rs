@@ -1,6 +1,6 @@
 //! `raft/skip.json` lets an operator skip entries that no node can apply.
 //!
-//! A log from the first releases may hold a statement that needs more memory than any node has. It
+//! A log from release 0.1.0 may hold a statement that needs more memory than any node has. It
 //! is committed, so every node retries it forever and applies nothing after it. To skip it, the
 //! operator stops all nodes, puts the same file in each data directory, and starts them:
 //!

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use super::Inner;
-use crate::command::Work;
+use crate::command::{Batch, Work, parse_statements};
+use crate::memory::{self, Short};
 use crate::node::messages::{Event, Order};
 use crate::node::proposals::{Proposal, Request};
-use crate::node::requests::ProposeError;
+use crate::node::requests::{Answer, ProposeError};
 
 impl Inner {
     /// Sends a write to the writer if it has to run first, otherwise to the consensus thread.
     pub(in crate::node) fn submit(&self, proposal: Proposal) -> Result<(), ProposeError> {
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
-        if is_run && self.board.is_leading() && self.writes_pages() {
+        if is_run && self.board.consensus.is_leading() && self.writes_pages() {
             self.board.admit(&proposal)?;
             let request = Request::new(proposal, None, &Arc::clone(&self.board));
             return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
@@ -22,6 +23,29 @@ impl Inner {
 
     /// Whether writes are replicated as changed pages rather than as SQL.
     pub(super) fn writes_pages(&self) -> bool {
-        self.board.with_raft(|view| view.membership.write_pages())
+        self.board.consensus.with_raft(|view| view.membership.write_pages())
     }
+}
+
+/// Submits a write. If the writer thread lacked memory that others held, waits for that memory and
+/// submits the write again. `payload` is the JSON of a batch.
+pub(super) fn with_memory(
+    work: Work,
+    payload: &[u8],
+    submit: impl Fn(Work) -> Result<Answer, ProposeError>,
+) -> Result<Answer, ProposeError> {
+    let mut again = match &work {
+        Work::Batch(batch) => Work::Batch(Batch { statements: Vec::new(), ..*batch }),
+        other => other.clone(),
+    };
+    let first = submit(work);
+    if !matches!(&first, Err(ProposeError::Refused(why)) if Short::named_in(why) == Some(Short::Now))
+    {
+        return first;
+    }
+    if let Work::Batch(batch) = &mut again {
+        let Ok((statements, _)) = parse_statements(payload) else { return first };
+        batch.statements = statements;
+    }
+    memory::lend_to_writer(|| submit(again)).unwrap_or(first)
 }

@@ -18,7 +18,8 @@ use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
 use crate::db::scrub::Slice;
 use crate::db::snapshot::{self, Pins, Unpinned};
-use crate::db::{compress, vacuum};
+use crate::db::{compress, connection, vacuum};
+use crate::memory::{self, Held};
 use crate::node::board::Board;
 use crate::node::messages::{Order, PinAt, Pinned};
 use crate::node::requests::{Backup, BackupError, BackupHead, Content, DigestError, Format};
@@ -29,6 +30,15 @@ use crate::raft::{EntryId, Index};
 
 /// Disk space kept free for the log while a vacuumed copy is made.
 const FREE_BYTES_MIN: u64 = 32 << 20;
+
+/// The chunk, the page cache and the response buffer of a backup.
+const BUFFER_BYTES: u64 = 640 << 10;
+
+/// Ends a tag while the nodes have not compared their pages. Each has run the SQL itself.
+const UNCOMPARED: &str = "-uncompared";
+
+/// Ends the tag of a compressed backup. Its bytes may depend on the release and the processor.
+const PACKED: &str = "-gzip";
 
 pub(in crate::node) struct Backups {
     board: Arc<Board>,
@@ -43,11 +53,14 @@ pub(in crate::node) struct Backups {
 }
 
 /// A permit for one running backup, released on drop.
-pub(super) struct Slot(Arc<AtomicUsize>);
+pub(super) struct Slot {
+    running: Arc<AtomicUsize>,
+    memory: Option<Held>,
+}
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
+        self.running.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -88,7 +101,9 @@ impl Backups {
         format: &Format,
         compress: bool,
     ) -> Result<Backup, BackupError> {
-        let slot = self.slot()?;
+        // A dump has a job of its own, which includes the buffers.
+        let buffers = BUFFER_BYTES + if compress { compress::memory_bytes() } else { 0 };
+        let slot = self.slot(if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
         let Pinned { snapshot, standing } = self.pin(writer)?;
         let id = snapshot.at();
         let tag = self.tag(&standing, format, compress);
@@ -108,7 +123,7 @@ impl Backups {
         journal: Journal,
         offset: u64,
     ) -> Result<Option<Backup>, BackupError> {
-        let slot = self.slot()?;
+        let slot = self.slot(BUFFER_BYTES)?;
         let Pinned { snapshot, standing } = self.pin(writer)?;
         if standing.chain.is_none() {
             return Ok(None);
@@ -119,7 +134,7 @@ impl Backups {
         };
         let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
         let tag = self.tag(&standing, &format, false);
-        let source = Pages::starting_at(snapshot, journal, offset).map_err(failed)?;
+        let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
         Ok(Some(Backup { id, tag, length, source: Box::new(Slotted { source, _slot: slot }) }))
     }
 
@@ -129,7 +144,7 @@ impl Backups {
         writer: &Sender<Order>,
         at: Option<(Index, Instant)>,
     ) -> Result<(Pinned, Slot), DigestError> {
-        let slot = self.slot().map_err(DigestError::Backup)?;
+        let slot = self.slot(0).map_err(DigestError::Backup)?;
         let pinned = match at {
             None => pin(&self.readers, writer),
             Some((index, until)) => pin_by(&self.readers, writer, |connection, reply| {
@@ -166,13 +181,13 @@ impl Backups {
     /// Returns the current content tag without pinning. A pin would write to disk, because readers
     /// record their position in the WAL index.
     pub(super) fn content_tag_now(&self) -> String {
-        let disk = self.board.disk();
+        let disk = self.board.writer.disk();
         self.content_tag(disk.changed, disk.changed_seed)
     }
 
     /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
     pub(super) fn content_tag(&self, changed: EntryId, seed: u64) -> String {
-        let cluster = self.board.with_raft(|view| view.membership.cluster.clone());
+        let cluster = self.board.consensus.with_raft(|view| view.membership.cluster.clone());
         let EntryId { term, index } = changed;
         if seed == 0 {
             format!("{cluster}-{term}-{index}")
@@ -193,13 +208,15 @@ impl Backups {
         }
     }
 
-    fn slot(&self) -> Result<Slot, BackupError> {
-        let slot = Slot(Arc::clone(&self.running));
+    fn slot(&self, bytes: u64) -> Result<Slot, BackupError> {
+        let mut slot = Slot { running: Arc::clone(&self.running), memory: None };
         if self.running.fetch_add(1, Ordering::AcqRel) >= self.running_max {
             let max = self.running_max;
             let text = format!("{max} backups are being sent already; try again later");
             return Err(BackupError::Busy(text));
         }
+        slot.memory =
+            memory::reserve(bytes).map_err(|short| BackupError::Busy(short.to_string()))?;
         Ok(slot)
     }
 
@@ -232,7 +249,7 @@ impl Backups {
             }
         };
         let bytes = snapshot.bytes();
-        Ok((Some(bytes), Box::new(Pages::new(snapshot, journal)?)))
+        Ok((Some(bytes), Box::new(Pages::uniform(snapshot, journal, 0)?)))
     }
 
     /// Returns the content tag followed by the format.
@@ -242,7 +259,8 @@ impl Backups {
             Format::Delete => "delete",
             Format::Vacuum => "vacuum",
             Format::Sql { tables } => {
-                let names = tables.join("\n");
+                // Another release may write other text for the same data.
+                let names = format!("{}\n{}", dump::TEXT_VERSION, tables.join("\n"));
                 let digest = crc32c::crc32c(names.as_bytes());
                 return self.tag_of(standing, &format!("sql-{digest:08x}"), compress);
             }
@@ -251,10 +269,17 @@ impl Backups {
     }
 
     fn tag_of(&self, standing: &Standing, form: &str, compress: bool) -> String {
-        let packed = if compress { "-gzip" } else { "" };
+        let packed = if compress { PACKED } else { "" };
+        let uncompared = if standing.chain.is_none() { UNCOMPARED } else { "" };
         let content = self.content_tag(standing.changed, standing.changed_seed);
-        format!("{content}-{form}{packed}")
+        // SQLite's version is in the header, and it decides how a vacuum or a dump comes out.
+        format!("{content}-{form}.{}{packed}{uncompared}", connection::sqlite_version())
     }
+}
+
+/// Whether all backups with this tag have the same bytes, and not only the same content.
+pub(crate) fn names_bytes(tag: &str) -> bool {
+    !tag.ends_with(PACKED) && !tag.ends_with(UNCOMPARED)
 }
 
 /// Opens a connection and asks the writer to begin a read transaction on it.

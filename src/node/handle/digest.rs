@@ -1,8 +1,8 @@
 //! Computes a digest of the database content for comparing nodes.
 //!
 //! The digest is the SHA-256 of an SQL dump of a pinned snapshot, and needs as much memory as a
-//! dump. It covers every row, name and setting. It does not depend on page layout, free pages,
-//! checkpoints or transaction batching, which may differ between nodes.
+//! dump. It covers every row, name and setting. It does not depend on page layout, free pages
+//! or checkpoints, which may differ between nodes. It does depend on [`dump::TEXT_VERSION`].
 
 use std::io::{self, Read as _};
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Handle;
 use crate::db::dump::{self, Selection};
+use crate::hex;
 use crate::node::board::NotApplied;
 use crate::node::messages::Pinned;
 use crate::node::requests::{BackupError, DigestError};
@@ -36,7 +37,9 @@ impl Handle {
     pub fn digest(&self, index: Index, wait_max: Duration) -> Result<Digest, DigestError> {
         let board = &self.inner.board;
         board.wait_applied(index, wait_max).map_err(|error| match error {
-            NotApplied::TimedOut => DigestError::TooEarly { applied: board.disk().applied.index },
+            NotApplied::TimedOut => {
+                DigestError::TooEarly { applied: board.writer.disk().applied.index }
+            }
             NotApplied::Stopping => DigestError::Stopped,
         })?;
         let (pinned, slot) = self.inner.backups.pin_for_digest(&self.inner.orders, None)?;
@@ -76,7 +79,6 @@ impl Handle {
             hash.update(&piece[..count]);
             bytes += count as u64;
         }
-        let digits = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Digest { id, changed, sha256: digits, bytes })
+        Ok(Digest { id, changed, sha256: hex::encode(&hash.finalize()), bytes })
     }
 }

@@ -19,14 +19,14 @@ impl Handle {
     /// Returns consecutive applied entries of about `bytes_max` bytes. They begin at `from`, or
     /// later if the node no longer has that entry. Empty if it has none.
     pub fn applied_entries(&self, mut from: Index, bytes_max: usize) -> Result<Vec<Entry>, String> {
-        let applied = self.inner.board.disk().applied.index;
+        let applied = self.inner.board.writer.disk().applied.index;
         let mut entries = loop {
             match self.inner.log.entries(from, bytes_max) {
                 Ok(entries) => break entries,
                 Err(ReadError::Absent { .. }) => break Vec::new(),
                 Err(ReadError::Compacted { start }) => {
-                    match self.inner.board.unarchived().saved_from(from) {
-                        Some(entry) if entry.id.index <= start.index => break vec![entry],
+                    match self.inner.board.unarchived().saved_from(from, bytes_max) {
+                        Some(entries) if entries[0].id.index <= start.index => break entries,
                         _ => from = start.index + 1,
                     }
                 }
@@ -48,9 +48,14 @@ impl Handle {
         self.inner.board.unarchived().post_archived(archived);
     }
 
-    /// Whether the entries up to a load wait in memory, where a crash would lose them.
+    /// Takes over the entries that a load had cut off the log before the start, or drops them.
+    pub(crate) fn recover_unarchived(&self, has_archive: bool) {
+        self.inner.board.unarchived().recover(&self.inner.loads.bodies(), has_archive);
+    }
+
+    /// Whether the archive lacks entries that a load has cut off the log.
     pub fn has_unarchived_load(&self) -> bool {
-        self.inner.board.unarchived().saved_from(0).is_some()
+        self.inner.board.unarchived().has_saved()
     }
 
     /// The undelivered change events, if the node captures changes.
@@ -60,7 +65,7 @@ impl Handle {
 
     /// The current Raft term.
     pub fn term(&self) -> u64 {
-        self.inner.board.with_raft(|view| view.term)
+        self.inner.board.consensus.with_raft(|view| view.term)
     }
 
     /// Takes the database as a recent load left it, if the node has pinned one for the archive.
@@ -74,7 +79,7 @@ impl Handle {
     /// Lists changes from entry `last` backwards. Also returns the entry to continue at, and
     /// whether the log still has it.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
-        let mut next = last.min(self.inner.board.disk().applied.index);
+        let mut next = last.min(self.inner.board.writer.disk().applied.index);
         let mut changes = Vec::new();
         for _ in 0..HISTORY_PAGE {
             match self.inner.log.read(next) {

@@ -76,7 +76,7 @@ impl Pulse {
     /// Whether the writer is blocked on another thread and has not run since the last check. False
     /// if the OS gives no information.
     fn writer_stands_still(&mut self) -> bool {
-        let now = Activity::of(self.board.writer_thread());
+        let now = Activity::of(self.board.writer.writer_thread());
         let before = std::mem::replace(&mut self.seen, now);
         now.is_some_and(|now| now.waits_for_thread && before == Some(now))
     }
@@ -101,7 +101,7 @@ mod tests {
         let (go_on, held_up) = bounded::<()>(0);
         let board = Arc::clone(&pulse.board);
         let writer = os::spawn("writer", move || {
-            board.post_writer_thread(os::thread_id());
+            board.writer.post_writer_thread(os::thread_id());
             held_up.recv().ok();
             order_queue.iter().for_each(drop);
         });

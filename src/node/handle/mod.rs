@@ -37,7 +37,7 @@ use super::scrub::ScrubHandle;
 use super::status::{Cluster, DiskStatus, PeerStatus, Status};
 use crate::command::{Batch, Command, Stamp, Statement, Work};
 use crate::db::connection::Pragmas;
-use crate::db::fault::FaultKind;
+use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Rows, StatementResult};
 use crate::db::pages::Journal;
 use crate::db::readers::{Gone, QueryOptions, Readers};
@@ -91,6 +91,8 @@ pub(super) struct Inner {
     pub(super) identity: Identity,
     /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
+    pub(super) own: Arc<crate::transport::Own>,
+    pub(super) tick: Duration,
 }
 
 impl Inner {
@@ -130,7 +132,7 @@ impl Handle {
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
         self.check_ready()?;
-        if self.inner.board.is_leading() && self.inner.board.room().is_short {
+        if self.inner.board.consensus.is_leading() && self.inner.board.writer.room().is_short {
             let (reply, opened) = bounded(1);
             self.inner
                 .orders
@@ -146,7 +148,7 @@ impl Handle {
         if !self.inner.board.is_restoring() {
             return Ok(());
         }
-        if !self.inner.board.is_leading() {
+        if !self.inner.board.consensus.is_leading() {
             return Err(ProposeError::NotLeader);
         }
         let text = "this node restores its first database; try again when /readyz says that it is \
@@ -175,26 +177,30 @@ impl Handle {
         wait_max: Duration,
         (allowance, staged): (Allowance, Option<&Arc<Staged>>),
     ) -> Result<Answer, ProposeError> {
-        if let Some(fault) = self.inner.board.fault() {
+        // A file replaces a damaged database without reading it.
+        let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
+        let prevents = |fault: &Fault| !(replaces && fault.kind == FaultKind::Damaged);
+        if let Some(fault) = self.inner.board.writer.fault().filter(prevents) {
             let text = format!("this node cannot write now: {fault}");
             return Err(match fault.kind {
                 FaultKind::DiskFull => ProposeError::NoRoom(text),
                 _ => ProposeError::Refused(text),
             });
         }
-        let command = Command { stamp: Stamp::default(), work };
-        let body = command.encode(payload);
-        let (reply, answer) = oneshot::channel();
-        let staged = staged.map(Arc::clone);
-        let reply = Reply::One(reply);
-        self.inner.submit(Proposal { command, body, reply, staged, allowance })?;
-        self.wait(&answer, wait_max)
+        admission::with_memory(work, payload, |work| {
+            let command = Command { stamp: Stamp::default(), work };
+            let body = command.encode(payload);
+            let (reply, answer) = oneshot::channel();
+            let (reply, staged) = (Reply::One(reply), staged.map(Arc::clone));
+            self.inner.submit(Proposal { command, body, reply, staged, allowance })?;
+            self.wait(&answer, wait_max)
+        })
     }
 
     fn wait(&self, answer: &AnswerReceiver, wait_max: Duration) -> Result<Answer, ProposeError> {
         let waiting = Waiting::begin();
         // A round trip to other nodes takes too long to poll for, and their links need the core.
-        if waiting.is_alone && !self.inner.board.needs().has_others {
+        if waiting.is_alone && !self.inner.board.consensus.needs().has_others {
             for _ in 0..LOOKS_ALONE {
                 if let Ok(result) = answer.try_recv() {
                     return result;
@@ -209,7 +215,7 @@ impl Handle {
                 Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
                 Err(oneshot::RecvTimeoutError::Timeout) => {}
             }
-            match self.inner.board.fault() {
+            match self.inner.board.writer.fault() {
                 None => waited = Duration::ZERO,
                 Some(fault) => {
                     waited += PATIENCE;
@@ -270,7 +276,7 @@ impl Handle {
 
     /// Returns the cluster id, which is the prefix of every content tag.
     pub fn cluster_name(&self) -> String {
-        self.inner.board.with_raft(|view| view.membership.cluster.clone())
+        self.inner.board.consensus.with_raft(|view| view.membership.cluster.clone())
     }
 
     /// Receives, validates and loads an upload. The answer holds the last statement's outcome for
@@ -291,7 +297,7 @@ impl Handle {
         wait_max: Duration,
         replaces: Replaces,
     ) -> Result<Answer, LoadError> {
-        if !self.inner.board.is_leading() {
+        if !self.inner.board.consensus.is_leading() {
             return Err(LoadError::Propose(ProposeError::NotLeader));
         }
         if replaces == Replaces::Anything {
@@ -358,7 +364,7 @@ impl Handle {
 
     /// Waits up to `wait_max` until the current commit index is applied.
     pub fn wait_applied(&self, wait_max: Duration) -> Result<(), String> {
-        let commit = self.inner.board.raft().commit;
+        let commit = self.inner.board.consensus.raft().commit;
         self.inner.board.wait_applied(commit, wait_max).map_err(|error| match error {
             NotApplied::TimedOut => format!("timeout waiting for entry {commit} to be applied"),
             NotApplied::Stopping => "the node is stopping".to_owned(),
@@ -372,7 +378,7 @@ impl Handle {
 
     /// Returns the members and the leader.
     pub fn cluster(&self) -> Cluster {
-        Cluster::of(&self.inner, self.inner.board.raft())
+        Cluster::of(&self.inner, self.inner.board.consensus.raft())
     }
 
     /// Returns the status of each peer, or an empty list if the node is stopping.
@@ -389,19 +395,19 @@ impl Handle {
 
     /// Returns the commit index and the applied index. Cheap.
     pub fn progress(&self) -> (Index, Index) {
-        let applied = self.inner.board.disk().applied.index;
+        let applied = self.inner.board.writer.disk().applied.index;
         // The posted commit index can lag behind the applied index.
-        (self.inner.board.with_raft(|view| view.commit).max(applied), applied)
+        (self.inner.board.consensus.with_raft(|view| view.commit).max(applied), applied)
     }
 
     /// Whether this node is the leader and may serve reads and writes. Cheap.
     pub fn is_leader(&self) -> bool {
-        self.inner.board.is_leading()
+        self.inner.board.consensus.is_leading()
     }
 
     /// Whether a leader is known: this node or another.
     pub fn has_leader(&self) -> bool {
-        self.inner.board.has_leader()
+        self.inner.board.consensus.has_leader()
     }
 
     /// Whether every entry committed before startup is applied. Cheap.
@@ -422,12 +428,13 @@ impl Handle {
 
     /// Returns the fault that prevents applying entries, if any.
     pub fn fault(&self) -> Option<String> {
-        self.inner.board.fault().map(|fault| fault.to_string())
+        let fault = self.inner.board.writer.fault().map(|fault| fault.to_string());
+        fault.or_else(|| self.inner.board.copying().refusal())
     }
 
     /// Returns the disk space status.
     pub fn disk(&self) -> DiskStatus {
-        self.inner.board.room()
+        self.inner.board.writer.room()
     }
 
     /// Removes a member and waits for the commit. Succeeds for an unknown id.

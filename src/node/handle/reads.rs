@@ -17,6 +17,7 @@ use crate::db::readers::{self, Gone, QueryOptions};
 use crate::node::board::{Board, NotApplied};
 use crate::node::messages::Event;
 use crate::node::requests::{Freshness, Level, ProposeError, Query, ReadError};
+use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_REST};
 use crate::node::status::ReadFaults;
 use crate::os;
 use crate::raft::{Index, Term};
@@ -43,17 +44,17 @@ impl Handle {
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let board = &self.inner.board;
         if query.level == Level::None
-            && board.needs().has_others
+            && board.consensus.needs().has_others
             && let Some(damage) = self.damage()
         {
             return Err(ReadError::Unavailable(damage));
         }
         match query.level {
             Level::None => match query.freshness {
-                Some(freshness) if !board.is_leading() => self.check_freshness(freshness),
+                Some(freshness) if !board.consensus.is_leading() => self.check_freshness(freshness),
                 Some(_) | None => Ok(0),
             },
-            Level::Weak if board.is_leading() && board.is_caught_up() => {
+            Level::Weak if board.consensus.is_leading() && board.is_caught_up() => {
                 board.wait_inherited(query.wait_max).map_err(not_applied)?;
                 Ok(0)
             }
@@ -115,7 +116,7 @@ impl Handle {
     /// Confirms leadership with a majority and returns the term. A node that was paused may
     /// otherwise wrongly believe that it still leads.
     pub fn confirm_lead(&self, wait_max: Duration) -> Result<Term, ReadError> {
-        let term = || self.inner.board.with_raft(|view| view.term);
+        let term = || self.inner.board.consensus.with_raft(|view| view.term);
         let before = term();
         self.read_index(wait_max)?;
         if term() == before { Ok(before) } else { Err(ReadError::NotLeader) }
@@ -123,7 +124,7 @@ impl Handle {
 
     /// Returns [`ReadError::Stale`] unless the local data meets `freshness`. A leader always does.
     pub fn is_fresh(&self, freshness: Freshness) -> Result<(), ReadError> {
-        if self.inner.board.is_leading() {
+        if self.inner.board.consensus.is_leading() {
             return Ok(());
         }
         self.check_freshness(freshness).map(drop)
@@ -132,12 +133,13 @@ impl Handle {
     /// Checks the last leader contact and, if strict and behind, the age of the last applied entry.
     fn check_freshness(&self, freshness: Freshness) -> Result<Index, ReadError> {
         let board = &self.inner.board;
-        let silent_for = board.leader_silent_for().ok_or(ReadError::Stale)?;
+        self.end_rest_for(freshness.staleness_max);
+        let silent_for = board.consensus.leader_silent_for().ok_or(ReadError::Stale)?;
         if silent_for > freshness.staleness_max {
             return Err(ReadError::Stale);
         }
-        let disk = board.disk();
-        if freshness.strict && disk.applied.index != board.with_raft(|view| view.commit) {
+        let disk = board.writer.disk();
+        if freshness.strict && disk.applied.index != board.consensus.with_raft(|view| view.commit) {
             let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
             let age = u64::try_from(now - disk.applied_unix_milliseconds).unwrap_or(0);
             if Duration::from_millis(age) > freshness.staleness_max {
@@ -145,6 +147,33 @@ impl Handle {
             }
         }
         Ok(0)
+    }
+
+    /// Frees memory by ending the read that its client has stalled longest, if that is too long.
+    pub(crate) fn end_stalled_read(&self) {
+        self.inner.readers.expel_stillest();
+    }
+
+    /// Asks for every heartbeat if those of a resting leader are too rare for `staleness_max`.
+    /// Waits for the next one if only the rest makes this node look stale.
+    fn end_rest_for(&self, staleness_max: Duration) {
+        let (rest, tick) = (self.inner.own.rest(), self.inner.tick);
+        if staleness_max >= tick * TICKS_PER_ELECTION {
+            return;
+        }
+        rest.want_pace();
+        let resting = staleness_max..tick * TICKS_TO_MISS_REST;
+        while staleness_max >= tick * TICKS_PER_HEARTBEAT
+            && rest.has_line()
+            && self
+                .inner
+                .board
+                .consensus
+                .leader_silent_for()
+                .is_some_and(|time| resting.contains(&time))
+        {
+            std::thread::sleep(tick / 2);
+        }
     }
 
     /// Returns the reads that hit an I/O error or corruption.

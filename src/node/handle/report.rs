@@ -31,8 +31,8 @@ impl super::Handle {
 
 impl Status {
     pub(super) fn of(inner: &Inner) -> Self {
-        let raft = inner.board.raft();
-        let disk = inner.board.disk();
+        let raft = inner.board.consensus.raft();
+        let disk = inner.board.writer.disk();
         let database = database_status(inner, disk.foreign_keys);
         let directory = &inner.identity.directory;
         Self {
@@ -49,8 +49,8 @@ impl Status {
             checkpoint: disk.checkpoint,
             log_bytes: disk.log_bytes,
             bytes_in_flight: inner.board.bytes_in_flight(),
-            fault: inner.board.fault().map(|fault| fault.to_string()),
-            disk: inner.board.room(),
+            fault: inner.board.writer.fault().map(|fault| fault.to_string()),
+            disk: inner.board.writer.room(),
             read_faults: inner.board.read_faults(),
             is_caught_up: inner.board.has_applied_all(),
             database,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use super::calls::{Caller, Door, Doorstep};
+use super::error::LeaveError;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::requests::MemberError;
 use crate::os::lock;
@@ -39,29 +40,29 @@ impl Absence {
         doorstep: &Doorstep,
         door: &dyn Door,
         caller: &dyn Caller,
-    ) -> Result<(), String> {
+    ) -> Result<(), LeaveError> {
         let was_away = std::mem::take(&mut *lock(&self.is_returning));
-        let leader = door.leader().ok_or("leader not found")?;
+        let leader = door.leader().ok_or(LeaveError::NoLeader)?;
         let membership = door.membership();
-        let leader = membership.members.get(&leader).ok_or("the leader is not a member")?;
-        durable::replace(&self.path, b"").map_err(|error| error.to_string())?;
+        let leader = membership.members.get(&leader).ok_or(LeaveError::UnlistedLeader)?;
+        durable::replace(&self.path, b"")?;
         let id = doorstep.own().id.clone();
         let why = match door.change(ChangeRequest::Remove { id, is_forced: false }) {
             Ok(()) => return Ok(()),
-            Err(MemberError::Unknown(why)) => return Err(why),
-            Err(MemberError::Refused(why)) => why,
+            Err(error @ MemberError::Unknown(_)) => return Err(LeaveError::Change(error)),
+            Err(error @ MemberError::Refused(_)) => LeaveError::Change(error),
             Err(MemberError::NotLeader) => {
                 let answer =
                     caller.call(&leader.raft_address, "leave", &doorstep.introduction())?;
                 match answer.get("leader") {
-                    Some(_) => "another node has become the leader".to_owned(),
-                    None if answer["absent"] == true => "it was removed before".to_owned(),
+                    Some(_) => LeaveError::OtherLeader,
+                    None if answer["absent"] == true => LeaveError::RemovedBefore,
                     None => return Ok(()),
                 }
             }
         };
         if !was_away {
-            durable::remove(&self.path).map_err(|error| error.to_string())?;
+            durable::remove(&self.path)?;
         }
         Err(why)
     }

@@ -28,12 +28,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::error::{Refusal, Setback};
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
-use crate::node::cluster::identity::IdentityFile;
-use crate::node::cluster::membership::{Member, Membership, member_from_json, member_to_json};
+use crate::node::cluster::identity::{IdentityError, IdentityFile};
+use crate::node::cluster::membership::{Member, Membership};
 use crate::node::requests::MemberError;
 use crate::os::lock;
 use crate::raft::Term;
@@ -56,7 +58,7 @@ pub(in crate::node) trait Door {
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError>;
 
     /// Starts the log of a new cluster with these members, using [`crate::raft::Core::found`].
-    fn found(&self, membership: Membership) -> Result<(), String>;
+    fn found(&self, membership: Membership) -> Result<(), Setback>;
 
     /// Records the address that a node announced. A member is contacted there from now on.
     fn met(&self, member: &Member);
@@ -68,7 +70,7 @@ pub(in crate::node) trait Door {
 /// Sends calls to other nodes.
 pub(super) trait Caller {
     /// Calls the node at `address`. An error is that node's message or a transport failure.
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String>;
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback>;
 
     /// Whether the host of `address` has an IP address now.
     fn resolves(&self, _address: &str) -> bool {
@@ -103,7 +105,7 @@ pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membersh
     }
     // Founders are voters, and an unidentified caller could be one.
     let concerns_voter = name == "claim"
-        || introduced(question).map_or(true, |(member, _)| {
+        || Request::from_json(question).map_or(true, |Request { member, .. }| {
             let members = membership.members.values();
             let replaced = members
                 .filter(|known| known.id == member.id || known.raft_address == member.raft_address);
@@ -155,19 +157,23 @@ impl Doorstep {
 
     /// Binds this node to a cluster, and syncs that to disk before announcing it. Fails if the node
     /// belongs to another cluster.
-    pub(super) fn adopt(&self, cluster: &str, door: &dyn Door) -> Result<(), String> {
+    pub(super) fn adopt(&self, cluster: &str, door: &dyn Door) -> Result<(), IdentityError> {
         let mut identity = lock(&self.identity);
-        identity.adopt(cluster).map_err(|error| error.to_string())?;
+        identity.adopt(cluster)?;
         self.adoptions.fetch_add(1, Ordering::Relaxed);
         door.adopted(cluster);
         Ok(())
     }
 
     /// Undoes `adopt`, unless the node has renewed its `promise`; see [`IdentityFile::take_back`].
-    pub(super) fn take_back(&self, promise: &Promise, door: &dyn Door) -> Result<(), String> {
+    pub(super) fn take_back(
+        &self,
+        promise: &Promise,
+        door: &dyn Door,
+    ) -> Result<(), IdentityError> {
         let mut identity = lock(&self.identity);
         if self.adoptions.load(Ordering::Relaxed) == promise.adoptions {
-            identity.take_back().map_err(|error| error.to_string())?;
+            identity.take_back()?;
             door.adopted("");
             log::info!("cluster {} was never founded: this node is free again", promise.cluster);
         }
@@ -175,7 +181,7 @@ impl Doorstep {
     }
 
     /// Ends this node's own attempt to found a cluster, if it made one. Its log must be empty.
-    pub(super) fn give_up_founding(&self, door: &dyn Door) -> Result<(), String> {
+    pub(super) fn give_up_founding(&self, door: &dyn Door) -> Result<(), IdentityError> {
         let own = self.promise().filter(|promise| promise.cluster == self.own.incarnation);
         own.map_or(Ok(()), |promise| self.take_back(&promise, door))
     }
@@ -196,7 +202,7 @@ impl Doorstep {
 
     /// Returns the JSON that identifies this node in a call.
     pub(super) fn introduction(&self) -> Value {
-        let mut value = json!({ "member": member_to_json(&self.own) });
+        let mut value = json!({ "member": self.own });
         if let Some(cluster) = self.cluster() {
             value["cluster"] = json!(cluster);
         }
@@ -204,66 +210,83 @@ impl Doorstep {
     }
 }
 
+/// The request of every call that [`needs_rights`].
+#[derive(Deserialize)]
+struct Request {
+    member: Member,
+    cluster: Option<String>,
+    #[serde(default)]
+    known: bool,
+    #[serde(default)]
+    left: bool,
+    to: Option<String>,
+}
+
+impl Request {
+    fn from_json(value: &Value) -> Result<Self, Refusal> {
+        let is_named = |member: &Member| !member.incarnation.is_empty() && !member.id.is_empty();
+        let request = Self::deserialize(value).ok().filter(|request| is_named(&request.member));
+        request.ok_or(Refusal::NoMember)
+    }
+}
+
 /// A node's response to `info`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Info {
     pub(super) member: Member,
     /// The cluster it belongs to, or has promised to belong to.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) cluster: Option<String>,
     /// The leader's Raft address, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) leader: Option<String>,
     /// The number of members it knows; 0 before it has joined.
     pub(super) members: u64,
     pub(super) version: String,
     /// See [`Membership::since`]. Older versions omit it.
     pub(super) since: Option<Term>,
+    /// Its clock, in Unix milliseconds. Older versions omit it.
+    pub(super) time: Option<i64>,
 }
 
 impl Info {
     pub(super) fn from_json(value: &Value) -> Option<Self> {
-        Some(Self {
-            member: member_from_json(value.get("member")?)?,
-            cluster: text(value, "cluster"),
-            leader: text(value, "leader"),
-            members: value.get("members")?.as_u64()?,
-            version: text(value, "version")?,
-            since: value.get("since").and_then(Value::as_u64),
-        })
+        Self::deserialize(value).ok()
     }
 }
 
-/// Handles the call `name`. An error is a message for the calling node.
+/// Handles the call `name`.
 pub(in crate::node) fn answer(
     name: &str,
     question: &Value,
     doorstep: &Doorstep,
     door: &dyn Door,
-) -> Result<Value, String> {
+) -> Result<Value, Refusal> {
     match name {
         "join" => join(question, doorstep, door),
         "leave" => leave(question, door),
         "notify" => {
-            let (member, _) = introduced(question)?;
+            let member = Request::from_json(question)?.member;
             door.met(&member);
             doorstep.notice(&member.raft_address);
             Ok(info(doorstep, door))
         }
         "claim" => claim(question, doorstep, door),
         "info" => Ok(info(doorstep, door)),
-        _ => Err(format!("this version does not support the call {name}")),
+        _ => Err(Refusal::UnknownCall(name.to_owned())),
     }
 }
 
 /// Adds a node to the cluster. A node that sets `known` believes it is a member and only updates
 /// its addresses. It is refused if it has been removed, unless it `left` by itself. A former
 /// member never takes its id back from a successor.
-fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, String> {
-    let (member, cluster) = introduced(question)?;
+fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
+    let Request { member, cluster, known: was_listed, left: has_left, .. } =
+        Request::from_json(question)?;
     door.met(&member);
     let membership = door.membership();
     let holder = membership.members.get(&member.id);
     let is_known = holder.is_some_and(|holder| holder.incarnation == member.incarnation);
-    let (was_listed, has_left) = (question["known"] == true, question["left"] == true);
     let is_out = if holder.is_some() {
         !is_known && (was_listed || cluster.as_ref() == Some(&membership.cluster))
     } else {
@@ -273,10 +296,7 @@ fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value,
         if door.leader().as_ref() != Some(&doorstep.own().id) {
             return redirect(door);
         }
-        return Err(format!(
-            "node {} was removed from the cluster; to join again, give it an empty data directory",
-            member.id
-        ));
+        return Err(Refusal::Removed(member.id));
     }
     let (id, address) = (member.id.clone(), member.raft_address.clone());
     change(door, ChangeRequest::Join { member, cluster }, || {
@@ -289,8 +309,8 @@ fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value,
 
 /// Removes the calling member, unless another incarnation has taken over its id. The response says
 /// whether the caller was `absent` from the membership already.
-fn leave(question: &Value, door: &dyn Door) -> Result<Value, String> {
-    let (member, _) = introduced(question)?;
+fn leave(question: &Value, door: &dyn Door) -> Result<Value, Refusal> {
+    let member = Request::from_json(question)?.member;
     let known = door.membership().members.get(&member.id).cloned();
     if known.as_ref().is_some_and(|known| known.incarnation != member.incarnation) {
         return Ok(json!({ "absent": true }));
@@ -306,35 +326,33 @@ fn change(
     door: &dyn Door,
     request: ChangeRequest,
     done: impl FnOnce() -> Value,
-) -> Result<Value, String> {
+) -> Result<Value, Refusal> {
     match door.change(request) {
         Ok(()) => Ok(done()),
         Err(MemberError::NotLeader) => redirect(door),
-        Err(MemberError::Refused(why) | MemberError::Unknown(why)) => Err(why),
+        Err(error) => Err(Refusal::Change(error)),
     }
 }
 
-fn redirect(door: &dyn Door) -> Result<Value, String> {
+fn redirect(door: &dyn Door) -> Result<Value, Refusal> {
     let membership = door.membership();
     match door.leader().and_then(|leader| membership.members.get(&leader)) {
         Some(leader) => Ok(json!({ "leader": leader.raft_address })),
-        None if membership.members.is_empty() => {
-            Err("this node belongs to no cluster yet".to_owned())
-        }
-        None => Err("leader not found".to_owned()),
+        None if membership.members.is_empty() => Err(Refusal::NoCluster),
+        None => Err(Refusal::NoLeader),
     }
 }
 
 /// Handles a founder's claim. Accepting binds this node until that founder gives up, so two
 /// founders cannot both count on it; see `founding`.
-fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, String> {
-    let (founder, cluster) = introduced(question)?;
-    let cluster = cluster.ok_or("the claim has no cluster id")?;
-    if text(question, "to").as_ref() != Some(&doorstep.own().incarnation) {
-        return Err(format!("node {} has another data directory by now", doorstep.own().id));
+fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
+    let Request { member: founder, cluster, to, .. } = Request::from_json(question)?;
+    let cluster = cluster.ok_or(Refusal::NamelessClaim)?;
+    if to.as_ref() != Some(&doorstep.own().incarnation) {
+        return Err(Refusal::OtherIncarnation(doorstep.own().id.clone()));
     }
     if !door.membership().members.is_empty() && doorstep.cluster().as_ref() != Some(&cluster) {
-        return Err(format!("node {} has members already", doorstep.own().id));
+        return Err(Refusal::HasMembers(doorstep.own().id.clone()));
     }
     doorstep.adopt(&cluster, door)?;
     log::info!("node {} founds cluster {cluster}, and this node will be in it", founder.id);
@@ -343,25 +361,14 @@ fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value
 
 fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
     let membership = door.membership();
-    let mut value = doorstep.introduction();
-    value["members"] = json!(membership.members.len());
-    value["version"] = json!(env!("CARGO_PKG_VERSION"));
-    value["since"] = json!(membership.since);
-    value["time"] = json!(clocks::own());
-    if let Some(leader) = door.leader().and_then(|leader| membership.members.get(&leader)) {
-        value["leader"] = json!(leader.raft_address);
-    }
-    value
-}
-
-/// Parses the calling member and its cluster id.
-fn introduced(question: &Value) -> Result<(Member, Option<String>), String> {
-    let member = question.get("member").and_then(member_from_json);
-    let member = member.filter(|member| !member.incarnation.is_empty() && !member.id.is_empty());
-    let member = member.ok_or("the request has no valid member field")?;
-    Ok((member, text(question, "cluster")))
-}
-
-fn text(value: &Value, key: &str) -> Option<String> {
-    value.get(key)?.as_str().map(str::to_owned)
+    let leader = door.leader().and_then(|leader| membership.members.get(&leader));
+    json!(Info {
+        member: doorstep.own().clone(),
+        cluster: doorstep.cluster(),
+        leader: leader.map(|leader| leader.raft_address.clone()),
+        members: membership.members.len() as u64,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        since: Some(membership.since),
+        time: Some(clocks::own()),
+    })
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::calls::Info;
+use super::error::{Fatal, Setback};
 use super::founding::{self, Round};
 use super::register::{Record, Vacancy};
 use super::{Complaints, Joining, ROUND_EVERY};
@@ -50,19 +51,22 @@ impl fmt::Debug for Discovery {
 
 impl Joining<'_> {
     /// Joins or founds a cluster, unless the node stops first.
-    pub(super) fn discover(&self, discovery: &Discovery) -> Result<(), String> {
+    pub(super) fn discover(&self, discovery: &Discovery) -> Result<(), Fatal> {
         match discovery {
             Discovery::List(list) if self.settings.is_voter => {
                 return self.gather(&|caller| {
                     let expected = self.settings.bootstrap_expect;
-                    list.addresses().map_or_else(Round::Waits, |listed| {
+                    list.addresses().map_err(Setback::Service).map_or_else(Round::Waits, |listed| {
                         founding::open_round(expected, &listed, self.doorstep, self.door, caller)
                     })
                 });
             }
             Discovery::List(list) => self.repeat(&mut || {
                 self.doorstep.give_up_founding(self.door)?;
-                self.join_among(&list.addresses()?, self.doorstep.cluster().as_deref())
+                self.join_among(
+                    &list.addresses().map_err(Setback::Service)?,
+                    self.doorstep.cluster().as_deref(),
+                )
             }),
             Discovery::Register(register) => {
                 let mut vacancy = Vacancy::default();
@@ -72,7 +76,7 @@ impl Joining<'_> {
         Ok(())
     }
 
-    fn repeat(&self, attempt: &mut dyn FnMut() -> Result<(), String>) {
+    fn repeat(&self, attempt: &mut dyn FnMut() -> Result<(), Setback>) {
         let mut complaints = Complaints::default();
         while !self.has_members() {
             let Err(why) = attempt() else { return };
@@ -88,8 +92,8 @@ impl Joining<'_> {
         &self,
         addresses: &[String],
         cluster: Option<&str>,
-    ) -> Result<(), String> {
-        let mut failure = "no node of a cluster was found".to_owned();
+    ) -> Result<(), Setback> {
+        let mut failure = Setback::NoNode;
         let (mut clusters, mut members) = (BTreeSet::new(), Vec::new());
         for address in addresses {
             match self.cluster_at(address, cluster) {
@@ -101,7 +105,7 @@ impl Joining<'_> {
             }
         }
         if clusters.len() > 1 {
-            return Err(founding::SEVERAL_CLUSTERS.to_owned());
+            return Err(Setback::SeveralClusters);
         }
         for address in members {
             match self.join_by_way_of(address, &self.doorstep.introduction()) {
@@ -109,17 +113,17 @@ impl Joining<'_> {
                     log::info!("this node belongs to the cluster of {leader}");
                     return Ok(());
                 }
-                Err(why) => failure = format!("failed to join via node at {address}: {why}"),
+                Err(why) => failure = Setback::Via { address: address.clone(), why: Box::new(why) },
             }
         }
         Err(failure)
     }
 
     /// Returns the addresses at which the service finds other members of this node's cluster.
-    pub(super) fn discover_members(&self) -> Result<Vec<String>, String> {
+    pub(super) fn discover_members(&self) -> Result<Vec<String>, Setback> {
         let mut addresses = match &self.settings.discovery {
             None => Vec::new(),
-            Some(Discovery::List(list)) => list.addresses()?,
+            Some(Discovery::List(list)) => list.addresses().map_err(Setback::Service)?,
             Some(Discovery::Register(register)) => {
                 Record::read(register.as_ref())?.iter().flat_map(Record::addresses).collect()
             }
@@ -130,15 +134,15 @@ impl Joining<'_> {
     }
 
     /// Returns the cluster of another node. Fails if it has none, or not the `wanted` one.
-    fn cluster_at(&self, address: &str, wanted: Option<&str>) -> Result<String, String> {
+    fn cluster_at(&self, address: &str, wanted: Option<&str>) -> Result<String, Setback> {
         let answer = self.caller.call(address, "info", &Value::Null)?;
         let info = Info::from_json(&answer).filter(|info| {
             info.members > 0 && info.member.incarnation != self.doorstep.own().incarnation
         });
         match info.and_then(|info| info.cluster) {
             Some(cluster) if wanted.is_none_or(|wanted| wanted == cluster) => Ok(cluster),
-            Some(_) => Err(format!("the node at {address} belongs to another cluster")),
-            None => Err(format!("the node at {address} belongs to no cluster yet")),
+            Some(_) => Err(Setback::OtherClusterAt(address.to_owned())),
+            None => Err(Setback::NoClusterAt(address.to_owned())),
         }
     }
 }

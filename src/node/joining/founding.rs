@@ -42,21 +42,19 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::calls::{Caller, Door, Doorstep, Info, Promise};
-use crate::node::cluster::membership::{Member, Membership, member_to_json};
-
-/// Why a new node joins nobody. It cannot know whose data it is meant to hold.
-pub(super) const SEVERAL_CLUSTERS: &str =
-    "discovery finds more than one cluster: give each its own name, or pick one with -join";
+use super::error::Setback;
+use crate::node::cluster::membership::{Member, Membership};
 
 /// The result of one polling round.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
+#[cfg_attr(test, derive(PartialEq))]
 pub(super) enum Round {
     /// This node has a membership now.
     Done,
     /// Join the existing cluster through one of these Raft addresses.
     Join(Vec<String>),
     /// No cluster exists yet. The reason is for the log.
-    Waits(String),
+    Waits(Setback),
 }
 
 /// Polls every address once, and founds the cluster if this node is the founder.
@@ -84,17 +82,13 @@ pub(super) fn open_round(
 ) -> Round {
     let poll = Poll::take(listed, doorstep, caller);
     let voters = if poll.found.len() >= expected && !poll.has_majority_of(listed) {
-        Err(format!(
-            "at most half of the listed voters answer ({}), and the others may be a cluster: start \
-             them, or take them off the list",
-            listed.join(", ")
-        ))
+        Err(Setback::NoMajority(listed.to_vec()))
     } else {
         poll.voters(expected.max(poll.found.len()), doorstep.own())
     };
     match poll.act(voters, doorstep, door, caller) {
         Round::Join(some) if some.len() < poll.living.len() && doorstep.cluster().is_none() => {
-            Round::Waits(SEVERAL_CLUSTERS.to_owned())
+            Round::Waits(Setback::SeveralClusters)
         }
         round => round,
     }
@@ -150,10 +144,10 @@ impl Poll {
     }
 
     /// Returns the initial voters if this node is to claim them, or else what it waits for.
-    fn voters(&self, expected: usize, own: &Member) -> Result<Vec<Member>, String> {
+    fn voters(&self, expected: usize, own: &Member) -> Result<Vec<Member>, Setback> {
         let voters = founders(expected, self.found.values().cloned().collect())?;
         if voters[0].incarnation != own.incarnation {
-            return Err(format!("node {} is to found the cluster", voters[0].id));
+            return Err(Setback::OtherFounder(voters[0].id.clone()));
         }
         for voter in &voters {
             let cluster = if voter.incarnation == own.incarnation {
@@ -163,8 +157,8 @@ impl Poll {
             };
             let Some(other) = cluster.filter(|one| **one != own.incarnation) else { continue };
             return Err(match self.found.get(other) {
-                Some(rival) => format!("node {} has yet to give up founding a cluster", rival.id),
-                None => bound_elsewhere(voter),
+                Some(rival) => Setback::Rival(rival.id.clone()),
+                None => Setback::BoundElsewhere(voter.id.clone()),
             });
         }
         Ok(voters)
@@ -173,7 +167,7 @@ impl Poll {
     /// Claims the `voters` if there are any and no cluster exists. Otherwise joins or waits.
     fn act(
         &self,
-        voters: Result<Vec<Member>, String>,
+        voters: Result<Vec<Member>, Setback>,
         doorstep: &Doorstep,
         door: &dyn Door,
         caller: &dyn Caller,
@@ -183,7 +177,7 @@ impl Poll {
         }
         let release = || match &self.promise {
             Some(promise) if self.is_given_up(&promise.cluster, doorstep.own()) => {
-                doorstep.take_back(promise, door)
+                doorstep.take_back(promise, door).map_err(Setback::from)
             }
             Some(_) | None => Ok(()),
         };
@@ -209,18 +203,11 @@ impl Poll {
         let mut nodes: Vec<_> =
             self.living.iter().filter(|(info, _)| info.cluster == cluster).collect();
         if nodes.is_empty() {
-            return Round::Waits(bound_elsewhere(doorstep.own()));
+            return Round::Waits(Setback::BoundElsewhere(doorstep.own().id.clone()));
         }
         nodes.sort_by_key(|(info, _)| info.leader.is_none());
         Round::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
-}
-
-fn bound_elsewhere(Member { id, .. }: &Member) -> String {
-    format!(
-        "node {id} is bound to another cluster: start the founder of that cluster, or give node {id} \
-         an empty data directory if the founder is gone for good"
-    )
 }
 
 /// Returns the configured and announced Raft addresses, except this node's.
@@ -234,18 +221,16 @@ fn all_addresses(addresses: &[String], doorstep: &Doorstep) -> Vec<String> {
 }
 
 /// Picks the initial voters, founder first.
-fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, String> {
+fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, Setback> {
     found.sort_by(|one, other| one.id.cmp(&other.id));
     for pair in found.windows(2) {
         if pair[0].id == pair[1].id {
-            return Err(format!(
-                "two nodes are called {}, at {} and {}: one needs another -node-id",
-                pair[0].id, pair[0].raft_address, pair[1].raft_address
-            ));
+            let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());
+            return Err(Setback::SameId { id: pair[0].id.clone(), one, other });
         }
     }
     if found.len() < expected {
-        return Err(format!("{} of {expected} nodes are here", found.len()));
+        return Err(Setback::TooFew { found: found.len(), expected });
     }
     found.truncate(expected);
     Ok(found)
@@ -257,12 +242,12 @@ fn claim(
     doorstep: &Doorstep,
     door: &dyn Door,
     caller: &dyn Caller,
-) -> Result<(), String> {
+) -> Result<(), Setback> {
     let cluster = doorstep.own().incarnation.clone();
     doorstep.adopt(&cluster, door)?;
     for voter in &voters[1..] {
         let question = json!({
-            "member": member_to_json(doorstep.own()),
+            "member": doorstep.own(),
             "cluster": cluster.clone(),
             "to": voter.incarnation,
         });

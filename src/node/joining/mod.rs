@@ -18,6 +18,7 @@
 
 pub(super) mod absence;
 pub(super) mod calls;
+pub(super) mod error;
 pub(super) mod finding;
 mod founding;
 mod greeting;
@@ -29,6 +30,7 @@ mod tests;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
@@ -36,6 +38,7 @@ use serde_json::{Value, json};
 
 use self::absence::Absence;
 use self::calls::{Caller, Door, Doorstep};
+use self::error::{Fatal, Setback};
 use self::founding::Round;
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
@@ -53,7 +56,7 @@ const ROUNDS_PER_LINE: u32 = 10;
 
 /// Interval between checks of this node's membership record. One check is not enough, because a
 /// correct entry may be truncated or an older one may arrive.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Time without a leader before this node announces its addresses. Longer than most elections.
 const LOST_AFTER: Duration = Duration::from_secs(5);
@@ -129,7 +132,7 @@ impl Complaints {
 struct Logged<'a>(&'a dyn Caller, RefCell<Complaints>);
 
 impl Caller for Logged<'_> {
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         self.0.call(address, name, question).inspect_err(|why| {
             self.1.borrow_mut().log(format!("still waiting for the node at {address}: {why}"));
         })
@@ -150,7 +153,7 @@ impl Watch {
         is_lost
     }
 
-    fn complain(&mut self, address: &str, why: &str) {
+    fn complain(&mut self, address: &str, why: &dyn Display) {
         let text = format!("cannot announce this node's addresses to {address}: {why}");
         self.complaints.log(text);
     }
@@ -158,20 +161,20 @@ impl Watch {
 
 impl Joining<'_> {
     /// Runs until the node stops. Fails only if [`Joining::arrive`] does.
-    pub(super) fn run(&self) -> Result<(), String> {
+    pub(super) fn run(&self) -> Result<(), Fatal> {
         let is_new = !self.has_members();
         self.arrive()?;
         let mut watch = Watch { has_belonged: is_new, ..Watch::default() };
         loop {
-            self.look(&mut watch);
-            if self.is_stopped(LOOK_EVERY) {
+            self.check_record(&mut watch);
+            if self.is_stopped(POLL_EVERY) {
                 return Ok(());
             }
         }
     }
 
-    /// Joins or founds a cluster, unless the node stops first. An error is fatal to the process.
-    pub(super) fn arrive(&self) -> Result<(), String> {
+    /// Joins or founds a cluster, unless the node stops first.
+    pub(super) fn arrive(&self) -> Result<(), Fatal> {
         if self.has_members() {
             return Ok(());
         }
@@ -201,9 +204,7 @@ impl Joining<'_> {
             attempts += 1;
             // A node that was admitted once is a member, so it keeps trying.
             if attempts >= self.settings.join_attempts && self.doorstep.cluster().is_none() {
-                return Err(
-                    "clustering failure: failed to join cluster: failed to join cluster".to_owned()
-                );
+                return Err(Fatal::AttemptsUsedUp);
             }
             if self.is_stopped(self.settings.join_interval) {
                 return Ok(());
@@ -232,7 +233,7 @@ impl Joining<'_> {
     }
 
     /// Runs bootstrap rounds until a cluster exists.
-    fn gather(&self, round: &dyn Fn(&dyn Caller) -> Round) -> Result<(), String> {
+    fn gather(&self, round: &dyn Fn(&dyn Caller) -> Round) -> Result<(), Fatal> {
         let settings = self.settings;
         let begun = Instant::now();
         let is_late =
@@ -243,16 +244,11 @@ impl Joining<'_> {
             let waits_for = match round(&caller) {
                 Round::Done => return Ok(()),
                 Round::Join(addresses) if self.join_any(&addresses) => return Ok(()),
-                Round::Join(addresses) => {
-                    format!("a cluster is at {}, but joining it failed", addresses.join(", "))
-                }
+                Round::Join(addresses) => Setback::NotAdmitted(addresses),
                 Round::Waits(why) => why,
             };
             if is_late() && !self.has_members() {
-                return Err(format!(
-                    "clustering failure: bootstrap: no cluster within {:?}: {waits_for}",
-                    begun.elapsed()
-                ));
+                return Err(Fatal::Late { waited: begun.elapsed(), why: waits_for });
             }
             if rounds % ROUNDS_PER_LINE == 0 {
                 log::info!("waiting for {} nodes: {waits_for}", settings.bootstrap_expect);
@@ -266,7 +262,7 @@ impl Joining<'_> {
     }
 
     /// Checks this node's membership record and asks for a correction if needed.
-    pub(super) fn look(&self, watch: &mut Watch) {
+    pub(super) fn check_record(&self, watch: &mut Watch) {
         let own = self.doorstep.own();
         let membership = self.door.membership();
         let known = Known::of(own, &membership);
@@ -303,7 +299,7 @@ impl Joining<'_> {
                 if !self.announce(&addresses, &question, watch) {
                     match self.discover_members() {
                         Ok(found) => _ = self.announce(&found, &question, watch),
-                        Err(why) => watch.complaints.log(why),
+                        Err(why) => watch.complaints.log(why.to_string()),
                     }
                 }
             }
@@ -345,21 +341,21 @@ impl Joining<'_> {
     }
 
     /// Sends a join and follows redirects. Returns the address of the leader that accepted it.
-    fn join_by_way_of(&self, address: &str, question: &Value) -> Result<String, String> {
+    fn join_by_way_of(&self, address: &str, question: &Value) -> Result<String, Setback> {
         let own = self.doorstep.own();
         let mut address = address.to_owned();
         for _ in 0..HOPS_MAX {
             if address == own.raft_address {
-                return Err("a node cannot join itself".to_owned());
+                return Err(Setback::OwnAddress);
             }
             let answer = self.caller.call(&address, "join", question)?;
             if let Some(cluster) = answer["cluster"].as_str() {
                 self.doorstep.adopt(cluster, self.door)?;
                 return Ok(address);
             }
-            answer["leader"].as_str().ok_or("its response is invalid")?.clone_into(&mut address);
+            answer["leader"].as_str().ok_or(Setback::InvalidResponse)?.clone_into(&mut address);
         }
-        Err(format!("the leader was not found at {HOPS_MAX} nodes"))
+        Err(Setback::TooManyHops(HOPS_MAX))
     }
 
     /// Sleeps for `wait`, or returns true as soon as the node stops.

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::absence::Absence;
 use super::calls::{self, Door, Doorstep, Reach};
+use super::error::{LeaveError, Setback};
 use super::finding::Discovery;
 use super::{Caller, Joining, register};
 use crate::node::clocks::{self, Reading};
@@ -51,7 +52,7 @@ impl Neighbours {
     }
 
     /// Leaves the cluster until the next start. After an error this node may still be a member.
-    pub(in crate::node) fn leave(&self) -> Result<(), String> {
+    pub(in crate::node) fn leave(&self) -> Result<(), LeaveError> {
         self.absence.leave(&self.doorstep, self, self)
     }
 
@@ -62,7 +63,7 @@ impl Neighbours {
             "digest" => self.digests.answer(&self.handle, question),
             "body" => scrub::answer_body(&self.handle, question),
             "state" => scrub::answer_repair(&self.handle, question),
-            _ => calls::answer(name, question, &self.doorstep, self),
+            _ => calls::answer(name, question, &self.doorstep, self).map_err(|why| why.to_string()),
         }
     }
 
@@ -71,7 +72,7 @@ impl Neighbours {
         address: &str,
         name: &str,
         question: &Value,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Setback> {
         self.call(address, name, question)
     }
 
@@ -118,7 +119,7 @@ impl Neighbours {
                 stop: &stop,
             };
             if let Err(why) = joining.run() {
-                os::die(&why);
+                os::die(&why.to_string());
             }
         })?;
         Ok(running)
@@ -129,9 +130,16 @@ impl Neighbours {
     /// Compares the local clock with the peers' clocks until the node stops.
     fn compare_clocks(&self, stop: &Receiver<()>) {
         let mut is_told = false;
-        loop {
+        let mut last: Option<(Reading, Vec<String>)> = None;
+        let mut wait = Duration::ZERO;
+        while stop.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
             let mut peers = self.membership().members;
             peers.remove(&self.doorstep.own().id);
+            if last.as_ref().is_some_and(|(reading, ids)| reading.stands() && peers.keys().eq(ids))
+            {
+                continue;
+            }
+            last = None;
             let answers = self.ask_for_info(peers.values());
             let is_compared = !answers.is_empty();
             // The only voter keeps leading without its peers, so it accepts its own clock unless
@@ -146,13 +154,11 @@ impl Neighbours {
                 }
                 is_told = fault.is_some();
                 self.handle.inner.board.post_clock(reading);
+                let is_complete = is_compared && answers.len() == peers.len();
+                last = is_complete.then(|| (reading, peers.into_keys().collect()));
             }
             // A single node checks often, because that is free and peers may join.
-            let wait =
-                if is_compared { clocks::COMPARE_EVERY } else { clocks::FIRST_COMPARE_EVERY };
-            if !matches!(stop.recv_timeout(wait), Err(RecvTimeoutError::Timeout)) {
-                return;
-            }
+            wait = if is_compared { clocks::COMPARE_EVERY } else { clocks::FIRST_COMPARE_EVERY };
         }
     }
 
@@ -172,34 +178,33 @@ impl Neighbours {
     fn read_clocks(&self, answers: &[Value]) -> Reading {
         // Older versions omit the time.
         let times: Vec<i64> = answers.iter().filter_map(|info| info["time"].as_i64()).collect();
-        let stamped = self.handle.inner.board.disk().applied_unix_milliseconds;
+        let stamped = self.handle.inner.board.writer.disk().applied_unix_milliseconds;
         Reading::of(clocks::own(), &times, stamped)
     }
 }
 
 impl Door for Neighbours {
     fn membership(&self) -> Membership {
-        self.handle.inner.board.with_raft(|view| view.membership.clone())
+        self.handle.inner.board.consensus.with_raft(|view| view.membership.clone())
     }
 
     fn leader(&self) -> Option<String> {
-        self.handle.inner.board.with_raft(|view| view.leader.clone())
+        self.handle.inner.board.consensus.with_raft(|view| view.leader.clone())
     }
 
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
         self.handle.change(request)
     }
 
-    fn found(&self, membership: Membership) -> Result<(), String> {
+    fn found(&self, membership: Membership) -> Result<(), Setback> {
         let (reply, result) = bounded(1);
-        let stopping = || "the node is stopping".to_owned();
         let event = Event::Found { membership, reply };
-        self.handle.inner.events.send(event).map_err(|_| stopping())?;
-        result.recv().map_err(|_| stopping())?
+        self.handle.inner.events.send(event).map_err(|_| Setback::Stopping)?;
+        result.recv().unwrap_or(Err(Setback::Stopping))
     }
 
     fn met(&self, member: &Member) {
-        let is_elsewhere = self.handle.inner.board.with_raft(|view| {
+        let is_elsewhere = self.handle.inner.board.consensus.with_raft(|view| {
             let known = view.membership.members.get(&member.id);
             known.is_some_and(|known| {
                 known.incarnation == member.incarnation && known.raft_address != member.raft_address
@@ -221,10 +226,11 @@ impl Caller for Neighbours {
         address.to_socket_addrs().is_ok()
     }
 
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         // Send credentials only with calls that need them.
         let join_as = self.join_as.as_ref().filter(|_| calls::needs_rights(name));
-        let user = join_as.map(|join_as| (join_as.0)()).transpose()?;
+        let user =
+            join_as.map(|join_as| (join_as.0)()).transpose().map_err(Setback::Credentials)?;
         let way = transport::Way {
             secret: self.own.secret(),
             tls: self.own.tls(),
@@ -232,7 +238,6 @@ impl Caller for Neighbours {
         };
         let limit =
             if matches!(name, "info" | "notify") { POLL_SILENCE_MAX } else { Duration::MAX };
-        let answer = transport::call(address, name, question, way, self.silence_max.min(limit));
-        answer.map_err(|error| error.to_string())
+        Ok(transport::call(address, name, question, way, self.silence_max.min(limit))?)
     }
 }

@@ -20,6 +20,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde_json::{Value, json};
 
 use super::calls::Door;
+use super::error::Setback;
 use super::finding::Register;
 use super::{Complaints, Joining};
 use crate::node::cluster::membership::{Member, Membership, is_address};
@@ -56,13 +57,15 @@ impl Record {
         }
     }
 
-    pub(super) fn read(register: &dyn Register) -> Result<Option<Self>, String> {
-        let Some((revision, bytes)) = register.read()? else { return Ok(None) };
+    pub(super) fn read(register: &dyn Register) -> Result<Option<Self>, Setback> {
+        let Some((revision, bytes)) = register.read().map_err(Setback::Service)? else {
+            return Ok(None);
+        };
         let value: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let text = |key: &str| value[key].as_str().map(str::to_owned);
-        let raft_address = text("addr").filter(|address| is_address(address)).ok_or_else(|| {
-            format!("{} describes no node: delete it, or use another -disco-key", register.name())
-        })?;
+        let raft_address = text("addr")
+            .filter(|address| is_address(address))
+            .ok_or_else(|| Setback::InvalidKey(register.name()))?;
         Ok(Some(Self {
             revision,
             id: text("id").unwrap_or_default(),
@@ -73,7 +76,7 @@ impl Record {
         }))
     }
 
-    fn write(&self, register: &dyn Register) -> Result<(), String> {
+    fn write(&self, register: &dyn Register) -> Result<(), Setback> {
         let value = json!({
             "id": self.id,
             "api_addr": self.http_address,
@@ -81,7 +84,7 @@ impl Record {
             "cluster": self.cluster,
             "nodes": self.nodes,
         });
-        register.swap(self.revision, value.to_string().as_bytes())
+        register.swap(self.revision, value.to_string().as_bytes()).map_err(Setback::Service)
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
@@ -107,7 +110,7 @@ impl Joining<'_> {
         &self,
         register: &dyn Register,
         vacancy: &mut Vacancy,
-    ) -> Result<(), String> {
+    ) -> Result<(), Setback> {
         let (own, key) = (self.doorstep.own(), register.name());
         let alone = Membership::alone(own.incarnation.clone(), own.clone());
         let admitted_to = self.doorstep.cluster().filter(|cluster| *cluster != alone.cluster);
@@ -117,14 +120,12 @@ impl Joining<'_> {
         if record.is_none() && may_found {
             if due.is_none_or(|due| Instant::now() < due) {
                 vacancy.0 = due.or_else(|| Some(Instant::now() + VACANT_MIN));
-                return Err(format!(
-                    "{key} does not exist; this node creates it in {VACANT_MIN:?}"
-                ));
+                return Err(Setback::NoKeyYet(key, VACANT_MIN));
             }
             Record::new(own, &alone).write(register)?;
             record = Record::read(register)?;
         }
-        let record = record.ok_or_else(|| format!("{key} does not exist"))?;
+        let record = record.ok_or_else(|| Setback::NoKey(key.clone()))?;
         if may_found && record.cluster.as_ref() == Some(&alone.cluster) {
             self.doorstep.adopt(&alone.cluster, self.door)?;
             log::info!("founding cluster {}, because this node created {key}", alone.cluster);
@@ -132,11 +133,10 @@ impl Joining<'_> {
         }
         self.doorstep.give_up_founding(self.door)?;
         let cluster = admitted_to.as_deref().or(record.cluster.as_deref());
-        self.join_among(&record.addresses(), cluster).map_err(|why| {
-            format!(
-                "{key} names node {:?}: {why}; delete the key only if its cluster is gone for good",
-                record.id
-            )
+        self.join_among(&record.addresses(), cluster).map_err(|why| Setback::ViaKey {
+            key,
+            id: record.id.clone(),
+            why: Box::new(why),
         })
     }
 }
@@ -157,7 +157,7 @@ pub(super) fn keep(register: &dyn Register, own: &Member, door: &dyn Door, stop:
 
 /// Corrects the key. A member without a leader corrects only its own address, so that the voters
 /// find each other after all of them have moved.
-pub(super) fn tend(register: &dyn Register, own: &Member, door: &dyn Door) -> Result<(), String> {
+pub(super) fn tend(register: &dyn Register, own: &Member, door: &dyn Door) -> Result<(), Setback> {
     let (membership, leader) = (door.membership(), door.leader());
     let Some(listed) = membership.members.get(&own.id) else { return Ok(()) };
     if leader.as_ref().is_some_and(|id| *id != own.id) {
@@ -166,12 +166,7 @@ pub(super) fn tend(register: &dyn Register, own: &Member, door: &dyn Door) -> Re
     let fresh = Record::new(own, &membership);
     let Some(found) = Record::read(register)? else { return fresh.write(register) };
     if !found.is_of(&membership) {
-        return Err(format!(
-            "{} belongs to another cluster, at {}: give each cluster its own -disco-key, or delete \
-             the key if that cluster is gone",
-            register.name(),
-            found.raft_address
-        ));
+        return Err(Setback::ForeignKey { key: register.name(), address: found.raft_address });
     }
     let mut wanted = found.clone();
     if leader.is_some() {

@@ -136,7 +136,7 @@ fn apply_all(
 
 /// Checks and syncs the database, then renames it to `file`. Returns the check's warnings.
 fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
-    let warnings = load::check(database, || true).map_err(|error| {
+    let verdict = load::examine(database, || true).map_err(|error| {
         StartError(format!("{} is not written, since it would be damaged: {error}", file.display()))
     })?;
     fs::set_permissions(database, Permissions::from_mode(MODE)).map_err(sentence)?;
@@ -147,7 +147,9 @@ fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
         }
         _ => sentence(error),
     })?;
-    Ok(warnings)
+    // The rows are all there, which is what a rescue is for.
+    let broken = verdict.index_damage.as_deref().map(load::broken_index);
+    Ok(verdict.warnings.into_iter().chain(broken).collect())
 }
 
 fn report(

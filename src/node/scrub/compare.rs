@@ -3,6 +3,9 @@
 //! The nodes digest at a future entry, so that a busy node can pin a snapshot exactly there. Idle
 //! nodes never reach it and digest their current state. Two digests are compared only if their last
 //! change is the same entry. A digest reads the whole database, so the caller polls for the result.
+//!
+//! Releases whose dumps differ have different digests of equal data. Each question and each answer
+//! therefore names its version of the dump, and a node of another version is not compared.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::db::dump::TEXT_VERSION;
 use crate::node::board::Board;
 use crate::node::handle::Handle;
 use crate::node::handle::digest::Digest;
@@ -30,6 +34,9 @@ const DIGEST_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Attempts to get digests at the same entry.
 const ATTEMPTS: u64 = 5;
+
+/// Why two nodes are not compared.
+const OTHER_RELEASE: &str = "the nodes run releases whose digests cannot be compared";
 
 /// How a node's database compares with those of the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,10 +106,13 @@ impl Digests {
     ) -> Result<Value, String> {
         let session = question["session"].as_str().ok_or("the digest request has no session")?;
         let index = question["index"].as_u64().ok_or("the digest request has no index")?;
+        if !is_comparable(question) {
+            return Err(OTHER_RELEASE.to_owned());
+        }
         let mut slot = lock(&self.job);
         if let Some(job) = slot.as_ref().filter(|job| job.session == session) {
             return match &job.result {
-                None => Ok(json!({ "pending": true })),
+                None => Ok(pending()),
                 Some(Ok(digest)) => Ok(to_json(digest)),
                 Some(Err(why)) => Err(why.clone()),
             };
@@ -122,7 +132,7 @@ impl Digests {
         .map_err(|error| error.to_string())?;
         let session = session.to_owned();
         *slot = Some(Job { session, since: Instant::now(), result: None });
-        Ok(json!({ "pending": true }))
+        Ok(pending())
     }
 }
 
@@ -157,12 +167,13 @@ fn compare_once(
     attempt: u64,
 ) -> Comparison {
     let index = meeting_place(&handle.inner.board, attempt);
-    let question = json!({ "session": os::random_name(), "index": index });
+    let question = json!({ "session": os::random_name(), "index": index, "text": TEXT_VERSION });
     let mut failures = Vec::new();
     let mut asked = Vec::new();
     for (id, address) in others {
         match ask(address, "digest", &question) {
-            Ok(_) => asked.push((id, address)),
+            Ok(answer) if is_comparable(&answer) => asked.push((id, address)),
+            Ok(_) => failures.push(format!("{id}: {OTHER_RELEASE}")),
             Err(why) => failures.push(format!("{id}: {why}")),
         }
     }
@@ -191,9 +202,9 @@ fn compare_once(
 
 /// Picks an index that no node has applied yet and that a busy cluster reaches soon.
 fn meeting_place(board: &Board, attempt: u64) -> Index {
-    let before = board.disk().applied.index;
+    let before = board.writer.disk().applied.index;
     std::thread::sleep(RATE_OVER);
-    let now = board.disk().applied.index.max(board.with_raft(|view| view.commit));
+    let now = board.writer.disk().applied.index.max(board.consensus.with_raft(|view| view.commit));
     now + 2 + (now - before.min(now)) * attempt * 2
 }
 
@@ -206,6 +217,10 @@ fn fetch(
     let began = Instant::now();
     while began.elapsed() < DIGEST_MAX && !is_stopping(handle) {
         let answer = ask(address, "digest", question)?;
+        // The peer may have restarted with another release.
+        if !is_comparable(&answer) {
+            return Err(OTHER_RELEASE.to_owned());
+        }
         if let Some(digest) = from_json(&answer) {
             return Ok(digest);
         }
@@ -241,9 +256,19 @@ fn judge(
     Comparison::Differ { nodes: digests.keys().filter(differs).cloned().collect(), index }
 }
 
+/// Whether a question or an answer is about the same text of the dump. Up to 0.2.0, none is named.
+fn is_comparable(message: &Value) -> bool {
+    message["text"] == TEXT_VERSION
+}
+
+fn pending() -> Value {
+    json!({ "pending": true, "text": TEXT_VERSION })
+}
+
 fn to_json(digest: &Digest) -> Value {
     let EntryId { term, index } = digest.changed;
-    json!({ "changed": { "term": term, "index": index }, "sha256": digest.sha256 })
+    let changed = json!({ "term": term, "index": index });
+    json!({ "changed": changed, "sha256": digest.sha256, "text": TEXT_VERSION })
 }
 
 fn from_json(value: &Value) -> Option<(EntryId, String)> {
@@ -279,6 +304,13 @@ mod tests {
         assert_eq!(verdict(&two, 3), split);
         let few = [("1", "b"), ("2", "a"), ("3", "a")];
         assert!(matches!(verdict(&few, 5), Comparison::Split { .. }), "two of five");
+    }
+
+    #[test]
+    fn a_release_with_another_dump_is_not_compared() {
+        assert!(is_comparable(&pending()));
+        assert!(!is_comparable(&json!({ "pending": true })));
+        assert!(!is_comparable(&json!({ "session": "s", "index": 1, "text": TEXT_VERSION + 1 })));
     }
 
     #[test]

@@ -200,7 +200,7 @@ impl Scrub {
 
     pub(in crate::node) fn compare(&self) -> Comparison {
         let ask = |address: &str, name: &str, question: &serde_json::Value| {
-            self.neighbours.ask(address, name, question)
+            self.neighbours.ask(address, name, question).map_err(|why| why.to_string())
         };
         compare::compare(&self.handle, &ask)
     }
@@ -416,7 +416,8 @@ impl Scrub {
                 && self.with_slice(has_old_pages).unwrap_or(false);
         let board = &self.handle.inner.board;
         // The writer reports its own findings as a fault.
-        if is_disproved && board.fault().is_none() && board.damage().as_deref() == Some(what) {
+        if is_disproved && board.writer.fault().is_none() && board.damage().as_deref() == Some(what)
+        {
             damage::clear(&self.directory);
             board.post_damage(None);
             log::warn!("the scrub shows that the damage is gone ({what}); check the hardware");

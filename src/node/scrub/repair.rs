@@ -8,11 +8,12 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{Scrub, damage};
 use crate::node::board::Board;
-use crate::node::cluster::membership::member_from_json;
+use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::messages::{Event, Hold, Order};
 use crate::raft::EntryId;
@@ -31,14 +32,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Handles a member's request for this node's database.
 pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value, String> {
-    let member = question.get("member").and_then(member_from_json);
+    let member = Member::deserialize(&question["member"]).ok();
     let member = member.ok_or("the request has no valid member field")?;
     let applied = question["applied"].as_u64().ok_or("the request has no applied index")?;
     let inner = &handle.inner;
     if let Some(damage) = inner.board.damage() {
         return Err(format!("the database of the leader is damaged too: {damage}"));
     }
-    let own = inner.board.disk().applied.index;
+    let own = inner.board.writer.disk().applied.index;
     if own < applied {
         return Err(format!("the leader has applied {own} entries so far, not {applied}"));
     }
@@ -54,7 +55,7 @@ pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value
 
 /// Handles a member's request for a body.
 pub(in crate::node) fn answer_body(handle: &Handle, question: &Value) -> Result<Value, String> {
-    let member = question.get("member").and_then(member_from_json);
+    let member = Member::deserialize(&question["member"]).ok();
     let to = member.ok_or("the request has no valid member field")?.node_id();
     let sha256 = question["sha256"].as_str().ok_or("the request has no sha256")?.to_owned();
     if !handle.inner.loads.holds(&sha256) {
@@ -119,11 +120,11 @@ impl Scrub {
         let until = Instant::now() + LEAD_MAX;
         let mut why = "no leader is known".to_owned();
         while Instant::now() < until && !board.is_stopping() {
-            if board.is_leading() {
+            if board.consensus.is_leading() {
                 if let Err(error) = self.handle.step_down(None) {
                     why = format!("this node leads and no other can: {error}");
                 }
-            } else if board.has_leader() {
+            } else if board.consensus.has_leader() {
                 return Ok(());
             }
             std::thread::sleep(LOOK_EVERY);
@@ -182,7 +183,10 @@ impl Scrub {
         let leader = cluster.leader().ok_or("no leader is known")?;
         let mut question = self.neighbours.introduction();
         question["applied"] = json!(stands_at.index);
-        let answer = self.neighbours.ask(&leader.raft_address, "state", &question)?;
+        let answer = self
+            .neighbours
+            .ask(&leader.raft_address, "state", &question)
+            .map_err(|why| why.to_string())?;
         Ok(answer["sent"].as_u64().unwrap_or(0))
     }
 }

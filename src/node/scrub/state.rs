@@ -16,9 +16,8 @@ use crate::os::lock;
 pub(in crate::node) const TASKS_MAX: usize = 16;
 
 /// Advice for the operator of a single node.
-const REMEDY_ALONE: &str = "nobody else has its data: stop it, keep a copy of its data \
-     directory (sqlite3's .recover may save what a backup lacks), and restore a backup into an \
-     empty one";
+const REMEDY_ALONE: &str = "nobody else has its data: keep a copy of its data directory \
+     (sqlite3's .recover may save what a backup lacks), and restore a backup with quorlite restore";
 
 /// Advice for the operator of a cluster.
 const REMEDY_WITH_OTHERS: &str = "repair it from the others by POST /repair to this \

@@ -17,7 +17,7 @@ use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::node::directory::skipped;
 use crate::node::flaw::{Flaw, planted};
-use crate::node::proposals::{NewEntry, Reply};
+use crate::node::proposals::{NewEntry, Reply, Waiting};
 use crate::node::requests::Answer;
 use crate::os;
 use crate::raft::{EntryId, EntryKind, Index};
@@ -63,7 +63,7 @@ impl Done {
 impl Writer {
     /// How much longer committed entries may wait for others to share their transaction.
     pub(super) fn apply_delay(&self) -> Duration {
-        if self.board.is_leading() || self.saver().has_visits() {
+        if self.board.consensus.is_leading() || self.saver().has_visits() {
             return Duration::ZERO;
         }
         FOLLOWER_APPLIES_EVERY.saturating_sub(os::since(self.applied_at))
@@ -101,18 +101,29 @@ impl Writer {
                 {
                     entries_max = 1;
                 }
-                Err(fault) => {
-                    self.stall(&fault);
-                    return;
-                }
+                Err(fault) if self.is_lasting(&fault) => match self.load_over_damage() {
+                    Ok(true) => self.recover(),
+                    Ok(false) => return self.stall(&fault),
+                    Err(other) => return self.stall(&other),
+                },
+                Err(fault) => return self.stall(&fault),
             }
         }
+    }
+
+    /// Whether only another database can get the node past this fault.
+    fn is_lasting(&self, fault: &Fault) -> bool {
+        // The first failure has freed all the space that can be freed.
+        let is_too_large = fault.kind == FaultKind::DiskFull && self.retry_at.is_some();
+        fault.kind == FaultKind::Damaged || (is_too_large && !self.board.consensus.is_leading())
     }
 
     /// Applies as many entries from `next` on as fit into one transaction.
     fn apply_next(&mut self, next: Index, entries_max: usize) -> Result<(), Fault> {
         // Take the entries out of the saver, because it may save more while they are applied.
         let mut run = self.saver().take_run(next, entries_max);
+        let bodies = self.saver().bodies.bytes_in(..=next);
+        self.machine.count_on(bodies + self.room.held_bytes());
         self.applied_at = os::now();
         let done = self.apply_run(&run);
         let spent = os::since(self.applied_at);
@@ -161,7 +172,7 @@ impl Writer {
         skipped::names(&self.skipped, index, &command.work)
     }
 
-    /// Runs entries that hold SQL, the format of the first releases.
+    /// Runs entries that hold SQL, the format of release 0.1.0.
     fn apply_batches(&mut self, commands: &[(EntryId, Cow<'_, Command>)]) -> Result<Done, Fault> {
         let tasks: Vec<Task<'_>> = commands
             .iter()
@@ -192,6 +203,9 @@ impl Writer {
             .iter_mut()
             .map(|(changes, pages, stamp, id)| task((changes.as_mut(), *pages, *stamp, *id)))
             .collect();
+        if self.outbox.is_some() && self.machine.is_resized_by(tasks[0].changes) {
+            self.save_outbox()?;
+        }
         let written = self.machine.write_pages(&mut tasks)?;
         if written == [Written::Differs] {
             return Err(self.found_different());
@@ -299,7 +313,7 @@ impl Writer {
         let Done { outcomes, stamp, void } = done;
         let applied = self.machine.applied();
         let standing = self.machine.standing();
-        self.board.post_disk(|disk| {
+        self.board.writer.post_disk(|disk| {
             disk.applied = applied;
             disk.foreign_keys = standing.settings.foreign_keys;
             disk.changed = standing.changed;
@@ -314,18 +328,24 @@ impl Writer {
         self.board.catch_up(applied.index);
         let count = outcomes.len();
         let void = void.into_iter().chain(std::iter::repeat(false));
-        for ((outcomes, new), is_void) in outcomes.into_iter().zip(run.drain(..count)).zip(void) {
-            new.settle(&self.board);
-            if let Some(waiting) = new.waiting {
-                if is_void
-                    && !planted(Flaw::AnswersForVoid)
-                    && let Reply::Each(runs) = waiting.reply
-                {
-                    self.run_again(runs);
-                    continue;
-                }
-                waiting.answer(Ok(Answer { index: new.entry.id.index, outcomes }));
+        for ((outcomes, mut new), is_void) in outcomes.into_iter().zip(run.drain(..count)).zip(void)
+        {
+            let is_again = |waiting: &mut Waiting| {
+                is_void && !planted(Flaw::AnswersForVoid) && matches!(waiting.reply, Reply::Each(_))
+            };
+            let again = new.waiting.take_if(is_again);
+            self.answer(new, outcomes);
+            if let Some(Waiting { reply: Reply::Each(runs), .. }) = again {
+                self.run_again(runs);
             }
+        }
+    }
+
+    /// Responds to the caller of an applied entry.
+    pub(super) fn answer(&self, new: NewEntry, outcomes: Vec<Outcome>) {
+        new.settle(&self.board);
+        if let Some(waiting) = new.waiting {
+            waiting.answer(Ok(Answer { index: new.entry.id.index, outcomes }));
         }
     }
 
@@ -343,10 +363,12 @@ impl Writer {
             log::error!("entry {next} cannot be applied: {fault}; trying again until it can");
         }
         self.retry_at = Some(os::now() + RETRY_AFTER);
-        self.board.post_fault(Some(fault.clone()));
+        self.board.writer.post_fault(Some(fault.clone()));
         if fault.kind == FaultKind::DiskFull {
             // The draft may occupy as much disk space as the entry needs.
             self.machine.drop_draft();
+            // The attempt has filled the disk with WAL frames that are of no use.
+            self.machine.trim_wal().ok();
             self.met_full_disk();
         }
     }
@@ -363,7 +385,7 @@ impl Writer {
         self.troubles = 0;
         if self.retry_at.take().is_some() {
             log::info!("applying resumes at entry {}", self.machine.applied().index);
-            self.board.post_fault(None);
+            self.board.writer.post_fault(None);
         }
     }
 }

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 
 use super::Writer;
-use super::running::Made;
 use crate::node::loads::{HAND_OVER_STILL_MAX, Staged};
 use crate::node::messages::Event;
+use crate::node::proposals::Made;
 use crate::node::requests::ProposeError;
 use crate::node::status::PeerStatus;
 use crate::os;

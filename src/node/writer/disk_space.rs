@@ -1,6 +1,10 @@
 //! Monitors disk space, refuses writes when it is low, and frees space.
 //!
-//! There are three lines of defence:
+//! A change takes space three times: in the log, in the WAL, and in the main file at the next
+//! checkpoint. Only that checkpoint frees the first two, so a leader admits a change only if all of
+//! it fits, and no node commits a transaction that leaves no room for the checkpoint.
+//!
+//! Beyond that, there are three lines of defence:
 //!
 //! 1. Below `-disk-free-min`, a leader refuses new writes so that it can still apply and checkpoint
 //!    its log, and offers leadership to others (`peers`). A follower refuses entries below half of
@@ -16,7 +20,9 @@ use std::time::{Duration, Instant};
 
 use super::Writer;
 use super::saving::Shortage;
+use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
+use crate::node::requests::Allowance;
 use crate::node::settings::DiskLimits;
 use crate::node::status::{BYTES_EACH, DiskStatus};
 use crate::os;
@@ -30,11 +36,19 @@ const AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// How long freeing space waits for readers. Writes are being refused anyway.
 const PATIENCE: Duration = Duration::from_millis(200);
 
+/// Space that an admitted change leaves for marks, votes and the zeros ahead of the log.
+const MARGIN_BYTES: u64 = 512 << 10;
+
+/// A gain that makes it worth running a request again. Less may come from other programs.
+const GAIN_BYTES_MIN: u64 = 1 << 20;
+
 /// The writer's view of the disk.
 pub(super) struct DiskSpace {
     folder: PathBuf,
     reserve: Reserve,
     status: DiskStatus,
+    /// Bytes of the changes that were admitted since the last measurement.
+    admitted_bytes: u64,
     /// When the reserve was last released or could not be created.
     given_up_at: Option<Instant>,
     tried_at: Option<Instant>,
@@ -55,6 +69,7 @@ impl DiskSpace {
             folder: folder.to_owned(),
             reserve,
             status,
+            admitted_bytes: 0,
             given_up_at: None,
             tried_at: None,
             relieved_at: None,
@@ -64,6 +79,11 @@ impl DiskSpace {
 
     pub(super) fn free_bytes_min(&self) -> u64 {
         self.status.free_bytes_min
+    }
+
+    /// Bytes that giving up the reserve would free.
+    pub(super) fn held_bytes(&self) -> u64 {
+        if self.reserve.is_held() { self.reserve.bytes() } else { 0 }
     }
 
     /// Whether the disk is full or nearly so.
@@ -80,6 +100,7 @@ impl DiskSpace {
     fn look(&mut self, pending_bytes: u64, spare_bytes: impl FnOnce() -> u64) {
         let free_bytes = os::free_bytes(&self.folder).unwrap_or(u64::MAX);
         self.status.free_bytes = free_bytes.saturating_sub(pending_bytes);
+        self.admitted_bytes = 0;
         let is_near = self.status.free_bytes < self.status.free_bytes_min.saturating_mul(2);
         self.status.spare_bytes = if is_near { spare_bytes() } else { 0 };
         self.status.is_short = self.status.judge();
@@ -133,7 +154,7 @@ impl Writer {
         if was_short && !is_short {
             log::info!("{free_bytes} bytes are free on the disk: writes go on");
         }
-        if is_short {
+        if is_short || self.board.copying().refusal().is_some() {
             self.relieve();
         } else {
             self.room.keep_reserve();
@@ -180,6 +201,63 @@ impl Writer {
         }
     }
 
+    /// Refuses changes that cannot be logged, applied and checkpointed. Once committed, they would
+    /// block all later writes. `body_bytes` of the `logged_bytes` go into a detached body.
+    pub(super) fn check_room_for(
+        &mut self,
+        drafted: &Drafted,
+        logged_bytes: u64,
+        body_bytes: u64,
+    ) -> Result<(), Fault> {
+        // A checkpoint deletes the body before the main file grows.
+        let shared = body_bytes.min(drafted.grown_bytes);
+        let needed = drafted.room_needed + logged_bytes - shared;
+        self.room.admitted_bytes += needed;
+        // Far from the limit, the last measurement is good enough.
+        if self.room.admitted_bytes + MARGIN_BYTES < self.room.status.free_bytes / 4 {
+            return Ok(());
+        }
+        let needed = needed + self.board.bytes_in_flight() + MARGIN_BYTES;
+        if self.room_for(drafted) < needed {
+            self.relieve_now();
+        }
+        let free = self.room_for(drafted);
+        if free >= needed {
+            return Ok(());
+        }
+        Err(Fault::disk_full(&format!(
+            "{needed} bytes must be free for this, {free} are; change fewer rows at a time"
+        )))
+    }
+
+    /// Free bytes once the draft's temporary files are gone and the WAL is copied.
+    fn room_for(&mut self, drafted: &Drafted) -> u64 {
+        let temporary = self.machine.draft_bytes() + drafted.disk_bytes();
+        let pending = self.machine.pending_bytes().unwrap_or(0);
+        self.measure().saturating_add(temporary).saturating_sub(pending)
+    }
+
+    /// Frees space for a request that did not fit. Returns whether another attempt is worthwhile.
+    /// A request's `allowance` opens the reserve only once.
+    pub(super) fn gain_room(&mut self, allowance: &mut Allowance) -> bool {
+        let before = self.measure();
+        self.relieve_now();
+        let has_gained = self.measure() >= before.saturating_add(GAIN_BYTES_MIN)
+            || (std::mem::replace(allowance, Allowance::Usual) == Allowance::Reserve
+                && self.room.give_up_reserve());
+        self.look_at_room();
+        has_gained
+    }
+
+    fn measure(&self) -> u64 {
+        os::free_bytes(self.machine.folder()).unwrap_or(u64::MAX)
+    }
+
+    fn relieve_now(&mut self) {
+        (self.room.relieved_at, self.room.tried_at) = (None, None);
+        self.relieve();
+    }
+
     /// Frees space by making a checkpoint and shrinking the WAL and the log.
     pub(super) fn relieve(&mut self) {
         let applied = self.machine.applied().index;
@@ -188,10 +266,11 @@ impl Writer {
             return;
         }
         self.room.tried_at = Some(os::now());
-        let made = self.make_room();
+        let made = self.make_room(self.tail_when_short(), PATIENCE);
         let made = match made {
-            Err(fault) if fault.kind == FaultKind::DiskFull && self.room.give_up_reserve() => {
-                self.make_room()
+            Err(fault) if fault.kind == FaultKind::DiskFull => {
+                self.room.give_up_reserve();
+                self.make_room(0, PATIENCE)
             }
             made => made,
         };
@@ -212,13 +291,17 @@ impl Writer {
     }
 
     /// Makes one attempt to free space. Returns false if a reader still needs the WAL.
-    fn make_room(&mut self) -> Result<bool, Fault> {
-        let trailing = self.tail_when_short();
-        let is_complete = self.checkpoint(trailing, PATIENCE)?;
-        if is_complete {
+    pub(super) fn make_room(&mut self, trailing: u64, patience: Duration) -> Result<bool, Fault> {
+        // These steps need no space, so they get a node out of a checkpoint that does not fit.
+        self.machine.trim_wal()?;
+        let last = self.machine.applied().index.saturating_sub(trailing);
+        self.saver().compact(last.min(self.machine.marked().index));
+        let is_complete = self.is_checkpointed() || self.checkpoint(trailing, patience)?;
+        if is_complete && self.machine.wal_file_bytes() > 0 {
             self.machine.shrink_wal()?;
         }
         let given_back = self.saver().log.give_back();
+        self.note_log_size();
         match given_back {
             Ok(()) => Ok(is_complete),
             Err(error @ LogError::Full { .. }) => Err(Fault::disk_full(&error.to_string())),
@@ -228,7 +311,7 @@ impl Writer {
 
     /// Posts the disk status and the resulting database size limit.
     pub(super) fn post_room(&mut self) {
-        self.board.post_room(self.room.status);
+        self.board.writer.post_room(self.room.status);
         self.post_database_bytes_max();
     }
 }
@@ -265,6 +348,17 @@ mod tests {
             "half of it, and a little more"
         );
         assert!(!with_spare(status(MIN * 3 / 4, true), MIN / 2).judge());
+    }
+
+    #[test]
+    fn enough_freed_pages_end_being_short() {
+        assert!(!with_spare(status(MIN / 2, true), MIN).judge());
+    }
+
+    #[test]
+    fn a_refusal_asks_for_more_than_is_free() {
+        let why = status(MIN + 1, true).refusal(0).unwrap();
+        assert!(why.contains(&format!("writes need {}", MIN + MIN / 4)), "{why}");
     }
 
     #[test]

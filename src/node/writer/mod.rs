@@ -22,6 +22,9 @@ mod pending;
 mod publishing;
 mod running;
 mod saving;
+mod settling;
+mod superseding;
+mod tail;
 mod upkeep;
 
 use std::collections::BTreeSet;
@@ -38,6 +41,7 @@ use crossbeam_channel::Receiver;
 use self::detaching::Detaching;
 use self::disk_space::DiskSpace;
 use self::saving::Saver;
+use self::settling::Settling;
 use self::upkeep::{Policy, Upkeep};
 use super::board::Board;
 use super::bodies::discard;
@@ -57,6 +61,7 @@ pub(super) struct Writer {
     board: Arc<Board>,
     upkeep: Upkeep,
     room: DiskSpace,
+    settling: Settling,
     /// I/O errors since the last success.
     troubles: u32,
     /// When to retry an entry that failed to apply.
@@ -107,6 +112,7 @@ impl Writer {
             board: Arc::clone(&wires.board),
             upkeep: Upkeep::new(policy(settings), applied, wires.tasks.clone()),
             room: DiskSpace::new(&settings.directory, reserve, settings.disk),
+            settling: Settling::new(settings.checkpoint_interval),
             troubles: 0,
             machine,
             retry_at: None,
@@ -129,7 +135,7 @@ impl Writer {
 
     /// Runs until told to stop.
     pub(super) fn run(mut self) {
-        self.board.post_writer_thread(os::thread_id());
+        self.board.writer.post_writer_thread(os::thread_id());
         let saver = Arc::clone(&self.saver);
         do_meanwhile(move || {
             if let Ok(mut saver) = saver.try_lock() {

@@ -1,6 +1,7 @@
 //! Keeps the detached bodies that log entries refer to, because a restart may need them again.
 
 use std::collections::VecDeque;
+use std::ops::{RangeBounds, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,8 +22,8 @@ const WANT_EVERY: Duration = Duration::from_secs(5);
 /// The writer's view of the bodies.
 pub(super) struct NamedBodies {
     claims: Arc<Claims>,
-    /// Entry indexes and their bodies. Each holds a claim.
-    named: VecDeque<(Index, String)>,
+    /// Entry indexes, their bodies and the bodies' sizes. Each holds a claim.
+    named: VecDeque<(Index, String, u64)>,
     /// Asks the scrub thread to fetch missing bodies.
     tasks: Sender<Task>,
     wanted_at: Option<Instant>,
@@ -53,7 +54,10 @@ impl NamedBodies {
         named: Vec<(Index, String)>,
         tasks: Sender<Task>,
     ) -> Self {
-        Self { claims, named: named.into(), tasks, wanted_at: None, consumed: None }
+        let mut bodies =
+            Self { claims, named: VecDeque::new(), tasks, wanted_at: None, consumed: None };
+        bodies.name(named);
+        bodies
     }
 
     pub(super) fn claims(&self) -> &Arc<Claims> {
@@ -72,19 +76,32 @@ impl NamedBodies {
 
     /// Records the already claimed bodies of newly appended entries.
     pub(super) fn name(&mut self, named: Vec<(Index, String)>) {
-        self.named.extend(named);
+        for (index, sha256) in named {
+            let found = self.claims.path_of(&sha256).and_then(|path| path.metadata().ok());
+            self.named.push_back((index, sha256, found.map_or(0, |found| found.len())));
+        }
+    }
+
+    /// Bytes of the bodies of the entries in `range`.
+    pub(super) fn bytes_in(&self, range: impl RangeBounds<Index>) -> u64 {
+        self.named.iter().filter(|(index, ..)| range.contains(index)).map(|(.., bytes)| bytes).sum()
+    }
+
+    /// Lists the entries in `range` that have a body.
+    pub(super) fn named_in(&self, range: RangeInclusive<Index>) -> Vec<Index> {
+        self.named.iter().map(|(index, ..)| *index).filter(|index| range.contains(index)).collect()
     }
 
     /// Releases the bodies of compacted entries up to `last`.
     pub(super) fn forget_up_to(&mut self, last: Index) {
-        while let Some((_, sha256)) = self.named.pop_front_if(|(index, _)| *index <= last) {
+        while let Some((_, sha256, _)) = self.named.pop_front_if(|(index, ..)| *index <= last) {
             self.claims.release(&sha256);
         }
     }
 
     /// Releases the bodies of truncated entries from `first` on.
     pub(super) fn forget_from(&mut self, first: Index) {
-        while let Some((_, sha256)) = self.named.pop_back_if(|(index, _)| *index >= first) {
+        while let Some((_, sha256, _)) = self.named.pop_back_if(|(index, ..)| *index >= first) {
             self.claims.release(&sha256);
         }
     }
@@ -112,7 +129,7 @@ impl NamedBodies {
     /// Returns the file that entry `index` loads. Copies the body if a later entry needs it too.
     pub(super) fn use_up(&mut self, sha256: &str, index: Index) -> Result<UsedUp, Fault> {
         let path = self.path(sha256)?;
-        if !self.named.iter().any(|(later, name)| *later > index && name == sha256) {
+        if !self.named.iter().any(|(later, name, _)| *later > index && name == sha256) {
             self.consumed = Some(sha256.to_owned());
             return Ok(UsedUp::Body(path));
         }

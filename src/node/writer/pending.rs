@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use crate::memory;
 use crate::node::proposals::NewEntry;
 use crate::raft::Index;
 use crate::storage::Entry;
@@ -26,7 +27,7 @@ impl Pending {
     pub(super) fn push(&mut self, entries: Vec<NewEntry>) {
         self.bytes += bytes_of(&entries);
         self.entries.extend(entries);
-        if self.bytes > BYTES_MAX && self.entries.iter().all(|new| !new.is_own) {
+        if self.bytes > memory::scaled(BYTES_MAX) && self.entries.iter().all(|new| !new.is_own) {
             self.entries.clear();
             self.bytes = 0;
         }

@@ -2,6 +2,7 @@
 //!
 //! Queued requests run as one batch in the draft, and their changes become one entry. Callers get
 //! their response once that entry is committed and applied. The next batch does not wait for that.
+//! A request that changes the schema or many rows gets an entry of its own.
 //!
 //! A draft becomes outdated if another node leads or a database is loaded meanwhile. Its entry then
 //! changes nothing, and the requests run again.
@@ -18,10 +19,11 @@ use crate::db::apply::{Applied, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
+use crate::memory;
 use crate::node::clocks::SEED_STEP;
 use crate::node::loads::{Replaces, Staged};
 use crate::node::messages::Event;
-use crate::node::proposals::{Job, Proposal, Ran, Reply, Request, Runs};
+use crate::node::proposals::{Job, Made, Proposal, Ran, Reply, Request, Runs};
 use crate::node::requests::{Allowance, ProposeError};
 use crate::os;
 use crate::raft::EntryId;
@@ -36,21 +38,25 @@ const ENTRIES_AHEAD_MAX: usize = 16;
 /// transaction on every node, so fewer requests are faster if they wait and share the next one.
 const REQUESTS_AHEAD_MIN: usize = 24;
 
-/// Changes above this size go into a detached body, because an entry is in memory several times.
-const CHANGES_IN_ENTRY_MAX: u64 = 4 << 20;
+/// Changes above this size go into a detached body. An entry is in memory several times, and the
+/// smallest follower must be able to apply it.
+const CHANGES_IN_ENTRY_MAX: usize = 2 << 20;
 
-/// Writes that need at least this much disk space get their own free-space check.
-const LARGE_BYTES: u64 = 4 << 20;
+/// The same under the smallest memory budget.
+const CHANGES_IN_ENTRY_MIN: usize = 512 << 10;
+
+/// An entry takes no more requests once what it records of them exceeds this size.
+const RECORDS_BYTES_MAX: usize = 1 << 20;
+
+/// Entries in flight under the smallest memory budget.
+const ENTRIES_AHEAD_MIN: usize = 2;
+
+/// A larger draft gives its disk space to the WAL, and the next requests wait until it is applied.
+/// Entries of ordinary size stay below this even if the most are in flight.
+const DRAFT_BYTES_KEPT_MAX: u64 = 32 << 20;
 
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: u64 = 4 << 10;
-
-/// An entry ready to be proposed, with the requests that produced it.
-pub(super) struct Made {
-    command: Command,
-    body: Vec<u8>,
-    ran: Vec<Ran>,
-}
 
 /// Where an entry's changes are stored.
 enum Kept {
@@ -65,7 +71,7 @@ impl Writer {
         if self.is_detaching() {
             return;
         }
-        if !self.board.is_leading() {
+        if !self.board.consensus.is_leading() {
             self.machine.drop_draft();
             // Time may be set back while another node leads.
             (self.stamped.unix_milliseconds, self.is_set_back) = (0, false);
@@ -79,19 +85,21 @@ impl Writer {
         if self.machine.standing().chain.is_none() {
             return self.begin_pages();
         }
-        while self.can_run() {
+        // Requests that an entry had no place for need not wait for it, so they share its sync.
+        let mut is_cut_short = false;
+        while self.can_run(is_cut_short) {
             let requests = self.next_requests();
-            self.run_together(requests);
+            is_cut_short = self.run_together(requests);
             if self.detaching.is_some() {
                 return;
             }
         }
     }
 
-    fn can_run(&self) -> bool {
+    fn can_run(&self, is_cut_short: bool) -> bool {
         let is_idle = Arc::strong_count(&self.under_way) == 1;
         let waiting = self.saver().requests.len();
-        waiting >= if is_idle { 1 } else { REQUESTS_AHEAD_MIN } && self.is_free()
+        waiting >= if is_idle || is_cut_short { 1 } else { REQUESTS_AHEAD_MIN } && self.is_free()
     }
 
     /// Whether the writer may run a request now.
@@ -99,8 +107,8 @@ impl Writer {
         let commit = self.saver().commit;
         let under_way = Arc::strong_count(&self.under_way) - 1;
         // A new draft starts from the database, so all proposed entries must be applied first.
-        let is_ready = if self.machine.has_draft() {
-            under_way < ENTRIES_AHEAD_MAX
+        let is_ready = if self.machine.can_draft_ahead() {
+            under_way < memory::scaled(ENTRIES_AHEAD_MAX).max(ENTRIES_AHEAD_MIN)
         } else {
             under_way == 0 && self.machine.applied().index >= commit
         };
@@ -110,15 +118,20 @@ impl Writer {
     /// Takes the next requests that can share an entry. A script runs alone.
     fn next_requests(&self) -> Vec<Request> {
         let mut saver = self.saver();
-        let is_batch = |request: &&Request| matches!(request.job, Job::Batch(_));
+        let mut recorded = 0;
+        let is_batch = |request: &&Request| {
+            let Job::Batch(batch) = &request.job else { return false };
+            recorded += Asked::bytes(request.payload.len(), batch.statements.len());
+            recorded <= memory::scaled(RECORDS_BYTES_MAX)
+        };
         let count_max = if self.careful > 0 { 1 } else { REQUESTS_PER_ENTRY };
         let count = saver.requests.iter().take(count_max).take_while(is_batch).count();
         saver.requests.drain(..count.max(1)).collect()
     }
 
     /// Proposes the switch to page replication, which needs identical pages on all nodes. Nodes
-    /// that differ get this node's database, so it must first match a majority: a node from the
-    /// first releases may lack rows without knowing it. Until then, requests are replicated as SQL.
+    /// that differ get this node's database, so it must first match a majority: a node of
+    /// release 0.1.0 may lack rows without knowing it. Until then, requests are replicated as SQL.
     fn begin_pages(&mut self) {
         let changed = self.machine.standing().changed.index;
         let is_due = changed > 0 || !self.saver().requests.is_empty();
@@ -127,6 +140,7 @@ impl Writer {
         }
         let (members, write_pages) = self
             .board
+            .consensus
             .with_raft(|view| (view.membership.members.len(), view.membership.write_pages()));
         if !write_pages {
             return self.place_as_sql();
@@ -169,12 +183,13 @@ impl Writer {
         self.stamped = Stamp {
             unix_milliseconds: self.board.now().max(before),
             seed: self.stamped.seed.wrapping_add(SEED_STEP),
-            database_blocks_max: self.board.database_blocks_max(),
+            database_blocks_max: self.board.writer.database_blocks_max(),
         };
         self.stamped
     }
 
-    fn run_together(&mut self, mut requests: Vec<Request>) {
+    /// Runs requests and proposes their entry. Returns whether it had no place for some of them.
+    fn run_together(&mut self, mut requests: Vec<Request>) -> bool {
         for request in &mut requests {
             match request.given {
                 Some(given) => {
@@ -185,9 +200,12 @@ impl Writer {
             }
         }
         let began = os::now();
-        let drafted = self.draft(&requests).and_then(|drafted| self.check_room_for(drafted));
+        let drafted = self.draft(&requests).and_then(|(before, drafted)| {
+            let admitted = self.admit(before.as_ref(), &drafted);
+            admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (before, drafted))
+        });
         self.upkeep.note_applying(os::since(began));
-        let drafted = match drafted {
+        let (before, drafted) = match drafted {
             Ok(drafted) => drafted,
             Err(fault) => {
                 // Run them one by one to find the request that caused the fault.
@@ -197,57 +215,63 @@ impl Writer {
                 if is_one {
                     self.refuse_first(&fault);
                 }
-                return;
+                return false;
             }
         };
         self.careful = self.careful.saturating_sub(1);
-        self.put_back(requests.split_off(drafted.applied.len()));
-        match self.keep(&drafted) {
-            Ok(Kept::Here(changes)) => self.place(made(requests, drafted, Ok(&changes)), None),
-            Ok(Kept::InBody(staged)) => {
+        let first = before.as_ref().map_or(0, |before| before.applied.len());
+        let rest = requests.split_off(first + drafted.applied.len());
+        let is_cut_short = !rest.is_empty();
+        self.put_back(rest);
+        // Only one entry at a time can wait for its body, so the first holds its changes itself.
+        let before = before.map(|before| before.all_changes().map(|changes| (before, changes)));
+        let (before, kept) = match (before.transpose(), self.keep(&drafted)) {
+            (Ok(before), Ok(kept)) => (before, kept),
+            (Err(error), _) | (_, Err(error)) => {
+                self.machine.drop_draft();
+                drop(drafted);
+                self.put_back(requests);
+                self.refuse_first(&Fault::unwritable(&error));
+                return false;
+            }
+        };
+        if let Some((before, changes)) = before {
+            self.place(made(requests.drain(..first).collect(), before, Ok(&changes)), None);
+        }
+        match kept {
+            Kept::Here(changes) => self.place(made(requests, drafted, Ok(&changes)), None),
+            Kept::InBody(staged) => {
                 let made = made(requests, drafted, Err(staged.sha256()));
                 self.detach(made, staged);
             }
-            Err(error) => {
-                self.machine.drop_draft();
-                self.put_back(requests);
-                self.refuse_first(&Fault::unwritable(&error));
-            }
         }
+        is_cut_short
     }
 
-    /// Refuses changes that do not fit on the disk. Once committed, they would block all later
-    /// writes.
-    fn check_room_for(&mut self, drafted: Drafted) -> Result<Drafted, Fault> {
-        let needed = drafted.room_needed;
-        if needed < LARGE_BYTES || self.room_without_draft() >= needed {
-            return Ok(drafted);
+    /// Checks that the disk has room for the entries of a draft.
+    fn admit(&mut self, before: Option<&Drafted>, drafted: &Drafted) -> Result<(), Fault> {
+        let bytes_of = |part: &Drafted| part.bytes().map_err(|error| Fault::unreadable(&error));
+        let bytes = bytes_of(drafted)?;
+        if self.machine.draft_bytes()
+            > DRAFT_BYTES_KEPT_MAX.min(self.board.writer.room().free_bytes / 8)
+        {
+            self.machine.shed_draft();
         }
-        self.relieve();
-        let free = self.room_without_draft();
-        if free >= needed {
-            return Ok(drafted);
-        }
-        self.machine.drop_draft();
-        Err(Fault::disk_full(&format!("{needed} bytes must be free for this, {free} are")))
-    }
-
-    fn room_without_draft(&self) -> u64 {
-        let free = os::free_bytes(self.machine.folder()).unwrap_or(u64::MAX);
-        free.saturating_add(self.machine.draft_bytes())
+        let body_bytes = if bytes > changes_in_entry_max() { bytes } else { 0 };
+        self.check_room_for(drafted, bytes + before.map_or(Ok(0), bytes_of)?, body_bytes)
     }
 
     fn keep(&self, drafted: &Drafted) -> io::Result<Kept> {
-        if drafted.bytes()? > CHANGES_IN_ENTRY_MAX {
+        if drafted.bytes()? > changes_in_entry_max() {
             let claims = Arc::clone(self.saver().bodies.claims());
             return Staged::of_changes(&claims, &mut drafted.changes()).map(Kept::InBody);
         }
         drafted.all_changes().map(Kept::Here)
     }
 
-    fn draft(&mut self, requests: &[Request]) -> Result<Drafted, Fault> {
+    fn draft(&mut self, requests: &[Request]) -> Result<(Option<Drafted>, Drafted), Fault> {
         if let [Request { stamp, job: Job::Script(staged), .. }] = requests {
-            return self.machine.draft_script(*stamp, staged.path());
+            return self.machine.draft_script(*stamp, staged.path()).map(|only| (None, only));
         }
         let mut tasks = Vec::with_capacity(requests.len());
         for Request { stamp, job, .. } in requests {
@@ -255,16 +279,20 @@ impl Writer {
                 tasks.push(Task { id: EntryId::default(), stamp: *stamp, batch });
             }
         }
-        self.machine.draft(&tasks)
+        self.machine.draft_entries(&tasks, true)
     }
 
     /// Proposes an entry.
     pub(super) fn place(&mut self, made: Made, staged: Option<Arc<Staged>>) {
-        let Made { command, body, ran } = made;
+        let Made { mut command, body, ran } = made;
+        // Nobody has seen these changes yet, so the state of an earlier time must not have them.
+        command.stamp.unix_milliseconds = self.stamp().unix_milliseconds;
         for Ran { request, .. } in &ran {
             self.board.settle(request.bytes);
         }
-        let reply = Reply::Each(Runs { ran, _under_way: Arc::clone(&self.under_way) });
+        let results = ran.iter().flat_map(|ran| &ran.outcomes).map(Outcome::bytes).sum();
+        let (_memory, _under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
+        let reply = Reply::Each(Runs { ran, _under_way, _memory });
         let allowance = Allowance::Reserve;
         // If the entry is refused, its file must not be deleted under the consensus lock.
         let _kept = staged.as_ref().map(Arc::clone);
@@ -295,12 +323,12 @@ impl Writer {
         }
     }
 
-    /// Fails the first queued request. The others may still succeed.
+    /// Fails the first queued request. The others may still succeed. A request that found the disk
+    /// full stays queued if space could be freed.
     fn refuse_first(&mut self, fault: &Fault) {
-        let Some(request) = self.saver().requests.pop_front() else { return };
-        if fault.kind == FaultKind::DiskFull {
-            // The next one may be smaller, or come after a DELETE.
-            self.relieve();
+        let Some(mut request) = self.saver().requests.pop_front() else { return };
+        if fault.kind == FaultKind::DiskFull && self.gain_room(&mut request.allowance) {
+            return self.put_back(vec![request]);
         }
         let text = format!("nothing was written: {fault}");
         let error = match fault.kind {
@@ -310,6 +338,10 @@ impl Writer {
         };
         request.refuse(&self.board, error);
     }
+}
+
+fn changes_in_entry_max() -> u64 {
+    memory::scaled(CHANGES_IN_ENTRY_MAX).max(CHANGES_IN_ENTRY_MIN) as u64
 }
 
 /// Builds the entry for a batch. `changes` is the changes (`Ok`) or their body's hash (`Err`).
@@ -346,9 +378,9 @@ fn asked((request, applied): (&Request, &Applied)) -> Asked {
             rows.values.len().checked_div(rows.columns.len()).map(|rows| rows as u64)
         }
     };
-    let outcomes = applied.outcomes.iter().map(rows).collect();
+    let outcomes = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
     let payload = match &request.job {
-        Job::Batch(_) => request.payload.clone(),
+        Job::Batch(_) => Asked::recorded(&request.payload),
         Job::Script(staged) => beginning_of(staged),
     };
     Asked { payload, outcomes }

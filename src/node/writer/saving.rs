@@ -14,6 +14,7 @@ use super::named_bodies::NamedBodies;
 use super::pace::Pace;
 use super::pending::Pending;
 use crate::command::Command;
+use crate::memory;
 use crate::node::board::Board;
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
@@ -252,10 +253,10 @@ impl Saver {
         self.bodies.forget_from(0);
     }
 
-    /// Compacts the log up to `trailing` entries before the checkpoint. Returns its size in bytes.
-    pub(super) fn compact(&mut self, checkpoint: EntryId, trailing: u64) -> u64 {
+    /// Drops the entries up to `last` and their bodies. The database files must hold them.
+    pub(super) fn compact(&mut self, last: Index) {
         let start = self.log.start();
-        let index = checkpoint.index.saturating_sub(trailing).max(start.index);
+        let index = last.max(start.index);
         let term = self.log.term_at(index).unwrap_or(start.term);
         if let Err(error) = self.log.compact(EntryId { term, index }) {
             os::die_of_disk(&error.to_string());
@@ -263,7 +264,11 @@ impl Saver {
         let start = self.log.start();
         self.tell(Event::Compacted { start });
         self.bodies.forget_up_to(start.index);
-        self.log.bytes_on_disk()
+    }
+
+    /// Bytes that the log takes on the disk, with its bodies.
+    pub(super) fn bytes(&self) -> u64 {
+        self.log.bytes_on_disk() + self.bodies.bytes_in(..)
     }
 
     pub(super) fn take_shortage(&mut self) -> Shortage {
@@ -334,17 +339,17 @@ impl Saver {
     fn timed_sync(&mut self) -> Result<(), LogError> {
         let (board, pace) = (&self.board, &mut self.pace);
         let mut began = os::now();
-        board.post_syncing(true);
+        board.writer.post_syncing(true);
         let mut on_step = || {
             let now = os::now();
             pace.note(now.saturating_duration_since(began), now);
             began = now;
-            board.post_syncing(true);
+            board.writer.post_syncing(true);
         };
         let synced = self.log.sync_by_steps(&mut on_step);
         on_step();
-        board.post_syncing(false);
-        board.post_sync_time(pace.longest());
+        board.writer.post_syncing(false);
+        board.writer.post_sync_time(pace.longest());
         synced
     }
 
@@ -361,7 +366,7 @@ impl Saver {
                 self.bodies.name(batch.bodies);
                 self.pending.push(batch.entries);
                 self.commit = batch.commit;
-                self.board.post_saved(batch.number);
+                self.board.writer.post_saved(batch.number);
                 if batch.matters || batch.follows_install {
                     self.tell(Event::Saved);
                 }
@@ -392,7 +397,7 @@ impl Saver {
     /// Takes at least one committed entry from `next` on, reading the log if it is not cached.
     pub(super) fn take_run(&mut self, next: Index, entries_max: usize) -> VecDeque<NewEntry> {
         if self.pending.lacks(next) {
-            let found = self.log.entries(next, REPLAY_BYTES);
+            let found = self.log.entries(next, memory::scaled(REPLAY_BYTES));
             let found = found.unwrap_or_else(|error| os::die_of_disk(&error.to_string()));
             self.pending.put_back(found);
         }
@@ -420,7 +425,7 @@ impl Saver {
             return false;
         }
         let bytes: u64 = commands.map(|new| new.entry.body.len() as u64).sum();
-        self.board.room().lacks_room_to_follow(bytes + self.unseen_bytes)
+        self.board.writer.room().lacks_room_to_follow(bytes + self.unseen_bytes)
     }
 
     /// Claims the entries' bodies, so that their uploaders can release them. Returns `None` if one

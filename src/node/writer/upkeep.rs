@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Writer;
+use super::settling::SMALL_BYTES;
 use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::snapshot::{self, Unpinned};
@@ -36,6 +37,9 @@ const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
 /// WAL size at which reads that block a checkpoint are cancelled.
 const WAL_BYTES_BEFORE_READS_END: u64 = 512 << 20;
 
+/// Size above which a checkpoint truncates the WAL file. Steady writes reuse a smaller one.
+const WAL_FILE_BYTES_MAX: u64 = 2 * WAL_BYTES_AT_ONCE;
+
 /// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
 const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_AT_ONCE;
 
@@ -50,19 +54,6 @@ const RETURN_MEMORY_IDLE_EVERY: Duration = Duration::from_secs(10);
 
 /// Minimum age of a read that is cancelled to limit the WAL.
 const READ_AGE_MIN: Duration = Duration::from_secs(1);
-
-/// Entries kept before a checkpoint in a cluster, so that a briefly absent member or a new leader's
-/// followers do not need the whole database.
-const TAIL_ENTRIES: u64 = 10_000;
-
-/// Log size up to which entries are kept for unresponsive members. Beyond it they need a copy.
-const TAIL_BYTES: u64 = 64 << 20;
-
-/// Log size up to which entries are kept for responsive members that lag.
-const TAIL_BYTES_FOR_LIVE: u64 = 512 << 20;
-
-/// Log size up to which entries are kept for the archive: a day of 30 small writes a second.
-const TAIL_BYTES_FOR_ARCHIVE: u64 = 512 << 20;
 
 /// Interval between attempts to repair a diverged database.
 const REPAIR_EVERY: Duration = Duration::from_mins(1);
@@ -213,26 +204,26 @@ impl Writer {
         self.upkeep.looked_at = os::now();
         self.pin_due();
         self.return_memory();
-        self.board.unarchived().expire(self.board.is_leading());
+        self.board.unarchived().expire(self.board.consensus.is_leading());
         self.saver().bodies.end_visits();
         if self.machine.take_alarm() {
             // Let a scrub locate the damage. One that is already running is enough.
             self.upkeep.tasks.try_send(Task::Scrub(None)).ok();
         }
         self.look_at_room();
-        let wal = self.machine.wal().unwrap_or_default();
-        self.machine.end_costly_backups(wal.bytes);
-        // Cancelling reads is pointless while a copy for a member also pins the WAL.
-        if wal.bytes > WAL_BYTES_BEFORE_READS_END && !self.machine.pins().has_member_copy() {
-            self.machine.readers().expel(READ_AGE_MIN);
+        if self.board.writer.room().is_short {
+            // Writes matter more than an archive without a gap.
+            self.board.unarchived().give_up(Index::MAX);
         }
+        let wal = self.machine.wal().unwrap_or_default();
         if self.is_checkpoint_due(wal.to_copy) {
             self.upkeep.tried_at = Some(os::now());
             let patience =
                 if wal.bytes > WAL_BYTES_BEFORE_PATIENCE { PATIENCE } else { Duration::ZERO };
             let is_for_wal = (1..=wal.to_copy).contains(&self.upkeep.policy.wal_bytes_max);
             stats::add(Stat::WalSnapshots, is_for_wal.into());
-            if let Err(fault) = self.checkpoint(self.tail(), patience) {
+            let trailing = self.tail();
+            if let Err(fault) = self.checkpoint(trailing, patience) {
                 stats::add(Stat::WalSnapshotsFailed, is_for_wal.into());
                 log::error!("checkpoint failed: {fault}; trying again");
                 if fault.kind == FaultKind::DiskFull {
@@ -240,13 +231,29 @@ impl Writer {
                 }
             }
         }
+        self.end_costly_readers();
+        self.settle();
+        let log_bytes = self.saver().bytes();
+        self.board.writer.post_disk(|disk| disk.log_bytes = log_bytes);
+    }
+
+    /// Cancels backups and reads that keep a large WAL from being copied.
+    fn end_costly_readers(&mut self) {
+        let wal = self.machine.wal().unwrap_or_default();
+        // A fully copied WAL has its size from past writes, and ending a reader gains nothing.
+        let bytes = if wal.to_copy == 0 { 0 } else { wal.bytes };
+        self.machine.end_costly_backups(bytes);
+        // Cancelling reads is pointless while a copy for a member also pins the WAL.
+        if bytes > WAL_BYTES_BEFORE_READS_END && !self.machine.pins().has_member_copy() {
+            self.machine.readers().expel(READ_AGE_MIN);
+        }
     }
 
     /// Posts the database size that the disk allows, rounded down to blocks.
     pub(super) fn post_database_bytes_max(&mut self) {
         let bytes_max = self.machine.bytes_max(self.room.free_bytes_min());
         let blocks = bytes_max.map_or(0, |bytes| bytes / BLOCK_BYTES);
-        self.board.post_database_blocks_max(blocks.min(BLOCKS_MAX));
+        self.board.writer.post_database_blocks_max(blocks.min(BLOCKS_MAX));
     }
 
     /// Returns memory that a burst left in the allocator to the OS, which matters on small
@@ -262,15 +269,21 @@ impl Writer {
     }
 
     fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
-        let log_bytes = self.saver().log.bytes_on_disk();
+        let log_bytes = self.saver().bytes();
         let upkeep = &mut self.upkeep;
         let entries = self.machine.applied().index - upkeep.checkpoint.index;
-        if entries == 0 || upkeep.tried_at.is_some_and(|at| os::since(at) < PARTIAL_RETRY) {
+        if upkeep.tried_at.is_some_and(|at| os::since(at) < PARTIAL_RETRY) {
             return false;
         }
+        if entries == 0 {
+            // A reader has made the last checkpoint partial.
+            return to_copy > WAL_BYTES_AT_ONCE && self.machine.pins().status().pinned == 0;
+        }
         let log_bytes = log_bytes.saturating_sub(upkeep.log_bytes);
-        if to_copy > WAL_BYTES_AT_ONCE
-            || log_bytes > LOG_BYTES_AT_ONCE
+        // On a small disk, the WAL and the log would otherwise take the room for new writes.
+        let share = (self.board.writer.room().free_bytes / 4).max(SMALL_BYTES);
+        if to_copy > WAL_BYTES_AT_ONCE.min(share)
+            || log_bytes > LOG_BYTES_AT_ONCE.min(share)
             || upkeep.applying > APPLYING_AT_ONCE
         {
             return true;
@@ -288,7 +301,16 @@ impl Writer {
     pub(super) fn checkpoint(&mut self, trailing: u64, patience: Duration) -> Result<bool, Fault> {
         let began = os::now();
         stats::add(Stat::DbCheckpointAttempts, 1);
-        match self.save_outbox().and_then(|()| self.machine.checkpoint(patience)) {
+        let last = self.machine.applied().index.saturating_sub(trailing);
+        // Large bodies go first, so that the main file can grow into their space.
+        let mut on_marked = || {
+            let mut saver = os::lock(&self.saver);
+            if saver.bodies.bytes_in(..=last) > 0 {
+                saver.compact(last);
+            }
+        };
+        let saved = self.save_outbox();
+        match saved.and_then(|()| self.machine.checkpoint_with(patience, &mut on_marked)) {
             Ok(checkpoint) => {
                 stats::add(Stat::NumSnapshots, 1);
                 stats::add(Stat::DbCheckpoints, 1);
@@ -298,6 +320,9 @@ impl Writer {
                 self.compact(checkpoint.compacted_to, trailing);
                 stats::set_duration(Stat::SnapshotDuration, os::since(began));
                 self.troubles = 0;
+                if self.machine.wal_file_bytes() > WAL_FILE_BYTES_MAX {
+                    self.machine.shrink_wal()?;
+                }
                 Ok(checkpoint.complete)
             }
             Err(fault) => {
@@ -309,54 +334,22 @@ impl Writer {
         }
     }
 
-    /// Returns how many checkpointed entries to keep, so that peers do not need a database copy.
-    fn tail(&self) -> u64 {
-        let needs = self.board.needs();
-        if !needs.has_others {
-            return self.tail_for_archive();
-        }
-        let applied = self.machine.applied().index;
-        let missing = |held: Option<Index>| held.map_or(0, |held| applied.saturating_sub(held));
-        let bytes = self.saver().log.bytes_on_disk();
-        let live = if bytes < TAIL_BYTES_FOR_LIVE { missing(needs.held_by_live) } else { 0 };
-        let all = if bytes < TAIL_BYTES { missing(needs.held_by_all).max(TAIL_ENTRIES) } else { 0 };
-        live.max(all).max(self.tail_for_copies()).max(self.tail_for_archive())
-    }
-
-    /// Returns how many entries to keep for members that are receiving a copy. Returns 0 if the
-    /// disk is nearly full, because their copies are then cancelled.
-    fn tail_for_copies(&self) -> u64 {
-        let has_room = self.board.room().free_bytes >= self.machine.pins().free_bytes_min();
-        let from = self.board.copying().kept_from().filter(|_| has_room);
-        from.map_or(0, |from| self.machine.applied().index.saturating_sub(from))
-    }
-
-    /// Returns how many entries to keep for the archive, and for the history of recent writes.
-    fn tail_for_archive(&self) -> u64 {
-        let Some(archived) = self.board.unarchived().archived() else { return 0 };
-        let bodies = os::folder_bytes(self.saver().bodies.claims().folder().folder());
-        let (log, room) = (self.saver().log.bytes_on_disk(), self.board.room().free_bytes);
-        // The last archived entry shows the next leader that its log continues the archive.
-        let unarchived = self.machine.applied().index.saturating_sub(archived) + 1;
-        match log + bodies {
-            ..TAIL_BYTES => unarchived.max(TAIL_ENTRIES),
-            bytes if log < TAIL_BYTES_FOR_ARCHIVE && bytes < room => unarchived,
-            _ => 0,
-        }
-    }
-
-    /// Like `tail` when space is low. Covers only responsive members, and none if the disk is full.
-    pub(super) fn tail_when_short(&self) -> u64 {
-        let needs = self.board.needs();
-        let held = needs.held_by_live.filter(|_| needs.has_others && !self.room.is_full());
-        held.map_or(0, |held| self.machine.applied().index.saturating_sub(held))
+    /// Whether a checkpoint covers all that is applied, and the WAL is fully copied.
+    pub(super) fn is_checkpointed(&self) -> bool {
+        self.machine.applied() == self.upkeep.checkpoint && self.machine.is_whole()
     }
 
     /// Records a checkpoint and compacts the log, keeping `trailing` entries before it.
     fn compact(&mut self, checkpoint: EntryId, trailing: u64) {
         self.upkeep.checkpoint = checkpoint;
         self.upkeep.applying = Duration::ZERO;
-        let log_bytes = self.saver().compact(checkpoint, trailing);
+        self.saver().compact(checkpoint.index.saturating_sub(trailing));
+        self.note_log_size();
+    }
+
+    /// Makes the log's present size the one that its growth is measured from.
+    pub(super) fn note_log_size(&mut self) {
+        let log_bytes = self.saver().bytes();
         self.upkeep.log_bytes = log_bytes;
         self.post();
     }
@@ -364,8 +357,11 @@ impl Writer {
     /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
     pub(super) fn after_load(&mut self, id: EntryId) {
         let (unarchived, log) = (self.board.unarchived(), self.saver().log.reader());
-        unarchived.save(&log, id.index, &self.saver().bodies.claims().folder());
-        if unarchived.archived().is_some() && self.board.is_leading() {
+        // Half of the room stays for the writes that follow.
+        let room =
+            self.board.writer.room().free_bytes.saturating_sub(self.room.free_bytes_min()) / 2;
+        unarchived.save(&log, id.index, &self.saver().bodies.claims().folder(), room);
+        if unarchived.archived().is_some() && self.board.consensus.is_leading() {
             let connection = snapshot::connect(&self.machine.readers().path());
             match connection.and_then(|connection| self.machine.pin(connection)) {
                 Ok(snapshot) => unarchived.post_loaded(snapshot),
@@ -381,9 +377,7 @@ impl Writer {
         self.board.copying().end_incoming();
         self.board.post_damage(None);
         self.upkeep.checkpoint = last;
-        let log_bytes = self.saver().log.bytes_on_disk();
-        self.upkeep.log_bytes = log_bytes;
-        self.post();
+        self.note_log_size();
         self.board.catch_up(last.index);
     }
 
@@ -400,8 +394,9 @@ impl Writer {
     /// Makes a checkpoint at shutdown to speed up the next start. Keeps the entries that peers
     /// need, or every restart would force a database transfer.
     pub(super) fn last_checkpoint(&mut self) {
+        let trailing = self.tail();
         if self.machine.applied() > self.upkeep.checkpoint
-            && let Err(fault) = self.checkpoint(self.tail(), Duration::ZERO)
+            && let Err(fault) = self.checkpoint(trailing, Duration::ZERO)
         {
             log::warn!("no last checkpoint: {fault}; the next start applies the log again");
         }
@@ -413,9 +408,9 @@ impl Writer {
         let standing = self.machine.standing().clone();
         let (log_start, log_bytes) = {
             let saver = self.saver();
-            (saver.log.start(), saver.log.bytes_on_disk())
+            (saver.log.start(), saver.bytes())
         };
-        self.board.post_disk(|disk| {
+        self.board.writer.post_disk(|disk| {
             disk.applied = applied;
             disk.changed = standing.changed;
             disk.changed_seed = standing.changed_seed;

@@ -18,6 +18,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::files::{Files, Group, Segment};
 use super::durable;
+use crate::memory;
 use crate::os::{self, lock};
 use crate::raft::Index;
 
@@ -134,7 +135,7 @@ impl Outbox {
     /// Adds a group, unless an earlier attempt or run has added it.
     pub fn push(&self, position: Position, group: String) -> io::Result<()> {
         let mut state = lock(&self.state);
-        if state.recent_bytes >= MEMORY_BYTES_MAX {
+        if state.recent_bytes >= memory::scaled(MEMORY_BYTES_MAX) {
             self.write(&mut state)?;
         }
         if position > state.covered {

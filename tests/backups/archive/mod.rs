@@ -1,8 +1,19 @@
 //! The archive: every moment can be restored, and damage never yields a wrong state.
 
 mod damage;
+mod exact;
+mod groups;
+#[cfg(test)]
+mod histories;
+mod indexes;
 mod lives;
 mod moments;
+#[cfg(test)]
+mod outages;
+mod revert;
+mod stops;
+#[cfg(test)]
+mod truth;
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,11 +23,25 @@ use serde_json::{Value, json};
 
 use crate::shelf::{Shelf, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
-use crate::support::{database, eventually};
+use crate::support::{database, eventually, ports};
 
 /// The fields that turn the archive on. Copies are taken only when the archive needs them.
 fn fields() -> Value {
     json!({ "log": "50ms", "timestamp": true, "interval": "1000h" })
+}
+
+/// Commands that keep files in the shelf's folder. Files beside it change them: `waits` holds a
+/// copy back, `fails` makes `fetch` fail, and `hides` makes it print nothing.
+fn commands(shelf: &Shelf) -> Value {
+    fs::create_dir_all(shelf.folder()).expect("it can be made");
+    let begin = format!("cd {} && f=$QUORLITE_BACKUP_NAME", shelf.folder().display());
+    let wait = "case $f in *.log.*) ;; *) while [ -e ../waits ]; do sleep 0.05; done;; esac";
+    let print = "[ ! -e ../fails ] && { [ -e ../hides ] || [ ! -e $f ] || cat $f; }";
+    json!({
+        "command": format!("{begin} && cat > $f.part && {wait} && mv $f.part $f"),
+        "fetch": format!("{begin} && {print}"),
+        "remove": format!("{begin} && rm $f"),
+    })
 }
 
 /// Starts a server with a table `t`, and waits until its writes can be restored.
@@ -59,6 +84,8 @@ fn contents(server: &Server) -> Vec<String> {
 fn client(shelf: &Shelf, words: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorlite"));
     command.args(words).env("QUORLITE_ARCHIVE", shelf.beside("backup.json")).stdin(Stdio::null());
+    // Some moments make the client ask the cluster. Without `-H`, nobody answers.
+    command.env("QUORLITE_HOST", format!("127.0.0.1:{}", ports::free_port()));
     let ran = command.env("XDG_CACHE_HOME", shelf.beside("cache")).output().expect("it runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (ran.status.code().expect("it exits"), text(&ran.stdout), text(&ran.stderr))

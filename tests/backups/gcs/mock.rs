@@ -35,6 +35,8 @@ pub(super) enum Fault {
 struct Shared {
     google: Mutex<Google>,
     faults: Mutex<Vec<(&'static str, Fault)>>,
+    /// The status with which every `GET` is answered.
+    refusal: Mutex<Option<u16>>,
     /// The heads of all requests.
     seen: Mutex<Vec<String>>,
 }
@@ -83,6 +85,14 @@ impl Mock {
         os::lock(&self.shared.faults).push((words, fault));
     }
 
+    pub(crate) fn refuse_reads(&self, status: Option<u16>) {
+        *os::lock(&self.shared.refusal) = status;
+    }
+
+    pub(crate) fn delete(&self, name: &str) {
+        self.google().objects.remove(name).expect("it is there");
+    }
+
     /// Counts the requests whose head contains `words`.
     pub(super) fn count(&self, words: &str) -> usize {
         os::lock(&self.shared.seen).iter().filter(|head| head.contains(words)).count()
@@ -100,6 +110,9 @@ impl Drop for Mock {
 
 fn serve(mut caller: &TcpStream, shared: &Shared) -> io::Result<()> {
     let (head, mut request) = receive(caller)?;
+    if let Some(status) = os::lock(&shared.refusal).filter(|_| request.method == "GET") {
+        return caller.write_all(&encode(&Reply::new(status, "")));
+    }
     let mut faults = os::lock(&shared.faults);
     let found = faults.iter().position(|(words, _)| head.contains(words));
     let fault = found.map(|at| faults.remove(at).1);

@@ -14,8 +14,8 @@ use crate::support::database;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-/// Memory limit for a backup of any size.
-const MEMORY_MAX: u64 = 24 << 20;
+/// Memory limit for a backup of any size. The code of a debug build takes most of it.
+const MEMORY_MAX: u64 = 32 << 20;
 
 /// Polls a child until it exits and returns its peak resident memory.
 fn peak(child: &mut Child) -> u64 {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{assert_described, fill, folder, names, sha256, sidecar, text};
 use crate::fake::{Fake, reply};
-use crate::program::{quorlite, quorlite_alone};
+use crate::program::{PROGRAM, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 
@@ -199,6 +199,42 @@ fn permissions_are_private_or_as_they_were() {
         backup();
         assert_eq!(mode(&path), strange);
         assert!(sidecar(&path).is_some());
+    }
+}
+
+#[test]
+fn a_folder_that_is_set_up_for_a_group_shares_its_backups() {
+    let server = Server::fresh();
+    for (given, expected) in [(0o2750, 0o640), (0o2770, 0o640), (0o750, 0o600), (0o2775, 0o600)] {
+        let folder = folder(&server, &format!("{given:o}"));
+        fs::set_permissions(&folder, fs::Permissions::from_mode(given)).unwrap();
+        quorlite(&server, &["backup", "-o", text(&folder.join("app.db"))]).run().expect();
+        for name in ["app.db", "app.db.json"] {
+            assert_eq!(mode(&folder.join(name)), expected, "{name} in {given:o}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_goes_to_standard_output_and_into_pipes() {
+    let server = Server::fresh();
+    fill(&server, 200);
+    let folder = folder(&server, "pipes");
+    let script = r#"set -e -o pipefail
+        q() { "$0" backup -H 127.0.0.1 -p "$PORT" "$@"; }
+        q -o /dev/stdout | cat > piped
+        q -o /dev/stdout > redirected
+        q -o >(cat > substituted); wait $!
+        mkfifo fifo; cat fifo > named & q -o fifo; wait $!
+        ! q -o >(head -c 1 > /dev/null)"#;
+    let mut bash = Command::new("bash");
+    bash.args(["-c", script, PROGRAM]).env("PORT", server.http().port().to_string());
+    let ran = bash.env("HOME", server.scratch()).current_dir(&folder).output().unwrap();
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success() && said.contains("ended before the copy"), "{said}");
+    assert_eq!(names(&folder), ["fifo", "named", "piped", "redirected", "substituted"]);
+    for name in &names(&folder)[1..] {
+        assert!(fs::read(folder.join(name)).unwrap() == server.get("/db/backup").body, "{name}");
     }
 }
 

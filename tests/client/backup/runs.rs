@@ -153,6 +153,14 @@ fn what_another_user_planted_is_neither_followed_nor_taken_over() {
         assert_eq!((found.uid(), found.mode() & 0o777), (0, 0o600), "{name}");
     }
     assert_eq!(fs::read(folder.join(".app.db.part")).unwrap(), b"planted");
+    // The next backup stays with the group that its owner chose.
+    chown(&path, None, Some(OTHER)).unwrap();
+    quorlite(&server, &["backup", "-o", text(&path)]).run().expect();
+    assert_eq!(fs::metadata(&path).unwrap().gid(), OTHER);
+    let pipe = folder.join("pipe.db");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+    chown(&pipe, Some(OTHER), None).unwrap();
+    quorlite(&server, &["backup", "-o", text(&pipe)]).run().fails(8, "another user's pipe");
     let precious = folder.join("precious");
     fs::write(&precious, "precious").unwrap();
     let link = folder.join("link.db");

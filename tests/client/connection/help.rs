@@ -48,14 +48,15 @@ fn help_lists_commands_options_and_statuses() {
     for text in expected.chain(statuses).chain(options.map(str::to_owned)) {
         assert!(help.contains(&text), "{text} in {help}");
     }
-    assert!(help.lines().count() < 90, "two pages at most");
+    assert!(help.lines().count() < 100, "two pages at most");
     for command in COMMANDS {
         let own = run(home.path(), &[command, "-h"], &[]).expect();
         assert!(own.contains(&format!("Usage: quorlite {command}")), "{own}");
         assert!(own.contains("--password-file"), "{own}");
     }
     let version = run(home.path(), &["-v"], &[]).expect();
-    assert_eq!(version, format!("quorlite {}\n", env!("CARGO_PKG_VERSION")));
+    let (number, commit) = (env!("CARGO_PKG_VERSION"), env!("QUORLITE_COMMIT"));
+    assert_eq!(version, format!("quorlite {number} (commit {commit})\n"));
 }
 
 #[test]

@@ -93,3 +93,37 @@ user_version: 3 -> 4
     assert_eq!(found["differences"][0]["rows"]["removed"]["count"], 10);
     assert_eq!(found["pragmas"], json!({ "user_version": { "old": 3, "new": 4 } }));
 }
+
+#[test]
+fn what_differs_looks_different() {
+    let server = server();
+    let long = "x".repeat(70);
+    let sides = [
+        ("a", "\n", " ", format!("(2), ('a'), ('b' || char(9)), ('c\\n'), ('{long}1')")),
+        (
+            "b",
+            "\r\n",
+            "",
+            format!("(2.0), (x'61'), ('b' || char(160)), ('c' || char(10)), ('{long}2')"),
+        ),
+    ];
+    for (name, end, blank, keys) in sides {
+        let tables = format!("CREATE TABLE e(a,{end}b); CREATE TABLE f(a,{blank}\nb);");
+        let rows = format!("CREATE TABLE k(id PRIMARY KEY); INSERT INTO k VALUES {keys};");
+        let file = rusqlite::Connection::open(server.scratch().join(name)).unwrap();
+        file.execute_batch(&(tables + &rows)).unwrap();
+    }
+    let text = quorlite(&server, &["diff", "a", "b"]).run().expect();
+    for part in [
+        "  - CREATE TABLE e(a,\n  - b)\n  + CREATE TABLE e(a,\\r\n  + b)\n",
+        "  the definitions differ only in their line ends\n",
+        "  - CREATE TABLE f(a,\\u{20}\n",
+        "  the definitions differ only in white space\n",
+        r"added: 2.0, X'61', 'b\u{a0}', 'c\n', 'xxx",
+        r"removed: 2, 'a', 'b\t', 'c\\n', 'xxx",
+    ] {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    let checksums: Vec<_> = text.lines().filter_map(|line| line.split("...#").nth(1)).collect();
+    assert_ne!(checksums[0], checksums[1]);
+}

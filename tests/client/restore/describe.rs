@@ -58,7 +58,7 @@ user_version    5
 application_id  -2
 written by      SQLite {}
 taken at        2026-11-20T03:00:01Z, raft index 1234, from 10.0.0.1:4001, says nightly.db.json
-checks passed   header, length, every page, digest of the sidecar
+checks passed   header, length, every page, every index, digest of the sidecar
 holds           4 tables, 3 rows
 live            4 tables, 3 rows on {} at raft index {}
 
@@ -124,7 +124,7 @@ user_version    4
 application_id  0
 written by      SQLite {}
 taken at        2026-11-21T03:00:00Z, says the file's time; it has no sidecar
-checks passed   gzip, header, length, every page
+checks passed   gzip, header, length, every page, every index
 holds           4 tables, 3 rows
 live            4 tables, 3 rows on {} at raft index {}
 

@@ -6,6 +6,8 @@ mod broken;
 mod cluster;
 mod comparing;
 mod describe;
+#[cfg(test)]
+mod rows;
 mod tables;
 mod undo;
 

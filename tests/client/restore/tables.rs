@@ -39,7 +39,7 @@ fn a_table_comes_back_without_triggers_and_cascades() {
         &["DELETE FROM users"][..],
         &["DROP TABLE users"],
         &["PRAGMA foreign_keys=ON", "UPDATE users SET name = name || '!'"],
-        &["ALTER TABLE users ADD c"],
+        &["ALTER TABLE users RENAME name TO called"],
     ] {
         server.execute(damage);
         let preview = restore(&server, &["--table", "USERS", "--dry-run", "file"]).expect();
@@ -78,6 +78,8 @@ fn no_row_becomes_an_orphan() {
 fn writes_after_the_preview_stay_or_stop_the_restore() {
     let server = shop();
     let (delete, alter) = ("DELETE FROM users WHERE id = 3", "ALTER TABLE users ADD c");
+    let (rename, update) =
+        ("ALTER TABLE users RENAME id TO Id", "UPDATE users SET name = 'cyd' WHERE id = 3");
     let insert = "INSERT INTO users(name) VALUES('di')";
     let (changed, in_the_way) = ("has changed since the preview", "is in the way");
     for (damage, meanwhile, typed, status, words, names) in [
@@ -85,7 +87,10 @@ fn writes_after_the_preview_stay_or_stop_the_restore() {
         (delete, insert, "n\n", 9, "nothing was changed", "1ann,2bob,4di"),
         (delete, "INSERT INTO users VALUES(3, 'di')", "y\n", 1, in_the_way, "1ann,2bob,3di"),
         (delete, alter, "y\n", 1, changed, "1ann,2bob"),
-        (alter, insert, "y\n", 1, changed, "1ann,2bob,3cy,4di"),
+        (rename, insert, "y\n", 1, changed, "1ann,2bob,3cy,4di"),
+        (delete, "CREATE VIEW v AS SELECT 1", "y\n", 1, changed, "1ann,2bob"),
+        (update, "REPLACE INTO users VALUES(3, 'di')", "y\n", 1, changed, "1ann,2bob,3di"),
+        (update, "INSERT INTO orders VALUES(3)", "y\n", 1, "wrong parent", "1ann,2bob,3cyd"),
         (insert, "INSERT INTO orders VALUES(4)", "y\n", 1, "no parent", "1ann,2bob,3cy,4di"),
     ] {
         restore(&server, &["file"]).expect();
@@ -115,5 +120,5 @@ fn missing_rows_come_back_beside_newer_ones() {
     assert_eq!(server.value("SELECT group_concat(user) FROM orders"), "1,2,99,4");
     restore(&server, &words).fails(0, "their key: 1");
     server.execute(&["ALTER TABLE users ADD c"]);
-    restore(&server, &words).fails(7, "another definition");
+    restore(&server, &words).fails(0, "no differences");
 }

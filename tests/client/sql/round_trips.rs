@@ -3,7 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use crate::program::quorlite;
+use crate::fake::{Fake, reply};
+use crate::program::{quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 /// A table with edge cases of every value type, in columns whose types the API preserves.
@@ -47,6 +48,97 @@ fn inserts_run_in_sqlite3_and_in_a_script() {
     let ran = sqlite.output().expect("sqlite3 starts");
     assert_eq!(String::from_utf8_lossy(&ran.stderr), "");
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "8\n");
+}
+
+/// Values that plain JSON changes, each in columns of every kind.
+const HARD: &str = "INSERT INTO t SELECT column1, column1, column1, column1, column1, column1 \
+    FROM (VALUES (2.0), (1), (CAST(x'4af67267' AS TEXT)), (char(65533)), (x'00ff'), (x''), (''), \
+    (9e999), (-9e999), ('Infinity'), ('AP8='), ('2020-05-01'), (1e20), (0.1), (NULL), \
+    ('a' || char(0, 13, 10)), ('{\"$blob\":\"AP8=\"}'), (9223372036854775807))";
+
+const KINDS: &str = "(a, r REAL, x TEXT, b BLOB, d DATE, f BOOLEAN)";
+
+fn sqlite(server: &Server, commands: &[&str]) -> String {
+    let mut sqlite = Command::new("sqlite3");
+    let ran = sqlite.arg("-bail").args(commands).current_dir(server.scratch()).output();
+    let ran = ran.expect("sqlite3 starts");
+    assert_eq!(String::from_utf8_lossy(&ran.stderr), "");
+    String::from_utf8(ran.stdout).expect("it prints UTF-8")
+}
+
+/// Asks `sqlite3` in how many rows the tables `t` and `u` of a file have equal types and bytes.
+fn equal_rows(server: &Server, file: &str) -> String {
+    let same = |name| format!("t.{name} IS u.{name} AND typeof(t.{name}) = typeof(u.{name})");
+    let same = ["a", "r", "x", "b", "d", "f"].map(same).join(" AND ");
+    sqlite(
+        server,
+        &[file, &format!("SELECT count(*) FROM t, u WHERE t.rowid = u.rowid AND {same}")],
+    )
+}
+
+#[test]
+fn inserts_and_stored_json_lines_give_back_every_value() {
+    let server = Server::fresh();
+    sqlite(&server, &["a.db", &format!("CREATE TABLE t{KINDS}; CREATE TABLE u{KINDS}; {HARD}")]);
+    quorlite(&server, &["restore", "a.db"]).run().expect();
+    for source in [&[][..], &["--in", "a.db"], &["--level", "strong"]] {
+        let query = |format: &[&str]| {
+            let ran =
+                quorlite(&server, &[&["query", "SELECT * FROM t"], format, source].concat()).run();
+            assert_eq!(ran.stderr, "", "{source:?}");
+            ran.expect()
+        };
+        fs::write(server.scratch().join("u.sql"), query(&["-f", "insert", "--table", "u"]))
+            .unwrap();
+        sqlite(&server, &["a.db", "DELETE FROM u", ".read u.sql"]);
+        assert_eq!(equal_rows(&server, "a.db"), "18\n", "{source:?}");
+
+        server.execute(&["DELETE FROM u"]);
+        let lines = query(&["-f", "jsonl", "--stored"]);
+        quorlite(&server, &["import", "--misfits", "keep", "-", "u"]).input(lines).run().expect();
+        quorlite(&server, &["backup", "-o", "b.db"]).run().expect();
+        assert_eq!(equal_rows(&server, "b.db"), "18\n", "{source:?}");
+    }
+}
+
+#[test]
+fn sqlite3_reads_every_real_of_an_insert_exactly() {
+    let server = Server::fresh();
+    let fill = "CREATE TABLE t(a); CREATE TABLE u(a); \
+                INSERT INTO t SELECT 1e3 / value + value / 7.0 FROM generate_series(1, 20000)";
+    sqlite(&server, &["a.db", fill]);
+    let query = ["query", "--in", "a.db", "-f", "insert", "--table", "u", "SELECT a FROM t"];
+    fs::write(server.scratch().join("u.sql"), quorlite(&server, &query).run().expect()).unwrap();
+    let same = "SELECT count(*) FROM t, u WHERE t.rowid = u.rowid AND t.a = u.a";
+    assert_eq!(sqlite(&server, &["a.db", "BEGIN", ".read u.sql", same]), "20000\n");
+}
+
+#[test]
+fn an_older_server_changes_no_value_in_silence() {
+    let query = |value: &str| {
+        let body =
+            format!(r#"{{"results":[{{"columns":["a"],"types":["real"],"values":[[{value}]]}}]}}"#);
+        let fake = Fake::start(move |_| reply("200 OK", &[], body.as_bytes()));
+        let (home, port) = (tempfile::tempdir().unwrap(), fake.address.port().to_string());
+        let words = [
+            "-q",
+            "-H",
+            "127.0.0.1",
+            "-p",
+            &port,
+            "query",
+            "-f",
+            "insert",
+            "--table",
+            "t",
+            "SELECT a",
+        ];
+        quorlite_alone(home.path(), &words).run()
+    };
+    let ran = query("\"Infinity\"");
+    assert!(ran.stderr.contains("does not confirm exact values"), "{}", ran.stderr);
+    assert_eq!(ran.expect(), "INSERT INTO \"t\" VALUES(9.0e+999);\n");
+    query("\"J\u{fffd}rg\"").fails(1, "with --in from a backup");
 }
 
 #[test]

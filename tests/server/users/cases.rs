@@ -24,7 +24,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 ];
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 41] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 43] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -42,6 +42,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 41] = [
     ("POST", "/db/archive/state", &["backup"]),
     ("POST", "/db/archive/query", &["backup", "query"]),
     ("POST", "/db/archive/restore", &["backup", "load"]),
+    ("POST", "/db/archive/preview", &["backup"]),
+    ("POST", "/db/archive/revert", &["backup", "load"]),
     ("POST", "/db/inspect", &["load"]),
     ("POST", "/db/load", &["load"]),
     ("GET", "/db/undo", &["load"]),
@@ -69,7 +71,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 41] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 16] = [
+pub(super) const FORWARDED: [&str; 18] = [
     "/db/execute",
     "/db/query",
     "/db/request",
@@ -83,6 +85,8 @@ pub(super) const FORWARDED: [&str; 16] = [
     "/db/archive/state",
     "/db/archive/query",
     "/db/archive/restore",
+    "/db/archive/preview",
+    "/db/archive/revert",
     "/remove",
     "/leader",
     "/clock",

@@ -20,6 +20,7 @@ import {
 } from "../dom.js";
 import { editor } from "../editor.js";
 import { clock, count, day, moment, sentence, shorten } from "../format.js";
+import { revertView } from "../revert.js";
 import { coloured, quote, unquote, verb, wordsOf } from "../sql.js";
 import { undoControl } from "../undo.js";
 
@@ -71,9 +72,12 @@ function entryLine(changes, oldest, open) {
     "plain",
   );
   look.ariaLabel = `Data before entry ${entry}`;
+  const revert = button("Revert", () => open(`index=${entry}`, `Revert entry ${entry}`), "plain");
+  revert.ariaLabel = `Revert entry ${entry}`;
+  const tools = entry > oldest.entry ? [look, may("load") && kept.length > 0 && revert] : [];
   const rest = changes.slice(STATEMENTS_MAX);
   const content = stack(
-    row(el("p", "grow", el("b", {}, clock(unix_ms)), about), entry > oldest.entry && look),
+    row(el("p", "grow", el("b", {}, clock(unix_ms)), about), ...tools),
     ...changes.slice(0, STATEMENTS_MAX).map(statement),
     rest.length > 0 && folded([count(rest.length, "more statement")], () => rest.map(statement)),
   );
@@ -176,35 +180,33 @@ async function stateView(state, sql, onChange) {
 
 /**
  * The list shows an entry before the archive has it, so this waits for the archive.
- * @type {(query: string, signal: AbortSignal, sign: HTMLElement) => Promise<State>}
+ * @type {(path: string, signal: AbortSignal, sign: HTMLElement) => Promise<any>}
  */
-async function readState(query, signal, sign) {
+async function readPast(path, signal, sign) {
   for (;;) {
-    const state = await json(`db/archive/state?${query}`, { method: "POST", signal }).catch(
-      (error) => {
-        if (!error.message.startsWith("The archive ends at") || !sign.isConnected) throw error;
-      },
-    );
+    const state = await json(path, { method: "POST", signal }).catch((error) => {
+      if (!error.message.startsWith("The archive ends at") || !sign.isConnected) throw error;
+    });
     if (state) return state;
     fill(sign, "Waiting until the leader has sent this entry to the archive");
     await new Promise((resolve) => setTimeout(resolve, ASK_EVERY_MS));
   }
 }
 
-/** @type {(error: Error, again: () => unknown, open: Open) => HTMLElement[]} */
-function unavailable({ message }, again, open) {
+/** @type {(error: Error, failed: string, again: () => unknown, open: Open) => HTMLElement[]} */
+function unavailable({ message }, failed, again, open) {
   const offers = [...message.matchAll(OFFER)].map(([, next]) => {
     const title = `Data after entry ${Number(next) - 1}`;
     return button(title, () => open(`before=${next}`, title));
   });
   return [
-    explain("Cannot show this point", inLocalTime(message.replace(OFFER, ""))),
+    explain(failed, inLocalTime(message.replace(OFFER, ""))),
     row(...offers, button("Try again", again)),
   ];
 }
 
 /**
- * Shows a past state in place of the list. The browser's Back returns to the list.
+ * Shows a past state, or the preview of a revert, in place of the list. Back returns to the list.
  * @type {(overview: HTMLElement, onChange: () => void) => { element: HTMLElement, open: Open }}
  */
 function detailView(overview, onChange) {
@@ -237,9 +239,12 @@ function detailView(overview, onChange) {
     [overview.hidden, element.hidden] = [true, false];
     fill(element, heading(title, back), content);
     back.focus();
-    const shown = await readState(query, stopper.signal, sign)
-      .then((state) => stateView(state, sql, onChange))
-      .catch((error) => unavailable(error, () => open(query, title, sql), open));
+    const reverts = query.startsWith("index=");
+    const path = `db/archive/${reverts ? "preview" : "state"}?${query}`;
+    const failed = reverts ? "Cannot revert this entry" : "Cannot show this point";
+    const shown = await readPast(path, stopper.signal, sign)
+      .then((past) => (reverts ? [revertView(past, onChange)] : stateView(past, sql, onChange)))
+      .catch((error) => unavailable(error, failed, () => open(query, title, sql), open));
     fill(content, ...shown);
   };
   return { element, open };

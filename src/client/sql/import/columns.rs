@@ -1,10 +1,21 @@
 //! Reads column names from the header line.
 
 use super::csv::Record;
+use super::options::not_utf8;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadHeader {
+    #[error("{}", not_utf8("the names are"))]
+    NotUtf8,
+    #[error("column {0} has no name: give the names with --columns")]
+    Unnamed(usize),
+    #[error("two columns have the name {0:?}: give other names with --columns")]
+    SameName(String),
+}
 
 /// Returns the column names, and fails on missing or duplicate ones. Drops unnamed trailing
 /// columns, because spreadsheets export every column that was ever used.
-pub(super) fn names(header: &Record) -> Result<Vec<String>, String> {
+pub(super) fn names(header: &Record) -> Result<Vec<String>, BadHeader> {
     let mut names: Vec<String> = Vec::new();
     let fields: Vec<(&[u8], bool)> = header.fields().collect();
     let is_named =
@@ -12,17 +23,15 @@ pub(super) fn names(header: &Record) -> Result<Vec<String>, String> {
     let named = fields.iter().rposition(is_named).map_or(fields.len(), |last| last + 1);
     for (place, field) in fields[..named].iter().enumerate() {
         let Ok(name) = std::str::from_utf8(field.0) else {
-            return Err(super::not_utf8("the names are"));
+            return Err(BadHeader::NotUtf8);
         };
         if !is_named(field) {
-            let number = place + 1;
-            return Err(format!("column {number} has no name: give the names with --columns"));
+            return Err(BadHeader::Unnamed(place + 1));
         }
         let name = if field.1 { name } else { name.trim_matches([' ', '\t']) };
         // SQLite would silently use only one of the two.
         if names.iter().any(|other| other.eq_ignore_ascii_case(name)) {
-            let what = "two columns have the name";
-            return Err(format!("{what} {name:?}: give other names with --columns"));
+            return Err(BadHeader::SameName(name.to_owned()));
         }
         names.push(name.to_owned());
     }
@@ -34,7 +43,7 @@ mod tests {
     use super::*;
     use crate::client::sql::import::csv::{Form, Reader};
 
-    fn read(line: &str) -> Result<Vec<String>, String> {
+    fn read(line: &str) -> Result<Vec<String>, BadHeader> {
         let form = Form { separator: b',', is_tsv: false, ends_in_return: false, first_line: 1 };
         let mut record = Record::default();
         Reader::new(line.as_bytes(), form).next(&mut record).unwrap();
@@ -45,7 +54,7 @@ mod tests {
     fn names_are_told_from_what_spreadsheets_leave() {
         assert_eq!(read("id, name ,\" a\",, \n").unwrap(), ["id", "name", " a"]);
         assert_eq!(read("\"\"").unwrap(), [""]);
-        assert!(read(",a,b").unwrap_err().contains("column 1 has no name"));
-        assert!(read("a,b,A").unwrap_err().contains("\"A\""));
+        assert!(read(",a,b").unwrap_err().to_string().contains("column 1 has no name"));
+        assert!(read("a,b,A").unwrap_err().to_string().contains("\"A\""));
     }
 }

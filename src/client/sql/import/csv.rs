@@ -3,11 +3,12 @@
 //! It is handwritten to report each record's line number and whether a field was quoted. Quoting
 //! distinguishes empty text from NULL.
 
-use std::fmt;
 use std::io::{self, BufRead, BufReader, Read};
 
+use super::lines::Lines;
+
 /// Memory limit of a record. An unclosed quote would otherwise swallow the rest of the file.
-const RECORD_BYTES_MAX: usize = 64 << 20;
+pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 
 /// One record.
 #[derive(Debug, Default)]
@@ -21,11 +22,13 @@ pub(super) struct Record {
 }
 
 /// Why a record could not be read.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Bad {
     /// A syntax error and its line.
+    #[error("{1}")]
     Record(u64, &'static str),
     /// The file cannot be read.
+    #[error("{0}")]
     File(io::Error),
 }
 
@@ -45,7 +48,9 @@ pub(super) struct Form {
 pub(super) struct Reader<R> {
     source: BufReader<R>,
     form: Form,
-    line: u64,
+    skipped: Lines,
+    /// The line that is read next.
+    pub(super) line: u64,
 }
 
 /// The parser state.
@@ -69,7 +74,12 @@ impl<R: Read> Reader<R> {
     /// Creates a reader. `source` must have no byte order mark.
     pub(super) fn new(source: R, form: Form) -> Reader<R> {
         let source = BufReader::with_capacity(64 << 10, source);
-        Reader { source, form, line: form.first_line }
+        Reader { source, form, skipped: Lines::default(), line: form.first_line }
+    }
+
+    /// Leaves out these lines, which need not be CSV.
+    pub(super) fn without(self, skipped: &Lines) -> Reader<R> {
+        Reader { skipped: skipped.clone(), ..self }
     }
 
     /// Whether all of the file was read.
@@ -81,6 +91,12 @@ impl<R: Read> Reader<R> {
     pub(super) fn next(&mut self, record: &mut Record) -> Result<bool, Bad> {
         record.bytes.clear();
         record.ends.clear();
+        let line_end = if self.form.ends_in_return { b'\r' } else { b'\n' };
+        while self.skipped.has(self.line)
+            && self.source.skip_until(line_end).map_err(Bad::File)? > 0
+        {
+            self.line += 1;
+        }
         record.line = self.line;
         let mut state = State::Start;
         loop {
@@ -230,6 +246,11 @@ impl Record {
         self.ends.len() > 1 && self.ends.iter().all(|end| *end == (0, false))
     }
 
+    /// Yields the fields that hold more than blanks, without their blanks.
+    pub(super) fn filled(&self) -> impl Iterator<Item = &[u8]> {
+        self.fields().map(|(field, _)| field.trim_ascii()).filter(|field| !field.is_empty())
+    }
+
     /// Yields each field and whether it was quoted.
     pub(super) fn fields(&self) -> impl Iterator<Item = (&[u8], bool)> {
         let mut start = 0;
@@ -238,15 +259,6 @@ impl Record {
             start = end;
             (field, is_quoted)
         })
-    }
-}
-
-impl fmt::Display for Bad {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Bad::Record(_, why) => f.write_str(why),
-            Bad::File(error) => error.fmt(f),
-        }
     }
 }
 

@@ -1,14 +1,15 @@
-//! Detects a file's encoding, separator and line endings from its first bytes.
+//! Detects a file's format, encoding, separator and line endings from its first bytes.
 //!
 //! Spreadsheets write different CSV dialects in different locales. If the dialect is ambiguous, the
 //! user must specify it.
 
 use std::io::{Chain, Cursor, Read};
 
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::UTF_8;
 
-use super::Import;
 use super::csv::{Bad, Form, Reader, Record};
+use super::lines::Lines;
+use super::options::Import;
 use crate::client::failure::{Failure, Status};
 use crate::client::sql::source::{self, Source};
 use crate::text::Utf8;
@@ -19,6 +20,11 @@ const SAMPLE_BYTES: u64 = 64 << 10;
 /// Candidate separators and their names.
 const SEPARATORS: [(u8, &str); 4] =
     [(b',', "commas"), (b';', "semicolons"), (b'\t', "tabs"), (b'|', "bars")];
+
+/// Two separators fit the file.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("its fields may be separated by {0} or by {1}: say which with --separator")]
+struct Ambiguous(&'static str, &'static str);
 
 /// Magic bytes of formats that are often mistaken for CSV.
 const OTHERS: [(&[u8], &str); 4] = [
@@ -35,12 +41,19 @@ pub(super) type Text = Chain<Cursor<Vec<u8>>, Utf8<Source>>;
 pub(super) struct Sample {
     bytes: Vec<u8>,
     form: Form,
+    skipped: Lines,
     /// Whether the sample is the whole file.
     pub(super) is_whole: bool,
 }
 
-/// Detects the dialect and returns a reader. Fails if the separator is ambiguous.
-pub(super) fn open(import: &Import, source: Source) -> Result<(Reader<Text>, Sample), Failure> {
+/// A file whose format is known.
+pub(super) enum Opened {
+    Csv(Reader<Text>, Sample),
+    JsonLines(Text),
+}
+
+/// Detects the format and the dialect. Fails if the separator is ambiguous.
+pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
     let name = source.name.clone();
     let mut text = match import.encoding {
         Some(encoding) if encoding != UTF_8 => Utf8::of(source, encoding),
@@ -52,6 +65,23 @@ pub(super) fn open(import: &Import, source: Source) -> Result<(Reader<Text>, Sam
     if let Some((_, what)) = OTHERS.iter().find(|(start, _)| bytes.starts_with(start)) {
         return Err(Failure::new(Status::BadFile, format!("{name} is {what}")));
     }
+    if import.separator.is_none() && !import.tsv {
+        let signs = first_signs(&bytes, &import.skipped());
+        match &signs[..] {
+            b"{\"" | b"{}" => return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text))),
+            b"" if name.ends_with(".jsonl") => {
+                return Ok(Opened::JsonLines(Cursor::new(bytes).chain(text)));
+            }
+            b"[{" => {
+                let way = "write JSON Lines with \"query --format jsonl --stored\" or jq -c '.[]'";
+                return Err(Failure::new(
+                    Status::BadFile,
+                    format!("{name} is a JSON array: {way}"),
+                ));
+            }
+            _ => {}
+        }
+    }
     let is_whole = (bytes.len() as u64) < SAMPLE_BYTES;
     let ends_in_return = !import.tsv && ends_in_return(&bytes);
     let told = told_separator(&bytes, ends_in_return).filter(|_| !import.tsv);
@@ -60,7 +90,7 @@ pub(super) fn open(import: &Import, source: Source) -> Result<(Reader<Text>, Sam
         bytes.drain(..length);
     }
     let form = Form { separator: b',', is_tsv: import.tsv, ends_in_return, first_line };
-    let mut sample = Sample { bytes, form, is_whole };
+    let mut sample = Sample { bytes, form, skipped: import.skipped(), is_whole };
     sample.form.separator = match (import.separator, told) {
         (None, None) if import.tsv => b'\t',
         (Some(separator), _) | (None, Some((separator, _))) => separator,
@@ -69,13 +99,17 @@ pub(super) fn open(import: &Import, source: Source) -> Result<(Reader<Text>, Sam
             .map_err(|why| Failure::new(Status::BadFile, format!("{name}: {why}")))?,
     };
     let start = Cursor::new(sample.bytes.clone());
-    Ok((Reader::new(start.chain(text), sample.form), sample))
+    Ok(Opened::Csv(Reader::new(start.chain(text), sample.form).without(&sample.skipped), sample))
 }
 
-/// Looks up an encoding by its WHATWG label (<https://encoding.spec.whatwg.org>).
-pub(super) fn read_encoding(text: &str) -> Result<&'static Encoding, String> {
-    Encoding::for_label(text.as_bytes())
-        .ok_or_else(|| "unsupported encoding; try windows-1252, macintosh or shift_jis".to_owned())
+/// Returns the first two bytes that are not blank, below any comments and skipped lines.
+fn first_signs(sample: &[u8], skipped: &Lines) -> Vec<u8> {
+    let is_comment =
+        |line: &[u8]| [&b"# "[..], b"//", b"```"].iter().any(|sign| line.starts_with(sign));
+    let lines = sample.split(|byte| *byte == b'\n').zip(1..);
+    let lines = lines.filter(|(line, number)| !skipped.has(*number) && !is_comment(line));
+    let bytes = lines.flat_map(|(line, _)| line).copied();
+    bytes.filter(|byte| !byte.is_ascii_whitespace()).take(2).collect()
 }
 
 /// Whether lines end with a lone carriage return, as on classic Mac OS. Ignores quoted text.
@@ -111,7 +145,8 @@ fn told_separator(sample: &[u8], ends_in_return: bool) -> Option<(u8, usize)> {
 impl Sample {
     /// Returns the complete records in the sample, and whether it parsed without error.
     fn records(&self, separator: u8) -> (Vec<Record>, bool) {
-        let mut reader = Reader::new(&self.bytes[..], Form { separator, ..self.form });
+        let mut reader =
+            Reader::new(&self.bytes[..], Form { separator, ..self.form }).without(&self.skipped);
         let mut records = Vec::new();
         let is_right = loop {
             let mut record = Record::default();
@@ -135,6 +170,19 @@ impl Sample {
         records.into_iter().filter(|record| !record.is_blank()).skip(names)
     }
 
+    /// Returns the records that hold something, as each separator gives them. The detected
+    /// separator comes first. A title may have misled the detection.
+    pub(super) fn readings(&self) -> impl Iterator<Item = Vec<Record>> {
+        let own = self.form.separator;
+        let others =
+            SEPARATORS.into_iter().map(|(other, _)| other).filter(move |other| *other != own);
+        [own].into_iter().chain(others).map(|separator| {
+            let (mut records, _) = self.records(separator);
+            records.retain(|record| record.filled().next().is_some());
+            records
+        })
+    }
+
     /// Whether the dialect implies decimal points. Locales with a decimal comma use other
     /// separators.
     pub(super) fn has_points(&self) -> bool {
@@ -152,28 +200,33 @@ impl Sample {
     }
 
     /// Detects the separator. `wanted` is the expected field count, or 0 for any.
-    fn separator(&self, wanted: usize) -> Result<u8, String> {
-        // How many fields the first line has, and whether all others have as many.
-        let look = |separator: u8| {
+    fn separator(&self, wanted: usize) -> Result<u8, Ambiguous> {
+        // How many fields the first line has, whether all lines have as many, and how many do.
+        let measure = |separator: u8| {
             let (records, is_right) = self.records(separator);
-            let mut widths = records.iter().filter(|one| !one.is_blank()).map(Record::len);
-            let first = widths.next().unwrap_or_default();
-            (first, is_right && widths.all(|width| width == first))
+            let widths = records.iter().filter(|one| !one.is_blank()).map(Record::len);
+            let widths: Vec<usize> = widths.collect();
+            let first = widths.first().copied().unwrap_or_default();
+            let same = widths.iter().filter(|width| **width == first).count();
+            (first, is_right && same == widths.len(), same)
         };
         let mut even = Vec::new();
+        // The first line alone is no evidence: a single column may hold a semicolon.
+        let mut likeliest = (b',', 1);
         for (separator, name) in SEPARATORS {
-            let (width, is_even) = look(separator);
+            let (width, is_even, same) = measure(separator);
+            if width > 1 && same > likeliest.1 && (wanted == 0 || width == wanted) {
+                likeliest = (separator, same);
+            }
             if is_even && width > 1 && (wanted == 0 || width == wanted) {
                 even.push((separator, name));
             }
         }
         match even[..] {
             // A single column, or a malformed file whose bad line is reported later.
-            [] => Ok(b','),
+            [] => Ok(likeliest.0),
             [(separator, _)] => Ok(separator),
-            [(_, one), (_, other), ..] => Err(format!(
-                "its fields may be separated by {one} or by {other}: say which with --separator"
-            )),
+            [(_, one), (_, other), ..] => Err(Ambiguous(one, other)),
         }
     }
 }
@@ -186,7 +239,7 @@ mod tests {
         let bytes = text.as_bytes().to_vec();
         let ends_in_return = ends_in_return(&bytes);
         let form = Form { separator: b',', is_tsv: false, ends_in_return, first_line: 1 };
-        Sample { bytes, form, is_whole: true }
+        Sample { bytes, form, skipped: Lines::default(), is_whole: true }
     }
 
     #[test]
@@ -201,11 +254,12 @@ mod tests {
             ("hello; you\nand; me\n", 1, b','),
             ("a;b,c\n1;2,5\n", 2, b';'),
             ("\"a;b\",c\n1,2\n", 0, b','),
+            ("a;b\n1;2,5\nTotal\n", 0, b';'),
             ("", 0, b','),
         ] {
             let found = sample(text).separator(wanted);
             if text.starts_with("a;b,c") {
-                let why = found.unwrap_err();
+                let why = found.unwrap_err().to_string();
                 assert!(
                     why.contains("commas or by semicolons: say which with --separator"),
                     "{why}"

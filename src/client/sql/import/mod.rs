@@ -1,4 +1,4 @@
-//! `import` inserts the rows of a CSV file into a table atomically.
+//! `import` inserts the rows of a CSV or JSON Lines file into a table atomically.
 //!
 //! Each row becomes an INSERT with literal values. A small file is one `/db/execute` transaction,
 //! whose response identifies a failed row. A larger file is streamed as SQL to `/db/load`, also as
@@ -6,31 +6,42 @@
 //!
 //! | file    | purpose                                      |
 //! |---------|----------------------------------------------|
-//! | form    | detects encoding, separator and line endings |
+//! | options | the command line                             |
+//! | form    | detects the format, encoding and separator   |
 //! | csv     | parses records                               |
 //! | columns | reads the header                             |
 //! | types   | converts values for their column types       |
 //! | numbers | parses localised numbers                     |
-//! | rows    | turns records into INSERT statements         |
+//! | layout  | recognises titles and totals                 |
+//! | lines   | parses `--skip-lines`                        |
+//! | sheet   | turns CSV records into INSERT statements     |
+//! | jsonl   | turns JSON objects into INSERT statements    |
+//! | rows    | gathers the statements of either format      |
 //! | stream  | streams a large file                         |
 
 mod columns;
 mod csv;
 mod form;
+mod jsonl;
+mod layout;
+mod lines;
 mod numbers;
+mod options;
 mod rows;
+mod sheet;
 mod stream;
 mod types;
 
-use encoding_rs::Encoding;
+use std::rc::Rc;
 
-use self::numbers::Decimal;
+pub(in crate::client) use self::options::Import;
+use self::options::Misfits;
 use self::rows::{Gathered, Rows};
 use super::batch::Batch;
 use crate::client::connection::Effect;
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt;
 use crate::client::session::Session;
+use crate::client::{interrupt, terminal};
 
 /// Maximum SQL bytes in one request, which both sides buffer. More is streamed.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -38,98 +49,41 @@ const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Bytes of SQL in one request with `--batch`: a server takes no more than 256 MiB.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// Help text below the options.
-const DETAILS: &str = "\
-All rows go in or none. An import of over 4 MiB of SQL is streamed to /db/load, for which the user
-needs the permission `load`; with --batch the permission `execute` is enough, but the batches before
-an error stay in.
-
-Values are sent as text, which numeric columns convert. A field that is empty and not quoted is
-NULL, and \"\" is empty text, just as `query --format csv` writes them; with --null TEXT it is TEXT
-without quotes that is NULL. In a column of numbers an empty field is NULL, quoted or not, but for
---tsv. Blobs are base64 in a CSV, and stay so: `query --format insert` keeps them.
-
-Files of spreadsheets are read as they are saved, also in UTF-16, with semicolons or tabs, and with
-decimal commas where the column holds numbers. What could be read in two ways is refused, with the
-option that decides.
-";
-
-#[derive(Debug, clap::Args)]
-#[command(after_help = DETAILS)]
-pub(in crate::client) struct Import {
-    /// The file; - is standard input
-    #[arg(value_name = "CSV")]
-    file: String,
-    /// The table
-    table: String,
-    /// The target column of each field, in order, instead of the names in the first line [default:
-    /// the first line]
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
-    columns: Vec<String>,
-    /// The first line is data; without --columns, fields follow the table's column order
-    #[arg(long)]
-    no_header: bool,
-    /// Create the table, with columns of type TEXT, if it does not exist
-    #[arg(long)]
-    create: bool,
-    /// The field separator; tab or \t for a tab [default: detected, else a comma]
-    #[arg(long, value_name = "CHARACTER", value_parser = read_separator)]
-    separator: Option<u8>,
-    /// The file is as `query --format tsv` writes it: tabs, no quotes, \N for NULL, and \t, \n, \r and
-    /// \\ in text
-    #[arg(long, conflicts_with = "separator")]
-    tsv: bool,
-    /// The encoding, such as windows-1252 [default: UTF-8, or UTF-16 if detected]
-    #[arg(long, value_name = "NAME", value_parser = form::read_encoding)]
-    encoding: Option<&'static Encoding>,
-    /// The decimal separator [default: detected]
-    #[arg(long, value_name = "SIGN")]
-    decimal: Option<Decimal>,
-    /// How to treat rows whose fields are all empty, such as cleared spreadsheet rows, or empty
-    /// lines in a one-column file
-    #[arg(long, value_name = "WHAT")]
-    empty_rows: Option<EmptyRows>,
-    /// The unquoted field that is NULL
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    null: String,
-    /// Commit this many rows per transaction
-    #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..))]
-    batch: Option<u32>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum EmptyRows {
-    /// Skip the row
-    Skip,
-    /// Insert a row of NULLs
-    Keep,
-}
-
-/// Returns the error message for invalid UTF-8.
-fn not_utf8(what: &str) -> String {
-    format!("{what} not UTF-8: name the encoding of the file, as with --encoding windows-1252")
-}
-
-fn read_separator(text: &str) -> Result<u8, String> {
-    match text.as_bytes() {
-        _ if text == "tab" || text == "\\t" => Ok(b'\t'),
-        [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\n' | b'\r') => Ok(*byte),
-        _ => Err("not a single ASCII character other than a quote or a line end".to_owned()),
-    }
-}
-
 impl Import {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let rows = Rows::open(self, session)?;
-        let odd = rows.odd();
+        let odd = Rc::clone(&rows.start.odd);
+        if let Some(doubt) = &rows.start.doubt {
+            terminal::warn(doubt);
+        }
         let count = match self.batch {
             Some(size) => self.in_batches(session, rows, size),
             None => self.at_once(session, rows),
         }?;
         let plural = if count == 1 { "" } else { "s" };
         session.terminal.remark(format_args!("{count} row{plural} imported into {}", self.table));
-        if !odd.borrow().is_empty() {
-            session.terminal.remark(odd.borrow());
+        let odd = odd.borrow();
+        if odd.is_unchecked {
+            session.terminal.remark("the values were not checked: the column types cannot be read");
+        }
+        if odd.nulls > 0 {
+            session
+                .terminal
+                .remark(format_args!("values that were no numbers and became NULL: {}", odd.nulls));
+        }
+        if odd.totals > 0 {
+            session.terminal.remark(format_args!("totals that were left out: {}", odd.totals));
+        }
+        if let Some(line) = odd.labelled {
+            terminal::warn(format_args!(
+                "the last row, on line {line}, is labelled like a total but holds no sum, so it was \
+                 imported: delete it if it is one"
+            ));
+        }
+        match self.misfits {
+            _ if odd.is_empty() => {}
+            Some(Misfits::Keep) => session.terminal.remark(odd),
+            Some(Misfits::Null) | None => terminal::warn(odd),
         }
         Ok(())
     }
@@ -140,7 +94,15 @@ impl Import {
         let mut gathered = Gathered::default();
         while gathered.bytes() <= REQUEST_BYTES_MAX {
             if !rows.next(&mut gathered).map_err(none)? {
-                return send(session, &rows, &gathered).map_err(none);
+                match send(session, &rows, &gathered) {
+                    // A small node takes as a stream what it cannot hold.
+                    Err(Failure { status: Status::Refused, text })
+                        if text.contains("-memory-max") =>
+                    {
+                        break;
+                    }
+                    sent => return sent.map_err(none),
+                }
             }
         }
         stream::send(session, self, rows, &gathered)

@@ -42,6 +42,26 @@ enum Told {
     PointInDoubt,
 }
 
+/// Why a number needs the user's word on the decimal separator.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadNumber {
+    #[error(
+        "the number {0:?} may have decimals or thousands: say which sign stands before the \
+         decimals, with --decimal comma or --decimal point"
+    )]
+    InDoubt(String),
+    #[error(
+        "the number {text:?} contradicts --decimal {other}: it fits --decimal {this}, and \
+         --decimal as-is leaves numbers unchanged"
+    )]
+    AgainstOption { text: String, this: &'static str, other: &'static str },
+    #[error(
+        "the number {text:?} fits --decimal {this}, and others in the file fit --decimal {other}: \
+         --decimal as-is leaves numbers unchanged"
+    )]
+    AgainstFile { text: String, this: &'static str, other: &'static str },
+}
+
 impl Numbers {
     pub(super) fn new(decimal: Option<Decimal>, has_points: bool) -> Numbers {
         Numbers { decimal, is_given: decimal.is_some(), has_points, has_small: false }
@@ -56,7 +76,7 @@ impl Numbers {
 
     /// Converts a number to SQLite's syntax and leaves other text unchanged. Fails if the number is
     /// ambiguous or contradicts the known separator.
-    pub(super) fn read<'t>(&mut self, text: &'t str) -> Result<Cow<'t, str>, String> {
+    pub(super) fn read<'t>(&mut self, text: &'t str) -> Result<Cow<'t, str>, BadNumber> {
         if self.decimal == Some(Decimal::AsIs) {
             return Ok(text.into());
         }
@@ -67,12 +87,16 @@ impl Numbers {
                 self.has_small = true;
                 return Ok(text);
             }
-            (Told::CommaInDoubt | Told::PointInDoubt, None) => return Err(in_doubt(&text)),
+            (Told::CommaInDoubt | Told::PointInDoubt, None) => {
+                return Err(BadNumber::InDoubt(text.into()));
+            }
             (Told::CommaInDoubt | Told::PointInDoubt, Some(known)) => known,
             (Told::Decimal(told), Some(known)) if told != known => {
-                return Err(self.contradiction(&text, told));
+                return Err(self.contradiction(text.into(), told));
             }
-            (Told::Decimal(Decimal::Comma), None) if self.has_small => return Err(in_doubt(&text)),
+            (Told::Decimal(Decimal::Comma), None) if self.has_small => {
+                return Err(BadNumber::InDoubt(text.into()));
+            }
             (Told::Decimal(told), _) => told,
         };
         self.decimal = Some(decimal);
@@ -84,27 +108,18 @@ impl Numbers {
         Ok(plain.into())
     }
 
-    /// Returns the error message for a number with the other decimal separator.
-    fn contradiction(&self, text: &str, told: Decimal) -> String {
+    /// Returns the error for a number with the other decimal separator.
+    fn contradiction(&self, text: String, told: Decimal) -> BadNumber {
         let (this, other) = match told {
             Decimal::Comma => ("comma", "point"),
             Decimal::Point | Decimal::AsIs => ("point", "comma"),
         };
-        let as_is = "--decimal as-is leaves numbers unchanged";
         if self.is_given {
-            let what = format!("the number {text:?} contradicts --decimal {other}");
-            return format!("{what}: it fits --decimal {this}, and {as_is}");
+            BadNumber::AgainstOption { text, this, other }
+        } else {
+            BadNumber::AgainstFile { text, this, other }
         }
-        let what = format!("the number {text:?} fits --decimal {this}");
-        format!("{what}, and others in the file fit --decimal {other}: {as_is}")
     }
-}
-
-fn in_doubt(text: &str) -> String {
-    format!(
-        "the number {text:?} may have decimals or thousands: say which sign stands before the \
-         decimals, with --decimal comma or --decimal point"
-    )
 }
 
 /// Whether a field may be a number that needs conversion.
@@ -242,12 +257,18 @@ mod tests {
     #[test]
     fn a_point_is_in_doubt_unless_the_form_or_another_number_tells() {
         let mut numbers = Numbers::new(None, false);
-        assert!(numbers.read("1.000").unwrap_err().contains("--decimal comma or --decimal point"));
+        assert!(
+            numbers
+                .read("1.000")
+                .unwrap_err()
+                .to_string()
+                .contains("--decimal comma or --decimal point")
+        );
         numbers.learn("1.000");
         numbers.learn("12,5");
         numbers.learn("12.5");
         assert_eq!(numbers.read("1.000").unwrap(), "1000");
-        let why = numbers.read("12.5").unwrap_err();
+        let why = numbers.read("12.5").unwrap_err().to_string();
         assert!(why.contains("others in the file fit --decimal comma"), "{why}");
     }
 
@@ -257,7 +278,7 @@ mod tests {
             (Decimal::Point, "2,5", "the number \"2,5\" contradicts --decimal point: it fits"),
             (Decimal::Comma, "2.5", "the number \"2.5\" contradicts --decimal comma: it fits"),
         ] {
-            let found = Numbers::new(Some(given), false).read(text).unwrap_err();
+            let found = Numbers::new(Some(given), false).read(text).unwrap_err().to_string();
             assert!(found.starts_with(why), "{found}");
         }
     }

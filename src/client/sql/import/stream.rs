@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::rows::{self, Gathered, Rows};
+use super::rows::{Gathered, Rows};
 use super::{Import, with};
 use crate::client::connection::{Body, Call, Effect, Opened, Patience};
 use crate::client::failure::Failure;
@@ -61,14 +61,14 @@ pub(super) fn send(
     }
     let received = Received::of(sent?, Effect::Some).map_err(none)?;
     if let Some((_, why)) = received.results().map_err(none)?.failure() {
-        return Err(none(refused(import, &text.borrow().rows, why)));
+        return Err(none(refused(session, import, &text.borrow().rows, why)));
     }
     let count = text.borrow().count;
     Ok(count)
 }
 
 /// Translates the statement number in a server error to a line or row.
-fn refused(import: &Import, rows: &Rows, why: &str) -> Failure {
+fn refused(session: &mut Session, import: &Import, rows: &Rows, why: &str) -> Failure {
     let name = rows.name();
     // Skip BEGIN and the optional CREATE TABLE.
     let before = 1 + u64::from(import.create);
@@ -78,7 +78,7 @@ fn refused(import: &Import, rows: &Rows, why: &str) -> Failure {
     });
     let Some((what, row)) = number else { return Failure::refused(format!("{name}: {why}")) };
     let is_file = import.file != "-";
-    match is_file.then(|| rows::line_of(import, row, rows.is_single())).flatten() {
+    match is_file.then(|| Rows::open(import, session).ok()?.line_of(row)).flatten() {
         Some(line) => Failure::refused(format!("{name}:{line}: {what}")),
         None => Failure::refused(format!("{name}: row {row}: {what}")),
     }

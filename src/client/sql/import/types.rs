@@ -1,16 +1,20 @@
 //! Converts values to suit their column types.
 //!
 //! SQLite accepts `2,50` as a number, `TRUE` as a boolean and `31.12.2024` as a date, but stores
-//! text that comparisons then miss. Unambiguous values are converted. Other mismatches are inserted
-//! unchanged and reported at the end.
+//! text that comparisons then miss. Unambiguous values are converted. Text in a column of numbers
+//! is refused, because it spoils every sum. Other mismatches are inserted and reported at the end.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
 use super::csv::Record;
-use super::numbers::Numbers;
+use super::numbers::{BadNumber, Numbers};
+use super::options::Misfits;
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::sql::catalog;
@@ -19,19 +23,25 @@ use crate::client::sql::catalog;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Number,
+    /// A type that SQLite takes for numeric, but whose name does not promise numbers.
+    Unknown,
+    Text,
+    Blob,
     Boolean,
     Date,
     Other,
 }
 
-/// Substrings of type names. The first match wins. Any other name counts as numeric, as in SQLite
+/// Substrings of type names. The first match wins. Any other name is numeric for SQLite
 /// (<https://sqlite.org/datatype3.html>, section 3.1).
-const KINDS: [(&str, Kind); 18] = [
+const KINDS: [(&str, Kind); 25] = [
+    ("POINT", Kind::Unknown),
+    ("INTERVAL", Kind::Unknown),
     ("INT", Kind::Number),
-    ("CHAR", Kind::Other),
-    ("CLOB", Kind::Other),
-    ("TEXT", Kind::Other),
-    ("BLOB", Kind::Other),
+    ("CHAR", Kind::Text),
+    ("CLOB", Kind::Text),
+    ("TEXT", Kind::Text),
+    ("BLOB", Kind::Blob),
     ("REAL", Kind::Number),
     ("FLOA", Kind::Number),
     ("DOUB", Kind::Number),
@@ -45,57 +55,112 @@ const KINDS: [(&str, Kind); 18] = [
     ("XML", Kind::Other),
     ("UUID", Kind::Other),
     ("GUID", Kind::Other),
+    ("NUMERIC", Kind::Number),
+    ("NUMBER", Kind::Number),
+    ("DECIMAL", Kind::Number),
+    ("MONEY", Kind::Number),
+    ("CURRENCY", Kind::Number),
 ];
 
 /// Reads the values of one file.
 #[derive(Debug)]
 pub(super) struct Types {
-    kinds: Vec<Kind>,
+    /// The columns of the table. It is empty if the table is missing or cannot be seen.
+    table: Vec<Column>,
+    /// The column of each field.
+    fields: Vec<Column>,
     numbers: Numbers,
+    misfits: Option<Misfits>,
     odd: Rc<RefCell<Odd>>,
 }
 
-/// Counts values inserted unchanged although they do not fit the column type.
+#[derive(Clone, Debug)]
+struct Column {
+    name: String,
+    kind: Kind,
+}
+
+/// What is reported after the import.
 #[derive(Debug, Default)]
 pub(super) struct Odd {
+    /// Values inserted unchanged although they do not fit the column type.
     count: u64,
     first: String,
     line: u64,
+    /// Other values that became NULL, as `--misfits null` asks.
+    pub(super) nulls: u64,
+    /// Rows left out, as `--total-rows skip` asks.
+    pub(super) totals: u64,
+    /// The line of a last row that was imported although it is labelled as a total.
+    pub(super) labelled: Option<u64>,
+    /// Whether the column types could not be read.
+    pub(super) is_unchecked: bool,
+}
+
+/// Why a value is refused.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unfit {
+    /// A number is ambiguous, or written unlike the others.
+    #[error("{0}")]
+    Decimal(BadNumber),
+    #[error(
+        "{0:?} is an integer of more than 64 bits, and would lose digits: import it into a TEXT \
+         column"
+    )]
+    TooLong(String),
+    /// A column of numbers would get text.
+    #[error(
+        "column {column:?} holds numbers, and {value:?} is none: correct the file, or store such \
+         values as NULL with --misfits null, or as text with --misfits keep"
+    )]
+    NoNumber { column: String, value: String },
+    /// A column of blobs would get text that may be a blob in base64.
+    #[error(
+        "column {column:?} holds blobs, and its text may be one in base64: write the file with \
+         \"query --format jsonl --stored\", or store it as text with --misfits keep"
+    )]
+    Base64 { column: String },
 }
 
 impl Types {
     /// Starts with no known column types.
-    pub(super) fn new(numbers: Numbers) -> Types {
-        Types { kinds: Vec::new(), numbers, odd: Rc::default() }
+    pub(super) fn new(numbers: Numbers, misfits: Option<Misfits>) -> Types {
+        Types { table: Vec::new(), fields: Vec::new(), numbers, misfits, odd: Rc::default() }
     }
 
-    /// Fetches the types of the named columns, or of all if `names` is empty. A missing table is
-    /// not an error.
-    pub(super) fn ask(
-        &mut self,
-        session: &mut Session,
-        table: &str,
-        names: &[String],
-    ) -> Result<(), Failure> {
-        let found = catalog::columns(session, table)?;
-        if found.is_empty() {
-            return Ok(());
-        }
-        let kind = |name: &String| {
-            let column = found.iter().find(|(other, _)| other.eq_ignore_ascii_case(name));
-            column.map_or(Kind::Other, |(_, declared)| kind_of(declared))
-        };
-        self.kinds = match names {
-            [] => found.iter().map(|(_, declared)| kind_of(declared)).collect(),
-            names => names.iter().map(kind).collect(),
-        };
+    /// Fetches the columns of the table. A missing table is not an error.
+    pub(super) fn ask(&mut self, session: &mut Session, table: &str) -> Result<(), Failure> {
+        let column = |(name, declared): (String, String)| Column { name, kind: kind_of(&declared) };
+        self.table = catalog::columns(session, table)?.into_iter().map(column).collect();
         Ok(())
+    }
+
+    /// The names of the table's columns.
+    pub(super) fn names(&self) -> Vec<&str> {
+        self.table.iter().map(|column| column.name.as_str()).collect()
+    }
+
+    /// Assigns the fields to the named columns, or to all if `names` is empty.
+    pub(super) fn choose(&mut self, names: &[String]) {
+        let column = |name: &String| {
+            let found = self.table.iter().find(|other| other.name.eq_ignore_ascii_case(name));
+            found.cloned().unwrap_or_else(|| Column { name: name.clone(), kind: Kind::Other })
+        };
+        self.fields = if names.is_empty() || self.table.is_empty() {
+            self.table.clone()
+        } else {
+            names.iter().map(column).collect()
+        };
+    }
+
+    fn kind(&self, place: usize) -> Option<Kind> {
+        self.fields.get(place).map(|column| column.kind)
     }
 
     /// Infers the decimal separator from a row.
     pub(super) fn learn(&mut self, row: &Record) {
-        for (kind, (field, _)) in self.kinds.iter().zip(row.fields()) {
-            if let (Kind::Number, Ok(text)) = (kind, std::str::from_utf8(field)) {
+        for (place, (field, _)) in row.fields().enumerate() {
+            if let (true, Ok(text)) = (self.is_number(place), std::str::from_utf8(field)) {
                 self.numbers.learn(text);
             }
         }
@@ -108,34 +173,44 @@ impl Types {
 
     /// Whether the column at `place` is numeric.
     pub(super) fn is_number(&self, place: usize) -> bool {
-        self.kinds.get(place) == Some(&Kind::Number)
+        matches!(self.kind(place), Some(Kind::Number | Kind::Unknown))
+    }
+
+    /// Whether the column at `place` turns numbers into text.
+    pub(super) fn is_text(&self, place: usize) -> bool {
+        self.kind(place) == Some(Kind::Text)
     }
 
     /// Whether `text` looks like data rather than a header. Unknown columns count as numeric.
     pub(super) fn is_value(&self, place: usize, text: &str) -> bool {
-        match self.kinds.get(place) {
-            Some(Kind::Other) => false,
+        match self.kind(place) {
+            Some(Kind::Other | Kind::Text | Kind::Blob) => false,
             Some(Kind::Date) => is_date(text),
-            Some(Kind::Number | Kind::Boolean) | None => {
+            Some(Kind::Number | Kind::Unknown | Kind::Boolean) | None => {
                 let read = Numbers::new(None, true).read(text);
                 read.map_or(true, |read| is_number(&read))
             }
         }
     }
 
-    /// Converts a value for the column at index `place`. Fails on an ambiguous or inconsistent
-    /// number.
+    /// Converts a CSV field for the column at index `place`. `None` is NULL.
     pub(super) fn read<'t>(
         &mut self,
         place: usize,
         text: &'t str,
         line: u64,
-    ) -> Result<Cow<'t, str>, String> {
-        let (read, fits) = match self.kinds.get(place).unwrap_or(&Kind::Other) {
-            Kind::Other => return Ok(text.into()),
-            Kind::Number => {
-                let read = self.numbers.read(text)?;
+    ) -> Result<Option<Cow<'t, str>>, Unfit> {
+        let (read, fits) = match self.kind(place).unwrap_or(Kind::Other) {
+            Kind::Other | Kind::Text => return Ok(Some(text.into())),
+            // `query` writes infinity so.
+            Kind::Number if text == "Infinity" => ("9e999".into(), true),
+            Kind::Number if text == "-Infinity" => ("-9e999".into(), true),
+            Kind::Number | Kind::Unknown => {
+                let read = self.numbers.read(text).map_err(Unfit::Decimal)?;
                 let fits = is_number(&read);
+                if fits && loses_digits(read.trim_ascii()) {
+                    return Err(Unfit::TooLong(shortened(text)));
+                }
                 (read, fits)
             }
             Kind::Boolean => match text.trim() {
@@ -144,16 +219,52 @@ impl Types {
                 word => (text.into(), is_number(word)),
             },
             Kind::Date => (text.into(), is_date(text)),
+            Kind::Blob => (text.into(), false),
         };
-        if !fits && !text.is_empty() {
-            let mut odd = self.odd.borrow_mut();
-            odd.count += 1;
-            if odd.count == 1 {
-                (odd.first, odd.line) = (text.to_owned(), line);
-            }
+        if fits || text.is_empty() {
+            return Ok(Some(read));
         }
-        Ok(read)
+        Ok(self.keeps_misfit(place, text, line)?.then(|| text.into()))
     }
+
+    /// Checks a JSON string, which is never converted. False means that it becomes NULL.
+    pub(super) fn keeps_string(&self, place: usize, text: &str, line: u64) -> Result<bool, Unfit> {
+        match self.kind(place) {
+            Some(Kind::Number) if !is_number(text) => self.keeps_misfit(place, text, line),
+            Some(Kind::Blob)
+                if self.misfits != Some(Misfits::Keep) && STANDARD.decode(text).is_ok() =>
+            {
+                Err(Unfit::Base64 { column: self.fields[place].name.clone() })
+            }
+            _ => Ok(true),
+        }
+    }
+
+    /// Refuses or counts a value that does not fit. False means that it becomes NULL.
+    fn keeps_misfit(&self, place: usize, text: &str, line: u64) -> Result<bool, Unfit> {
+        let Column { name, kind } = &self.fields[place];
+        if *kind == Kind::Number && self.misfits.is_none() {
+            return Err(Unfit::NoNumber { column: name.clone(), value: shortened(text) });
+        }
+        let mut odd = self.odd.borrow_mut();
+        if *kind == Kind::Number && self.misfits == Some(Misfits::Null) {
+            odd.nulls += 1;
+            return Ok(false);
+        }
+        odd.count += 1;
+        if odd.count == 1 {
+            (odd.first, odd.line) = (shortened(text), line);
+        }
+        Ok(true)
+    }
+}
+
+/// Characters of a value that a message shows. They are enough to find it in its line.
+const SHOWN_CHARACTERS_MAX: usize = 40;
+
+fn shortened(text: &str) -> String {
+    let end = text.char_indices().nth(SHOWN_CHARACTERS_MAX);
+    end.map_or_else(|| text.to_owned(), |(end, _)| format!("{}...", &text[..end]))
 }
 
 impl Odd {
@@ -164,7 +275,7 @@ impl Odd {
 
 impl fmt::Display for Odd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Odd { count, first, line } = self;
+        let Odd { count, first, line, .. } = self;
         let (values, went) = match count {
             1 => ("value does", "it stands"),
             _ => ("values do", "they stand"),
@@ -180,8 +291,15 @@ impl fmt::Display for Odd {
 fn kind_of(declared: &str) -> Kind {
     let declared = declared.to_ascii_uppercase();
     let known = KINDS.iter().find(|(part, _)| declared.contains(part));
-    let rest = if declared.is_empty() { Kind::Other } else { Kind::Number };
+    let rest = if declared.is_empty() { Kind::Other } else { Kind::Unknown };
     known.map_or(rest, |(_, kind)| *kind)
+}
+
+/// Whether this is an integer that neither an INTEGER nor a REAL gives back.
+pub(super) fn loses_digits(digits: &str) -> bool {
+    !digits.contains(['.', 'e', 'E'])
+        && digits.parse::<i64>().is_err()
+        && !digits.parse::<f64>().is_ok_and(|real| real.to_string() == digits)
 }
 
 /// Whether SQLite would convert `text` to a number.
@@ -219,14 +337,15 @@ mod tests {
             ("DECIMAL(10,2)", Kind::Number),
             ("boolean", Kind::Boolean),
             ("DATETIME", Kind::Date),
-            ("VARCHAR(10)", Kind::Other),
+            ("VARCHAR(10)", Kind::Text),
             ("STRING", Kind::Other),
             ("TIME", Kind::Other),
             ("", Kind::Other),
             ("MONEY", Kind::Number),
             ("currency", Kind::Number),
             ("CHARINT", Kind::Number),
-            ("CLOB", Kind::Other),
+            ("CLOB", Kind::Text),
+            ("ENUM", Kind::Unknown),
         ] {
             assert_eq!(kind_of(declared), kind, "{declared}");
         }
@@ -234,8 +353,9 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_counted() {
-        let mut types = Types::new(Numbers::new(None, true));
-        types.kinds = vec![Kind::Number, Kind::Boolean, Kind::Date];
+        let mut types = Types::new(Numbers::new(None, true), Some(Misfits::Keep));
+        let kinds = [Kind::Number, Kind::Boolean, Kind::Date];
+        types.fields = kinds.map(|kind| Column { name: String::new(), kind }).into();
         for (line, place, text, expected) in [
             (1, 0, "2,50", "2.50"),
             (1, 0, "-1e5", "-1e5"),
@@ -247,14 +367,14 @@ mod tests {
             (1, 3, "$1", "$1"),
             (2, 0, "", ""),
         ] {
-            assert_eq!(types.read(place, text, line).unwrap(), expected);
+            assert_eq!(types.read(place, text, line).unwrap().unwrap(), expected);
         }
         assert!(types.odd().borrow().is_empty());
         assert!(!is_date("43952") && is_date("2458849.5"));
         for (line, place, text) in
             [(3, 0, "$2.50"), (4, 0, "NaN"), (5, 1, "yes"), (6, 2, "31.12.24")]
         {
-            assert_eq!(types.read(place, text, line).unwrap(), text);
+            assert_eq!(types.read(place, text, line).unwrap().unwrap(), text);
         }
         let said = types.odd().borrow().to_string();
         assert!(said.starts_with("4 values do not fit"), "{said}");
@@ -262,6 +382,6 @@ mod tests {
         assert!(types.is_value(0, "1,234") && types.is_value(2, "2020-01-02"));
         assert!(types.is_value(3, "1") && !types.is_value(0, "id") && !types.is_value(3, ""));
         types.numbers = Numbers::new(None, true);
-        assert!(types.read(0, "1,234", 7).unwrap_err().contains("--decimal point"));
+        assert!(types.read(0, "1,234", 7).unwrap_err().to_string().contains("--decimal point"));
     }
 }

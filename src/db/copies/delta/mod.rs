@@ -56,6 +56,7 @@ impl Checksums {
     pub fn read(mut source: impl Read) -> io::Result<Self> {
         let (block_bytes, blocks) = blocks_of(read_head(&mut source, CHECKSUMS_MAGIC)?);
         let wanted = blocks * CHECKSUM_BYTES;
+        crate::memory::charge(wanted).map_err(io::Error::other)?;
         let mut sums = Vec::new();
         source.by_ref().take(wanted as u64).read_to_end(&mut sums)?;
         if sums.len() < wanted {

@@ -3,11 +3,22 @@
 //! This is the hot path of a dump, so plain values are appended to a buffer without allocating.
 
 use std::io::Write as _;
+use std::ops::Range;
 
 use rusqlite::types::ValueRef;
 
 /// The `expect` message for writes to a `Vec<u8>`, which cannot fail.
 const ENDLESS: &str = "a Vec takes all";
+
+/// The sizes of reals whose shortest decimal can be checked. It has at most 27 places, and older
+/// SQLite computes 10^27 exactly.
+const CHECKED_SIZES: Range<f64> = 1e-10..1e15;
+
+/// Older SQLite misreads smaller reals, however many digits they have.
+const READABLE_SIZE_MIN: f64 = 1e-290;
+
+/// 2^128. It lifts the smallest real above [`READABLE_SIZE_MIN`], and a division by it is exact.
+const LIFT: f64 = f64::from_bits((1023 + 128) << 52);
 
 pub(in crate::db) fn push_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     match value {
@@ -47,26 +58,81 @@ fn push_integer(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(&digits[at..]);
 }
 
-/// Appends the shortest decimal that round-trips to `number`.
+/// Appends the shortest decimal that every SQLite reads as `number`.
 fn push_real(out: &mut Vec<u8>, number: f64) {
+    let (start, size) = (out.len(), number.abs());
     if number.is_infinite() {
         // SQLite has no literal for infinity, so use a number that overflows.
         out.extend_from_slice(if number > 0.0 { b"9.0e+999" } else { b"-9.0e+999" });
-        return;
-    }
-    let size = number.abs();
-    if size == 0.0 || (1e-5..1e15).contains(&size) {
+    } else if size == 0.0 {
         write!(out, "{number:?}").expect(ENDLESS);
-        return;
+    } else if size < READABLE_SIZE_MIN {
+        push_all_digits(out, number * LIFT);
+        out.push(b'/');
+        push_all_digits(out, LIFT);
+    } else if CHECKED_SIZES.contains(&size) {
+        write!(out, "{number}").expect(ENDLESS);
+        match out[start..].iter().rev().position(|byte| *byte == b'.') {
+            None => out.extend_from_slice(b".0"),
+            Some(places) if is_near_a_tie(size, places) => {
+                out.truncate(start);
+                push_all_digits(out, number);
+            }
+            Some(_) => {}
+        }
+    } else {
+        push_all_digits(out, number);
     }
-    let start = out.len();
-    write!(out, "{number:e}").expect(ENDLESS);
-    let exponent =
-        out[start..].iter().rposition(|byte| *byte == b'e').expect("printed with an exponent")
-            + start;
-    if !out[start..exponent].contains(&b'.') {
-        out.splice(exponent..exponent, *b".0");
-    }
+}
+
+/// Whether `size`, rounded to decimal `places`, is almost halfway to the next real. SQLite 3.40
+/// rounds a decimal to 64 bits and then to 53, so it can arrive at that neighbour.
+fn is_near_a_tie(size: f64, places: usize) -> bool {
+    let bits = size.to_bits();
+    let mantissa = u128::from(bits & ((1 << 52) - 1) | (1 << 52));
+    let unit = 1_u128 << (1075 - (bits >> 52));
+    // In these units, the step from one real to the next is 10^places.
+    let step = (0..places).fold(1_u128, |power, _| power * 10);
+    let rest = mantissa.wrapping_mul(step) & (unit - 1);
+    // The step down from a power of two is half as long.
+    let step = if mantissa.is_power_of_two() { step / 2 } else { step };
+    rest.min(unit - rest) >= step / 2 - (step >> 11)
+}
+
+/// Appends 17 digits without trailing zeros. Such a decimal is never near a tie.
+fn push_all_digits(out: &mut Vec<u8>, number: f64) {
+    write!(out, "{number:.16e}").expect(ENDLESS);
+    let end = out.iter().rposition(|byte| *byte == b'e').expect("printed with an exponent");
+    let zeros = out[..end].iter().rev().take(15).take_while(|digit| **digit == b'0').count();
+    out.drain(end - zeros..end);
+}
+
+/// Whether a UTF-16 database would change this text in a literal. SQLite replaces a lone surrogate,
+/// U+FFFE and U+FFFF when it converts to UTF-16.
+pub(super) fn is_lost_in_utf16(text: &[u8]) -> bool {
+    !text.is_ascii()
+        && !std::str::from_utf8(text).is_ok_and(|text| !text.contains(['\u{fffe}', '\u{ffff}']))
+}
+
+/// Appends a text of a UTF-16 database as its bytes. The encoding of the target chooses which.
+pub(super) fn push_encoded(out: &mut Vec<u8>, text: &[u8]) {
+    // SQLite gives a lone surrogate only at the end, as three bytes.
+    let (valid, surrogate) = match text {
+        [valid @ .., 0xed, high @ 0xa0..=0xbf, low] => {
+            (valid, Some(0xd000 | (u16::from(high & 63) << 6) | u16::from(low & 63)))
+        }
+        _ => (text, None),
+    };
+    let units: Vec<u16> = String::from_utf8_lossy(valid).encode_utf16().chain(surrogate).collect();
+    let bytes =
+        |order: fn(u16) -> [u8; 2]| units.iter().copied().flat_map(order).collect::<Vec<_>>();
+    out.extend_from_slice(b"CAST(CASE hex('a') WHEN '6100' THEN ");
+    push_blob(out, &bytes(u16::to_le_bytes));
+    out.extend_from_slice(b" WHEN '0061' THEN ");
+    push_blob(out, &bytes(u16::to_be_bytes));
+    out.extend_from_slice(b" ELSE ");
+    push_blob(out, text);
+    out.extend_from_slice(b" END AS TEXT)");
 }
 
 /// Appends a text literal. NUL and carriage return are encoded with `replace` and `char`.
@@ -189,6 +255,9 @@ mod tests {
         assert_eq!(literal(ValueRef::Integer(i64::MIN)), "-9223372036854775808");
         assert_eq!(literal(ValueRef::Real(1e308)), "1.0e308");
         assert_eq!(literal(ValueRef::Real(1.0)), "1.0");
+        assert_eq!(literal(ValueRef::Real(19.99)), "19.99");
+        assert_eq!(literal(ValueRef::Real(-0.000_002_5)), "-0.0000025");
+        assert_eq!(literal(ValueRef::Real(570.428_100_379)), "5.7042810037900006e2");
         assert_eq!(literal(ValueRef::Real(f64::NEG_INFINITY)), "-9.0e+999");
         assert_eq!(literal(ValueRef::Text(b"it's")), "'it''s'");
         assert_eq!(literal(ValueRef::Text(b"a\0<0>")), "replace('a<1><0>','<1>',char(0))");

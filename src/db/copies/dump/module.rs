@@ -2,12 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use crate::db::sql::lexer::{Kind, Tokens};
+use crate::db::sql::lexer::{Kind, Token, Tokens};
 use crate::db::sql::scan;
 
 /// FTS5 accepts any prefix of an option's name, and takes the first match in this order.
-const FTS5_OPTIONS: &[&str] =
-    &["content", "contentless_delete", "contentless_unindexed", "columnsize"];
+const FTS5_OPTIONS: &[&str] = &[
+    "tokenize",
+    "content",
+    "contentless_delete",
+    "contentless_unindexed",
+    "columnsize",
+    "locale",
+    "tokendata",
+];
+
+/// With these options, the rows do not show all that is stored, a load needs a function of the
+/// application, or SQLite 3.40 cannot create the table.
+const OPTIONS_NOT_PORTABLE: &[&str] =
+    &["content", "contentless_delete", "contentless_unindexed", "locale", "tokendata", "compress"];
 
 /// The columns of the `_stat` table of FTS3 and FTS4.
 const STAT_COLUMNS: &str = "(id INTEGER PRIMARY KEY, value BLOB)";
@@ -39,36 +51,36 @@ impl Shadows {
 }
 
 /// A virtual table's module and arguments.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::db) struct Module {
     /// In lower case.
     pub(in crate::db) name: String,
     arguments: Vec<String>,
 }
 
-/// How rows of a virtual table get into a dump.
+/// Where the rows of a virtual table are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Rows {
-    /// Through INSERTs.
+    /// In the table itself.
     Own,
-    /// The index is rebuilt from the named table.
+    /// In the named table, from which the index can be rebuilt.
     Rebuilt(String),
     /// It keeps an index and no rows (`content=''`): there is nothing to insert.
     Unreadable,
     /// The table stores no rows. It shows data kept elsewhere.
     None,
-    /// The module comes from an extension. Its shadow tables are dumped as ordinary tables.
+    /// The module comes from an extension, so its shadow tables are unknown.
     Unknown,
 }
 
 impl Module {
     /// Reads the text of a `CREATE VIRTUAL TABLE`.
     pub(in crate::db) fn parse(sql: &str) -> Option<Self> {
-        let solid = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
-        let tokens: Vec<&str> = solid.map(|token| token.text).collect();
-        let using = tokens.iter().position(|token| token.eq_ignore_ascii_case("using"))?;
-        let name = unquote(tokens.get(using + 1)?).to_ascii_lowercase();
-        let arguments = arguments(tokens.get(using + 3..).unwrap_or_default());
+        let mut tokens = Tokens::of(sql);
+        tokens.find(|token| token.is_word("USING"))?;
+        let name = tokens.find(|token| token.kind != Kind::Blank)?;
+        let name = unquote(name.text).to_ascii_lowercase();
+        let arguments = arguments(tokens.skip_while(|token| !token.is_sign("(")).skip(1));
         Some(Self { name, arguments })
     }
 
@@ -84,6 +96,37 @@ impl Module {
             "fts4aux" | "fts3tokenize" | "fts5vocab" | "dbstat" | "sqlite_dbpage" => Rows::None,
             _ => Rows::Unknown,
         }
+    }
+
+    /// Whether CREATE and INSERTs give the table back, also in an older `sqlite3`. Only the SQL
+    /// decides, so the answer does not depend on a node's extensions.
+    pub(super) fn is_portable(&self) -> bool {
+        match self.name.as_str() {
+            "fts3" | "fts4" | "fts5" => {
+                OPTIONS_NOT_PORTABLE.iter().all(|option| self.option(option).is_none())
+                    && !self.arguments.iter().any(|argument| self.is_rare_tokenizer(argument))
+            }
+            // Debian's `sqlite3` has no geopoly, and `fts3tokenize` may name any tokenizer.
+            name => ["rtree", "rtree_i32", "fts4aux", "fts5vocab", "dbstat"].contains(&name),
+        }
+    }
+
+    /// Whether an argument names a tokenizer that SQLite 3.40 lacks.
+    fn is_rare_tokenizer(&self, argument: &str) -> bool {
+        let argument = argument.to_ascii_lowercase();
+        let words = argument.split(|sign: char| !sign.is_alphanumeric() && sign != '_');
+        let mut words = words.filter(|word| !word.is_empty());
+        // FTS3 needs no `=`, and FTS5 accepts a prefix.
+        let is_key =
+            |key| key == "tokenize" || (argument.contains('=') && "tokenize".starts_with(key));
+        words.next().is_some_and(is_key)
+            && match (words.find(|word| *word != "porter"), self.name == "fts5") {
+                (None | Some("unicode61"), _) | (Some("ascii"), true) | (Some("simple"), false) => {
+                    false
+                }
+                (Some("trigram"), true) => words.any(|word| word == "remove_diacritics"),
+                (Some(_), _) => true,
+            }
     }
 
     pub(in crate::db) fn shadow_suffixes(&self) -> Vec<&'static str> {
@@ -104,7 +147,7 @@ impl Module {
     fn keeps_unindexed(&self) -> bool {
         let is_unindexed = |column: &String| {
             column
-                .trim_end_matches(['\'', '"', '`', ']'])
+                .trim_end_matches([' ', '\'', '"', '`', ']'])
                 .to_ascii_lowercase()
                 .ends_with("unindexed")
         };
@@ -127,11 +170,12 @@ impl Module {
 }
 
 /// Groups tokens into arguments, splitting at top-level commas.
-fn arguments(tokens: &[&str]) -> Vec<String> {
+fn arguments<'s>(tokens: impl Iterator<Item = Token<'s>>) -> Vec<String> {
     let mut arguments = vec![String::new()];
     let mut depth = 0_usize;
     for token in tokens {
-        match *token {
+        let token = if token.kind == Kind::Blank { " " } else { token.text };
+        match token {
             "(" => depth += 1,
             ")" if depth == 0 => break,
             ")" => depth -= 1,
@@ -175,5 +219,31 @@ mod tests {
         assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(tokenize='a,content=b',x)"), Rows::Own);
         assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5vocab(ft, row)"), Rows::None);
         assert_eq!(rows("CREATE VIRTUAL TABLE a USING \"mine\""), Rows::Unknown);
+    }
+
+    #[test]
+    fn only_what_every_sqlite_can_refill_is_portable() {
+        let is_portable = |module: &str| {
+            Module::parse(&format!("CREATE VIRTUAL TABLE a USING {module}")).unwrap().is_portable()
+        };
+        for module in [
+            "fts5(t, title, tokenize = 'porter unicode61 remove_diacritics 2', prefix=2)",
+            "fts5(a, tokenize=trigram)",
+            "fts4(a, tokenize=simple, languageid=l)",
+            "fts3(a, tokenize porter)",
+            "dbstat",
+        ] {
+            assert!(is_portable(module), "{module}");
+        }
+        for module in [
+            "fts5(a, tokenize=simple)",
+            "fts5(a, tok='porter mine')",
+            "fts5(a, tokenize='trigram remove_diacritics 1')",
+            "fts5(a, loc=1)",
+            "fts4(a, compress=zip, uncompress=unzip)",
+            "fts3(a, tokenize icu en)",
+        ] {
+            assert!(!is_portable(module), "{module}");
+        }
     }
 }

@@ -5,15 +5,18 @@ use std::io;
 
 use rusqlite::Connection;
 
-use super::Selection;
 use super::module::{Module, Rows, Shadows};
+use super::refill::Refill;
+use super::{Selection, at};
+use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
 
 /// One element of the schema.
 #[derive(Clone, Debug)]
 pub(super) struct Element {
+    kind: String,
     pub(super) name: String,
-    pub(super) table: String,
+    table: String,
     pub(super) sql: String,
 }
 
@@ -21,16 +24,18 @@ pub(super) struct Element {
 #[derive(Debug)]
 pub(super) struct Virtual {
     pub(super) element: Element,
-    pub(super) module: String,
-    pub(super) rows: Rows,
+    /// `None` if its shadow tables are dumped instead, as ordinary tables.
+    pub(super) refill: Option<Refill>,
 }
 
 /// The parts of a dump, each in the order it is written.
 #[derive(Debug)]
 pub(super) struct Plan {
+    /// The selection, with the shadow tables that are dumped for it.
+    pub(super) selection: Selection,
     /// Ordinary tables, by name.
-    pub(super) tables: Vec<Table>,
-    /// Virtual tables, sorted by name. Those that store no rows come last.
+    pub(super) tables: Vec<Element>,
+    /// Virtual tables, by name.
     pub(super) virtuals: Vec<Virtual>,
     /// Whether `sqlite_sequence` exists. `has_statistics` is the same for `sqlite_stat1`.
     pub(super) has_sequence: bool,
@@ -42,56 +47,45 @@ pub(super) struct Plan {
     pub(super) application_id: i64,
 }
 
-/// An ordinary table.
-#[derive(Debug)]
-pub(super) struct Table {
-    pub(super) element: Element,
-    pub(super) has_rowid: bool,
-}
-
-/// Maps a table's name in lower case to its declared name and WITHOUT ROWID flag.
-type Declared = BTreeMap<String, (String, bool)>;
-
 impl Plan {
     /// Builds the plan. Fails if a selected table cannot be written as SQL.
     pub(super) fn read(connection: &Connection, selection: &Selection) -> io::Result<Self> {
-        let mut plan = Self::empty(connection).map_err(io::Error::other)?;
-        let declared = declared(connection).map_err(io::Error::other)?;
+        let mut plan = Self::empty(connection, selection).map_err(io::Error::other)?;
         let elements = elements(connection).map_err(io::Error::other)?;
-        let shadows =
-            Shadows::of(elements.iter().map(|(_, element)| (&element.name, &element.sql)));
-        for (kind, mut element) in elements {
-            respell(&mut element.table, &declared);
-            let is_virtual = scan::is_virtual_table(&element.sql);
-            let without_rowid = declared
-                .get(&element.name.to_ascii_lowercase())
-                .is_some_and(|(_, without)| *without);
-            match kind.as_str() {
-                _ if element.name == "sqlite_sequence" => plan.has_sequence = true,
-                _ if element.name == "sqlite_stat1" => plan.has_statistics = true,
-                _ if element.name.starts_with("sqlite_") || element.sql.is_empty() => {}
-                "table" if is_virtual && selection.has(&element.name) => {
-                    plan.virtuals.push(Virtual::of(element, &declared)?);
-                }
-                "table" if is_virtual || shadows.has(&element.name) => {}
-                "table" if selection.has(&element.name) => {
-                    plan.tables.push(Table { element, has_rowid: !without_rowid });
-                }
-                "table" => {}
-                "view" if !selection.is_all() => {}
-                _ if kind != "view" && !selection.has(&element.table) => {}
+        let (virtuals, elements): (Vec<_>, Vec<_>) =
+            elements.into_iter().partition(|element| scan::is_virtual_table(&element.sql));
+        let shadows = Shadows::of(virtuals.iter().chain(&elements).map(Element::pair));
+        for element in virtuals.into_iter().filter(|element| selection.has(&element.name)) {
+            plan.virtuals.push(Virtual::of(connection, element, &shadows, selection)?);
+        }
+        let copied = plan.virtuals.iter().filter(|table| table.refill.is_none());
+        let copied = copied.map(|table| &table.element);
+        let copied = Shadows::of(copied.chain(&elements).map(Element::pair));
+        for element in elements {
+            let is_table = element.kind == "table";
+            if is_table && copied.has(&element.name) {
+                plan.selection.add(&element.name);
+            } else if is_table && shadows.has(&element.name) {
+                continue;
+            }
+            match element.name.as_str() {
+                "sqlite_sequence" => plan.has_sequence = true,
+                "sqlite_stat1" => plan.has_statistics = true,
+                name if name.starts_with("sqlite_") || element.sql.is_empty() => {}
+                _ if !plan.selection.has(&element.table) => {}
+                _ if is_table => plan.tables.push(element),
                 _ => plan.others.push(element),
             }
         }
-        plan.tables.sort_by(|one, other| one.element.name.cmp(&other.element.name));
-        plan.virtuals.sort_by_key(|table| (table.rows == Rows::None, table.element.name.clone()));
-        plan.refuse_unreadable(connection, selection)?;
+        plan.tables.sort_by(|one, other| one.name.cmp(&other.name));
+        plan.virtuals.sort_by(|one, other| one.element.name.cmp(&other.element.name));
         Ok(plan)
     }
 
-    fn empty(connection: &Connection) -> rusqlite::Result<Self> {
+    fn empty(connection: &Connection, selection: &Selection) -> rusqlite::Result<Self> {
         let number = |sql: &str| connection.query_row(sql, [], |row| row.get(0));
         Ok(Self {
+            selection: selection.clone(),
             tables: Vec::new(),
             virtuals: Vec::new(),
             has_sequence: false,
@@ -102,88 +96,62 @@ impl Plan {
             application_id: number("PRAGMA main.application_id")?,
         })
     }
+}
 
-    fn refuse_unreadable(&self, connection: &Connection, selection: &Selection) -> io::Result<()> {
-        for table in &self.virtuals {
-            let name = &table.element.name;
-            let why = match table.rows {
-                Rows::Own | Rows::None => continue,
-                Rows::Rebuilt(_) if shows_rows(connection, name) => continue,
-                Rows::Rebuilt(ref content) => {
-                    format!("keeps an index of {content} and does not find its rows there")
-                }
-                Rows::Unreadable if is_empty(connection, name)? => continue,
-                Rows::Unreadable => "keeps an index without its content".to_owned(),
-                Rows::Unknown if selection.is_all() => continue,
-                Rows::Unknown => {
-                    let sentence = format!(
-                        "table {name} belongs to the extension module {}, whose other tables are \
-                         unknown: dump the whole database",
-                        table.module
-                    );
-                    return Err(io::Error::new(io::ErrorKind::Unsupported, sentence));
-                }
-            };
-            let sentence = format!(
-                "table {name} {why}, so that its rows cannot be written as SQL: take a binary \
-                 backup, or name the tables to dump"
-            );
-            return Err(io::Error::new(io::ErrorKind::Unsupported, sentence));
-        }
-        Ok(())
+impl Element {
+    /// Whether the SQL has this keyword, which must be one that SQLite never takes for a name.
+    pub(super) fn says(&self, keyword: &str) -> bool {
+        Tokens::of(&self.sql).any(|token| token.is_word(keyword))
+    }
+
+    fn pair(&self) -> (&String, &String) {
+        (&self.name, &self.sql)
     }
 }
 
 impl Virtual {
-    fn of(element: Element, declared: &Declared) -> io::Result<Self> {
-        let module = Module::parse(&element.sql).ok_or_else(|| {
-            io::Error::other(format!("the schema of table {} is damaged", element.name))
-        })?;
-        let mut rows = module.rows();
-        if let Rows::Rebuilt(content) = &mut rows {
-            respell(content, declared);
+    fn of(
+        connection: &Connection,
+        element: Element,
+        shadows: &Shadows,
+        selection: &Selection,
+    ) -> io::Result<Self> {
+        let name = &element.name;
+        let module = Module::parse(&element.sql)
+            .ok_or_else(|| io::Error::other(format!("the schema of table {name} is damaged")))?;
+        if module.rows() == Rows::Unknown && !selection.is_all() {
+            let sentence = format!(
+                "table {name} belongs to the extension module {}, whose other tables are unknown: \
+                 dump the whole database",
+                module.name
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, sentence));
         }
-        Ok(Self { rows, module: module.name, element })
+        let refill = Refill::of(connection, name, &module, shadows);
+        Ok(Self { refill: refill.map_err(|error| at(name, &error))?, element })
     }
 }
 
-/// Spells a table's name as it was declared. SQL ignores case, but a selection does not.
-fn respell(table: &mut String, declared: &Declared) {
-    if let Some((name, _)) = declared.get(&table.to_ascii_lowercase()) {
-        table.clone_from(name);
-    }
-}
-
-fn declared(connection: &Connection) -> rusqlite::Result<Declared> {
-    let sql = "SELECT lower(name), name, wr FROM pragma_table_list WHERE schema = 'main'";
-    connection
-        .prepare(sql)?
-        .query_map([], |row| Ok((row.get(0)?, (row.get(1)?, row.get(2)?))))?
-        .collect()
-}
-
-fn elements(connection: &Connection) -> rusqlite::Result<Vec<(String, Element)>> {
+fn elements(connection: &Connection) -> rusqlite::Result<Vec<Element>> {
     let sql =
         "SELECT type, name, tbl_name, coalesce(sql, '') FROM main.sqlite_schema ORDER BY rowid";
-    connection
-        .prepare(sql)?
-        .query_map([], |row| {
-            let element = Element { name: row.get(1)?, table: row.get(2)?, sql: row.get(3)? };
-            Ok((row.get(0)?, element))
-        })?
-        .collect()
-}
-
-/// Whether a full-text index can read its external content, which a rebuild needs.
-fn shows_rows(connection: &Connection, name: &str) -> bool {
-    let sql = format!("SELECT * FROM {} LIMIT 1", super::literal::quote_name(name));
-    let step = || connection.prepare(&sql)?.query([])?.next().map(drop);
-    step().is_ok()
-}
-
-fn is_empty(connection: &Connection, name: &str) -> io::Result<bool> {
-    let sql = format!("SELECT NOT EXISTS (SELECT 1 FROM {})", super::literal::quote_name(name));
-    connection.query_row(&sql, [], |row| row.get(0)).map_err(io::Error::other)
+    let mut statement = connection.prepare(sql)?;
+    let elements = statement.query_map([], |row| {
+        // An old file may have a comment in Latin-1, but a script must be UTF-8.
+        let sql = String::from_utf8_lossy(row.get_ref(3)?.as_bytes()?).into_owned();
+        Ok(Element { kind: row.get(0)?, name: row.get(1)?, table: row.get(2)?, sql })
+    })?;
+    let mut elements: Vec<Element> = elements.collect::<Result<_, _>>()?;
+    // A trigger may spell its table in another case. SQL ignores that, but a selection does not.
+    let tables = elements.iter().filter(|element| element.kind != "trigger");
+    let declared: BTreeMap<_, _> =
+        tables.map(|table| (table.name.to_ascii_lowercase(), table.name.clone())).collect();
+    for element in &mut elements {
+        if let Some(name) = declared.get(&element.table.to_ascii_lowercase()) {
+            element.table.clone_from(name);
+        }
+    }
+    Ok(elements)
 }
 
 #[cfg(test)]
@@ -216,19 +184,17 @@ mod tests {
             let sql = format!("CREATE TABLE c(a); CREATE VIRTUAL TABLE F USING {module};");
             let sql = format!("{sql} CREATE TABLE {table}(a)");
             for selection in [Selection::All, Selection::Tables(vec![table.to_owned()])] {
-                let names = plan(&sql, &selection).tables.into_iter().map(|one| one.element.name);
-                let names: Vec<_> = names.filter(|name| name != "c").collect();
-                assert_eq!(names, [table], "{module}");
+                let tables = plan(&sql, &selection).tables;
+                assert!(tables.iter().any(|one| one.name == table), "{module}");
+                assert!(selection.is_all() || tables.len() == 1, "{module}");
             }
         }
     }
 
     #[test]
     fn a_selected_table_may_be_referred_to_in_another_case() {
-        let sql = "CREATE TABLE t(a); CREATE TRIGGER g AFTER INSERT ON T BEGIN SELECT 1; END;
-                   CREATE VIRTUAL TABLE f USING fts5(a, content=T)";
+        let sql = "CREATE TABLE t(a); CREATE TRIGGER g AFTER INSERT ON T BEGIN SELECT 1; END";
         let of = |name: &str| plan(sql, &Selection::Tables(vec![name.to_owned()]));
         assert_eq!((of("t").others.len(), of("T").others.len()), (1, 0));
-        assert_eq!(of("f").virtuals[0].rows, Rows::Rebuilt("t".to_owned()));
     }
 }

@@ -8,12 +8,19 @@ use std::io;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::at;
-use super::literal::{is_plain, push_digits, push_doubled, push_name, push_value, quote_name};
-use crate::db::copies::pipe::Sink;
+use super::column::{Column, Rule, has_option};
+use super::literal::{
+    is_lost_in_utf16, is_plain, push_digits, push_doubled, push_encoded, push_name, push_value,
+    quote_name,
+};
+use super::plan::Element;
+use super::{Writer, at, loose};
 
 /// Aliases for the row id. A column with the same name hides an alias.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+
+/// SQLite's limit on the columns of a result. A table that reaches it leaves no room for row ids.
+const COLUMNS_MAX: usize = 2_000;
 
 /// Larger values are written in pieces of this many bytes.
 const PIECE_BYTES: usize = 64 << 10;
@@ -23,10 +30,11 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(super) struct Form {
     /// Columns that are written.
     columns: Vec<String>,
+    /// The rule of each of these columns.
+    rules: Vec<Rule>,
     ids: Ids,
-    /// Whether the column names are written, as for a virtual table with hidden columns.
-    is_named: bool,
-    /// If false, the scan uses NOT INDEXED, because an index would change the row order.
+    /// A virtual table may have hidden columns, so its INSERTs name the columns. Other tables are
+    /// scanned with NOT INDEXED, because an index would change the row order.
     is_virtual: bool,
 }
 
@@ -41,29 +49,21 @@ enum Ids {
     All(&'static str),
 }
 
-/// A column as `PRAGMA table_xinfo` shows it.
-struct Column {
-    name: String,
-    declared: String,
-    key: i64,
-    hidden: i64,
-}
-
 impl Form {
-    pub(super) fn of_table(
-        connection: &Connection,
-        name: &str,
-        has_rowid: bool,
-    ) -> rusqlite::Result<Self> {
-        let columns = columns(connection, name)?;
-        let ids = match rowid_name(&columns) {
-            Some(id) if has_rowid && !has_integer_key(&columns) => Ids::Odd(id),
-            _ => Ids::None,
-        };
-        // Generated columns (2 virtual, 3 stored) take no value.
-        let columns = columns.into_iter().filter(|column| column.hidden == 0);
-        let columns = columns.map(|column| column.name).collect();
-        Ok(Self { columns, ids, is_named: false, is_virtual: false })
+    pub(super) fn of_table(connection: &Connection, table: &Element) -> rusqlite::Result<Self> {
+        let mut columns = Column::all(connection, &table.name)?;
+        // A key without an index is the row id. `INTEGER PRIMARY KEY DESC` has an index.
+        let sql = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk')";
+        let has_index: bool = connection.query_row(sql, [&table.name], |row| row.get(0))?;
+        let has_alias = !has_index && columns.iter().any(|column| column.key > 0);
+        let id = rowid_name(&columns).filter(|_| !has_alias && !has_option(&table.sql, "WITHOUT"));
+        // Generated columns take no value.
+        columns.retain(|column| column.hidden == 0);
+        let ids = id.filter(|_| columns.len() < COLUMNS_MAX).map_or(Ids::None, Ids::Odd);
+        let is_strict = has_option(&table.sql, "STRICT");
+        let rules = columns.iter().map(|column| column.rule(is_strict)).collect();
+        let columns = columns.into_iter().map(|column| column.name).collect();
+        Ok(Self { columns, rules, ids, is_virtual: false })
     }
 
     pub(super) fn of_virtual(
@@ -71,19 +71,18 @@ impl Form {
         name: &str,
         module: &str,
     ) -> rusqlite::Result<Self> {
-        let columns = columns(connection, name)?;
+        let columns = Column::all(connection, name)?;
         let (ids, hidden): (Ids, &[&str]) = match module {
             "fts5" => (Ids::All("rowid"), &[name, "rank"]),
             "fts3" | "fts4" => (Ids::All("docid"), &[name, "docid"]),
-            "geopoly" => (Ids::All("rowid"), &[]),
             _ => (Ids::None, &[]),
         };
         // Other hidden columns hold data, such as the language id of an FTS4 row.
         let columns = columns.into_iter().filter(|column| {
             column.hidden == 0 || !hidden.iter().any(|name| name.eq_ignore_ascii_case(&column.name))
         });
-        let columns = columns.map(|column| column.name).collect();
-        Ok(Self { columns, ids, is_named: true, is_virtual: true })
+        let columns: Vec<_> = columns.map(|column| column.name).collect();
+        Ok(Self { rules: vec![Rule::ANY; columns.len()], columns, ids, is_virtual: true })
     }
 
     fn select(&self, name: &str) -> String {
@@ -101,7 +100,7 @@ impl Form {
     fn beginning(&self, name: &str, id: Option<&str>) -> Vec<u8> {
         let mut text = b"INSERT INTO ".to_vec();
         push_name(&mut text, name);
-        if self.is_named || id.is_some() {
+        if self.is_virtual || id.is_some() {
             let columns = self.columns.iter().map(|column| quote_name(column));
             let list = id.map(str::to_owned).into_iter().chain(columns).collect::<Vec<_>>();
             text.extend_from_slice(format!("({})", list.join(",")).as_bytes());
@@ -111,95 +110,91 @@ impl Form {
     }
 }
 
-/// Writes all rows of a table.
-pub(super) fn write_rows(
-    connection: &Connection,
-    name: &str,
-    form: &Form,
-    sink: &mut Sink,
-    may_go_on: &dyn Fn() -> io::Result<()>,
-) -> io::Result<()> {
-    let mut statement = connection.prepare(&form.select(name)).map_err(|error| at(name, &error))?;
-    let columns = statement.column_count();
-    let plain = form.beginning(name, None);
-    let with_id = match form.ids {
-        Ids::None => Vec::new(),
-        Ids::Odd(id) | Ids::All(id) => form.beginning(name, Some(id)),
-    };
-    let mut last_id = 0_i64;
-    let mut rows = statement.query([]).map_err(|error| at(name, &error))?;
-    while let Some(row) = rows.next().map_err(|error| at(name, &error))? {
-        let has_id = match form.ids {
-            Ids::None => None,
-            Ids::All(_) => Some(true),
-            Ids::Odd(_) => {
-                let id: i64 = row.get(0).map_err(|error| at(name, &error))?;
-                let is_next = id > 0 && last_id >= 0 && id == last_id.wrapping_add(1);
-                last_id = id;
-                Some(!is_next)
+impl Writer<'_> {
+    /// Writes all rows of a table. From the first value that the table would not take as it is, the
+    /// rows are written under a [`loose`] definition.
+    pub(super) fn rows(&mut self, table: &Element, form: &Form) -> io::Result<()> {
+        let (connection, name) = (self.connection, &table.name);
+        let failed = |error| at(name, &error);
+        let mut statement = connection.prepare(&form.select(name)).map_err(failed)?;
+        let plain = form.beginning(name, None);
+        let (with_id, first) = match form.ids {
+            Ids::None => (Vec::new(), 0),
+            Ids::Odd(id) | Ids::All(id) => (form.beginning(name, Some(id)), 1),
+        };
+        let (mut last_id, mut is_loose) = (0_i64, false);
+        let mut rows = statement.query([]).map_err(failed)?;
+        while let Some(row) = rows.next().map_err(failed)? {
+            let id: Option<i64> = (first > 0).then(|| row.get(0)).transpose().map_err(failed)?;
+            let is_next = |id: i64| last_id >= 0 && last_id.checked_add(1) == Some(id);
+            let written = id.filter(|id| form.is_virtual || !is_next(*id));
+            last_id = id.unwrap_or_default();
+            let start = self.sink.chunk().len();
+            self.sink.chunk().extend_from_slice(if written.is_some() { &with_id } else { &plain });
+            if let Some(id) = written {
+                push_value(self.sink.chunk(), ValueRef::Integer(id));
+                self.sink.chunk().push(b',');
+            }
+            let keeps = |(column, rule): (usize, &Rule)| {
+                row.get_ref(column).is_ok_and(|value| rule.keeps(value))
+            };
+            for (column, rule) in (first..).zip(&form.rules) {
+                if column > first {
+                    self.sink.chunk().push(b',');
+                }
+                let value = row.get_ref(column).map_err(failed)?;
+                // A large value sends the start of the row, so the whole row is checked before it.
+                let is_kept = rule.keeps(value)
+                    && (!is_large(value) || (first..).zip(&form.rules).all(keeps));
+                if !is_kept && !is_loose {
+                    let sql = loose::definition(connection, name, &table.sql).map_err(failed)?;
+                    self.sink.chunk().splice(start..start, loose::change(name, &sql).into_bytes());
+                    is_loose = true;
+                }
+                self.value(value)?;
+            }
+            self.sink.chunk().extend_from_slice(b");\n");
+            self.sink.turn(self.may_go_on)?;
+        }
+        if is_loose {
+            self.sink.chunk().extend_from_slice(loose::change(name, &table.sql).as_bytes());
+        }
+        Ok(())
+    }
+
+    /// Writes a value. Large ones are written in pieces to avoid buffering the whole literal.
+    fn value(&mut self, value: ValueRef<'_>) -> io::Result<()> {
+        let (begin, pieces, push_piece, end) = match value {
+            ValueRef::Text(text) if self.is_utf16 && is_lost_in_utf16(text) => {
+                push_encoded(self.sink.chunk(), text);
+                return Ok(());
+            }
+            ValueRef::Blob(bytes) if is_large(value) => {
+                (&b"X'"[..], bytes, push_digits as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
+            }
+            ValueRef::Text(text) if is_large(value) && is_plain(text) => {
+                (&b"'"[..], text, push_doubled as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
+            }
+            ValueRef::Text(text) if is_large(value) && std::str::from_utf8(text).is_err() => {
+                (&b"CAST(X'"[..], text, push_digits as fn(&mut Vec<u8>, &[u8]), &b"' AS TEXT)"[..])
+            }
+            other => {
+                push_value(self.sink.chunk(), other);
+                return Ok(());
             }
         };
-        let (beginning, first) = match has_id {
-            None => (&plain, 0),
-            Some(true) => (&with_id, 0),
-            Some(false) => (&plain, 1),
-        };
-        sink.chunk().extend_from_slice(beginning);
-        for column in first..columns {
-            if column > first {
-                sink.chunk().push(b',');
-            }
-            let value = row.get_ref(column).map_err(|error| at(name, &error))?;
-            write_value(value, sink, may_go_on)?;
+        self.sink.chunk().extend_from_slice(begin);
+        for piece in pieces.chunks(PIECE_BYTES) {
+            push_piece(self.sink.chunk(), piece);
+            self.sink.turn(self.may_go_on)?;
         }
-        sink.chunk().extend_from_slice(b");\n");
-        sink.turn(may_go_on)?;
+        self.sink.chunk().extend_from_slice(end);
+        Ok(())
     }
-    Ok(())
 }
 
-/// Writes a value. Large ones are written in pieces to avoid buffering the whole literal.
-fn write_value(
-    value: ValueRef<'_>,
-    sink: &mut Sink,
-    may_go_on: &dyn Fn() -> io::Result<()>,
-) -> io::Result<()> {
-    let (begin, pieces, push_piece, end) = match value {
-        ValueRef::Blob(bytes) if bytes.len() > PIECE_BYTES => {
-            (&b"X'"[..], bytes, push_digits as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
-        }
-        ValueRef::Text(text) if text.len() > PIECE_BYTES && is_plain(text) => {
-            (&b"'"[..], text, push_doubled as fn(&mut Vec<u8>, &[u8]), &b"'"[..])
-        }
-        ValueRef::Text(text) if text.len() > PIECE_BYTES && std::str::from_utf8(text).is_err() => {
-            (&b"CAST(X'"[..], text, push_digits as fn(&mut Vec<u8>, &[u8]), &b"' AS TEXT)"[..])
-        }
-        other => {
-            push_value(sink.chunk(), other);
-            return Ok(());
-        }
-    };
-    sink.chunk().extend_from_slice(begin);
-    for piece in pieces.chunks(PIECE_BYTES) {
-        push_piece(sink.chunk(), piece);
-        sink.turn(may_go_on)?;
-    }
-    sink.chunk().extend_from_slice(end);
-    Ok(())
-}
-
-fn columns(connection: &Connection, name: &str) -> rusqlite::Result<Vec<Column>> {
-    connection
-        .prepare("SELECT name, type, pk, hidden FROM pragma_table_xinfo(?1, 'main') ORDER BY cid")?
-        .query_map([name], |row| {
-            Ok(Column {
-                name: row.get(0)?,
-                declared: row.get(1)?,
-                key: row.get(2)?,
-                hidden: row.get(3)?,
-            })
-        })?
-        .collect()
+fn is_large(value: ValueRef<'_>) -> bool {
+    matches!(value, ValueRef::Text(bytes) | ValueRef::Blob(bytes) if bytes.len() > PIECE_BYTES)
 }
 
 /// The first name for the row id that no column has taken.
@@ -207,12 +202,4 @@ fn rowid_name(columns: &[Column]) -> Option<&'static str> {
     ROWID_NAMES
         .into_iter()
         .find(|name| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name)))
-}
-
-/// Whether a column aliases the row id. Also true for `INTEGER PRIMARY KEY DESC`, which is not an
-/// alias, so such a table's row ids are not preserved.
-fn has_integer_key(columns: &[Column]) -> bool {
-    let mut keys = columns.iter().filter(|column| column.key > 0);
-    let only = (keys.next(), keys.next());
-    matches!(only, (Some(key), None) if key.declared.eq_ignore_ascii_case("INTEGER"))
 }

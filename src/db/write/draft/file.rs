@@ -151,7 +151,7 @@ unsafe extern "C" fn write(
     let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), length) };
     // SAFETY: as for `content`.
     let written = match unsafe { content(file) } {
-        Content::Database(draft) => os::lock(draft).write_page(bytes, at),
+        Content::Database(draft) => os::lock(draft).write_at(bytes, at),
         Content::Journal(scratch) => scratch.write_at(bytes, at),
     };
     code(written, ffi::SQLITE_IOERR_WRITE)
@@ -172,7 +172,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3
 unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
     // SAFETY: as for `content`.
     let length = match unsafe { content(file) } {
-        Content::Database(draft) => Ok(os::lock(draft).length()),
+        Content::Database(draft) => Ok(os::lock(draft).length),
         Content::Journal(scratch) => scratch.len(),
     };
     // SAFETY: SQLite passes a valid output pointer.

@@ -10,14 +10,16 @@
 mod file;
 mod scratch;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufWriter, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use super::base::Base;
-use super::changes::{Chain, Encoder, without_counters};
-use crate::os;
+use super::changes::{Chain, Encoder, PAGE_BYTES_MAX, without_counters};
+use crate::{memory, os};
 
 pub(in crate::db) use file::{FILE_BYTES, Files, open};
 pub(in crate::db) use scratch::Scratch;
@@ -25,12 +27,19 @@ pub(in crate::db) use scratch::Scratch;
 /// Already applied pages kept in the overlay, because later requests often change them again.
 const SETTLED_MAX: usize = 256;
 
+/// The memory that a changed page takes in the overlay's maps.
+const VERSION_BYTES: usize = 104;
+
+/// Disk space that a WAL frame takes beyond its page: a header of 24 bytes, and 8 in the WAL index.
+const FRAME_EXTRA_BYTES: u64 = 32;
+
 /// The two bytes of page 1 that select the journal mode (SQLite: fileformat2.html, 1.3.3).
-const JOURNAL_BYTES: std::ops::Range<usize> = 18..20;
+const JOURNAL_BYTES: Range<usize> = 18..20;
 const WITH_WAL: [u8; 2] = [2, 2];
 const WITHOUT_WAL: [u8; 2] = [1, 1];
 
-const PAGE_BY_PAGE: &str = "SQLite reads and writes a database page by page";
+/// The page size in page 1. 1 stands for the largest.
+const PAGE_SIZE_AT: u64 = 16;
 
 /// A page stored in the overlay.
 #[derive(Clone, Copy)]
@@ -48,21 +57,46 @@ struct Taken {
     /// Page count after the batch. `pages_min` is the lowest count during the batch.
     pages: u32,
     pages_min: u32,
+    /// Pages that applying the batch writes to the WAL.
+    frames: u64,
+}
+
+/// The part of the current batch that is kept so far. It can still become a batch of its own.
+struct Kept {
+    /// The pages written, each with its previous version.
+    written: BTreeMap<u32, Option<Version>>,
+    /// As in `Taken`.
+    pages: u32,
+    pages_min: u32,
+}
+
+impl Kept {
+    fn nothing(pages: u32) -> Self {
+        Self { written: BTreeMap::new(), pages, pages_min: pages }
+    }
 }
 
 /// The overlay of changed pages on top of the database.
 pub(in crate::db) struct Draft {
     base: Arc<Mutex<Base>>,
+    /// The database's page size. The overlay keeps it even if a VACUUM gives the draft another.
     page_bytes: usize,
+    /// Whether a batch has changed the page size. No other batch may follow.
+    is_resized: bool,
+    /// Whether the overlay lacks pages of unapplied batches. Nothing may run until they are applied.
+    is_shed: bool,
+    /// Bytes of the file that SQLite sees. With smaller pages, it can end inside one of ours.
+    length: u64,
     /// Pages in the database.
     base_pages: u32,
     /// Finished batches that are not yet applied, oldest first.
     ahead: VecDeque<Taken>,
-    /// The draft's page count. `pages_min` is the lowest count during the current batch.
+    /// The draft's page count. `pages_min` is the lowest count since the last `keep`.
     pages: u32,
     pages_min: u32,
     versions: BTreeMap<u32, Version>,
-    /// Pages written in the current batch, each with its previous version.
+    kept: Kept,
+    /// Pages written since the last `keep`, each with its previous version.
     written: BTreeMap<u32, Option<Version>>,
     bytes: Scratch,
     /// Unused slots in `bytes`. `slots` is the total number of slots.
@@ -99,11 +133,15 @@ impl Draft {
         Ok(Self {
             base,
             page_bytes,
+            is_resized: false,
+            is_shed: false,
+            length: u64::from(pages) * page_bytes as u64,
             base_pages: pages,
             ahead: VecDeque::new(),
             pages,
             pages_min: pages,
             versions: BTreeMap::new(),
+            kept: Kept::nothing(pages),
             written: BTreeMap::new(),
             bytes: Scratch::new(folder),
             free: Vec::new(),
@@ -116,36 +154,98 @@ impl Draft {
         })
     }
 
+    /// Adds the latest writes to the kept part of the batch.
+    pub(super) fn keep(&mut self) {
+        for (number, old) in std::mem::take(&mut self.written) {
+            match self.kept.written.entry(number) {
+                Entry::Occupied(_) => self.free.extend(old.map(|version| version.slot)),
+                Entry::Vacant(first) => drop(first.insert(old)),
+            }
+        }
+        self.kept.pages_min = self.kept.pages_min.min(self.pages_min);
+        (self.kept.pages, self.pages_min) = (self.pages, self.pages);
+    }
+
     /// Ends the batch and encodes its changes. Returns its step and whether any page changed.
     pub(super) fn take(&mut self, into: &mut dyn Write) -> io::Result<(Step, bool)> {
-        let from = self.chain;
-        let size = (self.page_bytes, self.pages);
+        self.keep();
+        if let Some(page_bytes) = self.new_page_bytes()? {
+            self.is_resized = true;
+            return Ok((self.take_whole(into, page_bytes)?, true));
+        }
+        self.take_kept(into)
+    }
+
+    /// Like `take`, but the writes since the last `keep` begin the next batch. The kept part must
+    /// not have changed the page size.
+    pub(super) fn take_kept(&mut self, into: &mut dyn Write) -> io::Result<(Step, bool)> {
+        let (from, pages) = (self.chain, self.kept.pages);
+        let Kept { mut written, pages_min, .. } =
+            std::mem::replace(&mut self.kept, Kept::nothing(pages));
         let mark = self.mark.wrapping_add(self.batch);
-        let mut encoder = Encoder::new(BufWriter::new(into), from, size, mark)?;
+        let mut encoder = Encoder::new(BufWriter::new(into), from, (self.page_bytes, pages), mark)?;
         let (mut before, mut after) = (vec![0; self.page_bytes], vec![0; self.page_bytes]);
         // Pages that were truncated and then regrown are zero unless they were written.
-        for number in self.pages_min + 1..=self.pages {
-            self.written.entry(number).or_insert(None);
+        for number in pages_min + 1..=pages {
+            written.entry(number).or_insert(None);
         }
-        let (shared_before, shared) = (self.shared_before(), self.shared());
-        for (number, old) in self.written.range(..=self.pages) {
+        let shared_before = self.shared_before();
+        let mut frames = 0;
+        for (number, old) in written.range(..=pages) {
             self.read_version(*number, *old, shared_before, &mut before)?;
-            let new = self.versions.get(number).copied();
-            self.read_version(*number, new, shared, &mut after)?;
+            let overwritten = self.written.get(number).copied();
+            let new = overwritten.unwrap_or_else(|| self.versions.get(number).copied());
+            self.read_version(*number, new, shared_before.min(pages_min), &mut after)?;
             without_counters(*number, &mut before);
             without_counters(*number, &mut after);
-            encoder.page(*number, &before, &after)?;
+            let is_changed = encoder.page(*number, &before, &after)?;
+            frames += u64::from(is_changed || *number > pages_min);
         }
         let (mut into, to, has_changes) = encoder.finish()?;
         into.flush()?;
-        let written = std::mem::take(&mut self.written);
         self.free.extend(written.into_values().flatten().map(|version| version.slot));
         let step = Step { from, to };
-        self.ahead.push_back(Taken { step, pages: self.pages, pages_min: self.pages_min });
-        self.pages_min = self.pages;
+        self.ahead.push_back(Taken { step, pages, pages_min, frames });
         self.batch += 1;
         self.chain = to;
+        for number in self.written.keys() {
+            self.versions.entry(*number).and_modify(|version| version.batch = self.batch);
+        }
         Ok((step, has_changes))
+    }
+
+    /// The page size, if this batch has changed it.
+    fn new_page_bytes(&self) -> io::Result<Option<usize>> {
+        if !self.kept.written.contains_key(&1) {
+            return Ok(None);
+        }
+        let mut field = [0; 2];
+        self.read_at(&mut field, PAGE_SIZE_AT)?;
+        let bytes = if field == [0, 1] { PAGE_BYTES_MAX } else { u16::from_be_bytes(field).into() };
+        Ok((bytes != self.page_bytes).then_some(bytes))
+    }
+
+    /// Encodes all pages in their new size, compared with zeros.
+    fn take_whole(&self, into: &mut dyn Write, page_bytes: usize) -> io::Result<Step> {
+        let pages = u32::try_from(self.length / page_bytes as u64).map_err(io::Error::other)?;
+        let (size, mark) = ((page_bytes, pages), self.mark.wrapping_add(self.batch));
+        let mut encoder = Encoder::new(BufWriter::new(into), self.chain, size, mark)?;
+        let (zeros, mut page) = (vec![0; page_bytes], vec![0; page_bytes]);
+        for number in 1..=pages {
+            self.read_at(&mut page, u64::from(number - 1) * page_bytes as u64)?;
+            if number == 1 {
+                page[JOURNAL_BYTES].copy_from_slice(&WITH_WAL);
+            }
+            without_counters(number, &mut page);
+            encoder.page(number, &zeros, &page)?;
+        }
+        let (mut into, to, _) = encoder.finish()?;
+        into.flush()?;
+        Ok(Step { from: self.chain, to })
+    }
+
+    pub(super) fn is_resized(&self) -> bool {
+        self.is_resized
     }
 
     /// Records that the database has applied `step`. Returns false if that is not the oldest
@@ -154,7 +254,8 @@ impl Draft {
         let Some(taken) = self.ahead.pop_front_if(|taken| taken.step == step) else { return false };
         self.base_pages = taken.pages;
         self.settled += 1;
-        if self.versions.len() > self.versions_max {
+        // A rollback leaves few versions in a large file, so the file's size counts too.
+        if self.is_shed || self.versions.len() > self.versions_max || self.bytes.is_spilled() {
             let settled = self.settled;
             let free = &mut self.free;
             self.versions.retain(|_, version| {
@@ -165,24 +266,39 @@ impl Draft {
                 is_needed
             });
             self.versions_max = SETTLED_MAX + 2 * self.versions.len();
-            if self.versions.is_empty() && self.written.is_empty() {
-                (self.slots, self.free) = (0, Vec::new());
-                // Truncating to zero only closes the file, so it cannot fail.
-                drop(self.bytes.truncate(0));
+            if self.versions.is_empty() && self.written_bytes() == 0 {
+                self.shed();
             }
         }
         true
     }
 
-    /// Bytes of pages that were written since the last batch.
-    pub(super) fn written_bytes(&self) -> u64 {
-        self.written.len() as u64 * self.page_bytes as u64
+    /// Frees the overlay between two batches. The database has the pages once it is level.
+    pub(super) fn shed(&mut self) {
+        self.is_shed = !self.is_level() && (self.is_shed || !self.versions.is_empty());
+        (self.versions, self.slots, self.free) = (BTreeMap::new(), 0, Vec::new());
+        // Truncating to zero only closes the file, so it cannot fail.
+        drop(self.bytes.truncate(0));
     }
 
-    /// Disk space in bytes needed to apply the current batch: WAL frames plus file growth.
-    pub(super) fn room_needed(&self) -> u64 {
-        let grown = u64::from(self.pages.saturating_sub(self.base_pages));
-        self.written_bytes() + grown * self.page_bytes as u64
+    pub(super) fn is_shed(&self) -> bool {
+        self.is_shed
+    }
+
+    /// Bytes of pages that were written since the last batch.
+    pub(super) fn written_bytes(&self) -> u64 {
+        (self.kept.written.len() + self.written.len()) as u64 * self.page_bytes as u64
+    }
+
+    /// Bytes that the finished batches add to the disk: when applied, and in the next checkpoint.
+    pub(super) fn room_needed(&self) -> (u64, u64) {
+        if self.is_resized {
+            return (self.length, 0);
+        }
+        let frames: u64 = self.ahead.iter().map(|taken| taken.frames).sum();
+        let pages = self.ahead.iter().map(|taken| taken.pages).max().unwrap_or(0);
+        let (grown, size) = (pages.saturating_sub(self.base_pages), self.page_bytes as u64);
+        (frames * (size + FRAME_EXTRA_BYTES), u64::from(grown) * size)
     }
 
     /// Disk space in bytes that dropping the draft would free.
@@ -203,7 +319,7 @@ impl Draft {
 
     /// The last page that falls through to the database. Later pages without a version are zero.
     fn shared(&self) -> u32 {
-        self.shared_before().min(self.pages_min)
+        self.shared_before().min(self.kept.pages_min).min(self.pages_min)
     }
 
     fn read_version(
@@ -216,45 +332,72 @@ impl Draft {
         if let Some(version) = version {
             self.bytes.read_at(into, version.slot * self.page_bytes as u64)?;
         } else if number <= shared {
-            os::lock(&self.base).read(number, into).map_err(io::Error::other)?;
+            os::lock(&self.base).read_to_write(number, into).map_err(io::Error::other)?;
         } else {
             into.fill(0);
         }
         Ok(())
     }
 
-    /// Reads from the virtual file, within one page. Returns the number of bytes read.
-    fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
+    /// Returns the page that holds byte `at`, and that page's part of `length` bytes from there.
+    fn locate(&self, at: u64, length: usize) -> io::Result<(u32, Range<usize>)> {
         let size = self.page_bytes as u64;
-        let (number, within) = (at / size + 1, usize::try_from(at % size).unwrap_or(0));
-        if number > u64::from(self.pages) {
-            return Ok(0);
-        }
-        let number = u32::try_from(number).map_err(io::Error::other)?;
-        let version = self.versions.get(&number).copied();
-        if into.len() == self.page_bytes && within == 0 {
-            self.read_version(number, version, self.shared(), into)?;
-        } else {
-            let mut page = vec![0; self.page_bytes];
-            self.read_version(number, version, self.shared(), &mut page)?;
-            let end = within + into.len();
-            let part = page.get(within..end).ok_or_else(|| io::Error::other(PAGE_BY_PAGE))?;
-            into.copy_from_slice(part);
-        }
-        if number == 1 && within == 0 && into.len() >= JOURNAL_BYTES.end {
-            into[JOURNAL_BYTES].copy_from_slice(&WITHOUT_WAL);
-        }
-        Ok(into.len())
+        let number = u32::try_from(at / size + 1).map_err(io::Error::other)?;
+        let within = usize::try_from(at % size).map_err(io::Error::other)?;
+        Ok((number, within..self.page_bytes.min(within + length)))
     }
 
-    /// Writes one page. SQLite never writes partial pages.
-    fn write_page(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
-        let size = self.page_bytes as u64;
-        if bytes.len() != self.page_bytes || !at.is_multiple_of(size) {
-            return Err(io::Error::other(PAGE_BY_PAGE));
+    fn read_page(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        self.read_version(number, self.versions.get(&number).copied(), self.shared(), into)
+    }
+
+    /// Reads from the virtual file. Returns the number of bytes read.
+    fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
+        let left = usize::try_from(self.length.saturating_sub(at)).unwrap_or(usize::MAX);
+        let (count, mut done) = (into.len().min(left), 0);
+        while done < count {
+            let (number, part) = self.locate(at + done as u64, count - done)?;
+            let into = &mut into[done..done + part.len()];
+            done += part.len();
+            if part.len() == self.page_bytes {
+                self.read_page(number, into)?;
+            } else {
+                let mut page = vec![0; self.page_bytes];
+                self.read_page(number, &mut page)?;
+                into.copy_from_slice(&page[part]);
+            }
         }
-        let number = u32::try_from(at / size + 1).map_err(io::Error::other)?;
+        if at == 0 && count >= JOURNAL_BYTES.end {
+            into[JOURNAL_BYTES].copy_from_slice(&WITHOUT_WAL);
+        }
+        Ok(count)
+    }
+
+    /// Writes to the virtual file. That is one whole page, unless the page size changes.
+    fn write_at(&mut self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let (number, part) = self.locate(at, bytes.len())?;
+            let (now, rest) = bytes.split_at(part.len());
+            if now.len() == self.page_bytes {
+                self.write_page(number, now)?;
+            } else {
+                let mut page = vec![0; self.page_bytes];
+                self.read_page(number, &mut page)?;
+                page[part].copy_from_slice(now);
+                self.write_page(number, &page)?;
+            }
+            (bytes, at) = (rest, at + now.len() as u64);
+            self.length = self.length.max(at);
+        }
+        Ok(())
+    }
+
+    fn write_page(&mut self, number: u32, bytes: &[u8]) -> io::Result<()> {
+        let size = self.page_bytes as u64;
         let known = self.versions.get(&number).copied();
+        if known.is_none() {
+            memory::charge(VERSION_BYTES).map_err(io::Error::other)?;
+        }
         let slot = match known {
             Some(version) if self.written.contains_key(&number) => version.slot,
             _ => self.free.pop().unwrap_or_else(|| {
@@ -275,16 +418,12 @@ impl Draft {
         Ok(())
     }
 
-    /// Bytes of the file that SQLite sees.
-    fn length(&self) -> u64 {
-        u64::from(self.pages) * self.page_bytes as u64
-    }
-
     fn truncate(&mut self, length: u64) {
-        let pages = u32::try_from(length / self.page_bytes as u64).unwrap_or(u32::MAX);
+        self.length = self.length.min(length);
+        let pages = u32::try_from(length.div_ceil(self.page_bytes as u64)).unwrap_or(u32::MAX);
         for (number, version) in self.versions.split_off(&pages.saturating_add(1)) {
             match self.written.get(&number) {
-                // The page was written in this batch, so its previous version is recorded.
+                // The page was written since the last `keep`, so its previous version is recorded.
                 Some(_) => self.free.push(version.slot),
                 None => drop(self.written.insert(number, Some(version))),
             }

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use crate::memory;
 use crate::storage::durable;
 
 /// Size above which data spills to disk. Fits typical transactions and small machines.
@@ -36,7 +37,11 @@ impl Scratch {
         }
     }
 
-    pub(super) fn disk_bytes(&self) -> u64 {
+    pub(super) fn is_spilled(&self) -> bool {
+        self.file.is_some()
+    }
+
+    pub(in crate::db) fn disk_bytes(&self) -> u64 {
         let found = self.file.as_ref().and_then(|file| file.metadata().ok());
         found.map_or(0, |found| found.blocks().saturating_mul(BLOCK_BYTES))
     }
@@ -73,7 +78,7 @@ impl Scratch {
     /// Writes `bytes` at offset `at`. Gaps read as zeros.
     pub(in crate::db) fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
         let end = usize::try_from(at).unwrap_or(usize::MAX).saturating_add(bytes.len());
-        if self.file.is_none() && end <= MEMORY_BYTES_MAX {
+        if self.file.is_none() && end <= memory::scaled(MEMORY_BYTES_MAX) {
             let from = end - bytes.len();
             if self.memory.len() < from {
                 self.memory.resize(from, 0);

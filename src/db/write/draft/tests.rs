@@ -6,6 +6,7 @@ use rusqlite::Connection;
 
 use super::*;
 use crate::chance::Random;
+use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, Writer, WriterSettings};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::write::base::Changed;
@@ -43,7 +44,8 @@ fn begin(base: &Arc<Mutex<Base>>, folder: &Path, chain: Chain) -> (Writer, Arc<M
     let draft = Arc::new(Mutex::new(draft));
     let files = Files { draft: Arc::clone(&draft), folder: folder.to_owned() };
     let settings = WriterSettings::default();
-    let writer = connection::open_draft(files, settings, Interrupter::default(), false).unwrap();
+    let writer =
+        connection::open_draft(files, settings, Interrupter::default(), Dialect::Plain).unwrap();
     writer.guard.trust(true);
     writer.connection.execute_batch("PRAGMA cache_size=20").unwrap();
     (writer, draft)
@@ -86,6 +88,12 @@ fn run(seed: u64) {
             {
                 writer.connection.execute_batch("ROLLBACK").unwrap();
             }
+            if random.chance(200) {
+                let mut changes = Vec::new();
+                let (step, _) = draft.lock().unwrap().take_kept(&mut changes).unwrap();
+                ahead.push_back((changes, step));
+            }
+            draft.lock().unwrap().keep();
         }
         let mut changes = Vec::new();
         let (step, _) = draft.lock().unwrap().take(&mut changes).unwrap();
@@ -108,9 +116,10 @@ fn run(seed: u64) {
             let changed = |(changes, step)| Changed { changes, step };
             let mut steps: Vec<Changed<'_>> =
                 sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
-            let written = base.lock().unwrap().write(&mut steps);
-            let count =
-                written.unwrap_or_else(|error| panic!("seed {seed} batch {batch}: {error:?}"));
+            let written = base.lock().unwrap().write(&mut steps, &|_| Ok(()));
+            let count = written
+                .unwrap_or_else(|error| panic!("seed {seed} batch {batch}: {error:?}"))
+                .count;
             for (_, step) in ahead.drain(..count) {
                 assert_eq!(step.from, chain, "seed {seed} batch {batch}");
                 assert!(draft.lock().unwrap().settle(step));

@@ -35,12 +35,12 @@ impl Register for Key {
 
 impl World {
     /// Makes an attempt as a node that has waited long enough.
-    fn enter(&self, id: &str, key: &Key) -> Result<(), String> {
+    fn enter(&self, id: &str, key: &Key) -> Result<(), Setback> {
         let mut vacancy = Vacancy(Some(Instant::now()));
         self.joining(id, &settings(&[], 0), |joining| joining.enter(key, &mut vacancy))
     }
 
-    fn tend(&self, id: &str, key: &Key) -> Result<(), String> {
+    fn tend(&self, id: &str, key: &Key) -> Result<(), Setback> {
         let at = self.at(id);
         register::tend(key, at.1.doorstep.own(), &at)
     }
@@ -68,9 +68,9 @@ fn who_loses_the_race_for_the_key_joins() {
 #[test]
 fn the_creator_of_the_key_founds_after_a_lost_response_and_a_crash() {
     let (world, key) = (World::of(&["a", "b"]), Key { loses_responses: true, ..Key::default() });
-    assert_eq!(world.enter("a", &key), Err("lost".to_owned()));
+    assert_eq!(world.enter("a", &key).unwrap_err().to_string(), "lost");
     world.restart("a", false);
-    assert!(world.enter("b", &key).unwrap_err().contains("gone for good"));
+    assert!(world.enter("b", &key).unwrap_err().to_string().contains("gone for good"));
     world.restart("a", true);
     world.enter("a", &key).unwrap();
     world.enter("b", &key).unwrap();
@@ -83,7 +83,7 @@ fn a_deleted_key_returns_before_a_new_node_founds() {
     world.enter("a", &key).unwrap();
     *lock(&key.content) = None;
     let first = world.joining("b", &settings(&[], 0), |one| one.enter(&key, &mut Vacancy(None)));
-    assert!(first.unwrap_err().contains("does not exist"));
+    assert!(first.unwrap_err().to_string().contains("does not exist"));
     world.tend("a", &key).unwrap();
     world.enter("b", &key).unwrap();
     assert_eq!(world.sizes(), [2]);
@@ -97,11 +97,11 @@ fn nobody_takes_over_the_key_of_another_cluster() {
     world.start("a");
     assert!(world.enter("a", &key).is_err(), "the same id and address, but a new disk");
     world.joined("a", &settings(&[], 1)).unwrap();
-    assert!(world.tend("a", &key).unwrap_err().contains("another cluster"));
-    assert!(world.enter("b", &key).unwrap_err().contains("another cluster"));
+    assert!(world.tend("a", &key).unwrap_err().to_string().contains("another cluster"));
+    assert!(world.enter("b", &key).unwrap_err().to_string().contains("another cluster"));
     assert_eq!(key.read(), before);
     *lock(&key.content) = Some((1, b"[]".to_vec()));
-    assert!(world.enter("b", &key).unwrap_err().contains("describes no node"));
+    assert!(world.enter("b", &key).unwrap_err().to_string().contains("describes no node"));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_node_that_was_admitted_creates_no_key() {
     let (world, key) = (World::of(&["a"]), Key::default());
     let at = world.at("a");
     at.1.doorstep.adopt("elsewhere", &at).unwrap();
-    assert_eq!(world.enter("a", &key), Err("the key does not exist".to_owned()));
+    assert_eq!(world.enter("a", &key).unwrap_err().to_string(), "the key does not exist");
 }
 
 #[test]
@@ -133,11 +133,17 @@ fn lists_that_share_one_node_give_one_cluster() {
 fn a_new_node_does_not_choose_between_two_clusters() {
     let (world, alone) = (World::of(&["a", "b", "c"]), settings(&[], 1));
     world.joined("a", &alone).and(world.joined("b", &alone)).unwrap();
-    let several = founding::SEVERAL_CLUSTERS.to_owned();
-    assert_eq!(world.open_round("c", 1, "a b c"), Round::Waits(several.clone()));
+    assert_eq!(world.open_round("c", 1, "a b c"), Round::Waits(Setback::SeveralClusters));
     let at = world.at("c");
     at.1.doorstep.adopt(&at.1.doorstep.own().incarnation, &at).unwrap();
-    assert_eq!(world.open_round("c", 1, "a b c"), Round::Waits(several.clone()), "nor a founder");
+    assert_eq!(
+        world.open_round("c", 1, "a b c"),
+        Round::Waits(Setback::SeveralClusters),
+        "nor a founder"
+    );
     let both = ["a:2", "b:2"].map(str::to_owned);
-    assert_eq!(world.joining("c", &alone, |one| one.join_among(&both, None)), Err(several));
+    assert_eq!(
+        world.joining("c", &alone, |one| one.join_among(&both, None)),
+        Err(Setback::SeveralClusters)
+    );
 }

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use super::absence::Absence;
 use super::calls::{self, Door, Doorstep, Info};
+use super::error::{Fatal, LeaveError, Setback};
 use super::founding::{self, Round};
 use super::{Caller, Joining, Watch};
 use crate::node::cluster::changes::{self, Change, ChangeRequest, Refused};
@@ -21,6 +22,7 @@ use crate::node::cluster::membership::{Member, Membership};
 use crate::node::requests::MemberError;
 use crate::node::settings::ClusterSettings;
 use crate::os::lock;
+use crate::transport::CallError;
 
 /// A node, running or not.
 struct Fake {
@@ -125,8 +127,10 @@ impl World {
         founding::round(expected, &addresses, &at.1.doorstep, &at, &at)
     }
 
-    fn joined(&self, id: &str, settings: &ClusterSettings) -> Result<(), String> {
-        self.joining(id, settings, |one| one.arrive().map(|()| one.look(&mut Watch::default())))
+    fn joined(&self, id: &str, settings: &ClusterSettings) -> Result<(), Fatal> {
+        self.joining(id, settings, |one| {
+            one.arrive().map(|()| one.check_record(&mut Watch::default()))
+        })
     }
 
     fn joining<T>(
@@ -203,14 +207,14 @@ impl Door for At<'_> {
         }
     }
 
-    fn found(&self, membership: Membership) -> Result<(), String> {
+    fn found(&self, membership: Membership) -> Result<(), Setback> {
         let bound = lock(&self.0.bound).clone();
         for member in membership.members.values() {
             assert_eq!(bound.get(&member.incarnation), Some(&membership.cluster), "bound first");
         }
         let mut clusters = lock(&self.0.clusters);
         if clusters.iter().any(|one| one.cluster == membership.cluster) {
-            return Err("this node has a log".to_owned());
+            return Err(Setback::NotEmpty);
         }
         clusters.push(membership);
         Ok(())
@@ -237,16 +241,29 @@ impl Door for At<'_> {
 }
 
 impl Caller for At<'_> {
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         if *lock(&self.0.chance) != 0 {
             self.0.meddle(&self.1.doorstep.own().id);
         }
         let nodes = lock(&self.0.nodes).clone();
         let there = nodes.iter().find(|one| one.doorstep.own().raft_address == address);
-        let there = there.filter(|one| one.is_up).ok_or("it refuses the connection")?;
+        let there = there
+            .filter(|one| one.is_up)
+            .ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
         let at = At(self.0, Arc::clone(there));
-        calls::answer(name, question, &at.1.doorstep, &at)
+        calls::answer(name, question, &at.1.doorstep, &at).map_err(|why| refused(&why.to_string()))
     }
+}
+
+/// An `io::Error` has no equality, so the sentences are compared.
+impl PartialEq for Setback {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_string() == other.to_string()
+    }
+}
+
+fn refused(text: &str) -> Setback {
+    CallError::Refused { status: 400, text: text.to_owned() }.into()
 }
 
 fn settings(join: &[&str], bootstrap_expect: usize) -> ClusterSettings {
@@ -270,15 +287,15 @@ fn settings(join: &[&str], bootstrap_expect: usize) -> ClusterSettings {
 #[test]
 fn as_many_as_expected_make_one_cluster_and_the_next_one_joins_it() {
     let world = World::of(&["c", "b"]);
-    assert_eq!(world.round("c", 3), Round::Waits("2 of 3 nodes are here".to_owned()));
+    assert_eq!(world.round("c", 3), Round::Waits(Setback::TooFew { found: 2, expected: 3 }));
     world.start("a");
-    assert_eq!(world.round("c", 3), Round::Waits("node a is to found the cluster".to_owned()));
+    assert_eq!(world.round("c", 3), Round::Waits(Setback::OtherFounder("a".to_owned())));
     assert_eq!(world.round("a", 3), Round::Done);
     let cluster = lock(&world.clusters)[0].clone();
     assert_eq!((cluster.voters(), world.is_live(&cluster)), (3, true));
     assert_eq!(world.round("b", 3), Round::Done, "it has heard of it");
     world.start("d");
-    assert_eq!(world.joined("d", &settings(&["c:2"], 3)), Ok(()), "sent on to the leader");
+    world.joined("d", &settings(&["c:2"], 3)).expect("sent on to the leader");
     let members = world.at("d").membership().members;
     assert!(members["d"].is_joining && !members["d"].is_voter, "a learner at first");
 }
@@ -289,24 +306,24 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     // b gets bound, but c goes down first, so no cluster is founded.
     let at = world.at("b");
     let question = serde_json::json!({
-        "member": crate::node::cluster::membership::member_to_json(world.at("a").1.doorstep.own()),
+        "member": world.at("a").1.doorstep.own(),
         "cluster": world.at("a").1.doorstep.own().incarnation,
         "to": at.1.doorstep.own().incarnation,
     });
     assert!(world.at("a").call("b:2", "claim", &question).is_ok(), "bound");
-    let refused = world.at("a").call("c:2", "claim", &question).unwrap_err();
+    let refused = world.at("a").call("c:2", "claim", &question).unwrap_err().to_string();
     assert!(refused.contains("another data directory"), "{refused}");
     drop(at);
     world.restart("a", true);
     world.restart("c", false);
-    assert_eq!(world.round("a", 3), Round::Waits("2 of 3 nodes are here".to_owned()));
+    assert_eq!(world.round("a", 3), Round::Waits(Setback::TooFew { found: 2, expected: 3 }));
     world.start("c");
     assert_eq!(world.round("a", 3), Round::Done);
     assert_eq!(lock(&world.clusters).len(), 1);
     // Now b is bound for good.
     world.start("aa");
     let other = serde_json::json!({
-        "member": crate::node::cluster::membership::member_to_json(world.at("aa").1.doorstep.own()),
+        "member": world.at("aa").1.doorstep.own(),
         "cluster": "other",
         "to": world.at("b").1.doorstep.own().incarnation,
     });
@@ -316,10 +333,10 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
 #[test]
 fn whoever_has_members_is_joined_and_none_is_founded() {
     let world = World::of(&["a", "b", "c"]);
-    assert_eq!(world.joined("c", &settings(&[], 1)), Ok(()), "alone");
+    world.joined("c", &settings(&[], 1)).expect("alone");
     assert_eq!(world.round("a", 2), Round::Join(vec!["c:2".to_owned()]), "though b would do");
     for id in ["a", "b"] {
-        assert_eq!(world.joined(id, &settings(&["a:2", "b:2", "c:2"], 3)), Ok(()), "{id}");
+        world.joined(id, &settings(&["a:2", "b:2", "c:2"], 3)).expect(id);
     }
     assert_eq!(lock(&world.clusters).len(), 1);
     assert_eq!(world.at("a").membership().members.len(), 3);
@@ -330,9 +347,13 @@ fn who_finds_nobody_gives_up_and_says_so() {
     let world = World::of(&["a", "b"]);
     let failed = "clustering failure: failed to join cluster: failed to join cluster";
     for join in [["b:2"], ["x:2"], ["a:2"]] {
-        assert_eq!(world.joined("a", &settings(&join, 0)), Err(failed.to_owned()), "{join:?}");
+        assert_eq!(
+            world.joined("a", &settings(&join, 0)).unwrap_err().to_string(),
+            failed,
+            "{join:?}"
+        );
     }
-    let late = world.joined("a", &settings(&["b:2"], 3)).unwrap_err();
+    let late = world.joined("a", &settings(&["b:2"], 3)).unwrap_err().to_string();
     assert!(late.contains("bootstrap") && late.contains("2 of 3 nodes are here"), "{late}");
     let own = world.at("b").1.doorstep.own().clone();
     let twin = Member { id: own.id, ..world.at("a").1.doorstep.own().clone() };
@@ -342,23 +363,23 @@ fn who_finds_nobody_gives_up_and_says_so() {
     let doorstep = Doorstep::new(twin, identity);
     lock(&world.nodes).push(Arc::new(Fake { doorstep, directory, is_up: true }));
     let Round::Waits(why) = world.round("b", 2) else { panic!("two of one name") };
-    assert!(why.contains("two nodes are called b"), "{why}");
+    assert!(why.to_string().contains("two nodes are called b"), "{why}");
 }
 
 #[test]
 fn members_learn_of_new_addresses_and_of_nothing_else() {
     let world = World::of(&["a", "b"]);
-    assert_eq!(world.joined("a", &settings(&[], 1)), Ok(()));
-    assert_eq!(world.joined("b", &settings(&["a:2"], 0)), Ok(()));
+    world.joined("a", &settings(&[], 1)).unwrap();
+    world.joined("b", &settings(&["a:2"], 0)).unwrap();
     let before = world.at("a").membership();
-    assert_eq!(world.joined("b", &settings(&["a:2"], 0)), Ok(()), "again");
+    world.joined("b", &settings(&["a:2"], 0)).expect("again");
     assert_eq!(world.at("a").membership(), before);
     let old = world.take("b");
     let moved = Member { http_address: "new:1".to_owned(), ..old.doorstep.own().clone() };
     let identity = IdentityFile::read(old.directory.path()).unwrap().unwrap();
     let directory = Arc::into_inner(old).unwrap().directory;
     world.put(Fake { doorstep: Doorstep::new(moved, identity), directory, is_up: true });
-    assert_eq!(world.joined("b", &settings(&[], 0)), Ok(()), "it knows the members");
+    world.joined("b", &settings(&[], 0)).expect("it knows the members");
     assert_eq!(world.at("a").membership().members["b"].http_address, "new:1");
     let at = world.at("b");
     let info = Info::from_json(&at.call("b:2", "info", &Value::Null).unwrap()).unwrap();
@@ -375,20 +396,20 @@ fn a_removed_node_returns_only_if_it_left_and_its_id_is_free() {
     let mut question = world.at("b").1.doorstep.introduction();
     let ask = |question: &Value| world.at("b").call("a:2", "join", question);
     question["known"] = true.into();
-    assert!(ask(&question).unwrap_err().contains("was removed"));
+    assert!(ask(&question).unwrap_err().to_string().contains("was removed"));
     question["left"] = true.into();
     assert!(ask(&question).is_ok());
     world.start("b");
     world.joined("b", &settings(&["a:2"], 0)).unwrap();
     world.restart("b", false);
-    assert!(ask(&question).unwrap_err().contains("was removed"));
+    assert!(ask(&question).unwrap_err().to_string().contains("was removed"));
 }
 
 /// Two founders race: b has not seen a and claims c and d, while a also needs c.
 #[test]
 fn one_founder_too_many_joins_the_cluster_of_the_other() {
     let world = World::of(&["b", "c", "d"]);
-    assert_eq!(world.round("c", 4), Round::Waits("3 of 4 nodes are here".to_owned()));
+    assert_eq!(world.round("c", 4), Round::Waits(Setback::TooFew { found: 3, expected: 4 }));
     world.start("a");
     let own = world.at("a").1.doorstep.own().incarnation.clone();
     let at = world.at("a");
@@ -397,14 +418,14 @@ fn one_founder_too_many_joins_the_cluster_of_the_other() {
     world.restart("a", false);
     assert_eq!(world.round("b", 3), Round::Done);
     world.restart("a", true);
-    assert_eq!(world.joined("a", &settings(&["b:2"], 3)), Ok(()));
+    world.joined("a", &settings(&["b:2"], 3)).unwrap();
     assert_eq!(world.at("a").membership().members.len(), 4, "it is one of them");
     assert_eq!(lock(&world.clusters).len(), 1);
     // The same holds for a founder that is restarted with only `-join`.
     world.start("e");
     let at = world.at("e");
     at.1.doorstep.adopt(&at.1.doorstep.own().incarnation.clone(), &at).unwrap();
-    assert_eq!(world.joined("e", &settings(&["b:2"], 0)), Ok(()));
+    world.joined("e", &settings(&["b:2"], 0)).unwrap();
 }
 
 /// Interleaves rounds, crashes, restarts and lost disks, with more nodes than expected.
@@ -430,4 +451,16 @@ fn two_clusters_never_live_at_once() {
         founded += lock(&world.clusters).len();
     }
     assert!(founded > 10, "only {founded} clusters were founded");
+}
+
+#[test]
+fn info_has_the_bytes_of_the_releases() {
+    let member = r#""member":{"http":"a:1","id":"1","incarnation":"i","raft":"a:2","voter":true}"#;
+    let read = |text: &str| Info::from_json(&serde_json::from_str(text).unwrap()).unwrap();
+    for start in ["", r#""cluster":"c","leader":"a:2","#] {
+        let text = format!(r#"{{{start}{member},"members":1,"since":0,"time":5,"version":"v"}}"#);
+        assert_eq!(serde_json::json!(read(&text)).to_string(), text);
+    }
+    let old = read(&format!(r#"{{"applied":4,{member},"members":0,"version":"v"}}"#));
+    assert_eq!((old.cluster, old.leader, old.since, old.time), (None, None, None, None));
 }

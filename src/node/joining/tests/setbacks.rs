@@ -6,8 +6,8 @@ use crate::node::joining::finding::{Discovery, List};
 /// A network in which a test decides what becomes of each call.
 struct Through<F>(F);
 
-impl<F: Fn(&str, &str, &Value) -> Result<Value, String>> Caller for Through<F> {
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
+impl<F: Fn(&str, &str, &Value) -> Result<Value, Setback>> Caller for Through<F> {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         self.0(address, name, question)
     }
 }
@@ -25,7 +25,7 @@ impl World {
         &self,
         id: &str,
         listed: &'static str,
-        call: impl Fn(&str, &str, &Value) -> Result<Value, String>,
+        call: impl Fn(&str, &str, &Value) -> Result<Value, Setback>,
     ) -> Round {
         let (at, listed) = (self.at(id), Listed(listed).addresses().unwrap());
         founding::open_round(3, &listed, &at.1.doorstep, &at, &Through(call))
@@ -35,11 +35,11 @@ impl World {
     fn fail_claim(&self, id: &str, listed: &'static str, lost: &str) {
         let round = self.round_through(id, listed, |address, name, question| {
             if (address, name) == (lost, "claim") {
-                return Err("lost".to_owned());
+                return Err(refused("lost"));
             }
             self.at(id).call(address, name, question)
         });
-        assert_eq!(round, Round::Waits("lost".to_owned()));
+        assert_eq!(round, Round::Waits(refused("lost")));
     }
 
     fn of_three() -> Self {
@@ -52,7 +52,7 @@ impl World {
         self.at("a").change(ChangeRequest::Remove { id: id.to_owned(), is_forced: false }).unwrap();
     }
 
-    fn leave(&self, id: &str) -> Result<(), String> {
+    fn leave(&self, id: &str) -> Result<(), LeaveError> {
         let leave = |one: &Joining<'_>| one.absence.leave(one.doorstep, one.door, one.caller);
         self.joining(id, &settings(&[], 0), leave)
     }
@@ -90,7 +90,7 @@ fn a_node_stays_bound_while_its_founder_is_silent() {
     world.fail_claim("b", "b c d", "d:2");
     world.restart("b", false);
     world.round("c", 3);
-    assert!(matches!(world.round("a", 3), Round::Waits(why) if why.contains("node c is bound")));
+    assert!(matches!(world.round("a", 3), Round::Waits(Setback::BoundElsewhere(id)) if id == "c"));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_new_voter_tries_every_member_and_those_with_a_leader_first() {
 fn neither_leaving_nor_discovery_undoes_a_removal() {
     let world = World::of_three();
     world.remove("c");
-    assert_eq!(world.leave("c"), Err("it was removed before".to_owned()));
+    assert_eq!(world.leave("c").unwrap_err().to_string(), "it was removed before");
     world.rediscover("c");
     assert_eq!(world.sizes(), [2]);
     world.joined("c", &settings(&["a:2"], 0)).unwrap();
@@ -136,7 +136,7 @@ fn neither_leaving_nor_discovery_undoes_a_removal() {
 #[test]
 fn a_node_without_a_leader_has_not_left() {
     let world = World::of(&["a"]);
-    assert_eq!(world.leave("a"), Err("leader not found".to_owned()));
+    assert_eq!(world.leave("a").unwrap_err().to_string(), "leader not found");
     assert!(!Absence::read(world.at("a").1.directory.path()).is_returning());
 }
 
@@ -160,7 +160,7 @@ fn an_old_directory_never_replaces_its_successor() {
     for (known, left) in [(false, false), (false, true), (true, false), (true, true)] {
         (question["known"], question["left"]) = (known.into(), left.into());
         let ask = |address| world.at("c").call(address, "join", &question);
-        assert!(ask("a:2").unwrap_err().contains("was removed"), "{question}");
+        assert!(ask("a:2").unwrap_err().to_string().contains("was removed"), "{question}");
         assert_eq!(ask("b:2").unwrap()["leader"], "a:2");
     }
 }

@@ -1,0 +1,233 @@
+//! `/db/archive/state`, `/query` and `/restore`: describe, query or load a past state.
+//!
+//! The leader answers, because it knows which timeline is the cluster's. All three are POST, so
+//! that a page of another site cannot make a node rebuild a database.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::time::Instant;
+
+use serde_json::json;
+
+use crate::api::cluster::members;
+use crate::api::copies::{conditions, inspect, load};
+use crate::api::encode::errors::Failure;
+use crate::api::encode::reply;
+use crate::api::encode::results::Endpoint;
+use crate::api::encode::rows::Answering;
+use crate::api::guards::limits::shorter;
+use crate::api::guards::memory::FILE_BYTES;
+use crate::api::params::{Flag, Params};
+use crate::api::remote::{Carried, Task};
+use crate::api::scratch::{self, State, Turn};
+use crate::api::sql::statements;
+use crate::api::{Api, body};
+use crate::archive::{ArchiveError, Moment, Step};
+use crate::backup::Board;
+use crate::command::history;
+use crate::db::readers::{Gone, QueryOptions, Readers};
+use crate::db::scan::disallowed_pragma;
+use crate::db::upload::Room;
+use crate::http::{Reply, Request};
+use crate::memory::Job;
+use crate::node::{Accept, Reading};
+use crate::stop::Stop;
+
+const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \
+    -auto-backup on every node";
+
+const NO_MOMENT: &str = "name one moment: before=ENTRY, at=TIME or at=latest";
+
+const OUTDATED: &str = "this is not the state that was shown, because the archive has changed; \
+    nothing was done, so look at it again";
+
+const REPLACED: &str = "the live database is not the one that was shown, because of another \
+    restore or a new leader; nothing was done, so look at this state again";
+
+const ABANDONED: &str = "the client hung up before the restore began; nothing was done";
+
+/// Describes the state.
+pub(in crate::api) fn state(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    on_leader(api, request, params, Carried::AsSent(&[]), |request| {
+        let (_turn, state) = reach(api, request, params)?;
+        let mut described = inspect::describe(&state.file)?;
+        described["entry"] = json!(state.point.entry);
+        described["unix_ms"] = json!(state.point.time);
+        described["tag"] = json!(format!("{}/{}", tag(&state), live_tag(api)?));
+        Ok(members::json_reply(&described, params))
+    })
+}
+
+/// Answers as `/db/query` would have.
+pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    let (limits, form) = (&api.settings.limits, statements::form(Endpoint::Query, params));
+    let read = api.body(request, params);
+    let parsed = read.and_then(|it| api.parse(request, params, it, body::Form::JsonOrText));
+    let body::Submission { statements, payload, held } = match parsed {
+        Ok(submission) => submission,
+        Err(refusal) => return refusal,
+    };
+    if statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
+        return api.disallowed(form);
+    }
+    on_leader(api, request, params, Carried::AsJson(&payload), |request| {
+        let begun = Job::begin(FILE_BYTES, api.patience(request, params));
+        let mut job = begun.map_err(|short| Failure::Busy(short.to_string()))?;
+        let (turn, state) = job.run(|| reach(api, request, params))?;
+        let options = QueryOptions {
+            transaction: params.has(Flag::Transaction),
+            qualify_columns: params.has(Flag::QualifyColumns),
+            timeout: shorter(params.db_timeout, limits.query_time_max),
+            result_bytes_max: limits.result_bytes_max,
+        };
+        let (client, readers) = (request.client.clone(), Readers::of_closed(&state.file));
+        let gone: Gone = Arc::new(move || client.is_gone());
+        let (reading, started) = (Reading::of_copy(&readers, options, &gone)?, Instant::now());
+        let answering = Answering { reading, statements, form, started, shows_index: false };
+        Ok(reply::pushed(Box::new(move |outlet| {
+            let _until_the_last_row = (readers, turn, held);
+            job.run(|| answering.run(outlet, drop))
+        })))
+    })
+}
+
+/// Loads the state like an uploaded file, so `/db/undo` takes it back.
+pub(in crate::api) fn restore(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    let started = Instant::now();
+    if let Some(answer) = api.elsewhere(request, params, Carried::AsSent(&[]), Task::Transfer) {
+        return answer;
+    }
+    let loaded = reach(api, request, params).and_then(|(_turn, state)| {
+        let mut file = File::open(&state.file).map_err(scratch::failed)?;
+        // A second restore would replace the database that undoes the first.
+        let current = (tag(&state), live_tag(api)?);
+        if !conditions::wants(request, |wanted| halves(wanted) == (&current.0, &current.1)) {
+            return Err(Failure::Text(412, REPLACED.to_owned()));
+        }
+        // The turn may have come late. Whoever gave up expects later writes to stay.
+        if request.client.is_gone() {
+            return Err(Failure::NotDone(ABANDONED.to_owned()));
+        }
+        log::info!("loading the archived state after {}", state.point);
+        Ok(api.node.load(&mut file, Accept::File, api.settings.apply_timeout)?)
+    });
+    match loaded {
+        Ok(answer) => load::loaded(api, &answer, started, params),
+        Err(failure) => api.fail(failure, request, params),
+    }
+}
+
+/// Runs `here` if this node leads. Otherwise forwards the request, which must change nothing.
+pub(in crate::api) fn on_leader(
+    api: &Api,
+    request: &mut Request<'_>,
+    params: &Params,
+    body: Carried<'_>,
+    here: impl FnOnce(&Request<'_>) -> Result<Reply, Failure>,
+) -> Reply {
+    api.elsewhere(request, params, body, Task::Backup).unwrap_or_else(|| match here(request) {
+        Ok(reply) => api.served(reply),
+        Err(failure) => api.fail(failure, request, params),
+    })
+}
+
+pub(in crate::api) fn board(api: &Api) -> Result<&Board, Failure> {
+    let board = api.settings.backups.as_ref().filter(|board| board.has_archive());
+    board.ok_or_else(|| Failure::Text(409, NO_ARCHIVE.to_owned()))
+}
+
+/// Returns the requested state. Its file stays while the turn lasts.
+fn reach(api: &Api, request: &Request<'_>, params: &Params) -> Result<(Turn, State), Failure> {
+    let moment = match (params.before, &params.at) {
+        (Some(entry), None) => Moment::Before(entry),
+        (None, Some(time)) => Moment::parse(time).map_err(|why| Failure::Text(400, why))?,
+        _ => return Err(Failure::Text(400, NO_MOMENT.to_owned())),
+    };
+    let mut turn = api.scratch.turn(params.timeout)?;
+    let state = find_or_build(api, moment, request, &mut turn)?;
+    if !conditions::wants(request, |wanted| halves(wanted).0 == tag(&state)) {
+        return Err(Failure::Text(412, OUTDATED.to_owned()));
+    }
+    Ok((turn, state))
+}
+
+fn find_or_build(
+    api: &Api,
+    moment: Moment,
+    request: &Request<'_>,
+    turn: &mut Turn,
+) -> Result<State, Failure> {
+    let board = board(api)?;
+    let timeline = board.timeline()?;
+    // An entry names its state without a request to the target.
+    if let Moment::Before(next @ 1..) = moment
+        && let Some(state) = turn.find(&timeline, next - 1)
+    {
+        return Ok(state);
+    }
+    let (client, stop) = (request.client.clone(), Stop::default());
+    let archive = board.open_archive(&timeline, &stop)?;
+    let (point, _) = archive.locate_asking(moment, |entry, time| was_idle(api, entry, time))?;
+    if let Some(state) = turn.find(&timeline, point.entry) {
+        return Ok(state);
+    }
+    let build = |room: &Room| {
+        let built = archive.leaving(room.reserve).rebuild(point.entry, &room.folder, &mut |step| {
+            if let Step::Skipped(why) = step {
+                log::warn!("{why}; an older one is tried");
+            }
+        });
+        Ok(built?)
+    };
+    let file = turn.fill(move || client.is_gone(), move || stop.set(), build)?;
+    let state = State { timeline, point, file };
+    turn.keep(state.clone())?;
+    Ok(state)
+}
+
+/// Whether this node's log shows that nothing was written after `entry`, up to `time`.
+fn was_idle(api: &Api, entry: u64, time: i64) -> bool {
+    let (mut last, mut is_in_log) = (u64::MAX, true);
+    while is_in_log && last > entry {
+        let Ok((changes, next, has_more)) = api.node.history(last) else { return false };
+        if changes.iter().any(|change| history::is_between(change, entry, time)) {
+            return false;
+        }
+        (last, is_in_log) = (next, has_more);
+    }
+    last <= entry
+}
+
+fn tag(state: &State) -> String {
+    format!("{}-{}", state.timeline, state.point.entry)
+}
+
+/// Changes whenever a file replaces the live database.
+fn live_tag(api: &Api) -> Result<String, Failure> {
+    let file = api.node.loaded_file(api.settings.apply_timeout)?;
+    // Each node numbers its own files.
+    let name = format!("{} {}", api.node.cluster().id, file.display());
+    Ok(format!("{:x}", crc32c::crc32c(name.as_bytes())))
+}
+
+/// Splits a tag of `If-Match` into those of the past state and of the live database.
+fn halves(wanted: &str) -> (&str, &str) {
+    let wanted = wanted.trim_matches('"');
+    wanted.rsplit_once('/').unwrap_or((wanted, ""))
+}
+
+impl From<ArchiveError> for Failure {
+    fn from(error: ArchiveError) -> Self {
+        // The sentences name the options of the client. A node reads only its own timeline.
+        let text = error.to_string();
+        let words: Vec<&str> =
+            text.split(' ').filter(|it| !it.starts_with("--timeline=")).collect();
+        let text = words.join(" ").replace("with --before ", "with before=");
+        match error {
+            ArchiveError::Usage(_) => Self::Text(400, text),
+            ArchiveError::Target(_) => Self::NotDone(text),
+            ArchiveError::Damaged(_) => Self::Text(500, text),
+            ArchiveError::Local(_) => Self::NoRoom(format!("cannot rebuild that state: {text}")),
+        }
+    }
+}

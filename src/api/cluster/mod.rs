@@ -1,0 +1,5 @@
+//! The routes that manage and repair members.
+
+pub(super) mod members;
+pub(super) mod peers;
+pub(super) mod scrub;

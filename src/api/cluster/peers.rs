@@ -1,0 +1,181 @@
+//! Probes other nodes for their version, progress and URL scheme.
+//!
+//! Probes run in parallel. A node that does not respond within [`ASK_MAX`] counts as unreachable.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::api::{Api, RQLITE_VERSION, VERSION};
+use crate::node::{Cluster, Member};
+use crate::stats::{self, Stat};
+use crate::{db, os};
+
+/// Timeout for a probe.
+const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// How long a cached scheme is trusted. A restart can change it, which would break redirects.
+const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Capacity of the scheme cache, far above any cluster's size.
+const SCHEMES_MAX: usize = 1000;
+
+/// Caches whether each node's API uses HTTPS, by Raft address.
+///
+/// The scheme is not part of the membership. That way, mixing versions or restarting a node with a
+/// certificate needs no membership change.
+#[derive(Default)]
+pub(in crate::api) struct Schemes(Mutex<BTreeMap<String, (bool, Instant)>>);
+
+impl Schemes {
+    fn note(&self, address: &str, is_https: bool) {
+        let mut known = os::lock(&self.0);
+        if known.len() >= SCHEMES_MAX {
+            known.clear();
+        }
+        known.insert(address.to_owned(), (is_https, Instant::now()));
+    }
+
+    /// Returns `(is_https, is_expired)`.
+    fn find(&self, address: &str) -> Option<(bool, bool)> {
+        let (is_https, since) = *os::lock(&self.0).get(address)?;
+        Some((is_https, since.elapsed() >= SCHEME_AGE_MAX))
+    }
+}
+
+/// The result of probing a member.
+pub(in crate::api) struct Health {
+    /// The member's version, or the reason it was unreachable.
+    pub(in crate::api) version: Result<String, String>,
+    /// Duration of the probe.
+    pub(in crate::api) time: Duration,
+    /// The member's commit and applied indexes. Older versions do not report them.
+    pub(in crate::api) progress: Option<(u64, u64)>,
+}
+
+impl Api {
+    /// Builds this node's response to a probe.
+    pub fn node_info(&self) -> Value {
+        let (commit, applied) = self.node.progress();
+        json!({
+            "commit": commit,
+            "applied": applied,
+            "extensions": db::extensions::names(),
+            "version": RQLITE_VERSION,
+            "quorlite_version": VERSION,
+            "http": self.settings.http_address,
+            "https": self.settings.tls.is_some(),
+        })
+    }
+
+    /// Sends `POST /node/<name>` to another node and returns its JSON response.
+    pub(crate) fn ask_within(
+        &self,
+        address: &str,
+        name: &str,
+        question: &Value,
+        timeout: Duration,
+    ) -> Result<Value, String> {
+        self.remote.forwarder.ask(address, name, question, timeout)
+    }
+
+    /// Probes `members` within `timeout` and returns the results by id.
+    pub(in crate::api) fn ask_members<'m>(
+        &self,
+        members: &[&'m Member],
+        cluster: &Cluster,
+        timeout: Duration,
+    ) -> BTreeMap<&'m str, Health> {
+        let timeout = timeout.min(ASK_MAX);
+        let ask =
+            |member: &'m Member| (member.id.as_str(), self.ask_member(member, cluster, timeout));
+        if let [member] = members {
+            return BTreeMap::from([ask(member)]);
+        }
+        thread::scope(|scope| {
+            let asked: Vec<_> =
+                members.iter().map(|member| scope.spawn(move || ask(member))).collect();
+            asked.into_iter().filter_map(|asked| asked.join().ok()).collect()
+        })
+    }
+
+    /// Probes one member. This node always counts as reachable.
+    fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> Health {
+        let began = Instant::now();
+        let mut progress = None;
+        let version = if member.id == cluster.id {
+            stats::add(Stat::InfoRequestsLocal, 1);
+            progress = Some(self.node.progress());
+            Ok(RQLITE_VERSION.to_owned())
+        } else {
+            let forwarder = &self.remote.forwarder;
+            let answer = forwarder.ask(&member.raft_address, "info", &json!({}), timeout);
+            answer.and_then(|info| {
+                let version = version(&info, &member.id)?;
+                progress = info["commit"].as_u64().zip(info["applied"].as_u64());
+                // A version that omits the field has no TLS support.
+                let is_https = info["https"].as_bool().unwrap_or(false);
+                self.schemes.note(&member.raft_address, is_https);
+                Ok(version)
+            })
+        };
+        Health { version, time: began.elapsed(), progress }
+    }
+
+    /// Returns a member's cached URL scheme, or this node's scheme if none is cached.
+    pub(in crate::api) fn scheme_of(&self, member: &Member, cluster: &Cluster) -> &'static str {
+        let is_own = member.id == cluster.id;
+        let known = self.schemes.find(&member.raft_address).filter(|_| !is_own);
+        match known {
+            Some((true, _)) => "https",
+            Some((false, _)) => "http",
+            None => self.scheme(),
+        }
+    }
+
+    /// Returns the leader's URL scheme, after a probe if the cached one is missing or expired.
+    pub(in crate::api) fn scheme_of_leader(&self) -> &'static str {
+        let cluster = self.node.cluster();
+        let Some(leader) = cluster.leader() else { return self.scheme() };
+        let known = self.schemes.find(&leader.raft_address);
+        if leader.id != cluster.id && known.is_none_or(|(_, is_old)| is_old) {
+            drop(self.ask_member(leader, &cluster, ASK_MAX));
+        }
+        self.scheme_of(leader, &cluster)
+    }
+
+    /// Checks that the leader is reachable. Returns `None` if there is no leader.
+    pub(in crate::api) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), String>> {
+        let cluster = self.node.cluster();
+        if cluster.leader.as_ref() == Some(&cluster.id) {
+            return Some(Ok(()));
+        }
+        let leader = cluster.leader()?;
+        let health = self.ask_member(leader, &cluster, timeout.min(ASK_MAX));
+        Some(health.version.map(drop))
+    }
+}
+
+/// Returns the version in a probe response. Fails if a node other than `id` responded.
+fn version(info: &Value, id: &str) -> Result<String, String> {
+    match info["member"]["id"].as_str() {
+        Some(other) if other != id => Err(format!("node {other} answers there")),
+        Some(_) | None => Ok(info["version"].as_str().unwrap_or_default().to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_reached_when_it_is_the_one_that_answers() {
+        let info = json!({ "member": { "id": "2" }, "version": "10" });
+        assert_eq!(version(&info, "2").as_deref(), Ok("10"));
+        assert_eq!(version(&info, "3").unwrap_err(), "node 2 answers there");
+        assert_eq!(version(&json!({ "version": "10" }), "3").as_deref(), Ok("10"));
+    }
+}

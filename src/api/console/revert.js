@@ -1,0 +1,61 @@
+// Takes back one entry of the timeline, and keeps all later writes.
+
+import { attempt, json } from "./api.js";
+import { ask, badge, button, card, el, fill, notice, row, stack, table } from "./dom.js";
+import { number, sentence } from "./format.js";
+
+/**
+ * @typedef {{ added: number, removed: number, changed: number }} Rows
+ * @typedef {{ type: string, name: string, change: string, rows: Rows | null }} Change
+ * @typedef {{ shared: boolean, requests: string[], changes: Change[], pragmas: string[] }} Effect
+ * @typedef {Effect & { entry: number, tag: string, refusal: string | null }} Preview
+ */
+
+const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
+
+/** @param {Change} change */
+function line({ type, name, change, rows }) {
+  const kind = type !== "table" && el("span", "quiet", `${type} `);
+  const mark = change !== "changed" && badge(change === "added" ? "good" : "warn", change);
+  const cells = KINDS.map((it) => el("td", "number", rows ? number(rows[it]) : "\u2013"));
+  return el("tr", {}, el("td", {}, kind, name, " ", mark), ...cells);
+}
+
+/** @type {(preview: Preview, onChange: () => void) => HTMLElement} */
+function control({ entry, tag, shared }, onChange) {
+  const [element, outcome] = [stack(), stack()];
+  const send = async () => {
+    const options = { method: "POST", headers: { "If-Match": `"${tag}"` }, writes: true };
+    await json(`db/archive/revert?index=${entry}${shared ? "&force" : ""}`, options);
+    fill(element, notice("good", `Entry ${entry} is reverted`, "All later writes are kept."));
+    onChange();
+    return [];
+  };
+  const revert = async () => {
+    const question = `This takes back ${shared ? "all requests of " : ""}entry ${entry} on every
+      node. Later writes stay. The revert becomes an entry of its own, which you can revert too.`;
+    if (!(await ask(`Revert entry ${entry}?`, question, "Take it back"))) return;
+    await attempt(outcome, { doing: "Reverting the entry", failed: "Cannot revert" }, send);
+  };
+  const label = shared ? "Revert the whole entry" : "Revert this entry";
+  fill(element, row(button(label, revert, "danger")), outcome);
+  return element;
+}
+
+/** @type {(preview: Preview, onChange: () => void) => HTMLElement} */
+export function revertView(preview, onChange) {
+  const { shared, requests, changes, pragmas, refusal } = preview;
+  const heads = [
+    el("th", {}, "What the revert changes"),
+    ...KINDS.map((kind) => el("th", "number", `Rows ${kind}`)),
+  ];
+  return card(
+    shared && notice("warn", "Several requests share this entry", "A revert takes back all."),
+    ...requests.map((text) => el("pre", {}, text)),
+    changes.length > 0 && table("Changes", heads, el("tbody", {}, ...changes.map(line))),
+    ...pragmas.map((name) => el("p", {}, `${name} gets its earlier value.`)),
+    refusal
+      ? notice("bad", "This entry cannot be reverted", ...sentence(refusal).split("\n"))
+      : control(preview, onChange),
+  );
+}

@@ -1,0 +1,45 @@
+//! Evaluates `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
+//!
+//! A tag here is a whole `ETag`: in quotes, and after `W/` if it is weak.
+
+use crate::http::Request;
+
+/// The prefix of a weak tag, which names the content but not its exact bytes.
+pub(in crate::api) const WEAK: &str = "W/";
+
+/// Whether `If-Match` lets the request go on. A weak tag matches nothing but `*`.
+pub(in crate::api) fn is_wanted(request: &Request<'_>, tag: &str) -> bool {
+    wants(request, |wanted| wanted == tag && !tag.starts_with(WEAK))
+}
+
+/// Like `is_wanted`, for a route that compares each listed tag itself.
+pub(in crate::api) fn wants(request: &Request<'_>, is_current: impl Fn(&str) -> bool) -> bool {
+    request.header("If-Match").is_none() || names(request.headers_named("If-Match"), is_current)
+}
+
+/// Whether `If-None-Match` says that the client has this content. It compares weakly.
+pub(in crate::api) fn is_known(request: &Request<'_>, tag: &str) -> bool {
+    let is_current = |known: &str| known.trim_start_matches(WEAK) == tag.trim_start_matches(WEAK);
+    names(request.headers_named("If-None-Match"), is_current)
+}
+
+/// Whether a header is `*` or lists the current tag. No tag of this server holds a comma.
+fn names<'h>(mut lines: impl Iterator<Item = &'h str>, is_current: impl Fn(&str) -> bool) -> bool {
+    lines.any(|line| line == "*" || line.split(',').map(str::trim).any(&is_current))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_are_found_in_a_list() {
+        let has_a = |header: &str| names(header.lines(), |tag| tag == "\"a\"");
+        for header in ["\"a\"", "\"b\",\t\"a\" ,", "\"b\"\n\"a\"", "\"b,\", \"a\"", "*"] {
+            assert!(has_a(header), "{header}");
+        }
+        for header in ["", "a", "\"ab\"", "\"b\"", "\"b,*,c\"", "\"*\""] {
+            assert!(!has_a(header), "{header}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! `/db/inspect`: checks and describes an upload as `quorlite restore --dry-run` does.
+//!
+//! It is a route of its own, because an older leader would ignore a parameter of `/db/load` and
+//! load the file. It is never forwarded.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek as _, Write as _};
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::api::cluster::members;
+use crate::api::encode::errors::Failure;
+use crate::api::params::Params;
+use crate::api::{Api, scratch};
+use crate::db::inventory::{self, Element};
+use crate::db::lexer::{self, Token, Tokens};
+use crate::db::load::{self, LoadError};
+use crate::db::rehearse::{self, RehearsalError};
+use crate::db::splitter::Statements;
+use crate::db::upload::{Kind, Room, Upload};
+use crate::db::work::Interrupter;
+use crate::http::{Reply, Request};
+use crate::os;
+use crate::stop::Stop;
+
+/// The names that a script drops or rewrites are held in memory. No real schema has as many.
+const NAMES_BYTES_MAX: usize = 256 << 10;
+
+pub(in crate::api) fn inspect(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    let (client, stop) = (request.client.clone(), Stop::default());
+    let interrupter = Interrupter::default();
+    let brakes = (stop.clone(), interrupter.clone());
+    let halt = move || {
+        brakes.0.set();
+        brakes.1.interrupt();
+    };
+    let work = |room: &Room| check(&mut request.body, room, stop, interrupter);
+    let turn = api.scratch.turn(params.timeout);
+    match turn.and_then(|mut turn| turn.fill(move || client.is_gone(), halt, work)) {
+        Ok(described) => api.served(members::json_reply(&described, params)),
+        Err(failure) => api.fail(failure, request, params),
+    }
+}
+
+fn check(
+    body: &mut dyn Read,
+    room: &Room,
+    stop: Stop,
+    interrupter: Interrupter,
+) -> Result<Value, Failure> {
+    let path = room.folder.join("upload");
+    let mut upload = Upload::new(body, room.clone())?;
+    let mut file = BufWriter::new(File::create(&path).map_err(scratch::failed)?);
+    io::copy(&mut upload, &mut file).map_err(|error| {
+        if os::is_no_room(&error) { scratch::failed(error) } else { LoadError::from(error).into() }
+    })?;
+    file.flush().map_err(scratch::failed)?;
+    let (kind, warnings, mut described) = match upload.kind() {
+        Kind::Empty => return Err(Failure::Text(400, "the file is empty".to_owned())),
+        Kind::Database => {
+            ("database", load::check(&path, move || !stop.is_set())?, describe_upload(&path)?)
+        }
+        Kind::Script => ("sql", Vec::new(), run(&path, room, interrupter)?),
+    };
+    described["kind"] = json!(kind);
+    described["compressed"] = json!(upload.is_packed());
+    described["warnings"] = json!(warnings);
+    Ok(described)
+}
+
+/// Runs SQL text in an empty database, and describes that.
+fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, Failure> {
+    let mut script = File::open(script).map_err(scratch::failed)?;
+    let free = os::free_bytes(&room.folder).map_err(scratch::failed)?;
+    let (path, bytes_max) = (room.folder.join("database"), free.saturating_sub(room.reserve));
+    match rehearse::rehearse_within(&mut script, &path, Some(bytes_max), interrupter) {
+        Ok(()) => {
+            let mut described = describe_upload(&path)?;
+            script.rewind().map_err(scratch::failed)?;
+            described["risks"] = risks(&mut script)?;
+            Ok(described)
+        }
+        Err(error) if error.is_full() => Err(scratch::no_room(&room.folder, room.reserve)),
+        Err(RehearsalError::Failed(why)) => {
+            Err(Failure::Text(400, format!("the SQL fails in an empty database: {why}")))
+        }
+        Err(RehearsalError::Fault(fault)) => {
+            Err(Failure::Text(500, format!("cannot try the SQL: {fault}")))
+        }
+    }
+}
+
+fn describe_upload(path: &Path) -> Result<Value, Failure> {
+    match load::large_schema(path)? {
+        Some(large) => Err(Failure::Text(413, large.to_string())),
+        None => describe(path),
+    }
+}
+
+/// Lists what a script drops or rewrites. An empty database shows no trace of that.
+fn risks(script: &mut dyn Read) -> Result<Value, Failure> {
+    let (mut statements, mut found, mut bytes) = (Statements::new(script), BTreeSet::new(), 0);
+    while let Some(sql) = statements.next().map_err(scratch::failed)? {
+        let Some(risk) = risk(&sql).filter(|risk| !found.contains(risk)) else { continue };
+        bytes += risk.1.len();
+        if bytes > NAMES_BYTES_MAX {
+            let why = "the SQL drops or changes too many tables to list: check it in parts";
+            return Err(Failure::Text(400, why.to_owned()));
+        }
+        found.insert(risk);
+    }
+    Ok(found.iter().map(|(verb, name)| json!({ "verb": verb, "name": name })).collect())
+}
+
+/// Returns the verb and the object of a valid statement that can destroy data.
+fn risk(sql: &str) -> Option<(&'static str, String)> {
+    let is_in = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
+    let mut depth = 0;
+    let outside_brackets = Tokens::of(sql).filter(|token| {
+        depth += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
+        depth == 0 && token.kind != lexer::Kind::Blank
+    });
+    let mut tokens = outside_brackets.peekable();
+    if tokens.peek()?.is_word("WITH") {
+        let verbs = ["SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE"];
+        while tokens.next_if(|token| !is_in(token, &verbs)).is_some() {}
+    }
+    let first = tokens.find(|token| !is_in(token, &["INSERT", "OR"]))?;
+    let verbs = ["ALTER", "DELETE", "DROP", "REPLACE", "UPDATE"];
+    let verb = verbs.into_iter().find(|verb| first.is_word(verb))?;
+    if verb != "UPDATE" {
+        tokens.next();
+    }
+    if tokens.next_if(|token| is_in(token, &["IF", "OR"])).is_some() {
+        tokens.next();
+    }
+    let mut object = tokens.next()?;
+    if tokens.next_if(|token| token.is_sign(".")).is_some() {
+        object = tokens.next()?;
+    }
+    let name = match object.text.get(..1) {
+        Some(quote @ ("\"" | "'" | "`")) => object.name()?.replace(&quote.repeat(2), quote),
+        _ => object.name()?.to_owned(),
+    };
+    Some((verb, name))
+}
+
+/// Lists the header fields, the schema and the row counts of a database file.
+pub(in crate::api) fn describe(path: &Path) -> Result<Value, Failure> {
+    let form = inventory::form(path)?;
+    let elements = inventory::elements(path)?.into_iter().map(|element| {
+        let Element { kind, name, sql, rows } = element;
+        json!({ "kind": kind, "name": name, "sql": sql, "rows": rows })
+    });
+    Ok(json!({
+        "pages": form.pages,
+        "page_bytes": form.page_bytes,
+        "encoding": form.encoding,
+        "user_version": form.user_version,
+        "application_id": form.application_id,
+        "sqlite_version": form.sqlite_version,
+        "elements": elements.collect::<Value>(),
+    }))
+}
+
+impl From<LoadError> for Failure {
+    fn from(error: LoadError) -> Self {
+        let is_full = matches!(error, LoadError::NoSpace { .. });
+        if is_full { Self::NoRoom(error.to_string()) } else { Self::Text(400, error.to_string()) }
+    }
+}

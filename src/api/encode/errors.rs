@@ -1,0 +1,124 @@
+//! Maps node errors to HTTP responses.
+//!
+//! rqlite clients check the status, the top-level `error` and the `error` of each result. This file
+//! never produces the last kind, because an SQL error is an ordinary outcome.
+
+use crate::memory::Short;
+use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
+
+/// How a failure is reported to the client.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::api) enum Failure {
+    /// This node is not the leader. Redirects if requested and possible, else returns 503.
+    NotLeader,
+    /// Status 200 with a top-level `error` and no results; 500 on endpoints without results.
+    InResults(String),
+    /// Like `InResults`, plus a header saying that the outcome is unknown.
+    Unknown(String),
+    /// Nothing was done. The status is 503, because some clients check only the status. Endpoints
+    /// with results put the message in the top-level `error`.
+    NotDone(String),
+    /// Like `NotDone`, but with status 507 for lack of disk space.
+    NoRoom(String),
+    /// A status with a plain-text message.
+    Text(u16, String),
+    /// Status 503 with a plain-text message and `Retry-After`.
+    Busy(String),
+}
+
+const STOPPING: &str = "node is stopping";
+
+impl Failure {
+    /// What can never fit into memory must not be tried again.
+    fn not_done(why: String) -> Self {
+        let is_final = Short::named_in(&why) == Some(Short::Never);
+        if is_final { Self::Text(413, why) } else { Self::NotDone(why) }
+    }
+}
+
+impl From<ReadError> for Failure {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::NotLeader => Self::NotLeader,
+            ReadError::Stale => Self::InResults("stale read".to_owned()),
+            ReadError::TimedOut => Self::NotDone(
+                "leadership was not confirmed in time: try again, or read at a weaker level"
+                    .to_owned(),
+            ),
+            ReadError::ClientGone => Self::InResults("client has gone".to_owned()),
+            ReadError::Busy(why) => Self::Busy(why),
+            ReadError::Unavailable(why) => Self::not_done(why),
+            ReadError::Stopped => Self::Text(503, STOPPING.to_owned()),
+        }
+    }
+}
+
+impl From<ProposeError> for Failure {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader => Self::NotLeader,
+            ProposeError::OutcomeUnknown(why) => Self::Unknown(why),
+            ProposeError::Refused(why) => Self::not_done(why),
+            ProposeError::NoRoom(why) => Self::NoRoom(why),
+            ProposeError::NotReady(why) => Self::Text(503, why),
+            ProposeError::Stopped => Self::Text(503, STOPPING.to_owned()),
+        }
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Busy(why) => Self::Busy(why),
+            BackupError::NoSpace(why) => Self::Text(507, why),
+            BackupError::Failed(why) if Short::named_in(&why).is_some() => Self::not_done(why),
+            BackupError::Damaged(why) | BackupError::Failed(why) => Self::Text(500, why),
+        }
+    }
+}
+
+impl From<LoadError> for Failure {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Upload(why) | LoadError::BadFile(why) => Self::Text(400, why),
+            LoadError::NoSpace(why) => Self::Text(507, why),
+            LoadError::Failed(why) => Self::Text(500, why),
+            LoadError::Propose(error) => error.into(),
+        }
+    }
+}
+
+impl From<MemberError> for Failure {
+    fn from(error: MemberError) -> Self {
+        match error {
+            MemberError::NotLeader => Self::NotLeader,
+            MemberError::Refused(why) | MemberError::Unknown(why) => Self::Text(500, why),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_maybe_is_told_in_the_nodes_own_words() {
+        let why = || "leadership lost: the write may yet be applied".to_owned();
+        let write = Failure::from(ProposeError::OutcomeUnknown(why()));
+        assert_eq!(write, Failure::Unknown(why()));
+        let load = Failure::from(LoadError::Propose(ProposeError::OutcomeUnknown(why())));
+        assert_eq!(load, Failure::Unknown(why()));
+        let elsewhere = Failure::from(LoadError::Propose(ProposeError::NotLeader));
+        assert_eq!(elsewhere, Failure::NotLeader);
+        assert_eq!(Failure::from(ReadError::Stale), Failure::InResults("stale read".to_owned()));
+    }
+
+    #[test]
+    fn what_was_certainly_not_done_has_a_status_that_says_so() {
+        let why = || "leadership is being handed over; try again".to_owned();
+        assert_eq!(Failure::from(ProposeError::Refused(why())), Failure::NotDone(why()));
+        assert_eq!(Failure::from(ReadError::Unavailable(why())), Failure::NotDone(why()));
+        let load = LoadError::Propose(ProposeError::Refused(why()));
+        assert_eq!(Failure::from(load), Failure::NotDone(why()));
+    }
+}

@@ -1,0 +1,307 @@
+//! Encodes the results of `/db/execute`, `/db/query`, `/db/request` and `/db/load` as JSON.
+//!
+//! Output goes into one buffer in a single pass, with fields in rqlite's order. `table` encodes the
+//! rows, and `rows` streams the same format.
+//!
+//! ```json
+//! {"results":[{"last_insert_id":1,"rows_affected":1,"time":0.1}],"time":0.2,"raft_index":7}
+//! {"results":[{"columns":["id"],"types":["integer"],"values":[[1]]}]}
+//! {"results":[{"types":{"id":"integer"},"rows":[{"id":1}]}]}
+//! ```
+
+use super::json::{indent, push_array, push_double, push_integer, push_string, push_unsigned};
+use super::table::Table;
+use crate::command::Value;
+use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
+
+/// The endpoint being served. Each formats errors and writes slightly differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::api) enum Endpoint {
+    Execute,
+    Query,
+    Request,
+}
+
+/// Output options for results.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::api) struct Form {
+    pub(in crate::api) endpoint: Endpoint,
+    pub(in crate::api) associative: bool,
+    pub(in crate::api) blob_array: bool,
+    /// Returns booleans and dates as stored, ignoring the declared type.
+    pub(in crate::api) stored: bool,
+    /// Like `stored`, but also keeps blobs apart from text, and reals from integers.
+    pub(in crate::api) exact: bool,
+    /// Like `exact`, but also keeps infinity apart from text, and text that is not UTF-8.
+    pub(in crate::api) lossless: bool,
+    pub(in crate::api) timings: bool,
+    pub(in crate::api) pretty: bool,
+}
+
+/// The top-level fields other than `results`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::api) struct Envelope<'e> {
+    /// A failure of the whole request.
+    pub(in crate::api) error: Option<&'e str>,
+    /// Printed only with `timings`.
+    pub(in crate::api) seconds: f64,
+    pub(in crate::api) sequence_number: Option<u64>,
+    /// Not printed when 0.
+    pub(in crate::api) raft_index: u64,
+}
+
+/// Initial buffer size, enough for most responses without rows.
+const CAPACITY: usize = 256;
+
+/// Encodes a complete response body.
+pub(in crate::api) fn encode(outcomes: &[Outcome], envelope: Envelope<'_>, form: Form) -> Vec<u8> {
+    let mut out = Vec::with_capacity(CAPACITY);
+    out.extend(HEAD);
+    push_array(&mut out, outcomes, |out, outcome| push_held(out, outcome, form));
+    push_envelope(&mut out, envelope, form);
+    if form.pretty { indent(&out) } else { out }
+}
+
+/// The start of a response, up to the results array.
+pub(in crate::api) const HEAD: &[u8] = b"{\"results\":";
+
+/// Appends the fields after the results array, and the closing brace.
+pub(in crate::api) fn push_envelope(out: &mut Vec<u8>, envelope: Envelope<'_>, form: Form) {
+    if let Some(error) = envelope.error {
+        out.extend(b",\"error\":");
+        push_string(out, error);
+    }
+    if form.timings {
+        out.extend(b",\"time\":");
+        push_double(out, envelope.seconds);
+    }
+    if let Some(number) = envelope.sequence_number {
+        out.extend(b",\"sequence_number\":");
+        push_unsigned(out, number);
+    }
+    if envelope.raft_index != 0 {
+        out.extend(b",\"raft_index\":");
+        push_unsigned(out, envelope.raft_index);
+    }
+    out.push(b'}');
+}
+
+/// Appends an outcome whose rows are in memory.
+fn push_held(out: &mut Vec<u8>, outcome: &Outcome, form: Form) {
+    let seconds = outcome.seconds.filter(|_| form.timings);
+    out.push(b'{');
+    match &outcome.result {
+        StatementResult::Rows(rows) => {
+            let (names, declared) = (rows.columns.clone(), rows.declared.clone());
+            let mut table = Table::new(Columns { names, declared }, form);
+            for row in rows.values.chunks_exact(rows.columns.len().max(1)) {
+                table.push_row(out, &Held(row));
+            }
+            table.push_end(out);
+        }
+        StatementResult::Written { last_insert_id, rows_affected } => {
+            return push_written(out, *last_insert_id, *rows_affected, seconds, form);
+        }
+        StatementResult::Failed(error) => push_failed(out, error, form),
+    }
+    push_end(out, seconds);
+}
+
+/// Completes the open result object of a statement without rows.
+pub(in crate::api) fn push_written(
+    out: &mut Vec<u8>,
+    last_insert_id: i64,
+    rows_affected: u64,
+    seconds: Option<f64>,
+    form: Form,
+) {
+    if form.endpoint == Endpoint::Query && form.associative {
+        out.extend(b"\"types\":{},\"rows\":[],");
+        return push_end(out, seconds);
+    }
+    if last_insert_id != 0 {
+        out.extend(b"\"last_insert_id\":");
+        push_integer(out, last_insert_id);
+        out.push(b',');
+    }
+    if rows_affected != 0 {
+        out.extend(b"\"rows_affected\":");
+        push_unsigned(out, rows_affected);
+        out.push(b',');
+    }
+    push_time(out, seconds);
+    if form.associative {
+        out.extend(b"\"rows\":null,");
+    }
+    push_end(out, None);
+}
+
+/// Appends the error of a statement without rows. Leaves the object open.
+pub(in crate::api) fn push_failed(out: &mut Vec<u8>, error: &str, form: Form) {
+    if form.endpoint == Endpoint::Query && form.associative {
+        out.extend(b"\"rows\":[],");
+    }
+    push_error(out, error);
+}
+
+pub(in crate::api) fn push_error(out: &mut Vec<u8>, error: &str) {
+    out.extend(b"\"error\":");
+    push_string(out, error);
+    out.push(b',');
+}
+
+/// Closes a statement's result object.
+pub(in crate::api) fn push_end(out: &mut Vec<u8>, seconds: Option<f64>) {
+    push_time(out, seconds);
+    // Every field ends with a comma, so drop the last one.
+    out.pop_if(|last| *last == b',');
+    out.push(b'}');
+}
+
+fn push_time(out: &mut Vec<u8>, seconds: Option<f64>) {
+    if let Some(seconds) = seconds {
+        out.extend(b"\"time\":");
+        push_double(out, seconds);
+        out.push(b',');
+    }
+}
+
+/// A row in memory.
+pub(in crate::api) struct Held<'r>(pub(in crate::api) &'r [Value]);
+
+impl Row for Held<'_> {
+    fn cell(&self, column: usize) -> Cell<'_> {
+        Cell::from(&self.0[column])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::outcome::Rows;
+
+    const PLAIN: Form = Form {
+        endpoint: Endpoint::Request,
+        associative: false,
+        blob_array: false,
+        stored: false,
+        exact: false,
+        lossless: false,
+        timings: false,
+        pretty: false,
+    };
+
+    fn text(result: StatementResult, seconds: Option<f64>, form: Form) -> String {
+        let outcomes = [Outcome { result, seconds }];
+        let all = String::from_utf8(encode(&outcomes, Envelope::default(), form)).unwrap();
+        let inner = all.strip_prefix("{\"results\":[").unwrap();
+        inner.split_once("],\"time\":0}").map_or_else(
+            || inner.strip_suffix("]}").unwrap().to_owned(),
+            |(inner, _)| inner.to_owned(),
+        )
+    }
+
+    fn rows(columns: &[&str], declared: &[&str], values: Vec<Value>) -> StatementResult {
+        let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        StatementResult::Rows(Rows { columns: owned(columns), declared: owned(declared), values })
+    }
+
+    fn words(text: &str) -> Value {
+        Value::Text(text.to_owned())
+    }
+
+    #[test]
+    fn writes_and_failures_have_the_known_fields() {
+        let written =
+            |id, changed| StatementResult::Written { last_insert_id: id, rows_affected: changed };
+        let failed = || StatementResult::Failed("near \"x\"".to_owned());
+        let timed = Form { timings: true, ..PLAIN };
+        let objects = Form { associative: true, ..PLAIN };
+        let query = Form { endpoint: Endpoint::Query, associative: true, ..PLAIN };
+        for (result, form, expected) in [
+            (written(0, 0), PLAIN, "{}"),
+            (written(-3, 2), PLAIN, r#"{"last_insert_id":-3,"rows_affected":2}"#),
+            (written(0, 2), timed, r#"{"rows_affected":2,"time":0.5}"#),
+            (written(1, 1), objects, r#"{"last_insert_id":1,"rows_affected":1,"rows":null}"#),
+            (failed(), PLAIN, r#"{"error":"near \"x\""}"#),
+            (failed(), timed, r#"{"error":"near \"x\"","time":0.5}"#),
+            (failed(), objects, r#"{"error":"near \"x\""}"#),
+            (failed(), query, r#"{"rows":[],"error":"near \"x\""}"#),
+            (written(0, 0), query, r#"{"types":{},"rows":[]}"#),
+        ] {
+            assert_eq!(text(result, Some(0.5), form), expected);
+        }
+        assert_eq!(text(failed(), None, timed), r#"{"error":"near \"x\""}"#);
+    }
+
+    #[test]
+    fn rows_are_arrays_or_objects() {
+        let values = || vec![Value::Integer(1), words("a"), Value::Integer(2), Value::Null];
+        let table = || rows(&["id", "b"], &["integer", ""], values());
+        let expected =
+            r#"{"columns":["id","b"],"types":["integer","text"],"values":[[1,"a"],[2,null]]}"#;
+        assert_eq!(text(table(), Some(1.0), PLAIN), expected);
+        let objects = Form { associative: true, timings: true, ..PLAIN };
+        let expected = r#"{"types":{"b":"text","id":"integer"},"rows":[{"b":"a","id":1},{"b":null,"id":2}],"time":1}"#;
+        assert_eq!(text(table(), Some(1.0), objects), expected);
+        let twice = rows(&["a", "a"], &["", "real"], vec![Value::Integer(1), Value::Real(2.0)]);
+        let expected = r#"{"types":{"a":"real"},"rows":[{"a":2}]}"#;
+        assert_eq!(text(twice, None, Form { associative: true, ..PLAIN }), expected);
+        let empty = || rows(&["a"], &[""], vec![]);
+        assert_eq!(text(empty(), None, PLAIN), r#"{"columns":["a"],"types":[""]}"#);
+        let objects = Form { associative: true, ..PLAIN };
+        assert_eq!(text(empty(), None, objects), r#"{"types":{"a":""},"rows":[]}"#);
+    }
+
+    #[test]
+    fn declared_types_decide_how_values_look() {
+        let blob = || Value::Blob(vec![b'a', 0xff]);
+        for (declared, value, kind, expected) in [
+            ("boolean", Value::Integer(2), "boolean", "true"),
+            ("boolean", Value::Integer(-1), "boolean", "false"),
+            ("boolean", words("yes"), "boolean", "\"yes\""),
+            ("boolean", Value::Null, "boolean", "null"),
+            ("datetime", words("2020-01-02 03:04:05"), "datetime", "\"2020-01-02T03:04:05Z\""),
+            ("date", words("soon"), "date", "\"soon\""),
+            ("timestamp", Value::Integer(0), "timestamp", "\"1970-01-01T00:00:00Z\""),
+            ("timestamp", Value::Real(1.5), "timestamp", "1.5"),
+            (
+                "timestamp with time zone",
+                words("2020-01-02"),
+                "timestamp with time zone",
+                "\"2020-01-02\"",
+            ),
+            ("blob", blob(), "blob", "\"Yf8=\""),
+            ("decimal(10,2)", blob(), "decimal(10,2)", "\"Yf8=\""),
+            ("varchar(20)", blob(), "varchar(20)", "\"a\u{fffd}\""),
+            ("text", blob(), "text", "\"a\u{fffd}\""),
+            ("", blob(), "blob", "\"Yf8=\""),
+            ("", Value::Null, "", "null"),
+            ("", Value::Real(-0.0), "real", "-0"),
+            ("integer", Value::Integer(i64::MIN), "integer", "-9223372036854775808"),
+        ] {
+            let expected =
+                format!("{{\"columns\":[\"c\"],\"types\":[\"{kind}\"],\"values\":[[{expected}]]}}");
+            assert_eq!(text(rows(&["c"], &[declared], vec![value]), None, PLAIN), expected);
+        }
+        let array = Form { blob_array: true, ..PLAIN };
+        let expected = r#"{"columns":["c"],"types":["blob"],"values":[[[97,255]]]}"#;
+        assert_eq!(text(rows(&["c"], &["blob"], vec![blob()]), None, array), expected);
+    }
+
+    #[test]
+    fn the_envelope_has_its_fields_in_order() {
+        let envelope = Envelope {
+            error: Some("stale read"),
+            seconds: 0.25,
+            sequence_number: Some(3),
+            raft_index: 9,
+        };
+        let form = Form { timings: true, ..PLAIN };
+        let expected =
+            r#"{"results":[],"error":"stale read","time":0.25,"sequence_number":3,"raft_index":9}"#;
+        assert_eq!(String::from_utf8(encode(&[], envelope, form)).unwrap(), expected);
+        let pretty = encode(&[], Envelope::default(), Form { pretty: true, ..PLAIN });
+        assert_eq!(pretty, b"{\n    \"results\": []\n}");
+    }
+}

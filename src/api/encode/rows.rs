@@ -1,0 +1,269 @@
+//! Streams query results while SQLite produces them.
+//!
+//! A short response is buffered, so an error can replace it entirely. A long one is sent in chunks
+//! and takes constant memory. An error then appears as `"error"` in the statement's object, after
+//! the rows already sent. If the remaining statements are lost too, there is also a top-level
+//! `"error"`. A response that is valid JSON and has neither error is complete.
+
+use std::io::{self, ErrorKind};
+use std::time::Instant;
+
+use super::errors::Failure;
+use super::json::Indenter;
+use super::results::{self, Envelope, Form, HEAD, push_end, push_envelope, push_error};
+use super::table::Table;
+use crate::api::NOT_DONE;
+use crate::command::Statement;
+use crate::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
+use crate::http::Outlet;
+use crate::node::{ReadError, Reading};
+
+/// Bytes buffered per response before sending. A larger buffer is no faster.
+const KEPT_BYTES_MAX: usize = 64 * 1024;
+
+/// Bytes indented at a time. Indenting can make them ten times as many.
+const INDENTED_AT_ONCE: usize = 8 * 1024;
+
+/// Initial buffer size, enough for most responses.
+const CAPACITY: usize = 512;
+
+/// Queries that are ready to run, with their output options.
+pub(in crate::api) struct Answering {
+    pub(in crate::api) reading: Reading,
+    pub(in crate::api) statements: Vec<Statement>,
+    pub(in crate::api) form: Form,
+    pub(in crate::api) started: Instant,
+    /// Whether the client asked for `raft_index`.
+    pub(in crate::api) shows_index: bool,
+}
+
+/// How many outcomes there were, and how many of them were errors.
+pub(in crate::api) struct Counted {
+    pub(in crate::api) outcomes: u64,
+    pub(in crate::api) failures: u64,
+}
+
+impl Answering {
+    /// Runs the queries, streams the response to `outlet` and returns its final bytes unsent. Fails
+    /// if the client is gone or sending was abandoned.
+    pub(in crate::api) fn run(
+        self,
+        outlet: &mut Outlet<'_>,
+        count: impl FnOnce(Counted),
+    ) -> io::Result<Vec<u8>> {
+        let Self { reading, statements, form, started, shows_index } = self;
+        let raft_index = if shows_index { reading.index } else { 0 };
+        let mut printed = Printed::new(outlet, form);
+        let ran = reading.run(&statements, &mut printed);
+        count(Counted { outcomes: printed.outcomes, failures: printed.failures });
+        let seconds = started.elapsed().as_secs_f64();
+        let envelope = Envelope { seconds, raft_index, ..Envelope::default() };
+        match ran {
+            Ok(()) => Ok(printed.finish(envelope)),
+            Err(error) => printed.fail(error),
+        }
+    }
+}
+
+/// Streams the results of a write, like [`Answering::run`].
+pub(in crate::api) fn send_held(
+    outlet: &mut Outlet<'_>,
+    outcomes: Vec<Outcome>,
+    envelope: Envelope<'_>,
+    form: Form,
+) -> io::Result<Vec<u8>> {
+    let mut printed = Printed::new(outlet, form);
+    for Outcome { result, seconds } in outcomes {
+        let result = result.map_rows(|Rows { columns: names, declared, values }| {
+            let rows = values.chunks_exact(names.len().max(1));
+            printed.columns(Columns { names, declared });
+            rows.take_while(|row| printed.large_row(&results::Held(row), &|| true)).for_each(drop);
+        });
+        if printed.is_lost || printed.end(Outcome { result, seconds }) && !printed.send(&|| true) {
+            return Err(ErrorKind::ConnectionAborted.into());
+        }
+    }
+    Ok(printed.finish(envelope))
+}
+
+/// A response being encoded.
+struct Printed<'o, 'c> {
+    outlet: &'o mut Outlet<'c>,
+    form: Form,
+    /// Not sent yet.
+    kept: Vec<u8>,
+    indenter: Indenter,
+    /// Offset of the current statement in `kept`; `None` once part of it was sent.
+    statement_at: Option<usize>,
+    /// The current statement's row encoder, once its columns are known.
+    table: Option<Table>,
+    /// The client is gone, or sending was abandoned.
+    is_lost: bool,
+    outcomes: u64,
+    failures: u64,
+}
+
+impl<'o, 'c> Printed<'o, 'c> {
+    fn new(outlet: &'o mut Outlet<'c>, form: Form) -> Self {
+        let mut kept = Vec::with_capacity(CAPACITY);
+        kept.extend(HEAD);
+        kept.push(b'[');
+        let (table, indenter) = (None, Indenter::default());
+        let statement_at = Some(kept.len());
+        let (is_lost, outcomes, failures) = (false, 0, 0);
+        Self { outlet, form, kept, indenter, statement_at, table, is_lost, outcomes, failures }
+    }
+
+    fn is_enough(&self) -> bool {
+        self.kept.len() >= KEPT_BYTES_MAX
+    }
+
+    /// Opens a statement's result object.
+    fn open(&mut self) {
+        if self.outcomes > 0 {
+            self.kept.push(b',');
+        }
+        self.kept.push(b'{');
+    }
+
+    /// Appends a statement's error. It replaces the rows unless some were already sent.
+    fn push_failure(&mut self, error: &str) {
+        let table = self.table.take();
+        match (self.statement_at, table) {
+            (None, Some(table)) => {
+                table.push_end(&mut self.kept);
+                push_error(&mut self.kept, error);
+            }
+            (None, None) => push_error(&mut self.kept, error),
+            (Some(start), _) => {
+                self.kept.truncate(start);
+                self.open();
+                results::push_failed(&mut self.kept, error, self.form);
+            }
+        }
+    }
+
+    fn finish(mut self, envelope: Envelope<'_>) -> Vec<u8> {
+        self.kept.push(b']');
+        push_envelope(&mut self.kept, envelope, self.form);
+        self.take_kept()
+    }
+
+    fn fail(mut self, error: ReadError) -> io::Result<Vec<u8>> {
+        if self.is_lost {
+            return Err(ErrorKind::ConnectionAborted.into());
+        }
+        let error = match Failure::from(error) {
+            Failure::InResults(error) | Failure::Unknown(error) => error,
+            Failure::NotDone(error) => {
+                self.outlet.set_status(NOT_DONE);
+                error
+            }
+            Failure::Text(status, error) => {
+                self.outlet.set_status(status);
+                error
+            }
+            Failure::NotLeader | Failure::Busy(_) | Failure::NoRoom(_) => {
+                unreachable!("it was asked before, and reading needs no room")
+            }
+        };
+        let envelope = Envelope { error: Some(&error), ..Envelope::default() };
+        if !self.outlet.has_begun() {
+            return Ok(results::encode(&[], envelope, self.form));
+        }
+        if self.statement_at.is_none() {
+            self.push_failure(&error);
+            push_end(&mut self.kept, None);
+        } else if let Some(start) = self.statement_at {
+            self.kept.truncate(start);
+        }
+        Ok(self.finish(envelope))
+    }
+
+    /// Sends and empties `part`. Once the client is lost, it only empties it.
+    fn send_part(&mut self, part: &mut Vec<u8>, is_wanted: &dyn Fn() -> bool) {
+        if self.form.pretty {
+            let mut indented = Vec::new();
+            for piece in part.chunks(INDENTED_AT_ONCE) {
+                indented.clear();
+                self.indenter.feed(piece, &mut indented);
+                self.is_lost = self.is_lost || self.outlet.send(&indented, is_wanted).is_err();
+            }
+        } else {
+            self.is_lost = self.is_lost || self.outlet.send(part, is_wanted).is_err();
+        }
+        part.clear();
+        // Release the memory that long names or a long error may have needed.
+        part.shrink_to(2 * KEPT_BYTES_MAX);
+    }
+
+    /// Takes the buffered bytes, indented if requested.
+    fn take_kept(&mut self) -> Vec<u8> {
+        let kept = std::mem::take(&mut self.kept);
+        if !self.form.pretty {
+            return kept;
+        }
+        let mut indented = Vec::with_capacity(kept.len() * 2);
+        self.indenter.feed(&kept, &mut indented);
+        indented
+    }
+}
+
+impl Receiver for Printed<'_, '_> {
+    fn columns(&mut self, columns: Columns) {
+        self.open();
+        self.table = Some(Table::new(columns, self.form));
+    }
+
+    fn row(&mut self, row: &dyn Row) -> bool {
+        let table = self.table.as_mut().expect("columns come before rows");
+        table.push_row(&mut self.kept, row);
+        self.is_enough()
+    }
+
+    fn large_row(&mut self, row: &dyn Row, is_wanted: &dyn Fn() -> bool) -> bool {
+        let mut table = self.table.take().expect("columns come before rows");
+        let mut kept = std::mem::take(&mut self.kept);
+        table.push_large_row(&mut kept, row, &mut |kept| {
+            if kept.len() >= KEPT_BYTES_MAX {
+                self.send_part(kept, is_wanted);
+                self.statement_at = None;
+            }
+        });
+        (self.table, self.kept) = (Some(table), kept);
+        !self.is_lost
+    }
+
+    fn end(&mut self, outcome: Outcome<()>) -> bool {
+        let seconds = outcome.seconds.filter(|_| self.form.timings);
+        match outcome.result {
+            StatementResult::Rows(()) => {
+                let table = self.table.take().expect("columns come before the end");
+                table.push_end(&mut self.kept);
+                push_end(&mut self.kept, seconds);
+            }
+            StatementResult::Written { last_insert_id, rows_affected } => {
+                self.open();
+                let (out, form) = (&mut self.kept, self.form);
+                results::push_written(out, last_insert_id, rows_affected, seconds, form);
+            }
+            StatementResult::Failed(error) => {
+                self.failures += 1;
+                self.push_failure(&error);
+                push_end(&mut self.kept, seconds);
+            }
+        }
+        self.outcomes += 1;
+        self.statement_at = Some(self.kept.len());
+        self.is_enough()
+    }
+
+    fn send(&mut self, is_wanted: &dyn Fn() -> bool) -> bool {
+        let is_between = self.statement_at == Some(self.kept.len());
+        let mut kept = std::mem::take(&mut self.kept);
+        self.send_part(&mut kept, is_wanted);
+        self.kept = kept;
+        self.statement_at = is_between.then_some(0);
+        !self.is_lost
+    }
+}

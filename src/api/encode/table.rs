@@ -1,0 +1,287 @@
+//! Encodes one statement's rows as JSON, a row at a time.
+//!
+//! A column's declared type determines how its values are formatted; see [`Rendering`]. Output
+//! starts only with the first row, because that row supplies the types of undeclared columns.
+
+use super::dates;
+use super::json::{
+    push_array, push_base64, push_byte_array, push_double, push_integer, push_string,
+};
+use super::pieces::{self, Spill};
+use super::results::Form;
+use crate::db::outcome::{Cell, Columns, Row};
+
+/// The encoder for one result set.
+pub(in crate::api) struct Table {
+    columns: Vec<Column>,
+    /// Column order for associative output; see `sorted_places`.
+    places: Vec<usize>,
+    form: Form,
+    has_rows: bool,
+}
+
+struct Column {
+    name: String,
+    /// `"name":`, for objects.
+    key: Vec<u8>,
+    declared: String,
+    rendering: Rendering,
+}
+
+impl Table {
+    pub(in crate::api) fn new(columns: Columns, form: Form) -> Self {
+        let places = if form.associative { sorted_places(&columns.names) } else { Vec::new() };
+        let columns = columns.names.into_iter().zip(columns.declared);
+        let column = |(name, declared): (String, String)| {
+            let key = if form.associative { key(&name) } else { Vec::new() };
+            let rendering = match rendering_of(&declared) {
+                _ if form.lossless => Rendering::Lossless,
+                _ if form.exact => Rendering::Exact,
+                Rendering::Boolean | Rendering::Moment if form.stored => Rendering::Plain,
+                other => other,
+            };
+            Column { key, name, rendering, declared }
+        };
+        Self { columns: columns.map(column).collect(), places, form, has_rows: false }
+    }
+
+    /// Appends a row, preceded by the heading if it is the first.
+    pub(in crate::api) fn push_row(&mut self, out: &mut Vec<u8>, row: &dyn Row) {
+        let blob_array = self.form.blob_array;
+        self.push_cells(out, row, |out, at, rendering| {
+            push_cell(out, row, at, rendering, blob_array);
+        });
+    }
+
+    /// Like `push_row`, and lets `spill` empty `out` between the cells and inside a large one.
+    pub(in crate::api) fn push_large_row(
+        &mut self,
+        out: &mut Vec<u8>,
+        row: &dyn Row,
+        spill: Spill<'_>,
+    ) {
+        let blob_array = self.form.blob_array;
+        self.push_cells(out, row, |out, at, rendering| {
+            push_large_cell(out, row, at, rendering, blob_array, spill);
+        });
+    }
+
+    fn push_cells(
+        &mut self,
+        out: &mut Vec<u8>,
+        row: &dyn Row,
+        mut push: impl FnMut(&mut Vec<u8>, usize, Rendering),
+    ) {
+        if self.has_rows {
+            out.push(b',');
+        } else {
+            self.has_rows = true;
+            self.push_heading(out, Some(row));
+            out.extend(if self.form.associative { &b"\"rows\":["[..] } else { b"\"values\":[" });
+        }
+        if self.form.associative {
+            push_object(out, &self.columns, &self.places, |out, place| {
+                push(out, place, self.columns[place].rendering);
+            });
+            return;
+        }
+        push_array(out, self.columns.iter().enumerate(), |out, (place, column)| {
+            push(out, place, column.rendering);
+        });
+    }
+
+    /// Closes the array of rows, or appends the heading if there were none.
+    pub(in crate::api) fn push_end(&self, out: &mut Vec<u8>) {
+        if self.has_rows {
+            out.extend(b"],");
+            return;
+        }
+        self.push_heading(out, None);
+        if self.form.associative {
+            out.extend(b"\"rows\":[],");
+        }
+    }
+
+    fn push_heading(&self, out: &mut Vec<u8>, first: Option<&dyn Row>) {
+        let kind = |place: usize, column: &Column| match first {
+            Some(row) if column.declared.is_empty() && row.text_bytes(place).is_some() => {
+                "text".to_owned()
+            }
+            Some(row) if column.declared.is_empty() => storage_class(&row.cell(place)).to_owned(),
+            Some(_) | None => column.declared.clone(),
+        };
+        if self.form.associative {
+            out.extend(b"\"types\":");
+            push_object(out, &self.columns, &self.places, |out, place| {
+                push_string(out, &kind(place, &self.columns[place]));
+            });
+        } else {
+            out.extend(b"\"columns\":");
+            push_array(out, &self.columns, |out, column| push_string(out, &column.name));
+            out.extend(b",\"types\":");
+            push_array(out, self.columns.iter().enumerate(), |out, (place, column)| {
+                push_string(out, &kind(place, column));
+            });
+        }
+        out.push(b',');
+        // An older server ignores the parameter, so the client needs this confirmation.
+        if self.form.lossless {
+            out.extend(b"\"lossless\":true,");
+        }
+    }
+}
+
+fn push_object(
+    out: &mut Vec<u8>,
+    columns: &[Column],
+    places: &[usize],
+    mut push: impl FnMut(&mut Vec<u8>, usize),
+) {
+    out.push(b'{');
+    for place in places {
+        out.extend_from_slice(&columns[*place].key);
+        push(out, *place);
+        out.push(b',');
+    }
+    out.pop_if(|last| *last == b',');
+    out.push(b'}');
+}
+
+fn key(name: &str) -> Vec<u8> {
+    let mut out = Vec::with_capacity(name.len() + 3);
+    push_string(&mut out, name);
+    out.push(b':');
+    out
+}
+
+/// Returns the column indexes sorted by name. The last of several equal names wins.
+fn sorted_places(names: &[String]) -> Vec<usize> {
+    let mut places: Vec<usize> = (0..names.len()).rev().collect();
+    places.sort_by_key(|place| &names[*place]);
+    places.dedup_by_key(|place| &names[*place]);
+    places
+}
+
+/// How a column's values are formatted, by declared type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rendering {
+    /// Text types: a blob is shown as text, with U+FFFD for invalid UTF-8.
+    Text,
+    /// `boolean`: an integer is true when it is above 0.
+    Boolean,
+    /// `date`, `datetime`, `timestamp`: text and integers as RFC 3339.
+    Moment,
+    /// All others and expressions: a blob is base64 (or an array of numbers).
+    Plain,
+    /// Like `Plain`, but a real never looks like an integer.
+    Exact,
+    /// Like `Exact`, but infinity is a number, and text with U+FFFD is given by its bytes.
+    Lossless,
+}
+
+/// Prefixes of text types other than `text` and `json`.
+const TEXT_PREFIXES: &[&str] =
+    &["varchar", "varying character", "nchar", "native character", "nvarchar", "clob"];
+
+fn rendering_of(declared: &str) -> Rendering {
+    match declared {
+        "boolean" => Rendering::Boolean,
+        "date" | "datetime" | "timestamp" => Rendering::Moment,
+        "text" | "json" => Rendering::Text,
+        _ if TEXT_PREFIXES.iter().any(|prefix| declared.starts_with(prefix)) => Rendering::Text,
+        _ => Rendering::Plain,
+    }
+}
+
+fn storage_class(value: &Cell<'_>) -> &'static str {
+    match value {
+        Cell::Null => "",
+        Cell::Integer(_) => "integer",
+        Cell::Real(_) => "real",
+        Cell::Text(_) => "text",
+        Cell::Blob(_) => "blob",
+    }
+}
+
+fn push_large_cell(
+    out: &mut Vec<u8>,
+    row: &dyn Row,
+    at: usize,
+    rendering: Rendering,
+    blob_array: bool,
+    spill: Spill<'_>,
+) {
+    spill(out);
+    let is_large = |bytes: &&[u8]| bytes.len() > pieces::BYTES;
+    if let Some(bytes) = row.text_bytes(at).filter(is_large) {
+        let is_exact = str::from_utf8(bytes).is_ok_and(|text| !text.contains('\u{fffd}'));
+        if rendering != Rendering::Lossless || is_exact {
+            return pieces::push_text(out, bytes, spill);
+        }
+        out.extend(b"{\"$text\":");
+        pieces::push_base64(out, bytes, spill);
+        return out.push(b'}');
+    }
+    match &row.cell(at) {
+        Cell::Text(text) if is_large(&text.as_bytes()) => {
+            pieces::push_text(out, text.as_bytes(), spill);
+        }
+        Cell::Blob(bytes) if is_large(bytes) => match (rendering, blob_array) {
+            (Rendering::Text, _) => pieces::push_text(out, bytes, spill),
+            (_, true) => pieces::push_byte_array(out, bytes, spill),
+            (_, false) => pieces::push_base64(out, bytes, spill),
+        },
+        _ => push_cell(out, row, at, rendering, blob_array),
+    }
+}
+
+#[inline]
+fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, rendering: Rendering, blob_array: bool) {
+    let value = row.cell(at);
+    // A stored U+FFFD also goes as bytes. One in a string then tells that the bytes are unknown.
+    if rendering == Rendering::Lossless
+        && matches!(&value, Cell::Text(text) if text.contains(char::REPLACEMENT_CHARACTER))
+        && let Some(bytes) = row.text_bytes(at)
+    {
+        out.extend(b"{\"$text\":");
+        push_base64(out, bytes);
+        return out.push(b'}');
+    }
+    push_value(out, &value, rendering, blob_array);
+}
+
+#[inline]
+fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, rendering: Rendering, blob_array: bool) {
+    match (value, rendering) {
+        (Cell::Null, _) => out.extend(b"null"),
+        (Cell::Integer(value), Rendering::Boolean) => {
+            out.extend(if *value > 0 { &b"true"[..] } else { b"false" });
+        }
+        (Cell::Integer(value), Rendering::Moment) => match dates::from_integer(*value) {
+            Some(moment) => push_string(out, &moment),
+            None => push_integer(out, *value),
+        },
+        (Cell::Integer(value), _) => push_integer(out, *value),
+        (Cell::Real(value), Rendering::Lossless) if value.is_infinite() => {
+            out.extend(if *value > 0.0 { &b"9.0e+999"[..] } else { b"-9.0e+999" });
+        }
+        (Cell::Real(value), Rendering::Exact | Rendering::Lossless) => {
+            let start = out.len();
+            push_double(out, *value);
+            if out[start..].iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9')) {
+                out.extend(b".0");
+            }
+        }
+        (Cell::Real(value), _) => push_double(out, *value),
+        (Cell::Text(text), Rendering::Moment) => match dates::from_text(text) {
+            Some(moment) => push_string(out, &moment),
+            None => push_string(out, text),
+        },
+        (Cell::Text(text), _) => push_string(out, text),
+        (Cell::Blob(bytes), Rendering::Text) => {
+            push_string(out, &String::from_utf8_lossy(bytes));
+        }
+        (Cell::Blob(bytes), _) if blob_array => push_byte_array(out, bytes),
+        (Cell::Blob(bytes), _) => push_base64(out, bytes),
+    }
+}

@@ -1,0 +1,67 @@
+//! Resource limits for API requests.
+
+use std::time::Duration;
+
+/// Size and time limits for SQL requests.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Size limit for a body of statements. Processing keeps about three copies in memory: bytes,
+    /// statements and log entry. Larger data goes through `/db/load`, which streams.
+    pub body_bytes_max: u64,
+    /// Limit on the total body size of all requests in progress.
+    pub held_bytes_max: u64,
+    /// Limit on statements per request. Short ones take many times their size once parsed.
+    pub statements_max: usize,
+    /// Time limit for one read statement.
+    pub query_time_max: Option<Duration>,
+    /// Time limit for one write statement, enforced as a work budget. `None` uses the default.
+    pub write_time_max: Option<Duration>,
+    /// Approximate size limit for one statement's rows. 0 means no limit, since rows are streamed.
+    pub result_bytes_max: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            body_bytes_max: 256 << 20,
+            held_bytes_max: 1 << 30,
+            statements_max: 1_000_000,
+            query_time_max: None,
+            write_time_max: None,
+            result_bytes_max: 0,
+        }
+    }
+}
+
+/// Returns the shorter of the requested and the configured timeout.
+pub(in crate::api) fn shorter(asked: Option<Duration>, max: Option<Duration>) -> Option<Duration> {
+    match (asked, max) {
+        (Some(asked), Some(max)) => Some(asked.min(max)),
+        (one, other) => one.or(other),
+    }
+}
+
+/// Converts a time limit to VM instructions. Returns at least 1, since 0 means the default.
+pub(in crate::api) fn instructions(time: Duration) -> u64 {
+    u64::try_from(time.as_micros())
+        .unwrap_or(u64::MAX)
+        .saturating_mul(INSTRUCTIONS_PER_MICROSECOND)
+        .max(1)
+}
+
+/// SQLite VM instructions per microsecond of a write's `db_timeout`. All nodes must abort at the
+/// same point, so writes are limited by work instead of time. Current machines run 20 to 100
+/// instructions per microsecond, so the limit is approximate.
+const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_limit_is_an_amount_of_work() {
+        assert_eq!(instructions(Duration::from_millis(1)), 1000 * INSTRUCTIONS_PER_MICROSECOND);
+        assert_eq!(instructions(Duration::from_nanos(1)), 1);
+        assert_eq!(instructions(Duration::MAX), u64::MAX);
+    }
+}

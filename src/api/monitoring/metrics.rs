@@ -1,0 +1,300 @@
+//! `/debug/vars`, `/metrics` and `/licenses`.
+//!
+//! `Api::samples` is the one source of both formats and of the push over OTLP. Counters come from
+//! `stats` and from the listeners. Gauges are read from the node on each request.
+
+use std::fmt::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use crate::api::Api;
+use crate::api::encode::reply;
+use crate::api::params::Params;
+use crate::backup::Board;
+use crate::http::{Count, Counters, Reply, Request, Tally};
+use crate::node::{Cluster, Status};
+use crate::stats::{self, Sample};
+
+/// Content type of the Prometheus text format.
+pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// This program's licence and those of the crates in it, as `scripts/licenses` collects them.
+const LICENSES: &[u8] = include_bytes!("../licenses.txt.gz");
+
+/// Group name of the listener's counters.
+const LISTENER: &str = "listener";
+
+impl Api {
+    /// Adds the counters of the listener on the Raft address.
+    pub(crate) fn count_nodes(&self, listener: Arc<Tally>) {
+        self.nodes_listener.get_or_init(|| listener);
+    }
+
+    /// Reads all counters and gauges.
+    pub(crate) fn samples(&self) -> Vec<Sample> {
+        let gauges = gauges(&self.node.status(), self).into_iter().chain(backups(self));
+        let gauge = |(key, help, value)| Sample { group: None, key, help, is_gauge: true, value };
+        let [held, waits] = self.memory.metrics();
+        let counters = waits.into_iter().map(|row| Sample { is_gauge: false, ..gauge(row) });
+        let gauges = gauges.chain(held).map(gauge);
+        self.samples_in_maps().into_iter().chain(gauges).chain(counters).collect()
+    }
+
+    fn samples_in_maps(&self) -> Vec<Sample> {
+        let nodes = self.nodes_listener.get().cloned().unwrap_or_default();
+        let mut all = counters(&self.listener.snapshot(), &nodes.snapshot());
+        all.push(Sample {
+            group: Some("uploader"),
+            key: "last_upload_bytes",
+            help: "Bytes of the last automatic backup of this process.",
+            is_gauge: true,
+            value: self.settings.backups.as_ref().map_or(0, |all| all.gauges().last_upload_bytes),
+        });
+        all
+    }
+}
+
+/// Returns all counters in the layout of Go's expvar package.
+pub(in crate::api) fn vars(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
+    let mut maps = maps(&api.samples_in_maps());
+    let arguments = std::env::args_os().map(|one| without_secret(&one.to_string_lossy()));
+    maps.insert("cmdline".to_owned(), arguments.collect());
+    maps.insert("memstats".to_owned(), json!({ "resident_bytes": resident_bytes() }));
+    let lines: Vec<String> = maps
+        .iter()
+        .filter(|(name, _)| params.key.as_ref().is_none_or(|key| key == *name))
+        .map(|(name, map)| format!("{}: {map}", json!(name)))
+        .collect();
+    reply::bytes(format!("{{\n{}\n}}\n", lines.join(",\n")).into_bytes())
+}
+
+/// Hides inline JSON and URLs, because they may hold a token or a password.
+fn without_secret(argument: &str) -> String {
+    if !argument.contains('{') && !argument.contains("://") {
+        return argument.to_owned();
+    }
+    match argument.split_once('=') {
+        Some((flag, _)) if flag.starts_with('-') => format!("{flag}=(hidden)"),
+        _ => "(hidden)".to_owned(),
+    }
+}
+
+fn maps(samples: &[Sample]) -> Map<String, Value> {
+    let mut maps = Map::new();
+    for sample in samples {
+        if let Some(group) = sample.group {
+            maps.entry(group).or_insert_with(|| json!({}))[sample.key] = json!(sample.value);
+        }
+    }
+    maps
+}
+
+fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
+    let shown = |of: &Counters| of.get(Count::Handshakes) + of.get(Count::FailedHandshakes);
+    let (accepted, refused) = (nodes.get(Count::Accepted), nodes.get(Count::Refused));
+    let derived = [
+        // Tools read this key. It stays 0, because the database is its own snapshot.
+        ("store", "num_restores_start", "Startups that had to copy a snapshot.", false, 0),
+        ("http", "tls_cert_fetched", "TLS handshakes that clients began.", false, shown(clients)),
+        ("mux", "num_tls_cert_fetched", "TLS handshakes that nodes began.", false, shown(nodes)),
+        ("mux", "num_connections_handled", "Connections of nodes accepted.", false, accepted),
+        ("cluster", "num_conn_rejected", "Connections of nodes over the limit.", false, refused),
+    ];
+    let listener = clients
+        .iter()
+        .map(|(row, value)| (LISTENER, row.name, row.help, row.count.is_gauge(), value));
+    stats::snapshot()
+        .map(|(row, value)| (row.group, row.key, row.help, row.is_gauge(), value))
+        .chain(derived)
+        .chain(listener)
+        .map(|(map, key, help, is_gauge, value)| Sample {
+            group: Some(map),
+            key,
+            help,
+            is_gauge,
+            value,
+        })
+        .collect()
+}
+
+/// Returns counters and gauges in the Prometheus text format.
+pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
+    let mut text = String::new();
+    for sample in api.samples() {
+        push_metric(&mut text, sample);
+    }
+    reply::bytes(text.into_bytes())
+}
+
+fn push_metric(text: &mut String, sample: Sample) {
+    let Sample { group, key, help, is_gauge, value } = sample;
+    let (key, value) = in_base_unit(key, value);
+    let group = group.map(|group| group.replace('.', "_") + "_").unwrap_or_default();
+    let (kind, suffix) = if is_gauge { ("gauge", "") } else { ("counter", "_total") };
+    let name = format!("quorlite_{group}{}{suffix}", key.strip_suffix(suffix).unwrap_or(&key));
+    writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
+        .expect("a String takes everything");
+}
+
+/// Converts the units in rqlite's names to seconds, as Prometheus expects.
+fn in_base_unit(key: &str, value: u64) -> (String, String) {
+    let (stem, time) = match key.rsplit_once('_') {
+        Some((stem, "ms")) => (stem, Duration::from_millis(value)),
+        Some((stem, "us")) => (stem, Duration::from_micros(value)),
+        _ => return (key.to_owned(), value.to_string()),
+    };
+    (format!("{stem}_seconds"), time.as_secs_f64().to_string())
+}
+
+fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> {
+    let scrub = api.node.scrub_status();
+    let last = scrub.last.as_ref();
+    let wide = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+    let Cluster { id, leader, members } = &status.cluster;
+    let leads = leader.as_ref() == Some(id);
+    vec![
+        ("up_seconds", "Seconds since the start.", api.started.elapsed().as_secs()),
+        ("resident_bytes", "Memory in use.", resident_bytes()),
+        ("raft_is_leader", "1 when this node leads.", u64::from(leads)),
+        ("raft_has_leader", "1 when a leader is known.", u64::from(leader.is_some())),
+        ("raft_term", "Current term.", status.term),
+        ("raft_members", "Members of the cluster.", wide(members.len())),
+        ("raft_last_index", "Last entry in the log.", status.last.index),
+        ("raft_commit_index", "Last entry committed.", status.commit_index),
+        ("raft_applied_index", "Last entry applied.", status.applied.index),
+        ("raft_checkpoint_index", "Last entry in the checkpoint.", status.checkpoint.index),
+        ("raft_log_bytes", "Bytes of the log.", status.log_bytes),
+        ("node_fault", "1 when entries cannot be applied.", u64::from(status.fault.is_some())),
+        ("read_faults", "Reads that hit a disk error.", status.read_faults.count),
+        ("disk_free_bytes", "Bytes free on the disk.", status.disk.free_bytes),
+        (
+            "disk_short",
+            "1 when writes are rejected for lack of disk space.",
+            u64::from(status.disk.is_short),
+        ),
+        ("directory_bytes", "Bytes in the data directory.", status.directory_bytes),
+        ("database_bytes", "Bytes of the database file.", status.database.bytes),
+        ("database_wal_bytes", "Bytes of the WAL.", status.database.wal_bytes),
+        ("readers_open", "Read connections.", wide(status.database.readers_open)),
+        ("readers_busy", "Read connections in use.", wide(status.database.readers_busy)),
+        ("database_damaged", "1 when the database is damaged.", u64::from(scrub.damage.is_some())),
+        ("scrubs_finished", "Scrubs finished since the start.", scrub.finished),
+        (
+            "scrub_last_timestamp_seconds",
+            "End of the last scrub since the start, seconds since 1970; 0: none.",
+            last.map_or(0, |last| last.ended.as_secs()),
+        ),
+        (
+            "scrub_last_findings",
+            "Findings of the last scrub.",
+            last.map_or(0, |last| wide(last.findings.len())),
+        ),
+        ("backups_running", "Backups being sent.", wide(status.backups.running)),
+    ]
+}
+
+/// Returns the automatic backup gauges. Unknown ages are omitted, so alerts can test for absence.
+fn backups(api: &Api) -> Vec<(&'static str, &'static str, u64)> {
+    let Some(gauges) = api.settings.backups.as_ref().map(Board::gauges) else {
+        return Vec::new();
+    };
+    let count = u64::try_from(gauges.kept).unwrap_or(u64::MAX);
+    let mut all = vec![
+        ("uploader_kept", "Automatic backups that are kept.", count),
+        (
+            "uploader_failures",
+            "Failures since the last successful automatic backup.",
+            u64::from(gauges.failures),
+        ),
+    ];
+    let ages = [
+        ("uploader_age_seconds", "Age of the newest automatic backup.", gauges.age),
+        (
+            "uploader_verified_age_seconds",
+            "Time since the database last matched the newest verified backup.",
+            gauges.verified_age,
+        ),
+    ];
+    all.extend(ages.into_iter().filter_map(|(name, help, age)| Some((name, help, age?.as_secs()))));
+    all.extend(api.settings.backups.iter().flat_map(Board::archive_gauges));
+    all
+}
+
+pub(in crate::api) fn licenses(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
+    reply::bytes(license_text().into_bytes())
+}
+
+fn license_text() -> String {
+    std::io::read_to_string(flate2::bufread::GzDecoder::new(LICENSES))
+        .expect("a test decompresses this file")
+}
+
+/// Returns the process's resident memory, or 0 if it is unavailable.
+pub(in crate::api) fn resident_bytes() -> u64 {
+    let pages = std::fs::read_to_string("/proc/self/statm")
+        .ok()
+        .and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
+    let page_size = u64::try_from(rustix::param::page_size()).unwrap_or(0);
+    pages.unwrap_or(0).saturating_mul(page_size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_process_has_some_memory() {
+        assert!(resident_bytes() > 1 << 16);
+    }
+
+    #[test]
+    fn counters_are_grouped_by_map() {
+        let idle = Tally::default().snapshot();
+        let maps = maps(&counters(&idle, &idle));
+        assert_eq!(maps[LISTENER]["connections_open"], 0);
+        assert!(maps["http"]["executions"].is_u64());
+        assert!(maps["store"]["num_backups"].is_u64());
+    }
+
+    #[test]
+    fn a_metric_is_three_lines() {
+        let mut text = String::new();
+        let sample =
+            Sample { group: Some("a.b"), key: "c", help: "Counts.", is_gauge: false, value: 3 };
+        push_metric(&mut text, sample);
+        let name = "quorlite_a_b_c_total";
+        assert_eq!(text, format!("# HELP {name} Counts.\n# TYPE {name} counter\n{name} 3\n"));
+    }
+
+    #[test]
+    fn prometheus_gets_seconds() {
+        assert_eq!(in_base_unit("open_ms", 1500), ("open_seconds".to_owned(), "1.5".to_owned()));
+        assert_eq!(in_base_unit("apply_us", 250).1, "0.00025");
+        assert_eq!(in_base_unit("num_items", 7), ("num_items".to_owned(), "7".to_owned()));
+    }
+
+    #[test]
+    fn the_command_line_shows_no_secret() {
+        for (argument, shown) in [
+            (r#"{"token":"c2VjcmV0="}"#, "(hidden)"),
+            (r#"-disco-config={"password":"a=b"}"#, "-disco-config=(hidden)"),
+            ("https://me:secret@host/?token=t", "(hidden)"),
+            ("--cdc-config=https://host/secret", "--cdc-config=(hidden)"),
+            ("-http-addr=[::1]:4001", "-http-addr=[::1]:4001"),
+        ] {
+            assert_eq!(without_secret(argument), shown);
+        }
+    }
+
+    #[test]
+    fn licenses_begin_with_our_own() {
+        let text = license_text();
+        assert!(text.starts_with("Quorlite"));
+        assert!(text.is_ascii());
+        for name in ["rusqlite", "serde_json", "tiny_http"] {
+            assert!(text.contains(name), "{name}");
+        }
+    }
+}

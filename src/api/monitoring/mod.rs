@@ -1,0 +1,6 @@
+//! The routes that report on the node.
+
+pub(super) mod backup_age;
+pub(super) mod health;
+pub(super) mod metrics;
+pub(super) mod status;

@@ -1,0 +1,409 @@
+//! `/status`: the node's state, with rqlite's key names where the meaning is the same.
+//!
+//! rqlite keys that do not apply are omitted. Quorlite adds `store.quorlite`, `http.routes`,
+//! `http.users` and most of `auto_backups`.
+
+use std::process;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::metrics;
+use crate::api::cluster::members::json_reply;
+use crate::api::cluster::scrub;
+use crate::api::encode::dates::moment;
+use crate::api::encode::reply;
+use crate::api::params::Params;
+use crate::api::routes::ROUTES;
+use crate::api::{Api, RQLITE_VERSION, VERSION};
+use crate::http::{Reply, Request};
+use crate::node::{DatabaseStatus, Status};
+use crate::utc;
+use crate::{auth, db, duration, os, stats};
+
+/// Timeout for probing the leader.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns the status tree, or the part that `key` selects.
+pub(in crate::api) fn status(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
+    let tree = tree(api);
+    match &params.key {
+        None => json_reply(&tree, params),
+        Some(key) => reply::bytes(select(&tree, key).to_string().into_bytes()),
+    }
+}
+
+/// Returns the value at a dotted path, or an empty object if there is none.
+fn select(tree: &Value, key: &str) -> Value {
+    let mut found = Some(tree);
+    for name in key.split('.') {
+        found = found.and_then(|value| value.get(name));
+    }
+    found.cloned().unwrap_or_else(|| json!({}))
+}
+
+fn tree(api: &Api) -> Value {
+    let status = api.node.status();
+    let mut tree = Map::new();
+    let mut put = |name: &str, value: Value| drop(tree.insert(name.to_owned(), value));
+    put("build", json!({ "version": RQLITE_VERSION, "quorlite_version": VERSION }));
+    put("cluster", cluster(api, &status));
+    put("extensions", json!({ "dir": "", "names": [] }));
+    put("http", http(api));
+    put("memory", api.memory.status(metrics::resident_bytes()));
+    put("node", node(api));
+    put("os", operating_system());
+    put("runtime", runtime());
+    put("store", store(api, &status));
+    if let Some(backups) = &api.settings.backups {
+        put("auto_backups", backups.status());
+    }
+    for (key, section) in os::lock(&api.sections).iter() {
+        put(key, section());
+    }
+    let last_backup = api.last_backup.load(Ordering::Relaxed);
+    if last_backup != 0 {
+        put("last_backup_time", json!(moment(Duration::from_millis(last_backup))));
+    }
+    Value::Object(tree)
+}
+
+fn cluster(api: &Api, status: &Status) -> Value {
+    json!({
+        "addr": raft_address(status, &status.cluster.id),
+        "api_addr": api.settings.http_address,
+        "https": api.settings.tls.is_some().to_string(),
+    })
+}
+
+fn http(api: &Api) -> Value {
+    let (queue, sequence_number) = api.queue.state();
+    let mut http = json!({
+        "auth": if api.settings.users.is_some() { "enabled" } else { "disabled" },
+        "bind_addr": api.settings.http_bind_address,
+        "queue": { "_default": {
+            "batch_size": queue.batch_size,
+            "max_size": queue.capacity,
+            "sequence_number": sequence_number,
+            "timeout": duration::print(queue.timeout),
+        }},
+        "routes": ROUTES.iter().map(|route| json!({
+            "method": route.method.as_str(),
+            "path": route.path.text(),
+            "permissions": route.permission.names(),
+        })).collect::<Vec<_>>(),
+        "tls": tls(api),
+    });
+    if let Some(users) = &api.settings.users {
+        http["users"] = self::users(&users.state());
+    }
+    if let Some(origin) = &api.settings.allow_origin {
+        http["allow_origin"] = json!(origin);
+    }
+    http
+}
+
+fn tls(api: &Api) -> Value {
+    let Some(tls) = &api.settings.tls else { return json!({ "enabled": "false" }) };
+    json!({
+        "enabled": "true",
+        "cert_file": tls.certificate,
+        "key_file": tls.key,
+        "ca_file": tls.authorities,
+        "client_auth": if tls.verifies_clients { "RequireAndVerifyClientCert" } else { "NoClientCert" },
+        "client_verify_cn": tls.common_name,
+        "next_protos": ["http/1.1", "http/1.0"],
+    })
+}
+
+/// Describes the users file without revealing any user.
+fn users(state: &auth::State) -> Value {
+    let mut users = json!({
+        "path": state.path,
+        "count": state.users,
+        "loaded_at": moment(state.loaded),
+    });
+    if let Some((when, why)) = &state.refused {
+        users["refused_at"] = json!(moment(*when));
+        users["refused"] = json!(why);
+    }
+    users
+}
+
+fn node(api: &Api) -> Value {
+    json!({
+        "current_time": moment(os::wall_clock()),
+        "start_time": moment(api.started_wall),
+        "uptime": duration::print(api.started.elapsed()),
+    })
+}
+
+fn operating_system() -> Value {
+    let path = std::env::current_exe().ok();
+    json!({
+        "executable": path.map(|path| path.display().to_string()).unwrap_or_default(),
+        "hostname": rustix::system::uname().nodename().to_string_lossy(),
+        "page_size": rustix::param::page_size(),
+        "pid": process::id(),
+        "ppid": std::os::unix::process::parent_id(),
+    })
+}
+
+fn runtime() -> Value {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    json!({
+        "GOARCH": match std::env::consts::ARCH {
+            "x86_64" => "amd64",
+            "aarch64" => "arm64",
+            other => other,
+        },
+        "GOMAXPROCS": processors,
+        "GOOS": std::env::consts::OS,
+        "num_cpu": processors,
+        "version": "rust",
+        "resident_bytes": metrics::resident_bytes(),
+    })
+}
+
+fn store(api: &Api, status: &Status) -> Value {
+    // Report only a reachable leader, to agree with /readyz.
+    let leader = status.cluster.leader.as_deref();
+    let leader = leader.filter(|_| matches!(api.reach_leader(LEADER_TIMEOUT), Some(Ok(()))));
+    let leader = leader.unwrap_or_default();
+    let has_cdc = api.node.outbox().is_some();
+    let mut store = json!({
+        "addr": raft_address(status, &status.cluster.id),
+        "apply_timeout": duration::print(api.settings.apply_timeout),
+        "cdc": { "enabled": has_cdc, "registered": has_cdc },
+        "db_applied_index": status.applied.index,
+        "db_conf": { "fk_constraints": status.database.foreign_keys },
+        "dir": status.directory,
+        "dir_size": status.directory_bytes,
+        "dir_size_friendly": friendly(status.directory_bytes),
+        "fsm_index": status.applied.index,
+        "fsm_term": status.applied.term,
+        "fsm_update_time": unix_moment(status.applied_unix_milliseconds),
+        "leader": { "addr": raft_address(status, leader), "node_id": leader },
+        "node_id": status.cluster.id,
+        "nodes": status.cluster.members.values().map(|member| json!({
+            "id": member.id,
+            "addr": member.raft_address,
+            "suffrage": suffrage(member.is_voter),
+        })).collect::<Vec<_>>(),
+        "open": true,
+        "quorlite": quorlite(api, status),
+        "raft": raft(api, status),
+        "ready": status.is_caught_up
+            && status.fault.is_none()
+            && api.node.damage().is_none(),
+        "snapshot_store": snapshot_store(status),
+        "sqlite3": sqlite3(&status.database),
+    });
+    if let Some(copy) = api.node.incoming_copy() {
+        store["quorlite"]["incoming_snapshot"] =
+            json!({ "from": copy.from, "received": copy.received, "bytes": copy.bytes });
+    }
+    for (name, value) in &api.settings.store {
+        store[*name] = value.clone();
+    }
+    store
+}
+
+/// Builds the fields that rqlite does not have.
+fn quorlite(api: &Api, status: &Status) -> Value {
+    json!({
+        "disk": {
+            "free_bytes": status.disk.free_bytes,
+            "free_bytes_min": status.disk.free_bytes_min,
+            "is_short": status.disk.is_short,
+            "reserve_bytes": status.disk.reserve_bytes,
+            "reserve_held": status.disk.is_reserve_held,
+        },
+        "fault": status.fault,
+        "caught_up": status.is_caught_up,
+        "written": written(),
+        "log_start_index": status.log_start.index,
+        "log_start_term": status.log_start.term,
+        "read_faults": {
+            "count": status.read_faults.count,
+            "last": status.read_faults.last.as_ref().map(|(at, text)| json!({
+                "age": duration::print(at.elapsed()),
+                "error": text,
+            })),
+        },
+        "readers": {
+            "open": status.database.readers_open,
+            "busy": status.database.readers_busy,
+        },
+        "backups": {
+            "running": status.backups.running,
+            "ended": status.backups.ended,
+            "oldest_age": duration::print(status.backups.oldest_age),
+            "wal_bytes_max": status.backups.wal_bytes_max,
+            "age_max": duration::print(status.backups.age_max),
+            "free_bytes_min": status.backups.free_bytes_min,
+        },
+        "scrub": scrub::describe(&api.node.scrub_status()),
+    })
+}
+
+/// Bytes written to disk since startup, by purpose.
+fn written() -> Value {
+    let rows = stats::snapshot().filter(|(row, _)| row.group == stats::WRITTEN);
+    Value::Object(rows.map(|(row, value)| (row.key.to_owned(), json!(value))).collect())
+}
+
+fn raft(api: &Api, status: &Status) -> Value {
+    let is_voter = status.cluster.own().is_some_and(|member| member.is_voter);
+    let configuration: Vec<String> = status
+        .cluster
+        .members
+        .values()
+        .map(|member| {
+            let suffrage = if member.is_voter { "Voter" } else { "Nonvoter" };
+            format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.raft_address)
+        })
+        .collect();
+    json!({
+        "applied_index": status.applied.index,
+        "bytes_in_flight": status.bytes_in_flight,
+        "commit_index": status.commit_index,
+        "fsm_pending": status.commit_index.saturating_sub(status.applied.index),
+        "last_log_index": status.last.index,
+        "last_log_term": status.last.term,
+        "last_snapshot_index": status.checkpoint.index,
+        "last_snapshot_term": status.checkpoint.term,
+        "latest_configuration": format!("[{}]", configuration.join(" ")),
+        "latest_configuration_index": status.membership_index,
+        "log_size": status.log_bytes,
+        "log_size_friendly": friendly(status.log_bytes),
+        "num_peers": status.cluster.members.len().saturating_sub(1),
+        "peers": peers(api),
+        "state": status.role,
+        "term": status.term,
+        "voter": is_voter,
+    })
+}
+
+/// Replication state of the other members, by id.
+fn peers(api: &Api) -> Value {
+    let peers = api.node.peers().into_iter().map(|peer| {
+        let link = peer.link;
+        let mut value = json!({
+            "addr": link.address,
+            "appends": link.appends,
+            "bodies_waiting": link.bodies_waiting,
+            "bytes_sent": link.bytes_sent,
+            "dropped": link.dropped,
+            "failures": link.failures,
+            "messages": link.messages,
+            "reachable": link.is_reachable.unwrap_or(false),
+        });
+        if let Some(index) = peer.matched {
+            value["match_index"] = json!(index);
+        }
+        if let Some(silence) = link.last_contact {
+            value["last_contact"] = json!(duration::print(silence));
+        }
+        if let Some(error) = link.last_error {
+            value["last_error"] = json!(error);
+        }
+        if let Some((sent, bytes)) = link.snapshot {
+            value["snapshot"] = json!({ "sent": sent, "bytes": bytes });
+        }
+        (peer.id, value)
+    });
+    Value::Object(peers.collect())
+}
+
+/// Reports the database file as the only snapshot, once there has been a checkpoint.
+fn snapshot_store(status: &Status) -> Value {
+    let name = format!("{}-{}", status.checkpoint.term, status.checkpoint.index);
+    let snapshots = if status.checkpoint.index == 0 { vec![] } else { vec![name] };
+    json!({
+        "dir": status.directory,
+        "dir_size": status.database.bytes,
+        "snapshots": snapshots,
+    })
+}
+
+fn sqlite3(database: &DatabaseStatus) -> Value {
+    json!({
+        "compile_options": database.compile_options,
+        "db_size": database.bytes,
+        "db_size_friendly": friendly(database.bytes),
+        "extensions": db::extensions::names(),
+        "last_modified": unix_moment(database.modified_unix_milliseconds),
+        "mem_stats": {
+            "freelist_count": database.freelist_count,
+            "page_count": database.page_count,
+            "page_size": database.page_size,
+        },
+        "path": database.path,
+        "pragmas": { "ro": database.reader_pragmas, "rw": database.writer_pragmas },
+        "size": database.page_size.saturating_mul(database.page_count),
+        "version": database.version,
+        "wal_size": database.wal_bytes,
+    })
+}
+
+fn raft_address<'s>(status: &'s Status, id: &str) -> &'s str {
+    status.cluster.members.get(id).map_or("", |member| member.raft_address.as_str())
+}
+
+fn suffrage(is_voter: bool) -> &'static str {
+    if is_voter { "voter" } else { "nonvoter" }
+}
+
+fn unix_moment(milliseconds: i64) -> String {
+    utc::rfc3339(i128::from(milliseconds) * 1_000_000).unwrap_or_default()
+}
+
+/// Formats a size in powers of 1024, such as `4.2 MB`.
+fn friendly(bytes: u64) -> String {
+    const UNITS: &[&str] = &["KB", "MB", "GB", "TB"];
+    let mut unit = "B";
+    let mut tenths = bytes.saturating_mul(10);
+    for larger in UNITS {
+        if tenths < 10_240 {
+            break;
+        }
+        tenths /= 1024;
+        unit = larger;
+    }
+    match (tenths / 10, tenths % 10) {
+        (whole, 0) => format!("{whole} {unit}"),
+        (whole, tenth) => format!("{whole}.{tenth} {unit}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_selects_a_part_of_the_tree() {
+        let tree = json!({ "store": { "raft": { "state": "Leader" } }, "n": 1 });
+        assert_eq!(select(&tree, "store.raft.state").to_string(), "\"Leader\"");
+        assert_eq!(select(&tree, "store.raft").to_string(), r#"{"state":"Leader"}"#);
+        assert_eq!(select(&tree, "n").to_string(), "1");
+        for key in ["", "nothing", "store.nothing.more", "n.x", "store."] {
+            assert_eq!(select(&tree, key).to_string(), "{}", "{key}");
+        }
+    }
+
+    #[test]
+    fn sizes_are_friendly() {
+        for (bytes, text) in [
+            (0, "0 B"),
+            (1023, "1023 B"),
+            (1024, "1 KB"),
+            (1536, "1.5 KB"),
+            (4_400_000, "4.1 MB"),
+            (u64::MAX, "1677721.5 TB"),
+        ] {
+            assert_eq!(friendly(bytes), text);
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! `/db/execute`, `/db/query` and `/db/request`: run SQL statements.
+//!
+//! A write request goes into the log as one unit, with its original JSON. Reads run on the
+//! connection's thread and stop if the client disconnects. This file inspects SQL only to reject
+//! pragmas that would change the database file outside the node's control.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::api::Api;
+use crate::api::body::{Form as BodyForm, Submission};
+use crate::api::encode::results::{self, Endpoint, Envelope, Form};
+use crate::api::encode::rows::{self, Answering, Counted};
+use crate::api::encode::{behind, reply};
+use crate::api::guards::limits::{instructions, shorter};
+use crate::api::guards::memory::{FORWARD_BYTES, READ_BYTES, refusal};
+use crate::api::params::{self, Flag, Params};
+use crate::api::remote::{Carried, Task};
+use crate::auth::{Credentials, Needed, Permission, Verdict};
+use crate::command::{Batch, Statement, with_user};
+use crate::db::outcome::{Outcome, StatementResult};
+use crate::db::readers::Gone;
+use crate::db::scan::disallowed_pragma;
+use crate::http::{Method, Reply, Request};
+use crate::memory::{self, Held, Short};
+use crate::node::{Answer, Level, ProposeError, Query, ReadError};
+use crate::stats::{self, Stat};
+
+/// Larger results of a write are encoded while they are sent.
+const RESULTS_BYTES_BUFFERED: u64 = 32 << 10;
+
+/// About the JSON of an outcome without rows.
+const OUTCOME_BYTES: u64 = 16;
+
+/// Runs statements that write.
+pub(in crate::api) fn execute(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    if params.has(Flag::Queue) {
+        return api.enqueue(request, params);
+    }
+    params.origin.count(Stat::Executions, 1);
+    let started = Instant::now();
+    let form = form(Endpoint::Execute, params);
+    let submission = match api.submission(request, params, BodyForm::JsonOrText, form, None) {
+        Ok(submission) => submission,
+        Err(answer) => return answer,
+    };
+    stats::add(Stat::ExecuteStatements, count(submission.statements.iter()));
+    api.write(request, params, submission, Call { form, level: Level::Strong, started })
+}
+
+/// Runs statements that only read.
+pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    let started = Instant::now();
+    let form = form(Endpoint::Query, params);
+    let level = api.level(params);
+    let submission = match api.submission(request, params, BodyForm::JsonOrText, form, Some(level))
+    {
+        Ok(submission) => submission,
+        Err(answer) => return answer,
+    };
+    stats::add(Stat::QueryStatements, count(submission.statements.iter()));
+    api.read(request, params, submission, Call { form, level, started })
+}
+
+/// Runs statements of both kinds, through the log if one of them writes.
+pub(in crate::api) fn request(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
+    let started = Instant::now();
+    let form = form(Endpoint::Request, params);
+    let level = api.level(params);
+    let submission = match api.submission(request, params, BodyForm::Json, form, Some(level)) {
+        Ok(submission) => submission,
+        Err(answer) => return answer,
+    };
+    stats::add(Stat::RequestStatements, count(submission.statements.iter()));
+    let call = Call { form, level, started };
+    if level == Level::Strong {
+        return api.write(request, params, submission, call);
+    }
+    let is_read_only = api.job(0, request, params).and_then(|mut job| {
+        let is_read_only = job.run(|| api.node.is_read_only(&submission.statements));
+        // What can never be compiled is no read, and fails as a write.
+        if job.shortage() == Some(Short::Now) { Err(refusal(Short::Now)) } else { Ok(is_read_only) }
+    });
+    let is_read_only = match is_read_only {
+        Ok(is_read_only) => is_read_only,
+        Err(refusal) => return refusal,
+    };
+    match is_read_only {
+        Ok(true) => api.read(request, params, submission, call),
+        Ok(false) => api.write(request, params, submission, call),
+        Err(error) => api.fail_results(error.into(), request, params, call.form),
+    }
+}
+
+/// A request's output options, consistency level and start time.
+#[derive(Clone, Copy)]
+struct Call {
+    form: Form,
+    level: Level,
+    started: Instant,
+}
+
+impl Api {
+    /// Reads and parses a request's statements. A follower forwards the request instead, unless the
+    /// level is `Level::None`. `Err` holds the final response, which may be the leader's success.
+    fn submission(
+        &self,
+        request: &mut Request<'_>,
+        params: &Params,
+        body_form: BodyForm,
+        form: Form,
+        level: Option<Level>,
+    ) -> Result<Submission, Reply> {
+        let is_get = request.method == Method::Get;
+        let body = if is_get { None } else { Some(self.body(request, params)?) };
+        let sent = body.as_ref().map_or(&[][..], |body| &body.bytes);
+        if level != Some(Level::None) && !self.node.is_leader() {
+            let job = self.job(FORWARD_BYTES, request, params)?;
+            let (sent, task) = (Carried::AsSent(sent), Task::Data(form));
+            if let Some(answer) = self.elsewhere(request, params, sent, task) {
+                return Err(reply::holding(answer, job));
+            }
+        }
+        let Some(body) = body else {
+            let statements = params.sql.clone().map(Statement::plain).into_iter().collect();
+            return Ok(Submission::without_body(statements, &self.memory));
+        };
+        self.parse(request, params, body, body_form)
+    }
+
+    /// Forwards a request that was not executed here because this node is not the leader.
+    fn retry_elsewhere(
+        &self,
+        request: &mut Request<'_>,
+        params: &Params,
+        payload: &[u8],
+        form: Form,
+    ) -> Reply {
+        self.elsewhere(request, params, Carried::AsJson(payload), Task::Data(form))
+            .unwrap_or_else(|| self.not_leader(request, params))
+    }
+
+    fn write(
+        &self,
+        request: &mut Request<'_>,
+        params: &Params,
+        submission: Submission,
+        call: Call,
+    ) -> Reply {
+        let Submission { statements, mut payload, held } = submission;
+        if statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
+            return self.disallowed(call.form);
+        }
+        if statements.is_empty() {
+            return self.results(Answer { index: 0, outcomes: Vec::new() }, held, params, call);
+        }
+        if let Some(refusal) = self.refuse_for_first_releases(&statements) {
+            return refusal;
+        }
+        let limits = &self.settings.limits;
+        let batch = Batch {
+            statements,
+            transaction: params.has(Flag::Transaction),
+            returns_rows: call.form.endpoint == Endpoint::Request,
+            qualify_columns: params.has(Flag::QualifyColumns),
+            instructions_max: shorter(params.db_timeout, limits.write_time_max)
+                .map_or(0, instructions),
+        };
+        let wait_max = self.settings.apply_timeout;
+        let json_bytes = payload.len();
+        payload.extend(self.writing_user(request).iter().flat_map(|user| with_user(&[], user)));
+        let answer = if params.has(Flag::UseReserve) {
+            self.node.execute_from_reserve(batch, &payload, wait_max)
+        } else {
+            self.node.execute(batch, &payload, wait_max)
+        };
+        match answer {
+            Ok(answer) => self.results(answer, held, params, call),
+            Err(ProposeError::NotLeader) => {
+                self.retry_elsewhere(request, params, &payload[..json_bytes], call.form)
+            }
+            Err(error) => self.fail_results(error.into(), request, params, call.form),
+        }
+    }
+
+    /// The sender of an admitted write. If everybody may write, nobody has verified the name.
+    fn writing_user(&self, request: &Request<'_>) -> Option<Vec<u8>> {
+        let (users, needed) = (self.settings.users.as_ref()?, Needed::All(&[Permission::Execute]));
+        let anybody = users.check(&Credentials::None, request.peer.ip(), needed);
+        match (anybody, Credentials::read(request.headers_named("Authorization"))) {
+            (Verdict::Refused, Credentials::Basic { name, .. }) => Some(name),
+            _ => None,
+        }
+    }
+
+    fn read(
+        &self,
+        request: &mut Request<'_>,
+        params: &Params,
+        submission: Submission,
+        call: Call,
+    ) -> Reply {
+        let Submission { statements, payload, held } = submission;
+        let level = call.level;
+        if statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
+            return self.disallowed(call.form);
+        }
+        if statements.is_empty() {
+            return self.results(Answer { index: 0, outcomes: Vec::new() }, held, params, call);
+        }
+        let limits = &self.settings.limits;
+        let query = Query {
+            statements: &statements,
+            transaction: params.has(Flag::Transaction),
+            qualify_columns: params.has(Flag::QualifyColumns),
+            level,
+            freshness: params.freshness.filter(|_| level == Level::None),
+            wait_max: match level {
+                Level::Linearizable => params.linearizable_timeout,
+                Level::None | Level::Weak | Level::Strong => self.settings.apply_timeout,
+            },
+            statement_time_max: shorter(params.db_timeout, limits.query_time_max),
+            result_bytes_max: limits.result_bytes_max,
+        };
+        let client = request.client.clone();
+        let gone: Gone = Arc::new(move || client.is_gone());
+        // Count before reading, or entries applied after the read began would go unreported.
+        let unapplied = if level == Level::None { self.node.unapplied() } else { 0 };
+        let mut job = match self.job(READ_BYTES, request, params) {
+            Ok(job) => job,
+            Err(refusal) => return refusal,
+        };
+        let reading = match job.run(|| self.node.begin_query(&query, &gone)) {
+            Ok(reading) => reading,
+            Err(ReadError::NotLeader) => {
+                return self.retry_elsewhere(request, params, &payload, call.form);
+            }
+            Err(error) => return self.fail_results(error.into(), request, params, call.form),
+        };
+        let Call { form, started, .. } = call;
+        let shows_index = params.has(Flag::RaftIndex);
+        let transaction = params.has(Flag::Transaction);
+        let answering = Answering { reading, statements, form, started, shows_index };
+        let count = move |counted| count_outcomes(&counted, form.endpoint, transaction);
+        let mut reply = reply::pushed(Box::new(move |outlet| {
+            // Keep the statements' memory reserved until the last row is sent.
+            let _held = held;
+            job.run(|| answering.run(outlet, count))
+        }));
+        behind::note(&mut reply, unapplied);
+        self.served(reply)
+    }
+
+    /// Resolves the read level. `auto` means none on a read replica and weak on a voter.
+    fn level(&self, params: &Params) -> Level {
+        if let params::Level::Fixed(level) = params.level {
+            return level;
+        }
+        let is_voter = self.node.cluster().own().is_none_or(|member| member.is_voter);
+        if is_voter { Level::Weak } else { Level::None }
+    }
+
+    fn results(&self, answer: Answer, held: Held, params: &Params, call: Call) -> Reply {
+        let has_failed = |outcome: &&Outcome| matches!(outcome.result, StatementResult::Failed(_));
+        let failures = count(answer.outcomes.iter().filter(has_failed));
+        let counted = Counted { outcomes: count(answer.outcomes.iter()), failures };
+        count_outcomes(&counted, call.form.endpoint, params.has(Flag::Transaction));
+        let envelope = Envelope {
+            error: None,
+            seconds: call.started.elapsed().as_secs_f64(),
+            sequence_number: None,
+            raft_index: if params.has(Flag::RaftIndex) { answer.index } else { 0 },
+        };
+        let bytes: u64 = answer.outcomes.iter().map(Outcome::bytes).sum();
+        if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
+            return self.served(reply::bytes(results::encode(
+                &answer.outcomes,
+                envelope,
+                call.form,
+            )));
+        }
+        let kept = memory::work().record(bytes);
+        self.served(reply::pushed(Box::new(move |outlet| {
+            let _until_the_last_row = (held, kept);
+            rows::send_held(outlet, answer.outcomes, envelope, call.form)
+        })))
+    }
+
+    /// Rejects statements that a member running release 0.1.0 could not decode.
+    pub(in crate::api) fn refuse_for_first_releases(
+        &self,
+        statements: &[Statement],
+    ) -> Option<Reply> {
+        let is_readable = statements.iter().all(Statement::is_for_first_releases)
+            || self.node.cluster().members.values().all(|member| member.writes_pages);
+        let sentence = "parameters must be either positional or a single object of named values \
+            until all nodes of the cluster are upgraded";
+        (!is_readable).then(|| reply::text(400, sentence))
+    }
+
+    /// Rejects a whole request because it contains a disallowed pragma.
+    pub(in crate::api) fn disallowed(&self, form: Form) -> Reply {
+        let envelope = Envelope { error: Some("disallowed pragma"), ..Envelope::default() };
+        self.served(reply::bytes(results::encode(&[], envelope, form)))
+    }
+}
+
+pub(in crate::api) fn form(endpoint: Endpoint, params: &Params) -> Form {
+    Form {
+        endpoint,
+        associative: params.has(Flag::Associative),
+        blob_array: params.has(Flag::BlobArray),
+        stored: params.has(Flag::Stored),
+        exact: params.has(Flag::Exact),
+        lossless: params.has(Flag::Lossless),
+        timings: params.has(Flag::Timings),
+        pretty: params.has(Flag::Pretty),
+    }
+}
+
+fn count<T>(things: impl Iterator<Item = T>) -> u64 {
+    u64::try_from(things.count()).unwrap_or(u64::MAX)
+}
+
+fn count_outcomes(counted: &Counted, endpoint: Endpoint, is_transaction: bool) {
+    let (runs, transactions, failures) = match endpoint {
+        Endpoint::Execute => {
+            (Stat::DbExecutions, Stat::DbExecuteTransactions, Stat::DbExecutionErrors)
+        }
+        Endpoint::Query => (Stat::DbQueries, Stat::DbQueryTransactions, Stat::DbQueryErrors),
+        Endpoint::Request => {
+            (Stat::DbRequests, Stat::DbRequestTransactions, Stat::DbExecutionErrors)
+        }
+    };
+    stats::add(runs, counted.outcomes);
+    stats::add(transactions, u64::from(is_transaction));
+    stats::add(failures, counted.failures);
+}

@@ -1,0 +1,45 @@
+//! What the archive and the backups need to know of the cluster.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::node::{Handle, ReadError};
+
+/// Timeout for a majority to confirm this node's leadership.
+const CONFIRM_MAX: Duration = Duration::from_secs(10);
+
+/// The other nodes of the cluster, for targets that keep their catalogue with the nodes.
+pub trait Peers: Send + Sync {
+    /// The Raft addresses of the other nodes.
+    fn others(&self) -> Vec<String>;
+
+    /// Sends a request to one node and returns its response.
+    fn ask(&self, address: &str, question: &Value) -> Result<Value, String>;
+}
+
+/// Why this node must not write to the target now.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum NotLeading {
+    #[error("timed out waiting for a majority to confirm this node as leader")]
+    Unconfirmed,
+    #[error("this node leads no longer")]
+    Deposed,
+    /// The node leads again, in a later term.
+    #[error("leadership changed meanwhile: another node may have taken a newer copy")]
+    Interrupted,
+}
+
+/// Whether this node is the one to write to the target now.
+pub(crate) fn is_on_duty(node: &Handle) -> bool {
+    // A backup taken before a restore finishes could replace the copy that the restore needs.
+    node.is_leader() && node.is_caught_up() && !node.is_restoring()
+}
+
+/// Confirms leadership with a majority and returns the term.
+pub(crate) fn confirm_lead(node: &Handle) -> Result<u64, NotLeading> {
+    node.confirm_lead(CONFIRM_MAX).map_err(|error| match error {
+        ReadError::TimedOut => NotLeading::Unconfirmed,
+        _ => NotLeading::Deposed,
+    })
+}

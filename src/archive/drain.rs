@@ -1,0 +1,142 @@
+//! Holds a stopping node back until the archive can restore its writes.
+//!
+//! The data directory may not outlive the process, as in a container without a volume. The log
+//! alone is not enough then: a new timeline or a load also needs its copy.
+
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use crossbeam_channel::Sender;
+use serde_json::json;
+
+use super::cluster::Peers;
+use super::status::SharedStatus;
+use crate::node::Handle;
+use crate::os;
+
+/// Interval between checks of the progress, and between questions to the leader.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// The longest wait. It is enough to copy some gigabytes.
+const WAIT_MAX: Duration = Duration::from_mins(10);
+
+/// The longest wait while no log file arrives and no needed copy is running.
+const STILL_MAX: Duration = Duration::from_secs(20);
+
+/// A second attempt gets over a replaced index. More would only delay the stop.
+const ATTEMPTS: u32 = 2;
+
+/// How much later the leader may get the signal when a whole cluster is stopped.
+const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
+
+pub(super) struct Drain {
+    pub(super) node: Handle,
+    pub(super) peers: Arc<dyn Peers>,
+    pub(super) status: SharedStatus,
+    pub(super) has_given_up: bool,
+}
+
+impl Drain {
+    /// Waits until the entries applied so far can be restored, or `is_hurried` says yes. A message
+    /// to `wake` makes the archive's thread send at once.
+    pub(super) fn wait(&mut self, wake: &Sender<()>, is_hurried: &mut dyn FnMut() -> bool) {
+        self.status.with(|status| status.is_stopping = true);
+        if self.has_given_up {
+            return;
+        }
+        if !self.node.is_leader() {
+            return self.stand_by(is_hurried);
+        }
+        self.status.with(|status| status.is_draining = true);
+        if let Err(why) = self.lead(wake, is_hurried) {
+            self.has_given_up = true;
+            if self.node.is_empty() != Ok(true) {
+                log::error!(
+                    "the archive cannot restore the newest writes: {why}. Keep the data directory \
+                     until a leader has archived them"
+                );
+            }
+        }
+        self.status.with(|status| status.is_draining = false);
+    }
+
+    fn lead(
+        &self,
+        wake: &Sender<()>,
+        is_hurried: &mut dyn FnMut() -> bool,
+    ) -> Result<(), Undrained> {
+        let (goal, began) = (self.node.progress().1, os::now());
+        let (mut moved, mut reached, mut attempts, mut has_told) = (began, 0, 0, false);
+        while !self.status.with(|status| status.can_restore(goal)) {
+            let (archived, needs_copy, error) = self.status.with(|status| {
+                let needs_copy = status.needs_copy();
+                let no_copy = (needs_copy && status.has_backup_failed).then(|| NO_COPY.to_owned());
+                (status.archived, needs_copy, status.error.clone().or(no_copy))
+            });
+            match error {
+                Some(why) if attempts == ATTEMPTS => return Err(Undrained::Failed(why)),
+                None if attempts > 0 => {}
+                Some(_) | None => {
+                    attempts += 1;
+                    // Both threads now try again without their pauses.
+                    self.status.with(|it| (it.error, it.has_backup_failed) = (None, false));
+                    wake.try_send(()).ok();
+                }
+            }
+            let is_copying = needs_copy && self.status.with(|status| status.is_copying);
+            if is_copying && !std::mem::replace(&mut has_told, true) {
+                log::info!("waiting for a copy that the archive needs; a second signal ends this");
+            }
+            if is_copying || archived != reached {
+                (moved, reached) = (os::now(), archived);
+            }
+            if !self.node.is_leader() {
+                return Err(Undrained::Deposed);
+            }
+            if is_hurried() || os::since(moved) > STILL_MAX || os::since(began) > WAIT_MAX {
+                return Err(Undrained::Late);
+            }
+            sleep(POLL_EVERY);
+        }
+        Ok(())
+    }
+
+    /// Stays while a leader that stops too needs a majority to store its copy.
+    fn stand_by(&self, is_hurried: &mut dyn FnMut() -> bool) {
+        let began = os::now();
+        while os::since(began) < WAIT_MAX && !is_hurried() {
+            let cluster = self.node.cluster();
+            let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &json!({})));
+            let Some(Ok(answer)) = answer else {
+                let applied = self.node.progress().1;
+                if answer.is_none() && self.status.with(|status| status.archived) < applied {
+                    log::warn!(
+                        "there is no leader, so the archive may lack the newest writes. Keep the \
+                         data directory until a leader has archived them"
+                    );
+                }
+                return;
+            };
+            let may_follow = answer["needs_copy"] == true && os::since(began) < SIGNAL_SPREAD;
+            if answer["settling"] != true && !may_follow {
+                return;
+            }
+            sleep(POLL_EVERY);
+        }
+    }
+}
+
+const NO_COPY: &str = "the copy that it needs has failed";
+
+/// Why the node stops although the archive is behind.
+#[derive(Debug, thiserror::Error)]
+enum Undrained {
+    /// The last error of the archive or of the copy.
+    #[error("{0}")]
+    Failed(String),
+    #[error("this node leads no longer")]
+    Deposed,
+    #[error("the node could not wait any longer for the target")]
+    Late,
+}

@@ -1,0 +1,256 @@
+//! The index of a timeline: its copies, its runs of log files, and its breaks.
+//!
+//! The index does not list each file, so it stays small and is rarely written. The last run may
+//! have more files than the index says.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::db::start::Start;
+use crate::fields::lenient;
+
+/// The file is written with its keys sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Index {
+    #[serde(skip)]
+    pub(super) timeline: String,
+    /// Sorted by entry.
+    #[serde(rename = "copies")]
+    pub(super) bases: Vec<Base>,
+    pub(super) runs: Vec<Run>,
+    pub(super) breaks: Vec<Break>,
+    /// Retention has given up the entries up to this one.
+    pub(super) expired: u64,
+}
+
+/// A copy that entries can be applied to.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Base {
+    pub(super) name: String,
+    /// When the database reached this state, in milliseconds since 1970.
+    #[serde(rename = "unix_ms")]
+    pub(super) time: i64,
+    /// SHA-256 of the stored file.
+    #[serde(default, deserialize_with = "lenient")]
+    pub(super) sha256: Option<String>,
+    #[serde(with = "stored_start")]
+    pub(super) start: Start,
+    #[serde(flatten)]
+    pub(super) proof: Proof,
+}
+
+/// Whether the copy before this one and the log gave the same pages.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(from = "StoredProof", into = "StoredProof")]
+pub(super) enum Proof {
+    Untried,
+    Passed,
+    Failed(String),
+}
+
+#[derive(Deserialize, Serialize)]
+struct StoredProof {
+    #[serde(default, deserialize_with = "lenient")]
+    proven: Option<bool>,
+    #[serde(default, deserialize_with = "lenient")]
+    error: Option<String>,
+}
+
+/// The log files of one leader.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Run {
+    pub(super) name: String,
+    #[serde(with = "pair")]
+    pub(super) files: Range<u32>,
+}
+
+/// Entries that cannot be replayed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Break {
+    pub(super) first: u64,
+    pub(super) last: u64,
+    /// Otherwise the node dropped the entries before they were archived.
+    #[serde(rename = "load")]
+    pub(super) is_load: bool,
+}
+
+impl Base {
+    pub(crate) fn new(name: String, taken_at: i64, sha256: Option<String>, start: Start) -> Self {
+        // A database that no request has reached has no time of its own.
+        let time = if start.standing.clock == 0 { taken_at } else { start.standing.clock };
+        Self { name, time, sha256, start, proof: Proof::Untried }
+    }
+
+    pub(super) fn entry(&self) -> u64 {
+        self.start.standing.applied.index
+    }
+}
+
+impl From<StoredProof> for Proof {
+    fn from(stored: StoredProof) -> Self {
+        stored.proven.map_or(Self::Untried, |_| stored.error.map_or(Self::Passed, Self::Failed))
+    }
+}
+
+impl From<Proof> for StoredProof {
+    fn from(proof: Proof) -> Self {
+        match proof {
+            Proof::Untried => Self { proven: None, error: None },
+            Proof::Passed => Self { proven: Some(true), error: None },
+            Proof::Failed(why) => Self { proven: Some(false), error: Some(why) },
+        }
+    }
+}
+
+impl Run {
+    pub(super) fn file(&self, number: u32) -> String {
+        format!("{}-{number:08}", self.name)
+    }
+}
+
+impl Index {
+    /// The number of log files in all runs.
+    pub(super) fn file_count(&self) -> usize {
+        self.runs.iter().map(|run| run.files.len()).sum()
+    }
+
+    /// The name of a log file, by its position among all of them.
+    pub(super) fn file(&self, mut position: usize) -> Option<String> {
+        for run in &self.runs {
+            match run.files.clone().nth(position) {
+                Some(number) => return Some(run.file(number)),
+                None => position -= run.files.len(),
+            }
+        }
+        None
+    }
+
+    /// Forgets the oldest log file. The last run stays, because its leader may still write.
+    pub(super) fn forget_first_file(&mut self) {
+        self.runs.iter_mut().find_map(|run| run.files.next());
+        while self.runs.len() > 1 && self.runs[0].files.is_empty() {
+            self.runs.remove(0);
+        }
+    }
+
+    /// Forgets a removed copy. If retention has `retired` it, the log before the next copy expires
+    /// too. If it was lost, that log must stand in for it.
+    pub(super) fn forget_base(&mut self, name: &str, retired: u64) {
+        let Some(place) = self.bases.iter().position(|base| base.name == name) else { return };
+        if self.bases.remove(place).entry() > retired {
+            return;
+        }
+        self.expired = self.expired.max(self.bases.get(place).map_or(0, Base::entry));
+        self.breaks.retain(|found| found.last > self.expired);
+    }
+
+    /// The first break behind entry `from`, up to entry `to`.
+    pub(super) fn break_between(&self, from: u64, to: u64) -> Option<&Break> {
+        self.breaks.iter().find(|found| from < to && found.last > from && found.first <= to)
+    }
+
+    /// The newest copy that waits for its proof, and the copy before it.
+    pub(super) fn unproven(&self, archived: u64) -> Option<&[Base; 2]> {
+        self.bases.array_windows().rfind(|[old, new]| {
+            new.proof == Proof::Untried
+                && old.entry() >= self.expired
+                && new.entry() <= archived
+                && self.break_between(old.entry(), new.entry()).is_none()
+        })
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        json!(self)
+    }
+
+    pub(super) fn parse(timeline: &str, bytes: &[u8]) -> Option<Self> {
+        // A `Value` allows a key twice, which a struct would refuse.
+        let value = serde_json::from_slice(bytes).ok()?;
+        let index = Self { timeline: timeline.to_owned(), ..serde_json::from_value(value).ok()? };
+        index.runs.iter().all(|run| is_name(&run.name)).then_some(index)
+    }
+}
+
+/// A range as `[start, end]`.
+mod pair {
+    use std::ops::Range;
+
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(range: &Range<u32>, to: S) -> Result<S::Ok, S::Error> {
+        [range.start, range.end].serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Range<u32>, D::Error> {
+        <[u32; 2]>::deserialize(field).map(|[start, end]| start..end)
+    }
+}
+
+/// A [`Start`] in the form that the database gives it.
+pub(crate) mod stored_start {
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+    use serde_json::Value;
+
+    use crate::db::start::Start;
+
+    pub(crate) fn serialize<S: Serializer>(start: &Start, to: S) -> Result<S::Ok, S::Error> {
+        start.to_json().serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Start, D::Error> {
+        Start::from_json(&Value::deserialize(field)?).ok_or_else(|| D::Error::custom("no start"))
+    }
+}
+
+/// Whether text from the target may become part of a file name.
+pub(super) fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In the format of the releases.
+    const GOLDEN: &str = include_str!("index.golden.json").trim_ascii_end();
+
+    fn rewritten(text: &str) -> Option<String> {
+        Some(Index::parse("t", text.as_bytes())?.to_json().to_string())
+    }
+
+    #[test]
+    fn the_format_stays_byte_for_byte() {
+        assert_eq!(rewritten(GOLDEN).unwrap(), GOLDEN);
+        let index = Index::parse("t", GOLDEN.as_bytes()).unwrap();
+        assert_eq!(
+            (index.timeline.as_str(), index.file(2).unwrap()),
+            ("t", "01-ab-00000004".into())
+        );
+    }
+
+    #[test]
+    fn only_checksums_and_proofs_may_be_absent_or_of_another_type() {
+        for (from, to, is_read) in [
+            (r#""sha256":null,"#, "", true),
+            (r#""sha256":null"#, r#""sha256":1,"new":1"#, true),
+            (r#""error":null,"#, "", true),
+            (r#""proven":null"#, r#""proven":"yes","error":"ignored""#, true),
+            (r#""proven":false"#, r#""proven":true"#, true),
+            (r#""expired":1,"#, "", false),
+            (r#","load":true"#, "", false),
+            ("01-ab", "../ab", false),
+            ("[2,5]", "[2]", false),
+            ("digest", "other", false),
+        ] {
+            assert!(GOLDEN.contains(from), "{from}");
+            assert_eq!(
+                rewritten(&GOLDEN.replace(from, to)).as_deref(),
+                is_read.then_some(GOLDEN),
+                "{to}"
+            );
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The format of the archive's files: an envelope, and the entries in it.
+//!
+//! ```text
+//! quorlite-archive 1 NAME    one line with the version and the file's own name
+//! content
+//! crc32c 0badc0de            one line with the checksum of everything before it
+//! ```
+//!
+//! The content of a log file is one zstd frame of consecutive entries. Each has its index and term
+//! (8 bytes each), its kind (1), its length (8) and its body. Numbers are little-endian.
+
+use std::io::Read as _;
+
+use crate::command::Command;
+use crate::raft::{EntryId, EntryKind};
+use crate::storage::Entry;
+
+const MAGIC: &str = "quorlite-archive";
+const VERSION: u32 = 1;
+
+/// Limit on a file, packed or not. The largest request is less than half of it.
+pub(super) const BYTES_MAX: u64 = 1 << 30;
+
+/// The quickest level, because the last file is packed again at every interval.
+pub(super) const ZSTD_LEVEL: i32 = 1;
+
+/// The position in this list is the kind's number in a file.
+const KINDS: [EntryKind; 3] = [EntryKind::Noop, EntryKind::Command, EntryKind::Membership];
+
+/// What is wrong with a file. The words follow its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Defect {
+    #[error("is missing")]
+    Missing,
+    #[error("is damaged or cut short")]
+    Checksum,
+    #[error("is damaged")]
+    Content,
+    #[error("holds another file of this or another cluster")]
+    Misplaced,
+    #[error("was written by a newer version of Quorlite; use that version")]
+    Newer,
+}
+
+/// Puts content into an envelope.
+pub(super) fn seal(name: &str, content: &[u8]) -> Vec<u8> {
+    let mut bytes = [format!("{MAGIC} {VERSION} {name}\n").as_bytes(), content].concat();
+    bytes.extend(trailer(&bytes).into_bytes());
+    bytes
+}
+
+/// Checks an envelope and returns its content.
+pub(super) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<&'b [u8], Defect> {
+    let (sealed, end) = bytes.split_at(bytes.len().saturating_sub(trailer(&[]).len()));
+    let line_end = memchr::memchr(b'\n', sealed).filter(|_| end == trailer(sealed).as_bytes());
+    let line_end = line_end.ok_or(Defect::Checksum)?;
+    let line = String::from_utf8_lossy(&sealed[..line_end]);
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        [MAGIC, version, ..] if version.parse() != Ok(VERSION) => Err(Defect::Newer),
+        [MAGIC, _, own] if own == name => Ok(&sealed[line_end + 1..]),
+        _ => Err(Defect::Misplaced),
+    }
+}
+
+fn trailer(bytes: &[u8]) -> String {
+    format!("\ncrc32c {:08x}\n", crc32c::crc32c(bytes))
+}
+
+/// Appends an entry to the unpacked content of a log file.
+pub(super) fn push(content: &mut Vec<u8>, entry: &Entry) {
+    let kind = KINDS.iter().zip(0..).find(|(kind, _)| **kind == entry.kind);
+    content.extend(entry.id.index.to_le_bytes());
+    content.extend(entry.id.term.to_le_bytes());
+    content.push(kind.expect("every kind is listed").1);
+    content.extend((entry.body.len() as u64).to_le_bytes());
+    content.extend_from_slice(&entry.body);
+}
+
+/// Decodes the packed content of a log file: at least one entry, and all consecutive.
+pub(super) fn entries(packed: &[u8]) -> Option<Vec<Entry>> {
+    let mut content = Vec::new();
+    zstd::Decoder::new(packed).ok()?.take(BYTES_MAX).read_to_end(&mut content).ok()?;
+    let (mut rest, mut entries) = (content.as_slice(), Vec::<Entry>::new());
+    while !rest.is_empty() || entries.is_empty() {
+        let id = EntryId { index: number(&mut rest)?, term: number(&mut rest)? };
+        let kind = *KINDS.get(usize::from(*rest.split_off_first()?))?;
+        let length = usize::try_from(number(&mut rest)?).ok()?;
+        let before = id.index.checked_sub(1)?;
+        if entries.last().is_some_and(|last| last.id.index != before) {
+            return None;
+        }
+        entries.push(Entry { id, kind, body: rest.split_off(..length)?.into() });
+    }
+    Some(entries)
+}
+
+fn number(rest: &mut &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(rest.split_off(..8)?.try_into().ok()?))
+}
+
+/// The encoded command of an entry. Elections and changes of members have none.
+pub(super) fn command_of(entry: &Entry) -> Option<&[u8]> {
+    (entry.kind == EntryKind::Command).then_some(&entry.body)
+}
+
+/// The leader's time of an entry, in milliseconds since 1970.
+pub(super) fn time_of(entry: &Entry) -> Option<i64> {
+    Some(Command::outline(command_of(entry)?).ok()?.stamp.unix_milliseconds)
+}
+
+pub(super) fn is_load(entry: &Entry) -> bool {
+    command_of(entry).is_some_and(|body| Command::outline(body).is_ok_and(|it| it.kind == "load"))
+}
+
+/// The SHA-256 of an entry's detached body. A load has none here, because a copy stands for it.
+pub(super) fn body_of(entry: &Entry) -> Option<String> {
+    Command::body_named_by(command_of(entry)?).ok()?.filter(|_| !is_load(entry))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_change_of_an_envelope_is_noticed() {
+        let sealed = seal("a", b"content");
+        assert!(sealed.starts_with(b"quorlite-archive 1 a\ncontent\ncrc32c "));
+        assert_eq!(unseal("a", &sealed), Ok(&b"content"[..]));
+        assert!(unseal("b", &sealed).is_err());
+        for bit in 0..8 * sealed.len() {
+            let mut changed = sealed.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(unseal("a", &changed), Err(Defect::Checksum));
+            assert_eq!(unseal("a", &sealed[..bit / 8]), Err(Defect::Checksum));
+        }
+        let newer = "quorlite-archive 2 a\n";
+        let newer = newer.to_owned() + &trailer(newer.as_bytes());
+        assert_eq!(unseal("a", newer.as_bytes()), Err(Defect::Newer));
+    }
+
+    #[test]
+    fn changed_entries_never_read_as_the_written_ones() {
+        let entry =
+            |(kind, index)| Entry { id: EntryId { term: 2, index }, kind, body: [7].into() };
+        let written: Vec<Entry> = KINDS.into_iter().zip(1..).map(entry).collect();
+        let mut content = Vec::new();
+        written.iter().for_each(|entry| push(&mut content, entry));
+        let read = |content: &[u8]| entries(&zstd::bulk::compress(content, ZSTD_LEVEL).unwrap());
+        assert_eq!(read(&content).as_ref(), Some(&written));
+        for bit in 0..8 * content.len() {
+            let mut changed = content.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert_ne!(read(&changed).as_ref(), Some(&written));
+            assert_ne!(read(&content[..bit / 8]).as_ref(), Some(&written));
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Moments of an archive, and times as people write them.
+
+use std::fmt;
+
+use jiff::civil::{DateTime, Time};
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Span, Timestamp};
+
+use crate::os;
+
+/// Digits of a Unix time since 2001. A shorter number may be meant as an entry or a date.
+const UNIX_DIGITS: usize = 10;
+
+/// The state of the database that a user asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// The end of the archive.
+    Latest,
+    /// This time, in milliseconds since 1970.
+    At(i64),
+    /// Just before this entry.
+    Before(u64),
+}
+
+/// The state of the database after one entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Point {
+    /// The last entry that is applied.
+    pub entry: u64,
+    /// The leader's time of the last entry up to it, in milliseconds since 1970.
+    pub time: i64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TimeError {
+    #[error(
+        "\"{0}\" is no time: write it like '2026-12-18 10:42', '2026-12-18T10:42:00Z', \
+         '10:42 Europe/Paris', '@1797586920' or '1 hour ago'"
+    )]
+    NoTime(String),
+    #[error("the time zone {0} is not known: give an offset, as in {1}+01:00")]
+    UnknownZone(String, DateTime),
+    #[error("the clocks were changed at \"{0}\": add the offset, as in {1}+01:00")]
+    Ambiguous(String, DateTime),
+    #[error("\"{text}\" is in the future: it is {now} here. Give an earlier time, or latest")]
+    Future { text: String, now: String },
+}
+
+impl Moment {
+    /// Parses `latest` or a time.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        Self::read(text).map_err(|error| error.to_string())
+    }
+
+    /// Like [`Self::parse`], with a typed error.
+    pub(crate) fn read(text: &str) -> Result<Self, TimeError> {
+        if text == "latest" { Ok(Self::Latest) } else { read_time(text).map(Self::At) }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entry {} of {}", self.entry, local_time(self.time))
+    }
+}
+
+/// Formats a time in the local zone. [`parse_time`] reads the result.
+pub fn local_time(unix_milliseconds: i64) -> String {
+    let time = Timestamp::from_millisecond(unix_milliseconds).unwrap_or_default();
+    time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
+}
+
+/// Parses a past time into milliseconds since 1970. A time without a zone is local.
+pub fn parse_time(text: &str) -> Result<i64, String> {
+    read_time(text).map_err(|error| error.to_string())
+}
+
+fn read_time(text: &str) -> Result<i64, TimeError> {
+    let now = Timestamp::UNIX_EPOCH.saturating_add(os::wall_clock()).unwrap_or_default();
+    // A machine without a zone of its own is in UTC.
+    let unset = || std::env::var_os("TZ").is_none().then_some(TimeZone::UTC);
+    let local = TimeZone::try_system().ok().or_else(unset);
+    parse_time_at(text.trim(), now, local).map(Timestamp::as_millisecond)
+}
+
+/// `local` is `None` if `TZ` names a zone that is not known.
+fn parse_time_at(
+    text: &str,
+    now: Timestamp,
+    local: Option<TimeZone>,
+) -> Result<Timestamp, TimeError> {
+    let wrong = || TimeError::NoTime(text.to_owned());
+    let here = now.to_zoned(local.clone().unwrap_or(TimeZone::UTC));
+    // `date` and logs put a space before the zone.
+    let joined = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
+    let (clock, name) = split_zone(text);
+    let time = if let Some(time) = joined.parse().ok().or_else(|| unix_time(text)) {
+        time
+    } else if text == "now" {
+        now
+    } else if let Some(span) = text.parse::<Span>().ok().filter(|_| !text.contains(':')) {
+        here.checked_sub(span.abs()).map_err(|_| wrong())?.timestamp()
+    } else {
+        let zone = name.map_or(local, |name| TimeZone::get(name).ok());
+        let today = now.to_zoned(zone.clone().unwrap_or(TimeZone::UTC)).date();
+        // A bare number may be meant as an entry, and the parsers would drop an offset or a zone.
+        let civil = if clock.contains(['+', '[']) {
+            None
+        } else if clock.contains('-') {
+            clock.parse::<DateTime>().ok()
+        } else {
+            let time = clock.parse::<Time>().ok().filter(|_| clock.contains(':'));
+            time.map(|time| today.to_datetime(time))
+        };
+        let civil = civil.ok_or_else(wrong)?;
+        let zone = zone.ok_or_else(|| {
+            TimeError::UnknownZone(name.unwrap_or("in the variable TZ").to_owned(), civil)
+        })?;
+        zone.to_ambiguous_timestamp(civil)
+            .unambiguous()
+            .map_err(|_| TimeError::Ambiguous(text.to_owned(), civil))?
+    };
+    if time > now {
+        let now = here.strftime("%Y-%m-%d %H:%M:%S%:z").to_string();
+        return Err(TimeError::Future { text: text.to_owned(), now });
+    }
+    Ok(time)
+}
+
+/// Splits off the name of a zone. Abbreviations are none: `IST` means three zones, and people write
+/// `EST` in summer too.
+fn split_zone(text: &str) -> (&str, Option<&str>) {
+    let bracketed = text.strip_suffix(']').and_then(|text| text.split_once('['));
+    let word = || text.rsplit_once(' ').filter(|(_, name)| name.contains('/') || *name == "UTC");
+    bracketed.or_else(word).map_or((text, None), |(clock, name)| (clock.trim_end(), Some(name)))
+}
+
+/// Parses seconds since 1970, which may have a fraction and a leading `@`.
+fn unix_time(text: &str) -> Option<Timestamp> {
+    let is_long = |text: &&str| text.split('.').next().is_some_and(|it| it.len() == UNIX_DIGITS);
+    let seconds = text.strip_prefix('@').or(Some(text).filter(is_long))?;
+    let is_number = seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let since = format!("{seconds}s").parse::<SignedDuration>().ok().filter(|_| is_number)?;
+    Timestamp::from_duration(since).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str, local: Option<TimeZone>) -> Result<String, String> {
+        parse_time_at(text, "2026-12-18T10:42:00Z".parse().unwrap(), local)
+            .map(|it| it.to_string())
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn times_are_local_unless_they_name_a_zone() {
+        let paris = |text| parse(text, TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").ok());
+        for text in ["2026-12-18 10:42", "10:42", "10:42:00"] {
+            assert_eq!(paris(text).as_deref(), Ok("2026-12-18T09:42:00Z"), "{text}");
+            assert!(parse(text, None).unwrap_err().contains("TZ is not known"), "{text}");
+        }
+        for text in [
+            "1 hour ago",
+            "1h",
+            "2026-12-18 09:42 UTC",
+            "09:42 UTC",
+            "2026-12-18T09:42Z",
+            "2026-12-18 11:42:00.000+02:00",
+            "1797586920",
+            "@1797586920.000",
+            "2026-12-18 04:42 America/New_York",
+            "2026-12-18T04:42[America/New_York]",
+            "22:42 Pacific/Pago_Pago",
+        ] {
+            assert_eq!(paris(text).as_deref(), Ok("2026-12-18T09:42:00Z"), "{text}");
+            assert_eq!(parse(text, None), paris(text), "{text}");
+        }
+        assert_eq!(paris("now").as_deref(), Ok("2026-12-18T10:42:00Z"));
+        let wrong = ["", "@", "1042", "20261218", "1797586920000", "25:00:00", "soon", "9:42 EST"];
+        for text in wrong.into_iter().chain(["10:42+02:00", "10:42-02:00", "10:42 +02 Asia/Baku"]) {
+            assert!(paris(text).unwrap_err().contains("is no time"), "{text}");
+        }
+        for text in ["10:42 Europe/Pari", "2026-12-18T10:42[Europe/Pari]"] {
+            assert!(paris(text).unwrap_err().contains("Europe/Pari is not known"), "{text}");
+        }
+        assert!(paris("11:43").unwrap_err().contains("in the future"));
+        for text in ["2026-10-25 02:30", "2026-10-25T02:30[Europe/Paris]"] {
+            assert!(paris(text).unwrap_err().contains("add the offset"), "{text}");
+        }
+    }
+}

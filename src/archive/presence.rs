@@ -1,0 +1,89 @@
+//! Tells a target that is away from one that has no archive of this cluster yet.
+//!
+//! A bare mount point, or a command that hides its errors, looks like an empty target. So each
+//! node remembers the cluster's timeline, and a leader that does not find it waits for it.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+
+use super::index::Index;
+use super::log_file::Defect;
+use super::settings::Settings;
+use super::store::{ArchiveError, Flaw, Store, TIMELINES};
+use crate::hex;
+use crate::os;
+use crate::places::memory::{Fact, Memory};
+
+/// How long a leader waits. It covers the restart of a file server. A new disk or an emptied
+/// bucket must get an archive even if nobody reads the alarm.
+const AWAY_MAX: Duration = Duration::from_hours(1);
+
+pub(super) struct Presence {
+    /// Identifies the target without showing its settings.
+    key: String,
+    memory: Memory,
+    /// Commands see names without the archive's folder.
+    is_flat: bool,
+    missed_since: Option<Instant>,
+}
+
+impl Presence {
+    /// `target` is the target's description, and `folder` the data directory.
+    pub(super) fn new(settings: &Settings, target: &str, folder: &Path) -> Self {
+        let mut sub = settings.sub.clone();
+        let address = json!([target, sub.take("command"), sub.take("endpoint")]);
+        let key = hex::encode(&Sha256::digest(address.to_string()));
+        let is_flat = settings.kind == "exec";
+        Self { memory: Memory::new(folder, key.clone()), key, is_flat, missed_since: None }
+    }
+
+    pub(super) fn key(&self) -> &str {
+        &self.key
+    }
+
+    pub(super) fn remember(&mut self, timeline: &str) {
+        self.memory.note(Fact::Timeline, timeline);
+        self.missed_since = None;
+    }
+
+    /// Returns the index of the newest timeline whose name has this prefix, or `None` if a new
+    /// timeline may begin.
+    pub(super) fn find(
+        &mut self,
+        store: &Store,
+        prefix: &str,
+    ) -> Result<Option<Index>, ArchiveError> {
+        let is_own = |name: &String| name.starts_with(prefix);
+        let has_list = store.open(&store.path(TIMELINES))?.is_some();
+        let listed = store.timelines()?.into_iter().rfind(is_own);
+        let remembered = self.memory.get(Fact::Timeline).map(str::to_owned).filter(is_own);
+        let Some(timeline) = listed.clone().or(remembered) else { return Ok(None) };
+        let why = match store.index(&timeline)? {
+            Ok(index) => return Ok(Some(index)),
+            Err(newer @ Flaw::File(_, Defect::Newer)) => return Err(newer.fatal()),
+            Err(why) => why,
+        };
+        // The list is read again, because the target may have gone since it was first read.
+        let is_dropped = has_list
+            && listed.is_none()
+            && store.open(&store.path(TIMELINES))?.is_some()
+            && !store.timelines()?.contains(&timeline);
+        if is_dropped || os::since(*self.missed_since.get_or_insert_with(os::now)) > AWAY_MAX {
+            log::error!("{why}: the archive begins a new timeline");
+            return Ok(None);
+        }
+        let list = store.path(TIMELINES).replace('/', if self.is_flat { "." } else { "/" });
+        let way = if listed.is_some() {
+            format!("remove the line {timeline} from {list}")
+        } else {
+            format!("create {list} with one empty line")
+        };
+        Err(ArchiveError::Target(format!(
+            "{why}, so the target may be away. If the file is lost for good, a new timeline begins \
+             after an hour, or at once if you {way}"
+        )))
+    }
+}

@@ -1,0 +1,389 @@
+//! Finds timelines, moments and statements in an archive.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::index::{Base, Index, is_name};
+use super::log_file::{command_of, time_of};
+use super::moment::{Moment, Point, local_time};
+use super::store::{ArchiveError, Flaw, Found, Store};
+use crate::command::history;
+use crate::fields::{ConfigError, Fields, expand};
+use crate::stop::Stop;
+use crate::storage::Entry;
+use crate::{os, text};
+
+/// An entry that is further ahead of this machine's clock was dated by a wrong clock.
+const SKEW_MAX_MS: i64 = 600_000;
+
+/// One timeline of an archive, as it was when it was opened.
+#[derive(Clone)]
+pub struct Archive {
+    pub(super) store: Store,
+    pub(super) index: Index,
+    pub(super) stop: Stop,
+    /// Bytes that a rebuild leaves free. `None` lets it use the whole disk.
+    pub(super) reserve: Option<u64>,
+    /// Whether a rebuild builds broken indexes anew, instead of failing.
+    pub(crate) reindexes: bool,
+}
+
+impl Archive {
+    /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
+    /// `timeline`, it takes the one that was being written at the `moment`.
+    pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
+        Self::pick(Self::open_all(file, timeline)?, moment)
+    }
+
+    /// Opens the named timeline, or all that have a copy. There is at least one.
+    pub(crate) fn open_all(file: &Path, timeline: Option<&str>) -> Result<Vec<Self>, ArchiveError> {
+        let stop = Stop::default();
+        let read = || {
+            let text = text::read(file).map_err(ConfigError::rule)?;
+            let value = expand::parse(&text, &|name| std::env::var(name).ok())?;
+            let mut fields = Fields::new("in the file", value)?;
+            Store::new(&fields.word("type")?, fields.object("sub", "in sub")?, &stop)
+        };
+        let store = read().map_err(|why| {
+            let file = file.display();
+            ArchiveError::Usage(format!("cannot use {file} as the file of -auto-backup: {why}"))
+        })?;
+        Self::all(&store, timeline, &stop)
+    }
+
+    pub(crate) fn choose(
+        store: &Store,
+        timeline: Option<&str>,
+        moment: Moment,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
+        Self::pick(Self::all(store, timeline, stop)?, moment)
+    }
+
+    fn all(store: &Store, timeline: Option<&str>, stop: &Stop) -> Result<Vec<Self>, ArchiveError> {
+        let names = match timeline {
+            Some(name) if is_name(name) => vec![name.to_owned()],
+            Some(name) => return Err(ArchiveError::Usage(format!("{name} is no timeline's name"))),
+            None => store.timelines()?,
+        };
+        let mut all = Vec::new();
+        for name in &names {
+            match store.index(name)? {
+                Ok(index) if index.bases.is_empty() => {}
+                Ok(index) => all.push(Self {
+                    store: store.clone(),
+                    index,
+                    stop: stop.clone(),
+                    reserve: None,
+                    reindexes: false,
+                }),
+                Err(why) => {
+                    return Err(ArchiveError::Damaged(format!(
+                        "{why}. Name another line of {} with --timeline, or give one of the copies \
+                         to quorlite restore",
+                        store.path("timelines")
+                    )));
+                }
+            }
+        }
+        if all.is_empty() {
+            return Err(ArchiveError::Damaged(format!(
+                "the target has no archive {} with a copy. One begins when the file of \
+                 -auto-backup has \"log\": \"10s\". If only its file timelines is lost, give the \
+                 NAME of a file NAME.index there to --timeline",
+                store.path("")
+            )));
+        }
+        Ok(all)
+    }
+
+    /// Takes the timeline of the moment from those of [`Self::open_all`]. Fails if only the user
+    /// can tell which one is meant.
+    pub(crate) fn pick(mut all: Vec<Self>, moment: Moment) -> Result<Self, ArchiveError> {
+        if all.len() > 1 && matches!(moment, Moment::Before(_)) {
+            return Err(ask_to_choose(&all, "each with entry numbers of its own")?);
+        }
+        for [old, new] in all.array_windows() {
+            if old.last_time()? > new.first().time {
+                return Err(ask_to_choose(&all, "and not one after the other")?);
+            }
+        }
+        let is_later = |it: &mut Self| matches!(moment, Moment::At(at) if it.first().time > at);
+        while all.len() > 1 && all.pop_if(is_later).is_some() {}
+        Ok(all.pop().expect("open_all finds one or fails"))
+    }
+
+    /// The name of the timeline. Together with an entry it identifies a state.
+    pub fn timeline(&self) -> &str {
+        &self.index.timeline
+    }
+
+    /// A warning that names the other timelines at this place, if there are any. Each timeline
+    /// numbers its entries by itself, so a number alone may mean the wrong entry.
+    pub fn others(&self) -> Option<String> {
+        let (own, mut others) = (self.timeline(), self.store.timelines().ok()?);
+        others.retain(|name| name != own);
+        let (since, names) = (local_time(self.first().time), others.join(", "));
+        (!others.is_empty()).then(|| {
+            format!(
+                "this is timeline {own}, since {since}. Other clusters have written here too, with \
+                 entry numbers of their own. --timeline chooses one of: {names}"
+            )
+        })
+    }
+
+    /// The oldest state.
+    pub fn first(&self) -> Point {
+        point_of(&self.index.bases[0])
+    }
+
+    /// Finds the last entry of the state at `moment`, and says whether the archive ends there.
+    /// Fails for a time behind that end, because the archive may lack writes.
+    pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
+        self.locate_asking(moment, |_, _| false)
+    }
+
+    /// Like [`Self::locate`], but takes the end of the archive for a later time if the cluster can
+    /// vouch for it. `was_idle` says whether nothing was written after an entry, up to a time.
+    pub(crate) fn locate_asking(
+        &self,
+        moment: Moment,
+        was_idle: impl FnOnce(u64, i64) -> bool,
+    ) -> Result<(Point, bool), ArchiveError> {
+        match (self.search(moment)?, moment) {
+            ((end, true), Moment::At(at)) if !was_idle(end.entry, at) => {
+                Err(ArchiveError::Usage(format!(
+                    "the archive ends before {}, and the cluster has not confirmed that nothing \
+                     was written in between. If it still runs, try again after the interval of \
+                     \"log\". The last archived state is {}",
+                    local_time(at),
+                    self.way_to(end)
+                )))
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
+        let is_within = |entry: u64, time: Option<i64>| match moment {
+            Moment::Latest => true,
+            Moment::At(at) => time.is_none_or(|time| time <= at),
+            Moment::Before(before) => entry < before,
+        };
+        let bases = &self.index.bases;
+        let Some(base) = bases.iter().rposition(|base| is_within(base.entry(), Some(base.time)))
+        else {
+            return Err(ArchiveError::Usage(format!(
+                "that moment is before the first copy. The oldest state is {}",
+                self.way_to(self.first())
+            )));
+        };
+        let (mut reached, has_later) = (point_of(&bases[base]), base + 1 < bases.len());
+        let is_exact = |reached: Point| moment == Moment::Before(reached.entry + 1);
+        let mut cursor = self.after(reached.entry)?;
+        while !is_exact(reached) {
+            let entries = match cursor.next()? {
+                Some(Ok(entries)) => entries,
+                Some(Err(why)) => return Err(self.stopped(&why, reached)),
+                None if has_later => return Err(self.stopped(&cursor.why_missing(), reached)),
+                None if matches!(moment, Moment::Before(_)) => {
+                    return Err(ArchiveError::Usage(format!(
+                        "the archive ends at {reached} so far. The leader sends newer entries at \
+                         the interval of \"log\": try again after it. For an entry of an earlier \
+                         cluster, add --timeline"
+                    )));
+                }
+                None => return Ok((reached, true)),
+            };
+            for entry in entries {
+                let time = time_of(&entry);
+                if !is_within(entry.id.index, time) {
+                    if matches!(moment, Moment::At(_)) && time > Some(now() + SKEW_MAX_MS) {
+                        return Err(from_the_future(entry.id.index));
+                    }
+                    return Ok((reached, false));
+                }
+                reached = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
+            }
+        }
+        Ok((reached, false))
+    }
+
+    /// Explains that the log cannot be followed beyond `reached`, and names the nearest states.
+    pub(super) fn stopped(&self, why: &dyn Display, reached: Point) -> ArchiveError {
+        let next = self.index.bases.iter().find(|base| base.entry() > reached.entry);
+        let next = next.map(|base| format!(". The next one is {}", self.way_to(point_of(base))));
+        let (last, next) = (self.way_to(reached), next.unwrap_or_default());
+        ArchiveError::Damaged(format!("{why}. The last good moment is {last}{next}"))
+    }
+
+    /// Names a state and the options that give it.
+    fn way_to(&self, point: Point) -> String {
+        let timeline = self.others().map(|_| format!("--timeline={} ", self.timeline()));
+        format!("{point}: get it with {}--before {}", timeline.unwrap_or_default(), point.entry + 1)
+    }
+
+    /// Returns a cursor over the entries behind `entry`.
+    pub(super) fn after(&self, entry: u64) -> Result<Cursor<'_>, ArchiveError> {
+        let (mut low, mut high) = (0, self.index.file_count());
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            match self.store.entries(&self.index, middle)? {
+                Ok(entries) if entries[0].id.index <= entry + 1 => low = middle,
+                // An unreadable file counts as too late. The cursor then starts earlier than it
+                // must, and skips the entries up to `entry`.
+                Ok(_) | Err(_) => high = middle,
+            }
+        }
+        Ok(Cursor { archive: self, position: low, last: entry, flaw: None })
+    }
+
+    /// Hands the statements to `visit`, newest first, until it returns false. Where entries are
+    /// missing, `visit` gets a sentence.
+    pub fn history(
+        &self,
+        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
+    ) -> Result<(), ArchiveError> {
+        self.history_from(None, visit)
+    }
+
+    /// Like [`Self::history`], but begins at the entry `last`.
+    pub fn history_from(
+        &self,
+        last: Option<u64>,
+        visit: &mut dyn FnMut(Result<Value, String>) -> bool,
+    ) -> Result<(), ArchiveError> {
+        let (mut low, mut end) = (0, self.index.file_count());
+        while let Some(last) = last
+            && end - low > 1
+        {
+            let middle = low.midpoint(end);
+            match self.store.entries(&self.index, middle)? {
+                Ok(entries) if entries[0].id.index > last => end = middle,
+                // An unreadable file counts as early enough. The loop below then starts later than
+                // it must, and skips the entries after `last`.
+                Ok(_) | Err(_) => low = middle,
+            }
+        }
+        let mut before = last.map(|last| last.saturating_add(1));
+        for position in (0..end).rev() {
+            let entries = self.store.entries(&self.index, position)?.unwrap_or_else(|why| {
+                visit(Err(why.to_string()));
+                Vec::new()
+            });
+            for entry in entries.iter().rev() {
+                let index = entry.id.index;
+                match before {
+                    Some(before) if index >= before => continue,
+                    Some(before)
+                        if index + 1 < before && position + 1 == self.index.file_count() =>
+                    {
+                        visit(Err(format!("the archive has nothing after entry {index} so far")));
+                    }
+                    Some(before) if index + 1 < before => {
+                        visit(Err(format!("entries {} to {} are missing", index + 1, before - 1)));
+                    }
+                    Some(_) | None => {}
+                }
+                before = Some(index);
+                let changes = command_of(entry).map(|body| history::changes(index, body));
+                if !changes.into_iter().flatten().all(|change| visit(Ok(change))) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The time of the newest state, as far as it can be read.
+    fn last_time(&self) -> Result<i64, ArchiveError> {
+        let copied = self.index.bases.last().map_or(0, |base| base.time);
+        for position in (0..self.index.file_count()).rev() {
+            let entries = self.store.entries(&self.index, position)?.unwrap_or_default();
+            if let Some(time) = entries.iter().rev().find_map(time_of) {
+                return Ok(time.max(copied));
+            }
+        }
+        Ok(copied)
+    }
+}
+
+fn now() -> i64 {
+    i64::try_from(os::wall_clock().as_millis()).unwrap_or(0)
+}
+
+fn from_the_future(entry: u64) -> ArchiveError {
+    ArchiveError::Usage(format!(
+        "entry {entry} is dated in the future, so a clock was wrong and times do not tell the \
+         moment. Use --before or --at latest. POST /clock corrects the cluster's time"
+    ))
+}
+
+/// Lists the timelines, and says `why` the user must choose one.
+fn ask_to_choose(all: &[Archive], why: &str) -> Result<ArchiveError, ArchiveError> {
+    let mut lines = String::new();
+    for one in all {
+        let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
+        lines += &format!("\n  {}  from {from} to {to}", one.timeline());
+    }
+    Ok(ArchiveError::Usage(format!(
+        "several clusters have written here, {why}. Choose one with --timeline:{lines}"
+    )))
+}
+
+pub(super) fn point_of(base: &Base) -> Point {
+    Point { entry: base.entry(), time: base.time }
+}
+
+/// Reads entries in order, each once, a file at a time.
+pub(super) struct Cursor<'a> {
+    archive: &'a Archive,
+    position: usize,
+    /// The last entry that was returned.
+    last: u64,
+    /// Why a file was skipped. It matters only if no later file has the next entry.
+    flaw: Option<Flaw>,
+}
+
+impl Cursor<'_> {
+    /// Returns the next entries, or why they are missing. `None` at the end of the archive.
+    pub(super) fn next(&mut self) -> Result<Option<Found<Vec<Entry>>>, ArchiveError> {
+        let Archive { store, index, stop, .. } = self.archive;
+        while self.position < index.file_count() {
+            if stop.is_set() {
+                return Err(ArchiveError::Local("the node is stopping".to_owned()));
+            }
+            self.position += 1;
+            match store.entries(index, self.position - 1)? {
+                Err(why) => self.flaw = self.flaw.take().or(Some(why)),
+                Ok(entries) if entries[0].id.index > self.last + 1 => {
+                    return Ok(Some(Err(self.why_missing())));
+                }
+                Ok(mut entries) => {
+                    self.flaw = None;
+                    entries.retain(|entry| entry.id.index > self.last);
+                    if let Some(last) = entries.last() {
+                        self.last = last.id.index;
+                        return Ok(Some(Ok(entries)));
+                    }
+                }
+            }
+        }
+        let is_cut = self.flaw.is_some() || index.break_between(self.last, self.last + 1).is_some();
+        Ok(is_cut.then(|| Err(self.why_missing())))
+    }
+
+    /// Says why the next entry is not there.
+    pub(super) fn why_missing(&self) -> Flaw {
+        let index = &self.archive.index;
+        if self.last < index.expired {
+            return Flaw::Expired;
+        }
+        match index.break_between(self.last, self.last + 1).filter(|found| !found.is_load) {
+            Some(gap) => Flaw::Gap { first: gap.first, last: gap.last },
+            None => self.flaw.clone().unwrap_or(Flaw::MissingEntry(self.last + 1)),
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Makes the database of a moment: the newest sound copy before it, plus the log up to it.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::download::{Fault, download};
+use super::index::Base;
+use super::log_file::{Defect, body_of, is_load};
+use super::moment::Point;
+use super::reader::Archive;
+use super::store::{ArchiveError, Flaw, Found};
+use crate::db::load::{self, LoadError};
+use crate::db::{snapshot, start};
+use crate::node::{Replay, Unapplied};
+use crate::os;
+use crate::places::throttle::Metered;
+use crate::storage::{Entry, durable};
+
+/// The progress of a restore.
+#[derive(Debug)]
+pub enum Step {
+    /// A copy is unusable for this reason, and an older one is tried.
+    Skipped(String),
+    /// The database has reached this state.
+    Reached(Point),
+}
+
+impl Archive {
+    /// Makes a rebuild fail before its entries leave fewer than `bytes` free on the disk.
+    #[must_use]
+    pub fn leaving(self, bytes: u64) -> Self {
+        Self { reserve: Some(bytes), ..self }
+    }
+
+    /// Builds, checks and syncs the database after `entry`. Returns its file, which is in the empty
+    /// folder `scratch`. The caller removes that folder, also after an error.
+    pub fn rebuild(
+        &self,
+        entry: u64,
+        scratch: &Path,
+        tell: &mut dyn FnMut(Step),
+    ) -> Result<PathBuf, ArchiveError> {
+        // Errors must not recommend a copy that has just failed.
+        let (mut unusable, mut sound) = (None, self.clone());
+        for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
+            if let Some(why) = unusable.take() {
+                tell(Step::Skipped(why));
+            }
+            match self.begin(base, scratch)? {
+                Ok(mut replay) => {
+                    sound.follow(&mut replay, entry, scratch, tell)?;
+                    self.check_room(&mut replay, None, scratch)?;
+                    return self.finish(replay);
+                }
+                Err(why) => {
+                    sound.index.bases.retain(|other| other != base);
+                    unusable = Some(why.to_string());
+                }
+            }
+        }
+        let why = unusable.unwrap_or_else(|| "that moment has no copy".to_owned());
+        Err(ArchiveError::Damaged(format!("{why}, and there is no older one. Try a later moment")))
+    }
+
+    /// Checks that the copy `old` and the log give the pages of the copy `new`.
+    pub(super) fn prove(&self, [old, new]: &[Base; 2], scratch: &Path) -> Result<(), ArchiveError> {
+        let mut replay = self.begin(old, scratch)?.map_err(Flaw::fatal)?;
+        self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
+        let connection = snapshot::connect(&replay.machine().readers().path()).map_err(local)?;
+        let snapshot = replay.machine().pin(connection).map_err(local)?;
+        if start::digest(&snapshot, &|| !self.stop.is_set()).map_err(local)? == new.start.digest {
+            return Ok(());
+        }
+        let (old, new) = (&old.name, &new.name);
+        Err(ArchiveError::Damaged(format!("{old} and the log do not give the database of {new}")))
+    }
+
+    /// Downloads a copy and opens it for entries.
+    fn begin(&self, base: &Base, scratch: &Path) -> Result<Found<Replay>, ArchiveError> {
+        let Some(stream) = self.store.open(&base.name)? else {
+            return Ok(Err(Flaw::MissingCopy(base.name.clone())));
+        };
+        let copy = scratch.join("copy");
+        if let Err(unfit) = download(stream, &copy, base.sha256.clone(), &self.stop) {
+            let why = Flaw::BadCopy { name: base.name.clone(), why: unfit.why };
+            return match unfit.fault {
+                Fault::Content => Ok(Err(why)),
+                Fault::Reading => Err(ArchiveError::Target(why.to_string())),
+                Fault::Node => Err(local(why)),
+            };
+        }
+        base.start.restore_header(&copy).map_err(local)?;
+        let mut replay = Replay::open(&scratch.join("db")).map_err(local)?;
+        let mut standing = base.start.standing.clone();
+        standing.clock = base.time;
+        replay.machine().install(&copy, standing).map_err(local)?;
+        fs::remove_file(&copy).map_err(local)?;
+        Ok(Ok(replay))
+    }
+
+    /// Applies the log up to entry `last`.
+    fn follow(
+        &self,
+        replay: &mut Replay,
+        last: u64,
+        scratch: &Path,
+        tell: &mut dyn FnMut(Step),
+    ) -> Result<(), ArchiveError> {
+        let mut cursor = self.after(reached(replay).entry)?;
+        while reached(replay).entry < last {
+            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
+            let mut entries = entries.map_err(|why| self.stopped(&why, reached(replay)))?;
+            entries.retain(|entry| entry.id.index <= last);
+            // One body at a time is on the disk.
+            for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
+            {
+                let body = self.fetch_body(&part[part.len() - 1], scratch)?;
+                self.check_room(replay, body.as_deref().ok(), scratch)?;
+                replay.apply(part, &|_| body.clone().map_err(|flaw| flaw.to_string())).map_err(
+                    |unapplied| match unapplied {
+                        Unapplied::Disk(why) => local(why),
+                        Unapplied::Entry(why) => {
+                            let reached = reached(replay);
+                            let next = reached.entry + 1;
+                            self.stopped(&format!("entry {next} cannot be applied: {why}"), reached)
+                        }
+                    },
+                )?;
+            }
+            tell(Step::Reached(reached(replay)));
+        }
+        Ok(())
+    }
+
+    /// Looks ahead, because nothing can stop an entry or a checkpoint that has begun.
+    fn check_room(
+        &self,
+        replay: &mut Replay,
+        body: Option<&Path>,
+        scratch: &Path,
+    ) -> Result<(), ArchiveError> {
+        let Some(reserve) = self.reserve else { return Ok(()) };
+        let body = body.and_then(|path| fs::metadata(path).ok()).map_or(0, |found| found.len());
+        // A body goes into the WAL, and from there into the database.
+        let needed =
+            reserve.saturating_add(2 * body + replay.machine().wal().map_err(local)?.to_copy);
+        let free = os::free_bytes(scratch).map_err(local)?;
+        if free < needed { Err(local(LoadError::NoSpace { free, needed })) } else { Ok(()) }
+    }
+
+    /// Downloads the file that an entry needs, if it needs one.
+    fn fetch_body(&self, entry: &Entry, scratch: &Path) -> Result<Found<PathBuf>, ArchiveError> {
+        let Some(sha256) = body_of(entry) else {
+            return Ok(Err(Flaw::Load));
+        };
+        let name = self.store.body_path(self.timeline(), entry);
+        let Some(mut stream) = self.store.open(&name)? else {
+            return Ok(Err(Flaw::File(name, Defect::Missing)));
+        };
+        // Unpacking is a step of its own, so that a broken connection is not taken for damage.
+        let (packed, path) = (scratch.join("packed"), scratch.join("body"));
+        io::copy(&mut stream, &mut File::create(&packed).map_err(local)?).map_err(|error| {
+            let why = format!("cannot fetch {name}: {error}");
+            if os::is_no_room(&error) { local(why) } else { ArchiveError::Target(why) }
+        })?;
+        let unpacked = File::open(&packed).and_then(zstd::Decoder::new).map_err(local)?;
+        let mut body = Metered::new(unpacked, None, self.stop.clone());
+        match io::copy(&mut body, &mut File::create(&path).map_err(local)?) {
+            Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => Err(local(error)),
+            Ok(_) if body.finish().is_ok_and(|(_, found)| found == sha256) => Ok(Ok(path)),
+            Ok(_) | Err(_) => Ok(Err(Flaw::File(name, Defect::Content))),
+        }
+    }
+
+    fn finish(&self, replay: Replay) -> Result<PathBuf, ArchiveError> {
+        let (database, stop) = (replay.finish().map_err(local)?, self.stop.clone());
+        let goes_on = move || !stop.is_set();
+        let checked = load::examine(&database, goes_on.clone()).and_then(|verdict| {
+            if self.reindexes && verdict.index_damage.is_some() {
+                return load::reindex(&database, goes_on);
+            }
+            verdict.loadable().map(drop)
+        });
+        checked.map_err(|error| match error {
+            LoadError::Read(_) | LoadError::Stopped => local(error),
+            _ => ArchiveError::Damaged(format!("at that moment {error}. Try an earlier one")),
+        })?;
+        durable::sync_file(&database).map_err(local)?;
+        Ok(database)
+    }
+}
+
+fn reached(replay: &mut Replay) -> Point {
+    let standing = replay.machine().standing();
+    Point { entry: standing.applied.index, time: standing.clock }
+}
+
+fn local(error: impl Display) -> ArchiveError {
+    ArchiveError::Local(error.to_string())
+}

@@ -1,0 +1,231 @@
+//! The state that the archive's thread shares with the backup thread, `/status` and `/metrics`.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::index::{Base, Index, Proof};
+use super::settings::Settings;
+use crate::{duration, os};
+
+/// After this many entries, a scheduled copy is taken even if they changed nothing.
+const ENTRIES_WITHOUT_COPY_MAX: u64 = 10_000;
+
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent messages between threads")]
+pub(crate) struct Status {
+    /// Where the archive is.
+    pub(super) settings: Option<Settings>,
+    /// The index as it is stored. `None` unless this node writes the archive.
+    pub(super) index: Option<Index>,
+    /// The copies in the catalogue with their timelines. `None` until the catalogue is read.
+    pub(crate) copies: Option<Vec<(String, Base)>>,
+    /// The entry of the newest copy that retention has begun to remove.
+    pub(super) retired: u64,
+    /// The size of the database in the newest copy.
+    pub(crate) newest_bytes: u64,
+    /// A backup is running.
+    pub(crate) is_copying: bool,
+    /// The running backup was not due by the timetable.
+    pub(crate) is_unscheduled: bool,
+    pub(crate) has_backup_failed: bool,
+    /// A copy is gone, and the archive's thread has not looked for its index since.
+    pub(crate) is_doubted: bool,
+    /// The node has got the signal to stop.
+    pub(super) is_stopping: bool,
+    /// The stopping leader waits for the archive.
+    pub(super) is_draining: bool,
+    /// Identifies the target among the nodes.
+    pub(super) key: String,
+    pub(super) lag_max: Duration,
+    /// The last entry in the archive.
+    pub(crate) archived: u64,
+    /// The node's applied entry at the last check.
+    pub(super) applied: u64,
+    /// Since when entries have been waiting, or the target has not answered.
+    pub(super) behind_since: Option<Instant>,
+    pub(super) error: Option<String>,
+    /// Why the last proof could not be tried.
+    pub(super) unproven: Option<String>,
+}
+
+/// The status of the archive, if there is one. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedStatus(Option<Arc<Mutex<Status>>>);
+
+impl SharedStatus {
+    pub(crate) fn new(settings: Option<Settings>) -> Self {
+        let has_archive = settings.is_some();
+        Self(has_archive.then(|| Arc::new(Mutex::new(Status { settings, ..Status::default() }))))
+    }
+
+    /// Reads or changes the status. Returns the default if there is no archive.
+    pub(crate) fn with<T: Default>(&self, access: impl FnOnce(&mut Status) -> T) -> T {
+        self.0.as_ref().map(|status| access(&mut os::lock(status))).unwrap_or_default()
+    }
+}
+
+impl Status {
+    /// The catalogue's copies of a timeline, if the catalogue is known.
+    pub(super) fn copies_of(&self, timeline: &str) -> Option<Vec<Base>> {
+        let own = self.copies.as_ref()?.iter().filter(|(of, _)| of == timeline);
+        Some(own.map(|(_, base)| base.clone()).collect())
+    }
+
+    /// Whether the index has this copy, and retention has not begun to remove it.
+    pub(super) fn lists(&self, base: &Base) -> bool {
+        let is_it = |copy: &Base| copy.name == base.name && copy.start == base.start;
+        self.index.iter().flat_map(|index| &index.bases).any(is_it) && base.entry() > self.retired
+    }
+
+    pub(crate) fn timeline(&self) -> Option<String> {
+        self.index.as_ref().map(|index| index.timeline.clone())
+    }
+
+    /// Whether the timeline will be known in a moment. A copy without one is of no use to the log.
+    pub(crate) fn is_opening(&self) -> bool {
+        self.index.is_none() && self.error.is_none()
+    }
+
+    /// Whether the index may be out of reach.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.index.is_none() || self.is_doubted
+    }
+
+    /// Whether the stored index and log lead to the state after `entry`, or to a later one.
+    pub(super) fn can_restore(&self, entry: u64) -> bool {
+        let Some(index) = &self.index else { return false };
+        let has_copy = index.bases.last().is_some_and(|base| base.entry() >= needed(index));
+        has_copy && self.archived >= entry
+    }
+
+    /// Adds what a follower needs to know to the answer to its question.
+    pub(crate) fn tell_follower(&self, answer: &mut Value) {
+        answer["target"] = json!(self.key);
+        answer["timeline"] = json!(self.timeline());
+        answer["needs_copy"] = json!(!self.can_restore(0));
+        answer["settling"] = json!(self.is_draining);
+    }
+
+    /// Whether no copy lies behind the last break, so that the newest entries cannot be restored.
+    pub(crate) fn needs_copy(&self) -> bool {
+        let Some(index) = &self.index else { return false };
+        let needed = needed(index);
+        let mut copies = self.copies.iter().flatten();
+        !copies.any(|(timeline, base)| *timeline == index.timeline && base.entry() >= needed)
+    }
+
+    /// Asks whether retention may remove a copy. Restores and the next proof need the newest one
+    /// that the index has.
+    pub(crate) fn refuses_removal(&mut self, name: &str) -> bool {
+        let Some(index) = &self.index else { return false };
+        if index.bases.last().is_some_and(|newest| newest.name == name) {
+            return true;
+        }
+        let mut own = self.copies.iter().flatten().filter(|(of, _)| *of == index.timeline);
+        let entry = own.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
+        self.retired = self.retired.max(entry);
+        false
+    }
+
+    /// Whether a backup must not be skipped although the pages are those of the newest copy. Only
+    /// a new copy lets old log expire, and only a new proof ends the alarm of a failed one.
+    pub(crate) fn wants_copy(&self) -> bool {
+        let copied = self.copies.iter().flatten().last().map_or(0, |(_, base)| base.entry());
+        let newest = self.copies.iter().flatten().last().map(|(_, base)| base.name.as_str());
+        self.needs_copy()
+            || self.archived > copied + ENTRIES_WITHOUT_COPY_MAX
+            || matches!(self.proof(), Some((name, Proof::Failed(_))) if Some(name) == newest)
+    }
+
+    /// The newest proof that was tried, with the name of its copy.
+    fn proof(&self) -> Option<(&str, &Proof)> {
+        let mut bases = self.index.as_ref()?.bases.iter().rev();
+        bases
+            .find(|base| base.proof != Proof::Untried)
+            .map(|base| (base.name.as_str(), &base.proof))
+    }
+
+    /// The ranges of entries that cannot be restored: from a break up to the next copy.
+    fn gaps(&self) -> Vec<[u64; 2]> {
+        let Some(index) = &self.index else { return Vec::new() };
+        let gaps = index.breaks.iter().filter_map(|found| {
+            match index.bases.iter().map(Base::entry).find(|entry| *entry >= found.last) {
+                Some(copied) => (copied > found.first).then(|| [found.first, copied - 1]),
+                None => (!found.is_load).then_some([found.first, self.archived]),
+            }
+        });
+        gaps.collect()
+    }
+
+    fn lag(&self) -> Duration {
+        self.behind_since.map(os::since).unwrap_or_default()
+    }
+
+    /// Says why the archive does not protect the newest writes.
+    pub(crate) fn alarm(&self) -> Option<String> {
+        if let Some((_, Proof::Failed(why))) = self.proof() {
+            return Some(format!("the archive has failed its proof: {why}"));
+        }
+        let hangs = (self.lag() > self.lag_max).then_some("the target is slow or hangs");
+        if let Some(why) = self.error.as_deref().or(hangs) {
+            return Some(format!("the log has waited for {} s: {why}", self.lag().as_secs()));
+        }
+        let has_gap = self.index.as_ref()?.breaks.last().is_some_and(|last| !last.is_load);
+        let text = "the newest writes cannot be restored until the next copy is stored";
+        ((has_gap || self.has_backup_failed) && self.needs_copy()).then(|| text.to_owned())
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let proven = self.proof().filter(|(_, proof)| **proof == Proof::Passed);
+        let newest = self.index.as_ref().and_then(|index| index.bases.last());
+        json!({
+            "timeline": self.timeline(),
+            "last_entry": self.archived,
+            "last_copy_entry": newest.map(Base::entry),
+            "lag_entries": self.applied.saturating_sub(self.archived),
+            "lag": duration::print(self.lag()),
+            "gaps": self.gaps(),
+            "proven": proven.map(|(name, _)| name),
+            "not_proven_because": self.unproven,
+            "alarm": self.alarm(),
+        })
+    }
+
+    /// Names, help texts and values for `/metrics`.
+    pub(crate) fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let (entries, gaps) = (self.applied.saturating_sub(self.archived), self.gaps().len());
+        let has_failed = matches!(self.proof(), Some((_, Proof::Failed(_))));
+        vec![
+            ("archive_lag_entries", "Applied entries that the archive lacks.", entries),
+            (
+                "archive_lag_seconds",
+                "How long the oldest of them has waited.",
+                self.lag().as_secs(),
+            ),
+            ("archive_gaps", "Ranges of entries that cannot be restored.", gaps as u64),
+            ("archive_proof_failed", "1 if the archive failed its last proof.", has_failed.into()),
+        ]
+    }
+}
+
+/// The earliest entry from which the log reaches the newest one.
+fn needed(index: &Index) -> u64 {
+    index.breaks.last().map_or(0, |found| found.last).max(index.expired)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_that_hangs_or_refuses_the_needed_copy_raises_the_alarm() {
+        let mut status = Status { index: Some(Index::default()), ..Status::default() };
+        assert_eq!(status.alarm(), None);
+        status.has_backup_failed = true;
+        assert!(status.alarm().unwrap().contains("until the next copy"));
+        status.behind_since = os::now().checked_sub(Duration::from_secs(1));
+        assert!(status.alarm().unwrap().contains("hangs"));
+    }
+}

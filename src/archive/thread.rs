@@ -1,0 +1,338 @@
+//! The `archive` thread. On the leader it sends the log and starts proofs. On a follower it learns
+//! how much of the log the node must keep in case it becomes the leader.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use serde_json::json;
+
+use super::cluster::{Peers, is_on_duty};
+use super::drain::{self, Drain};
+use super::index::{Base, Proof};
+use super::presence::Presence;
+use super::reader::Archive;
+use super::settings::Settings;
+use super::status::SharedStatus;
+use super::store::{ArchiveError, Store};
+use super::writer::{WriteError, Writer};
+use crate::node::Handle;
+use crate::os;
+use crate::places::{self, Place, Purpose};
+use crate::stop::Stop;
+
+/// Maximum interval between checks of leadership and of new copies.
+const POLL_EVERY: Duration = Duration::from_millis(250);
+
+/// Maximum pause after an error, however long the interval is.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// An upload that takes longer raises the alarm, because a target that hangs reports no error.
+const SEND_MAX: Duration = Duration::from_mins(1);
+
+/// How long a stopping node tries to send its last entries.
+const LAST_SEND_MAX: Duration = Duration::from_secs(5);
+
+/// Pause after a proof that could not be tried. Each attempt downloads a copy.
+const PROOF_RETRY: Duration = Duration::from_mins(10);
+
+/// The folder in the data directory in which a proof builds its database.
+const PROOF_FOLDER: &str = "proof";
+
+/// Disk space for a proof besides the database: its WAL and one detached body.
+const PROOF_BYTES: u64 = 256 << 20;
+
+/// The running thread. Dropping this sends the last entries and ends it.
+pub(crate) struct Archiving {
+    stop: Stop,
+    /// A message makes the thread send at once.
+    end: Option<Sender<()>>,
+    ended: Receiver<()>,
+    drain: Drain,
+}
+
+impl Archiving {
+    /// Waits until the archive can restore all writes so far, or `is_hurried` says yes.
+    pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
+        if let Some(wake) = &self.end {
+            self.drain.wait(wake, is_hurried);
+        }
+    }
+}
+
+impl Drop for Archiving {
+    fn drop(&mut self) {
+        drop(self.end.take());
+        self.ended.recv_timeout(LAST_SEND_MAX).ok();
+        self.stop.set();
+        // A target that hangs must not keep the node from stopping.
+        self.ended.recv_timeout(LAST_SEND_MAX).ok();
+    }
+}
+
+/// A running proof and its two copies.
+type Proving = (JoinHandle<Result<(), ArchiveError>>, [Base; 2]);
+
+struct Archiver {
+    settings: Settings,
+    store: Store,
+    /// The place of the copies. Only it notices a disk that is full or not mounted.
+    target: Box<dyn Place>,
+    presence: Presence,
+    node: Handle,
+    peers: Arc<dyn Peers>,
+    status: SharedStatus,
+    folder: PathBuf,
+    stop: Stop,
+    writer: Option<Writer>,
+    /// When a leader next sends entries, or a follower next asks the leader for its progress.
+    due: Instant,
+    /// The end of the pause after an error.
+    retry_at: Instant,
+    proof: Option<Proving>,
+    prove_at: Instant,
+}
+
+/// Starts the thread, if there is an archive. `folder` is the data directory.
+pub(crate) fn start(
+    status: &SharedStatus,
+    folder: &Path,
+    node: &Handle,
+    peers: Arc<dyn Peers>,
+) -> io::Result<Option<Archiving>> {
+    let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
+    let (stop, purpose) = (Stop::default(), Purpose::Backup(folder.to_owned()));
+    let target = places::open(&settings.kind, settings.sub.clone(), purpose, &stop)
+        .map_err(io::Error::other)?;
+    let store =
+        Store::new(&settings.kind, settings.sub.clone(), &stop).map_err(io::Error::other)?;
+    let presence = Presence::new(&settings, &target.describe(), folder);
+    status.with(|status| presence.key().clone_into(&mut status.key));
+    let drain = Drain {
+        node: node.clone(),
+        peers: Arc::clone(&peers),
+        status: status.clone(),
+        has_given_up: false,
+    };
+    let mut archiver = Archiver {
+        store,
+        target,
+        presence,
+        settings,
+        node: node.clone(),
+        peers,
+        status: status.clone(),
+        folder: folder.to_owned(),
+        stop: stop.clone(),
+        writer: None,
+        due: os::now(),
+        retry_at: os::now(),
+        proof: None,
+        prove_at: os::now(),
+    };
+    let ((end, is_ended), (running, ended)) = (bounded(1), bounded(0));
+    os::spawn("archive", move || {
+        archiver.run(&is_ended);
+        drop(running);
+    })?;
+    Ok(Some(Archiving { stop, end: Some(end), ended, drain }))
+}
+
+impl Archiver {
+    fn run(&mut self, end: &Receiver<()>) {
+        // A crash may have left it.
+        fs::remove_dir_all(self.folder.join(PROOF_FOLDER)).ok();
+        loop {
+            self.tick();
+            let until_due =
+                self.due.checked_duration_since(os::now()).unwrap_or(self.settings.every);
+            let is_stopping = self.status.with(|status| status.is_stopping);
+            let pause = if is_stopping { drain::POLL_EVERY } else { POLL_EVERY };
+            match end.recv_timeout(until_due.min(pause)) {
+                Ok(()) => (self.due, self.retry_at) = (os::now(), os::now()),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        if let Err(why) = self.send() {
+            log::info!("the last entries are left to the next leader's archive: {why}");
+        }
+    }
+
+    fn tick(&mut self) {
+        let (is_leading, term) = (is_on_duty(&self.node), self.node.term());
+        if !is_leading && self.status.with(|status| status.is_stopping) {
+            // The writer stays for the last upload, because the successor may be stopping too.
+            return;
+        }
+        self.writer.take_if(|writer| !is_leading || writer.term() != term);
+        self.publish();
+        if !is_leading {
+            self.status.with(|status| status.error = None);
+            return self.follow();
+        }
+        if os::now() < self.retry_at {
+            return;
+        }
+        let error = self.lead().err();
+        if let Some(why) = &error {
+            if self.status.with(|status| status.error.is_none()) {
+                log::warn!("cannot archive the log at {}: {why}", self.target.describe());
+            }
+            self.writer.take_if(|writer| writer.is_orphaned());
+            self.retry_at = os::now() + self.settings.every.min(RETRY_MAX);
+            self.due = self.retry_at;
+        }
+        self.publish();
+        self.status.with(|status| status.error = error.map(|error| error.to_string()));
+    }
+
+    /// Publishes the state, and lets the node drop the archived entries.
+    fn publish(&self) {
+        let (writer, applied) = (self.writer.as_ref(), self.node.progress().1);
+        let archived = self.status.with(|status| {
+            if status.index.as_ref() != writer.map(Writer::saved) {
+                status.index = writer.map(Writer::saved).cloned();
+            }
+            if writer.is_none() {
+                status.retired = 0;
+            }
+            status.lag_max = self.settings.every.saturating_add(SEND_MAX);
+            status.archived = writer.map_or(status.archived, Writer::archived);
+            status.applied = applied;
+            let since = status.behind_since.unwrap_or_else(os::now);
+            status.behind_since = (status.archived < applied).then_some(since);
+            status.archived
+        });
+        self.node.keep_log_after(archived);
+    }
+
+    fn follow(&mut self) {
+        if os::now() < self.due || self.status.with(|status| status.behind_since.is_none()) {
+            return;
+        }
+        self.due = os::now() + self.settings.every.max(POLL_EVERY);
+        let cluster = self.node.cluster();
+        let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &json!({})));
+        let Some(Ok(answer)) = answer else { return };
+        let is_same_target = answer["target"] == self.presence.key();
+        if let Some(timeline) = answer["timeline"].as_str().filter(|_| is_same_target) {
+            self.presence.remember(timeline);
+        }
+        if let Some(archived) = answer["archived"].as_u64() {
+            self.status.with(|status| {
+                if std::mem::replace(&mut status.archived, archived) != archived {
+                    status.behind_since = None;
+                }
+            });
+        }
+    }
+
+    fn lead(&mut self) -> Result<(), WriteError> {
+        if self.writer.is_none() {
+            self.target.check()?;
+            let writer = Writer::open(&self.store, &self.node, &mut self.presence, &self.stop)?;
+            (self.writer, self.due) = (Some(writer), os::now());
+        }
+        if self.status.with(|status| status.is_doubted) {
+            self.writer.as_mut().map_or(Ok(()), Writer::check_index)?;
+            self.status.with(|status| status.is_doubted = false);
+        }
+        // This comes first, because it can make room at a full target.
+        let updated = self.update_index();
+        if os::now() >= self.due || self.node.has_unarchived_load() {
+            self.due = os::now() + self.settings.every;
+            self.send()?;
+        }
+        updated?;
+        self.start_proof().map_err(WriteError::NoThread)
+    }
+
+    /// Sends all entries that are applied now.
+    fn send(&mut self) -> Result<(), WriteError> {
+        let (began, applied) = (os::now(), self.node.progress().1);
+        while let Some(writer) = self.writer.as_mut().filter(|it| it.archived() < applied) {
+            self.target.check()?;
+            let free = self.target.free_bytes();
+            if let Some(free) = free.filter(|free| *free < self.settings.min_free) {
+                return Err(WriteError::Full(free));
+            }
+            // A disk may have been unmounted, also behind a command. A bucket cannot be, and there
+            // the check would cost a request.
+            if free.is_some() || self.settings.kind == "exec" {
+                writer.check_index()?;
+            }
+            writer.send(applied)?;
+            self.publish();
+        }
+        self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
+        Ok(())
+    }
+
+    /// Brings the index up to date with the copies and the proof, and removes the expired log.
+    fn update_index(&mut self) -> Result<(), WriteError> {
+        let Some(writer) = &mut self.writer else { return Ok(()) };
+        let copies = self.status.with(|status| status.copies_of(&writer.index().timeline));
+        let Some(copies) = copies else { return Ok(()) };
+        writer.check_index_if_due()?;
+        writer.follow_catalogue(&copies, self.status.with(|status| status.retired))?;
+        if let Some((thread, pair)) = self.proof.take_if(|proof| proof.0.is_finished()) {
+            let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
+            let mut unproven = None;
+            match thread.join().unwrap_or_else(panicked) {
+                Ok(()) => writer.note_proof(&pair[1], Proof::Passed),
+                // Retention may have removed the older copy during the proof.
+                Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
+                Err(ArchiveError::Damaged(why)) => writer.note_proof(&pair[1], Proof::Failed(why)),
+                Err(why) => {
+                    log::warn!("cannot prove the archive now: {why}");
+                    (unproven, self.prove_at) = (Some(why.into()), os::now() + PROOF_RETRY);
+                }
+            }
+            self.status.with(|status| status.unproven = unproven);
+        }
+        let may_remove = self.settings.expires && self.proof.is_none();
+        if may_remove { writer.remove_expired() } else { Ok(()) }
+    }
+
+    fn start_proof(&mut self) -> io::Result<()> {
+        let is_wanted = self.settings.proves && !self.status.with(|status| status.is_stopping);
+        let is_due = is_wanted && self.proof.is_none() && os::now() >= self.prove_at;
+        let Some(writer) = self.writer.as_ref().filter(|_| is_due) else { return Ok(()) };
+        let Some(pair) = writer.index().unproven(writer.archived()) else { return Ok(()) };
+        if !self.status.with(|status| status.lists(&pair[0])) {
+            return Ok(());
+        }
+        let (store, index, stop) = (self.store.clone(), writer.index().clone(), self.stop.clone());
+        let (folder, copies) = (self.folder.clone(), pair.clone());
+        let needed = (self.status.with(|status| status.newest_bytes) + PROOF_BYTES)
+            .saturating_add(self.settings.min_free);
+        let archive = Archive { store, index, stop, reserve: None, reindexes: false };
+        let work = move || prove(&archive, &copies, &folder, needed);
+        self.proof = Some((os::spawn("proof", work)?, pair.clone()));
+        Ok(())
+    }
+}
+
+fn prove(
+    archive: &Archive,
+    pair: &[Base; 2],
+    data: &Path,
+    needed: u64,
+) -> Result<(), ArchiveError> {
+    os::yield_priority();
+    let local = |error: io::Error| ArchiveError::Local(format!("{}: {error}", data.display()));
+    let free = os::free_bytes(data).map_err(local)?;
+    if free < needed {
+        return Err(local(io::Error::other(format!("{needed} bytes must be free, {free} are"))));
+    }
+    let scratch = data.join(PROOF_FOLDER);
+    fs::create_dir(&scratch).map_err(local)?;
+    let proof = archive.prove(pair, &scratch);
+    fs::remove_dir_all(&scratch).map_err(local)?;
+    proof
+}

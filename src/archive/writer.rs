@@ -1,0 +1,340 @@
+//! Writes one run of an archive: sends entries, keeps the index, and removes expired files.
+//!
+//! Each step can be repeated after an error. A body is stored before its entry, a run is in the
+//! index before its first file, and a break is in the index before the entries behind it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::cluster::{NotLeading, confirm_lead};
+use super::index::{Base, Break, Index, Proof, Run};
+use super::log_file::{self, ZSTD_LEVEL, body_of, is_load};
+use super::presence::Presence;
+use super::store::{ArchiveError, Store};
+use crate::node::Handle;
+use crate::places::PlaceError;
+use crate::places::throttle::Metered;
+use crate::stop::Stop;
+use crate::storage::Entry;
+use crate::{memory, os};
+
+/// A file is no longer replaced once it has this many unpacked bytes.
+const FULL_BYTES: usize = 1 << 20;
+
+/// A backlog is sent in files of about this size, which bounds the memory of writer and readers.
+const FILE_BYTES_MAX: usize = 4 << 20;
+
+/// The index is saved after this many files. Readers find the others by trying their names.
+const FILES_PER_INDEX: usize = 16;
+
+/// Files that are removed in one step, so that sending never waits long.
+const REMOVED_AT_ONCE: usize = 32;
+
+/// How long a new leader waits for its own writer before it tries again.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Bounds of the pause between two checks of the index. Each check is a request.
+const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
+const CHECK_PAUSE_MAX: Duration = Duration::from_mins(5);
+
+/// Why the log is not archived now. The thread tries again after a pause.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error(transparent)]
+    Place(#[from] PlaceError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("the target has {0} bytes free, less than min_free")]
+    Full(u64),
+    /// A new writer must continue from the target's index.
+    #[error("the index of the archive is gone or was replaced")]
+    Orphaned,
+    #[error("the archive has changed while it was read")]
+    Unsteady,
+    #[error(transparent)]
+    NotLeading(#[from] NotLeading),
+    #[error("leadership has changed")]
+    NewTerm,
+    /// The node cannot give its log.
+    #[error("{0}")]
+    Node(String),
+    #[error(transparent)]
+    Local(#[from] io::Error),
+    #[error("cannot start a thread: {0}")]
+    NoThread(io::Error),
+}
+
+pub(super) struct Writer {
+    store: Store,
+    node: Handle,
+    stop: Stop,
+    term: u64,
+    opened_at: Instant,
+    /// The writer's age and last entry when it last read the index back.
+    checked: (Duration, u64),
+    is_orphaned: bool,
+    index: Index,
+    /// The index as the target has it.
+    saved: Index,
+    /// The last entry that the target has, or that a recorded gap covers.
+    archived: u64,
+    /// The unpacked content of the last file, until it is full.
+    open: Vec<u8>,
+    /// The value of `index.expired` for which all files are removed.
+    cleared: u64,
+    /// Copies that the catalogue has forgotten although they exist.
+    uncatalogued: BTreeSet<String>,
+}
+
+impl Writer {
+    /// Begins a run behind the last entry of this cluster's timeline, or begins a timeline.
+    pub(super) fn open(
+        store: &Store,
+        node: &Handle,
+        presence: &mut Presence,
+        stop: &Stop,
+    ) -> Result<Self, WriteError> {
+        let term = confirm_lead(node)?;
+        // The archive may have entries that a new leader has not applied yet.
+        node.wait_applied(APPLY_WAIT_MAX).map_err(WriteError::Node)?;
+        let prefix = format!("{}-", node.cluster_name());
+        let own = presence.find(store, &prefix)?;
+        let resumed = own.map(|index| resume(store, node, index)).transpose()?.flatten();
+        let (mut index, archived) = resumed.unwrap_or_else(|| {
+            let timeline = format!("{prefix}{:08x}", os::random_u64() >> 32);
+            let applied = node.progress().1;
+            (Index { timeline, expired: applied, ..Index::default() }, applied)
+        });
+        index.runs.retain(|run| !run.files.is_empty());
+        let name = format!("{:020}-{:016x}", archived + 1, os::random_u64());
+        index.runs.push(Run { name, files: 0..0 });
+        let mut writer = Self {
+            store: store.clone(),
+            node: node.clone(),
+            stop: stop.clone(),
+            term,
+            opened_at: os::now(),
+            checked: (Duration::ZERO, archived),
+            is_orphaned: false,
+            index,
+            saved: Index::default(),
+            archived,
+            open: Vec::new(),
+            cleared: 0,
+            uncatalogued: BTreeSet::new(),
+        };
+        writer.save()?;
+        presence.remember(&writer.index.timeline);
+        Ok(writer)
+    }
+
+    pub(super) fn index(&self) -> &Index {
+        &self.index
+    }
+
+    pub(super) fn saved(&self) -> &Index {
+        &self.saved
+    }
+
+    pub(super) fn archived(&self) -> u64 {
+        self.archived
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Whether this writer must give way to a new one, which continues from the target's index.
+    pub(super) fn is_orphaned(&self) -> bool {
+        self.is_orphaned
+    }
+
+    /// Fails if the target has another index, with which readers may not find this run. A former
+    /// leader's upload can arrive late, and a disk can be exchanged.
+    pub(super) fn check_index(&mut self) -> Result<(), WriteError> {
+        self.is_orphaned = !self.store.has_index(&self.saved)?;
+        self.checked = (os::since(self.opened_at), self.archived);
+        if self.is_orphaned { Err(WriteError::Orphaned) } else { Ok(()) }
+    }
+
+    /// Checks the index at pauses that double, because late uploads follow a change of leader.
+    pub(super) fn check_index_if_due(&mut self) -> Result<(), WriteError> {
+        let (age, archived) = self.checked;
+        let is_idle = archived == self.archived && age > CHECK_PAUSE_MAX;
+        let is_due = os::since(self.opened_at) >= age + age.clamp(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX);
+        if is_due && !is_idle { self.check_index() } else { Ok(()) }
+    }
+
+    fn save(&mut self) -> Result<(), WriteError> {
+        if self.index == self.saved {
+            return Ok(());
+        }
+        if !self.saved.runs.is_empty() {
+            self.check_index()?;
+        }
+        if confirm_lead(&self.node)? != self.term {
+            return Err(WriteError::NewTerm);
+        }
+        self.store.put_index(&self.index)?;
+        self.saved = self.index.clone();
+        Ok(())
+    }
+
+    /// Stores one file with the next entries up to `last`, or records that they are gone.
+    pub(super) fn send(&mut self, last: u64) -> Result<(), WriteError> {
+        let (mut content, mut reached) = (self.open.clone(), self.archived);
+        let (step, bytes_max) = (memory::scaled(FULL_BYTES), memory::scaled(FILE_BYTES_MAX));
+        while reached < last && content.len() < bytes_max.max(FULL_BYTES) {
+            let entries = self.node.applied_entries(reached + 1, step).map_err(WriteError::Node)?;
+            let first = entries.first().map_or(last + 1, |entry| entry.id.index);
+            if first > reached + 1 {
+                if reached > self.archived {
+                    break;
+                }
+                self.note(Break { first: reached + 1, last: first - 1, is_load: false })?;
+                (self.archived, self.open) = (first - 1, Vec::new());
+                return Ok(());
+            }
+            for entry in &entries {
+                reached = entry.id.index;
+                let is_load = is_load(entry);
+                if is_load || !self.send_body(entry)? {
+                    self.note(Break { first: reached, last: reached, is_load })?;
+                }
+                log_file::push(&mut content, entry);
+            }
+        }
+        let packed = zstd::bulk::compress(&content, ZSTD_LEVEL)?;
+        let run = self.index.runs.last_mut().expect("a writer has a run");
+        let number = run.files.end - u32::from(!self.open.is_empty());
+        self.store.put(&run.file(number), &packed)?;
+        run.files.end = number + 1;
+        self.archived = reached;
+        self.open = if content.len() < FULL_BYTES { content } else { Vec::new() };
+        // The first file is recorded at once, so that its loss does not look like an idle cluster.
+        let is_first = self.saved.runs.last().is_some_and(|run| run.files.end == 0);
+        let is_due = self.index.file_count() >= self.saved.file_count() + FILES_PER_INDEX;
+        if is_first || is_due { self.save() } else { Ok(()) }
+    }
+
+    /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
+    fn send_body(&self, entry: &Entry) -> Result<bool, WriteError> {
+        let Some(sha256) = body_of(entry) else { return Ok(true) };
+        let Some(file) = self.node.open_body(&sha256) else { return Ok(false) };
+        let mut body = Metered::new(file, None, self.stop.clone());
+        let packed = zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL);
+        let path = self.store.body_path(&self.index.timeline, entry);
+        self.store.upload(&path, &mut packed?)?;
+        Ok(body.finish()?.1 == sha256)
+    }
+
+    fn note(&mut self, found: Break) -> Result<(), WriteError> {
+        if !found.is_load && !self.index.breaks.contains(&found) {
+            let Break { first, last, .. } = found;
+            log::warn!("entries {first} to {last} are gone and were not archived: a copy is due");
+        }
+        self.index.breaks.retain(|known| known.first != found.first);
+        self.index.breaks.push(found);
+        self.index.breaks.sort_by_key(|known| known.last);
+        self.save()
+    }
+
+    /// Adds the catalogue's new copies to the index, and forgets the removed ones. `retired` is
+    /// the entry of the newest copy that retention has removed.
+    pub(super) fn follow_catalogue(
+        &mut self,
+        copies: &[Base],
+        retired: u64,
+    ) -> Result<(), WriteError> {
+        let names =
+            |all: &[Base]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
+        for copy in copies {
+            // The name of a removed copy may be used again.
+            let is_it = |base: &Base| base.name == copy.name && base.start == copy.start;
+            if !self.index.bases.iter().any(is_it) {
+                self.index.forget_base(&copy.name, retired);
+                self.index.bases.push(copy.clone());
+                self.index.bases.sort_by_key(Base::entry);
+            }
+        }
+        for name in &(&names(&self.index.bases) - &names(copies)) - &self.uncatalogued {
+            if self.store.open(&name)?.is_some() {
+                self.uncatalogued.insert(name);
+            } else {
+                self.index.forget_base(&name, retired);
+            }
+        }
+        if self.index.bases == self.saved.bases { Ok(()) } else { self.save() }
+    }
+
+    /// Records the result of a proof. [`Self::follow_catalogue`] saves it.
+    pub(super) fn note_proof(&mut self, new: &Base, proof: Proof) {
+        if let Some(base) = self.index.bases.iter_mut().find(|base| *base == new) {
+            if let Proof::Failed(why) = &proof {
+                log::error!("the archive has failed its proof: {why}");
+            }
+            base.proof = proof;
+        }
+    }
+
+    /// Removes some files that hold only expired entries. The last file always stays.
+    pub(super) fn remove_expired(&mut self) -> Result<(), WriteError> {
+        let expired = self.saved.expired;
+        if self.cleared == expired {
+            return Ok(());
+        }
+        let (mut position, mut removed) = (0, 0);
+        while position + 1 < self.index.file_count() && removed < REMOVED_AT_ONCE {
+            position += 1;
+            // A file that cannot be read goes with the next expired one.
+            let Ok(entries) = self.store.entries(&self.index, position - 1)? else { continue };
+            if entries.iter().any(|entry| entry.id.index > expired) {
+                break;
+            }
+            for entry in entries.iter().filter(|entry| body_of(entry).is_some()) {
+                self.store.remove(&self.store.body_path(&self.index.timeline, entry))?;
+            }
+            for _ in 0..std::mem::take(&mut position) {
+                let name = self.index.file(0).expect("it was just read");
+                self.store.remove(&self.store.path(&name))?;
+                self.index.forget_first_file();
+                removed += 1;
+            }
+        }
+        if removed < REMOVED_AT_ONCE {
+            self.cleared = expired;
+        }
+        self.save()
+    }
+}
+
+/// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
+fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u64)>, WriteError> {
+    let mut last = None;
+    for position in (0..index.file_count()).rev() {
+        match store.entries(&index, position)? {
+            Ok(mut entries) => {
+                last = entries.pop();
+                break;
+            }
+            Err(why) => log::error!("{why}: its entries are sent again if this node has them"),
+        }
+    }
+    // A target that was away meanwhile has shown files as missing that it has.
+    if store.index(&index.timeline)?.as_ref() != Ok(&index) {
+        return Err(WriteError::Unsteady);
+    }
+    let archived = last.as_ref().map_or(index.expired, |last| last.id.index);
+    let newest = index.bases.last().map_or(0, Base::entry).max(archived);
+    let own = node
+        .applied_entries(archived, 0)
+        .map_err(WriteError::Node)?
+        .into_iter()
+        .find(|own| own.id.index == archived);
+    if newest > node.progress().1 || own.zip(last).is_some_and(|(own, last)| own != last) {
+        log::warn!("this cluster's data was set back: the archive begins a new timeline");
+        return Ok(None);
+    }
+    Ok(Some((index, archived)))
+}

@@ -1,0 +1,47 @@
+//! Why a backup fails.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::archive::NotLeading;
+use crate::db::load::LoadError;
+use crate::places::PlaceError;
+
+/// The timetable decides when the next attempt is made. In the variants, `target` is a description.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BackupError {
+    #[error(transparent)]
+    Place(#[from] PlaceError),
+    #[error(transparent)]
+    NotLeading(#[from] NotLeading),
+    /// The node cannot read its database.
+    #[error("{0}")]
+    Node(String),
+    #[error(transparent)]
+    Local(#[from] io::Error),
+    #[error("the copy did not pass its check: {0}")]
+    Unsound(LoadError),
+    #[error(
+        "no room for the copy in {}: {needed} bytes must be free (including min_free), {free} are",
+        folder.display()
+    )]
+    NoRoomHere { folder: PathBuf, needed: u64, free: u64 },
+    #[error("no room at the target: {needed} bytes must be free (including min_free), {free} are")]
+    NoRoomAtTarget { needed: u64, free: u64 },
+    #[error("the catalogue at {target} was written by a newer version of this program")]
+    NewerCatalogue { target: String },
+    #[error("the catalogue at {target} is damaged ({why}), and cannot be set aside: {error}")]
+    DamagedCatalogue { target: String, why: String, error: PlaceError },
+    #[error("the catalogue at {target} has vanished")]
+    VanishedCatalogue { target: String },
+    #[error(
+        "this database holds nothing, and there is a copy of another one at {target}: load it with \
+         quorlite restore, or start with -auto-restore and an empty data directory, or move it away"
+    )]
+    EmptyDatabase { target: String },
+    #[error(
+        "{target} holds a copy that is not known as this cluster's, and it is never replaced: \
+         {error}. Move it away, or set \"timestamp\": true"
+    )]
+    ForeignCopy { target: String, error: PlaceError },
+}

@@ -1,0 +1,122 @@
+//! A catalogue stored in every node's data directory. The highest sequence number wins.
+//!
+//! The real destination of a command is unknown, so the leader keeps the catalogue and sends it to
+//! the other nodes. A changed command counts as a new target and starts a new catalogue.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::catalogue::Catalogue;
+use crate::archive::Peers;
+use crate::hex;
+use crate::storage::durable;
+
+/// Name of the file in the data directory.
+const FILE_NAME: &str = "auto-backups.json";
+
+/// The copy of the catalogue in this node's data directory.
+#[derive(Clone, Debug)]
+pub struct Keeper(PathBuf);
+
+impl Keeper {
+    /// Creates the keeper for this data directory.
+    pub fn new(folder: &Path) -> Self {
+        Self(folder.join(FILE_NAME))
+    }
+
+    fn read(&self) -> io::Result<Option<Vec<u8>>> {
+        match fs::read(&self.0) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(durable::at(&self.0, &error)),
+        }
+    }
+
+    /// Handles another node's request. Stores the catalogue in it unless the local one is newer,
+    /// and returns the local one.
+    pub fn answer(&self, question: &Value) -> Value {
+        let mut known = parsed(self.read().ok().flatten().as_deref());
+        let sent = question.get("catalogue").map(|value| value.to_string().into_bytes());
+        if let Some(sent) = parsed(sent.as_deref())
+            && known.as_ref().is_none_or(|known| known.sequence <= sent.sequence)
+            && known.as_ref() != Some(&sent)
+        {
+            match durable::replace(&self.0, &sent.to_bytes()) {
+                Ok(()) => known = Some(sent),
+                Err(error) => log::warn!("cannot save the backup catalogue on this node: {error}"),
+            }
+        }
+        json!({ "catalogue": known.map(|known| known.to_json()) })
+    }
+}
+
+fn parsed(bytes: Option<&[u8]>) -> Option<Catalogue> {
+    Catalogue::parse(bytes?).ok()
+}
+
+/// Access to the catalogue on this node and on its peers.
+pub(super) struct Replicated {
+    own: Keeper,
+    /// Identifies the command that stores the copies.
+    place: String,
+    peers: Option<Arc<dyn Peers>>,
+}
+
+impl Replicated {
+    pub(super) fn new(own: Keeper, name: &str, command: &Value) -> Self {
+        let place = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
+        Self { own, place, peers: None }
+    }
+
+    pub(super) fn attach(&mut self, peers: Arc<dyn Peers>) {
+        self.peers = Some(peers);
+    }
+
+    /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
+    /// its sequence number is kept, because the current target has no copies yet.
+    pub(super) fn newest(&self) -> io::Result<Option<Vec<u8>>> {
+        let own = self.own.read()?;
+        let answers = self.ask_all(&json!({}));
+        let others = answers.iter().map(|answer| answer["catalogue"].to_string().into_bytes());
+        let sequence = |bytes: &Vec<u8>| parsed(Some(bytes)).map(|known| known.sequence);
+        // `max_by_key` picks the last of equal items, so the local catalogue wins ties.
+        let newest = others.chain(own).max_by_key(sequence);
+        let newest = newest.filter(|bytes| bytes != b"null");
+        let Some(known) = parsed(newest.as_deref()) else { return Ok(newest) };
+        if known.place.as_ref().is_none_or(|place| *place == self.place) {
+            return Ok(newest);
+        }
+        log::warn!(
+            "the backup command has changed: starting a new catalogue; copies stored by the old \
+             command will never be removed"
+        );
+        Ok(Some(Catalogue { sequence: known.sequence, ..Catalogue::default() }.to_bytes()))
+    }
+
+    /// Saves the catalogue here and on all reachable peers. The rest catch up on the next save.
+    pub(super) fn save(&self, catalogue: &[u8]) -> io::Result<()> {
+        let catalogue = Catalogue::parse(catalogue).map_err(io::Error::other)?;
+        let catalogue = Catalogue { place: Some(self.place.clone()), ..catalogue };
+        durable::replace(&self.own.0, &catalogue.to_bytes())?;
+        drop(self.ask_all(&json!({ "catalogue": catalogue.to_json() })));
+        Ok(())
+    }
+
+    /// Asks all other nodes at once; nodes that do not answer are left out.
+    fn ask_all(&self, question: &Value) -> Vec<Value> {
+        let Some(peers) = &self.peers else { return Vec::new() };
+        let others = peers.others();
+        std::thread::scope(|scope| {
+            let asked: Vec<_> = others
+                .iter()
+                .map(|address| scope.spawn(move || peers.ask(address, question)))
+                .collect();
+            asked.into_iter().filter_map(|asked| asked.join().ok()?.ok()).collect()
+        })
+    }
+}

@@ -1,0 +1,82 @@
+//! Removes the copies that `keep` no longer retains.
+//!
+//! Nothing is removed or forgotten unless the target shows the newest copy and answers every
+//! lookup. A target that is away can look empty, and its copies may be the only ones.
+
+use super::catalogue::Catalogue;
+use super::error::BackupError;
+use super::keep::Keep;
+use super::run::Runner;
+use super::target::Found;
+
+impl Runner {
+    /// Removes expired copies. Failed removals are retried next time.
+    pub(super) fn clear_old(&mut self, catalogue: &mut Catalogue) {
+        self.has_failed_removal = false;
+        let Some(keep) = self.plan.keep else { return };
+        // Only the open archive knows which copies it needs.
+        if keep.removable(catalogue).is_empty() || self.board.archive(|log| log.is_closed()) {
+            return;
+        }
+        let mut removed = Vec::new();
+        if let Err(why) = self.remove_old(keep, catalogue, &mut removed) {
+            log::warn!("cannot remove old backups yet: {why}");
+            self.has_failed_removal = true;
+        }
+        let forget = |now: &mut Catalogue| removed.iter().for_each(|name| now.forget(name));
+        if !removed.is_empty()
+            && let Err(why) = self.update(catalogue, forget)
+        {
+            log::warn!("the catalogue still names backups that are removed: {why}");
+        }
+    }
+
+    /// Adds the names that the catalogue must forget to `removed`.
+    fn remove_old(
+        &mut self,
+        keep: Keep,
+        catalogue: &Catalogue,
+        removed: &mut Vec<String>,
+    ) -> Result<(), BackupError> {
+        // Copies that were removed by hand must not count as kept.
+        let mut present = catalogue.clone();
+        let mut missing = Vec::new();
+        for entry in catalogue.taken() {
+            if self.target.find(&entry.name)? == Found::Absent {
+                present.forget(&entry.name);
+                missing.push(entry.name.clone());
+            }
+        }
+        let Some(newest) = catalogue.newest() else { return Ok(()) };
+        // A copy that is alone may have gone to a bare mount point.
+        if present.taken().count() < 2 || !self.is_stored(newest)? {
+            return Ok(());
+        }
+        *removed = missing;
+        for entry in keep.removable(&present) {
+            let name = &entry.name;
+            let is_stored = self.is_stored(entry)?;
+            if self.board.archive(|log| log.refuses_removal(name)) {
+                continue;
+            }
+            if !is_stored {
+                log::warn!("an old backup was modified, so it is not removed: {name}");
+            } else if let Err(why) = self.target.place.remove(name) {
+                log::warn!("cannot remove an old backup yet: {why}");
+                self.has_failed_removal = true;
+                continue;
+            }
+            removed.push(name.clone());
+        }
+        Ok(())
+    }
+
+    /// Forgets a lost copy that a new one has made up for, or the next proof would ask for it.
+    pub(super) fn forget_lost(&mut self, catalogue: &mut Catalogue, name: &str) {
+        if self.target.find(name) == Ok(Found::Absent)
+            && let Err(why) = self.update(catalogue, |now| now.forget(name))
+        {
+            log::warn!("the catalogue still names a backup that is lost: {why}");
+        }
+    }
+}

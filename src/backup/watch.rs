@@ -1,0 +1,87 @@
+//! Lets `/readyz` ask whether the target still has the newest copy.
+//!
+//! The backup thread does the lookup, so a target that hangs cannot hold a probe. Nothing is asked
+//! of a target unless somebody probes.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+
+use super::run::Runner;
+use crate::os::{self, lock};
+
+/// Shortest pause between two lookups. Each is a request or a command.
+const POLL_EVERY: Duration = Duration::from_secs(2);
+
+/// How long a probe waits for the lookup. Probes often time out after a second. A later result is
+/// there for the next probe.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Why the newest copy does not count.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Doubt {
+    /// The target answers, and has no such copy or another file of this name.
+    #[error("the newest copy, {0}, was removed or changed")]
+    Lost(String),
+    /// The target fails with this message.
+    #[error("the newest copy cannot be seen: {0}")]
+    Unseen(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Watch {
+    ask: Sender<Sender<()>>,
+    /// The backup thread drops each message when the lookup is done.
+    pub(super) asked: Receiver<Sender<()>>,
+    asked_at: Mutex<Option<Instant>>,
+}
+
+impl Default for Watch {
+    fn default() -> Self {
+        let (ask, asked) = bounded(1);
+        Self { ask, asked, asked_at: Mutex::default() }
+    }
+}
+
+impl Watch {
+    /// Asks for a lookup, unless one was asked for just now, and waits briefly for it.
+    pub(super) fn ask(&self) {
+        let mut asked_at = lock(&self.asked_at);
+        if asked_at.is_some_and(|at| os::since(at) < POLL_EVERY) {
+            return;
+        }
+        *asked_at = Some(os::now());
+        drop(asked_at);
+        let (running, done) = bounded(0);
+        if self.ask.try_send(running).is_ok() {
+            done.recv_timeout(WAIT_MAX).ok();
+        }
+    }
+}
+
+impl Runner {
+    /// Looks for the newest copy at the target, and puts the result on the board.
+    pub(super) fn check_newest(&mut self) {
+        let Some(newest) = self.board.newest() else { return };
+        let doubt = match self
+            .target
+            .place
+            .check()
+            .map_err(Into::into)
+            .and_then(|()| self.is_stored(&newest))
+        {
+            Ok(true) => None,
+            Ok(false) => Some(Doubt::Lost(newest.name)),
+            Err(why) => Some(Doubt::Unseen(why.to_string())),
+        };
+        if let Some(doubt @ Doubt::Lost(_)) = &doubt {
+            if self.board.lost().is_none() {
+                log::warn!("{doubt}");
+            }
+            // All files may be gone, or the target may only look empty.
+            self.board.archive(|log| log.is_doubted = true);
+        }
+        self.board.doubt(doubt);
+    }
+}

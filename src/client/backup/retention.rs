@@ -1,0 +1,176 @@
+//! Lists and prunes the backups in a folder.
+//!
+//! Only regular files that match the pattern and have a sidecar count. A file is removed only if it
+//! still matches its sidecar.
+
+use std::borrow::Cow;
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use super::keep::{Found, surplus};
+use super::tag::cluster_in;
+use super::target::{Folder, Place};
+use crate::client::failure::Failure;
+use crate::client::sidecar::{self, Sidecar};
+use crate::client::terminal::Terminal;
+use crate::storage::copies;
+
+/// The files that match the pattern.
+pub(super) struct Backups<'a> {
+    place: &'a Place,
+    backups: Vec<Backup>,
+    /// Sidecars whose backups have gone.
+    orphans: Vec<PathBuf>,
+}
+
+struct Backup {
+    path: PathBuf,
+    name: OsString,
+    bytes: u64,
+    modified: SystemTime,
+    sidecar: Sidecar,
+}
+
+/// The result of pruning.
+#[derive(Default)]
+pub(super) struct Pruning {
+    pub(super) removed: Vec<PathBuf>,
+    /// How many stay because they are not this cluster's.
+    pub(super) others: usize,
+}
+
+impl Pruning {
+    /// Converts the paths lossily to UTF-8 for JSON.
+    pub(super) fn removed_as_text(&self) -> Vec<Cow<'_, str>> {
+        self.removed.iter().map(|path| path.to_string_lossy()).collect()
+    }
+}
+
+impl Backup {
+    /// Whether this is a backup of `cluster`, which is `None` if the server is not quorlited.
+    fn is_of(&self, cluster: Option<&str>) -> bool {
+        self.sidecar.etag().and_then(cluster_in) == cluster
+    }
+
+    /// Whether the file matches its sidecar. Reads the whole file. False if it is unreadable.
+    fn is_described(&self, terminal: Terminal) -> bool {
+        self.sidecar.fits(self.bytes)
+            && self.sidecar.describes(&self.path, terminal).unwrap_or(false)
+    }
+}
+
+impl<'a> Backups<'a> {
+    /// Lists the folder.
+    pub(super) fn read(place: &'a Place) -> Result<Backups<'a>, Failure> {
+        let read = || -> io::Result<Backups<'a>> {
+            let mut found = Backups { place, backups: Vec::new(), orphans: Vec::new() };
+            for entry in fs::read_dir(place.folder())? {
+                found.take(&entry?.file_name())?;
+            }
+            Ok(found)
+        };
+        let what = || format!("cannot read {}", place.folder().display());
+        read().map_err(|error| Failure::local(what(), &error))
+    }
+
+    fn take(&mut self, name: &OsStr) -> io::Result<()> {
+        let path = self.place.beside(name);
+        if self.place.pattern.has(name) {
+            // The file may have been removed since the listing.
+            let Ok(metadata) = fs::symlink_metadata(&path) else { return Ok(()) };
+            if metadata.is_file()
+                && let Some(sidecar) = Sidecar::read(&path)
+            {
+                self.backups.push(Backup {
+                    sidecar,
+                    bytes: metadata.len(),
+                    modified: metadata.modified()?,
+                    name: name.to_owned(),
+                    path,
+                });
+            }
+        } else if let Some(of) = path.to_str().and_then(|path| path.strip_suffix(".json")) {
+            let of = PathBuf::from(of);
+            let is_ours = of.file_name().is_some_and(|name| self.place.pattern.has(name));
+            if is_ours && !of.exists() && Sidecar::read(&of).is_some() {
+                self.orphans.push(path);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn next_sequence(&self) -> u64 {
+        let used = self.backups.iter().filter_map(|backup| backup.sidecar.sequence());
+        used.max().unwrap_or(0).saturating_add(1)
+    }
+
+    /// Returns the path of the newest backup, which may be damaged.
+    pub(super) fn newest_path(&self) -> Option<PathBuf> {
+        self.newest().map(|backup| backup.path.clone())
+    }
+
+    fn newest(&self) -> Option<&Backup> {
+        self.backups.iter().max_by_key(|backup| (backup.sidecar.sequence(), backup.modified))
+    }
+
+    /// Returns the newest backup if it is intact and, with `verify`, was verified.
+    pub(super) fn newest_whole(
+        &self,
+        verify: bool,
+        terminal: Terminal,
+    ) -> Option<(PathBuf, Sidecar)> {
+        let newest = self.newest()?;
+        let is_whole = if verify {
+            newest.sidecar.is_verified() && newest.is_described(terminal)
+        } else {
+            newest.sidecar.fits(newest.bytes)
+        };
+        is_whole.then(|| (newest.path.clone(), newest.sidecar.clone()))
+    }
+
+    /// Removes this cluster's backups beyond the newest `keep` and records them in `pruning`.
+    pub(super) fn prune(
+        self,
+        keep: usize,
+        cluster: Option<&str>,
+        terminal: Terminal,
+        pruning: &mut Pruning,
+    ) -> Result<(), Failure> {
+        let fitting = self.backups.iter().filter(|backup| backup.sidecar.fits(backup.bytes));
+        let (own, others): (Vec<_>, Vec<_>) = fitting.partition(|backup| backup.is_of(cluster));
+        pruning.others = others.len();
+        let found = own.into_iter().map(|backup| Found {
+            name: backup.name.clone(),
+            sequence: backup.sidecar.sequence(),
+            is_verified: backup.sidecar.is_verified(),
+            modified: backup.modified,
+        });
+        let surplus = surplus(found.collect(), keep);
+        let named = |name: &OsString| self.backups.iter().find(|backup| backup.name == *name);
+        // Hash the files before taking the lock.
+        let old = surplus.iter().filter_map(named).filter(|backup| backup.is_described(terminal));
+        let old: Vec<&Backup> = old.collect();
+        let _folder = Folder::lock(self.place.folder());
+        let remove = |path: &Path| {
+            copies::remove(path)
+                .map_err(|error| Failure::local("cannot remove an old backup", &error))
+        };
+        for backup in old {
+            // Another run may have put a new one there.
+            if Sidecar::read(&backup.path).as_ref() != Some(&backup.sidecar) {
+                continue;
+            }
+            // Remove the sidecar last: a backup without one would never be pruned.
+            remove(&backup.path)?;
+            remove(&sidecar::path_of(&backup.path))?;
+            pruning.removed.push(backup.path.clone());
+        }
+        for orphan in self.orphans.iter().filter(|orphan| !orphan.with_extension("").exists()) {
+            remove(orphan)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,143 @@
+//! Cuts a long response to SQL into parts as it arrives, so that memory does not grow with it.
+//!
+//! A cut falls between two rows or two results. Each part gets the brackets and the column names
+//! that make it a response of its own. A short response is one part.
+
+use super::connection::{Answer, Effect};
+use super::failure::Failure;
+use super::results::{End, Place, Received};
+
+/// Bytes after which a part ends. Its parsed values take up to eight times as much. A table sizes
+/// its columns from the first part, which holds thousands of ordinary rows.
+const PART_BYTES: usize = 512 << 10;
+
+/// Bytes read at a time.
+const READ_BYTES: usize = 32 << 10;
+
+/// Open brackets between two results, in `{"results":[`.
+const BETWEEN_RESULTS: usize = 2;
+
+/// Open brackets between two rows, in `{"results":[{"values":[`.
+const BETWEEN_ROWS: usize = 4;
+
+/// Fills the buffer with more of the response, and returns the number of bytes; 0 at its end.
+pub(super) type Source = Box<dyn FnMut(&mut [u8]) -> Result<usize, Failure>>;
+
+/// The parts of one response, in order. It ends after a failure.
+pub(super) struct Parts {
+    /// `None` after the last part.
+    source: Option<Source>,
+    effect: Effect,
+    /// The next part, and what has arrived after it.
+    bytes: Vec<u8>,
+    place: Place,
+    scan: Scan,
+}
+
+/// What is known about the start of `Parts::bytes`.
+#[derive(Default)]
+struct Scan {
+    /// The number of bytes looked at.
+    at: usize,
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+    /// The last bracket, comma or quote.
+    sign: u8,
+    /// The number of finished results.
+    results: usize,
+    /// The offsets at which the current result begins, and its latest array has begun.
+    heading: (usize, usize),
+}
+
+impl Parts {
+    pub(super) fn new(source: Source, effect: Effect) -> Parts {
+        let (place, scan) = (Place::default(), Scan::default());
+        Parts { source: Some(source), effect, bytes: Vec::new(), place, scan }
+    }
+
+    /// Reads the body of a response whose status was already checked.
+    pub(super) fn of_success(answer: Answer, effect: Effect) -> Parts {
+        Parts::new(Box::new(answer.into_source()), effect)
+    }
+
+    /// Ends the part at the comma at `Scan::at`.
+    fn cut(&mut self, end: End) -> Received {
+        let Scan { at, results, heading: (from, to), .. } = std::mem::take(&mut self.scan);
+        let is_continued = end == End::InRows;
+        let heading = if is_continued { &self.bytes[from..to] } else { &[] };
+        let next = [b"{\"results\":[", heading, &self.bytes[at + 1..]].concat();
+        let mut bytes = std::mem::replace(&mut self.bytes, next);
+        bytes.truncate(at);
+        bytes.extend_from_slice(if is_continued { b"]}]}" } else { b"]}" });
+        let first = self.place.first + results;
+        let place =
+            std::mem::replace(&mut self.place, Place { first, is_continued, ..Place::default() });
+        Received::of_part(bytes, self.effect, Place { end, ..place })
+    }
+}
+
+impl Iterator for Parts {
+    type Item = Result<Received, Failure>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let mut source = self.source.take()?;
+        let mut buffer = vec![0; READ_BYTES];
+        loop {
+            if let Some(end) = self.scan.find_cut(&self.bytes) {
+                self.source = Some(source);
+                return Some(Ok(self.cut(end)));
+            }
+            match source(&mut buffer) {
+                Ok(0) => {
+                    let bytes = std::mem::take(&mut self.bytes);
+                    return Some(Ok(Received::of_part(bytes, self.effect, self.place)));
+                }
+                Ok(count) => self.bytes.extend_from_slice(&buffer[..count]),
+                Err(failure) => return Some(Err(self.place.explain(failure))),
+            }
+        }
+    }
+}
+
+impl Scan {
+    /// Goes on through `bytes`, and stops at the first comma at which the part may end.
+    fn find_cut(&mut self, bytes: &[u8]) -> Option<End> {
+        while let Some(&byte) = bytes.get(self.at) {
+            if self.is_in_string {
+                self.is_in_string = self.is_escaped || byte != b'"';
+                self.is_escaped = !self.is_escaped && byte == b'\\';
+            } else if matches!(byte, b',' | b'"' | b'[' | b']' | b'{' | b'}') {
+                let is_full = self.at >= PART_BYTES;
+                match (byte, self.depth, self.sign) {
+                    (b',', BETWEEN_ROWS, b']') if is_full => return Some(End::InRows),
+                    (b',', BETWEEN_RESULTS, b'}') if is_full => return Some(End::BetweenResults),
+                    _ => self.note_sign(byte),
+                }
+            }
+            self.at += 1;
+        }
+        None
+    }
+
+    fn note_sign(&mut self, sign: u8) {
+        self.sign = sign;
+        match sign {
+            b'"' => self.is_in_string = true,
+            b'[' | b'{' => {
+                if self.depth == BETWEEN_RESULTS {
+                    self.heading.0 = self.at;
+                }
+                self.depth += 1;
+                if self.depth == BETWEEN_ROWS {
+                    self.heading.1 = self.at + 1;
+                }
+            }
+            b']' | b'}' => {
+                self.depth = self.depth.saturating_sub(1);
+                self.results += usize::from(self.depth == BETWEEN_RESULTS);
+            }
+            _ => {}
+        }
+    }
+}

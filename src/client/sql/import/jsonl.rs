@@ -1,0 +1,198 @@
+//! Turns JSON Lines into INSERT statements: each line is an object, and its keys name columns.
+//!
+//! Values keep their JSON types, and strings are never converted. So what `query --format jsonl
+//! --stored` writes comes back exactly.
+
+use std::fmt;
+use std::io::{BufRead as _, BufReader, Read as _};
+
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::csv::RECORD_BYTES_MAX;
+use super::form::Text;
+use super::lines::Lines;
+use super::numbers::Numbers;
+use super::options::Import;
+use super::rows::{self, Input, Start};
+use super::types::Types;
+use super::types::loses_digits;
+use crate::client::failure::Failure;
+use crate::client::output::Cell;
+use crate::client::session::Session;
+use crate::client::sql::source;
+use crate::db::dump::literal;
+
+/// The rows of a JSON Lines file.
+pub(super) struct Objects {
+    source: BufReader<Text>,
+    /// The file name for messages.
+    name: String,
+    table: String,
+    types: Types,
+    skipped: Lines,
+    line: u64,
+    /// The keys of the latest object.
+    names: Vec<String>,
+    /// The start of a statement for these keys.
+    head: Vec<u8>,
+    /// The first row, which is read early for its keys.
+    first: Option<(Vec<u8>, u64)>,
+}
+
+impl Objects {
+    /// Reads the types of the columns and the first object.
+    pub(super) fn open(
+        import: &Import,
+        session: &mut Session,
+        name: &str,
+        text: Text,
+    ) -> Result<(Objects, Start), Failure> {
+        if let Some(option) = import.csv_option() {
+            return Err(Failure::usage(format!(
+                "{name} is JSON Lines, and {option} is for CSV: leave it out, or read the file as \
+                 CSV with --separator"
+            )));
+        }
+        let mut types = Types::new(Numbers::new(None, true), import.misfits);
+        rows::ask(&mut types, session, &import.table)?;
+        let mut objects = Objects {
+            source: BufReader::new(text),
+            name: name.to_owned(),
+            table: import.table.clone(),
+            types,
+            skipped: import.skipped(),
+            line: 0,
+            names: Vec::new(),
+            head: Vec::new(),
+            first: None,
+        };
+        objects.first = objects.next()?;
+        if import.create && objects.names.is_empty() {
+            return Err(objects.bad("--create needs the names of the columns in the first object"));
+        }
+        let (names, odd) = (objects.names.clone(), objects.types.odd());
+        let start = Start { names, line: objects.line, odd, doubt: None };
+        Ok((objects, start))
+    }
+
+    fn statement(&mut self, line: &[u8]) -> Result<Vec<u8>, Failure> {
+        let line = std::str::from_utf8(line)
+            .map_err(|_| self.bad(super::options::not_utf8("the line is")))?;
+        let Object { keys, values } = serde_json::from_str(line.trim_end()).map_err(|error| {
+            let what = error.to_string().replace(" at line 1 column ", " at byte ");
+            self.bad(format!("{what}: each line of JSON Lines must be one whole object"))
+        })?;
+        if keys.is_empty() {
+            let table = literal::quote_name(&self.table);
+            return Ok(format!("INSERT INTO {table} DEFAULT VALUES;\n").into_bytes());
+        }
+        if keys != self.names {
+            self.choose(keys)?;
+        }
+        let mut statement = self.head.clone();
+        for (place, raw) in values.into_iter().enumerate() {
+            statement.extend_from_slice(if place == 0 { b"" } else { b"," });
+            self.cell(place, raw)?.push_literal(&mut statement);
+        }
+        statement.extend_from_slice(b");\n");
+        Ok(statement)
+    }
+
+    fn choose(&mut self, keys: Vec<String>) -> Result<(), Failure> {
+        for (place, key) in keys.iter().enumerate() {
+            // SQLite would silently use only one of the two.
+            if keys[..place].iter().any(|other| other.eq_ignore_ascii_case(key)) {
+                return Err(self.bad(format!("two keys name the column {key:?}: remove one")));
+            }
+        }
+        self.types.choose(&keys);
+        self.head = rows::head(&self.table, &keys);
+        self.names = keys;
+        Ok(())
+    }
+
+    fn cell<'r>(&self, place: usize, raw: &'r RawValue) -> Result<Cell<'r>, Failure> {
+        let (json, key) = (raw.get(), &self.names[place]);
+        // Only the API writes blobs as arrays. In a file, an array is a nested value.
+        let cell = if json.starts_with('[') { Cell::Other(json) } else { Cell::of(raw) };
+        let text = match &cell {
+            // SQLite would round the digits.
+            Cell::Number(digits) if self.types.is_text(place) => return Ok(Cell::Other(digits)),
+            Cell::Number(digits) if loses_digits(digits) => {
+                return Err(self.bad(format!(
+                    "{key:?} is an integer of more than 64 bits, and would lose digits: import it \
+                     into a column of type TEXT"
+                )));
+            }
+            Cell::Other(_) if json.starts_with('"') => {
+                return Err(self.bad(format!("{key:?} has half of a surrogate pair: correct it")));
+            }
+            Cell::Text(text) => text.as_ref(),
+            Cell::Other(text) => text,
+            Cell::Null | Cell::Boolean(_) | Cell::Number(_) | Cell::Bytes(_) | Cell::Blob(_) => {
+                return Ok(cell);
+            }
+        };
+        let is_kept =
+            self.types.keeps_string(place, text, self.line).map_err(|why| self.bad(why))?;
+        Ok(if is_kept { cell } else { Cell::Null })
+    }
+
+    fn bad(&self, why: impl fmt::Display) -> Failure {
+        rows::bad(&self.name, self.line.max(1), why)
+    }
+}
+
+impl Input for Objects {
+    fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, Failure> {
+        if let Some(first) = self.first.take() {
+            return Ok(Some(first));
+        }
+        loop {
+            let mut line = Vec::new();
+            let read =
+                self.source.by_ref().take(RECORD_BYTES_MAX as u64).read_until(b'\n', &mut line);
+            if read.map_err(|error| source::unreadable(&self.name, &error))? == 0 {
+                return Ok(None);
+            }
+            self.line += 1;
+            if line.len() == RECORD_BYTES_MAX {
+                let limit = RECORD_BYTES_MAX >> 20;
+                return Err(self.bad(format!("the line is longer than {limit} MiB: split it")));
+            }
+            if !self.skipped.has(self.line) && !line.trim_ascii().is_empty() {
+                return Ok(Some((self.statement(&line)?, self.line)));
+            }
+        }
+    }
+}
+
+/// The members of a JSON object, in their order and with any duplicates.
+#[derive(Default)]
+struct Object<'a> {
+    keys: Vec<String>,
+    values: Vec<&'a RawValue>,
+}
+
+impl<'a> Deserialize<'a> for Object<'a> {
+    fn deserialize<D: Deserializer<'a>>(source: D) -> Result<Object<'a>, D::Error> {
+        source.deserialize_map(Object::default())
+    }
+}
+
+impl<'a> Visitor<'a> for Object<'a> {
+    type Value = Object<'a>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'a>>(mut self, mut members: M) -> Result<Object<'a>, M::Error> {
+        while let Some((key, value)) = members.next_entry()? {
+            self.keys.push(key);
+            self.values.push(value);
+        }
+        Ok(self)
+    }
+}

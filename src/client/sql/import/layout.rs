@@ -1,0 +1,192 @@
+//! Recognises what people put around a table: a title above it, and totals below it.
+//!
+//! These are guesses. So no row is left out without an option that says so.
+
+use super::csv::Record;
+use super::form::Sample;
+use super::lines::Lines;
+use super::options::Import;
+
+/// Records that are searched for the header. Reports rarely have a longer preamble.
+const TITLE_RECORDS_MAX: usize = 30;
+
+/// Words that label a total in common European languages.
+const TOTAL_WORDS: [&str; 12] = [
+    "total",
+    "totals",
+    "subtotal",
+    "sum",
+    "summe",
+    "gesamt",
+    "gesamtergebnis",
+    "somme",
+    "suma",
+    "totale",
+    "totaal",
+    "summa",
+];
+
+/// How far a total may be from the sum, as a share of it. The rows may show rounded numbers.
+const ROUNDING: f64 = 1e-4;
+
+/// Lines above the header.
+pub(super) struct Title {
+    pub(super) line: u64,
+    header_line: u64,
+    /// Whether the file would also be valid with a single column.
+    may_be_column: bool,
+}
+
+/// Finds a title. `columns` are those of the table, if they are known.
+pub(super) fn title(import: &Import, sample: &Sample, columns: &[&str]) -> Option<Title> {
+    if import.no_header || import.tsv {
+        return None;
+    }
+    let is_column =
+        |field: &[u8]| columns.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(field));
+    let is_header = |record: &Record| record.filled().all(is_column);
+    let mut readings = sample.readings();
+    let own = readings.next()?;
+    if is_header(own.first()?) {
+        return None;
+    }
+    let is_even = own.iter().all(|record| record.len() == own[0].len());
+    let is_settled = import.separator.is_some() || (is_even && own[0].len() > 1);
+    let may_be_column = is_even && own[0].len() == 1 && columns.is_empty();
+    [own].into_iter().chain(readings.filter(|_| !is_settled)).find_map(|records| {
+        let is_it = |place: &usize| match (columns, &import.columns[..]) {
+            ([], []) => has_header_shape(&records, *place),
+            // With --columns the first line may be anything, and one word below it may be a value.
+            (_, given) => {
+                is_header(&records[*place])
+                    && (given.is_empty() || records[*place].filled().count() > 1)
+            }
+        };
+        let place = (1..records.len().min(TITLE_RECORDS_MAX)).find(is_it)?;
+        Some(Title { line: records[0].line, header_line: records[place].line, may_be_column })
+    })
+}
+
+/// Whether the record at `place` has only words, more than any above it, and is as wide as nearly
+/// all below it.
+fn has_header_shape(records: &[Record], place: usize) -> bool {
+    let (above, header, below) = (&records[..place], &records[place], &records[place + 1..]);
+    let names = header.filled().count();
+    let is_word = |field: &[u8]| number(field, b'.').is_none();
+    let is_title = |one: &Record| {
+        one.filled().count() < names && (one.len() < header.len() || one.filled().count() == 1)
+    };
+    let as_wide = below.iter().filter(|one| one.len() == header.len()).count();
+    // The last record may be a total or a note.
+    header.filled().all(is_word)
+        && above.iter().all(is_title)
+        && as_wide > 0
+        && as_wide + 1 >= below.len()
+}
+
+impl Title {
+    pub(super) fn explain(&self, skipped: &Lines) -> String {
+        let Title { line, header_line, may_be_column } = *self;
+        let skip = skipped.option_with(line..=header_line - 1);
+        let other = if may_be_column { ", and --separator , reads a single column" } else { "" };
+        format!(
+            "this looks like a title, and the names of the columns are on line {header_line}: \
+             {skip} leaves it out{other}"
+        )
+    }
+}
+
+/// Whether the first field that holds something labels a total.
+pub(super) fn has_total_label(record: &Record) -> bool {
+    record.filled().next().is_some_and(is_total_label)
+}
+
+/// Whether a field is like `Total:`, `Grand total` or `Total (12 rows)`.
+pub(super) fn is_total_label(field: &[u8]) -> bool {
+    let words = field.split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric());
+    let is_total =
+        |word: &[u8]| TOTAL_WORDS.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(word));
+    words.filter(|word| !word.is_empty()).take(2).any(is_total)
+}
+
+/// The signs that may stand before the decimals. A file may not tell which, so both are tried.
+const DECIMAL_SIGNS: [u8; 2] = *b".,";
+
+/// The sums of the columns so far.
+#[derive(Debug, Default)]
+pub(super) struct Sums {
+    /// For each column, a sum for each of `DECIMAL_SIGNS`.
+    columns: Vec<[Sum; 2]>,
+    rows: u64,
+    /// Whether the first field of some row was empty.
+    has_gap: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Sum {
+    all: f64,
+    /// Of the rows since the last total.
+    group: f64,
+}
+
+impl Sums {
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows == 0
+    }
+
+    pub(super) fn add(&mut self, record: &Record) {
+        self.rows += 1;
+        self.has_gap |= begins_empty(record);
+        self.columns.resize(record.len(), Default::default());
+        for (sums, (field, _)) in self.columns.iter_mut().zip(record.fields()) {
+            for (sum, sign) in sums.iter_mut().zip(DECIMAL_SIGNS) {
+                let Some(number) = number(field, sign) else { continue };
+                *sum = Sum { all: sum.all + number, group: sum.group + number };
+            }
+        }
+    }
+
+    pub(super) fn end_group(&mut self) {
+        self.columns.iter_mut().flatten().for_each(|sum| sum.group = 0.0);
+    }
+
+    /// Counts the fields that hold the sum of their column.
+    pub(super) fn count_in(&self, record: &Record) -> usize {
+        let is_near = |number: f64, sum: f64| (number - sum).abs() < sum.abs() * ROUNDING;
+        let is_sum = |(sums, (field, _)): &(&[Sum; 2], (&[u8], bool))| {
+            sums.iter().zip(DECIMAL_SIGNS).any(|(sum, sign)| {
+                number(field, sign).is_some_and(|it| is_near(it, sum.all) || is_near(it, sum.group))
+            })
+        };
+        self.columns.iter().zip(record.fields()).filter(is_sum).count()
+    }
+
+    /// Whether the record holds nothing but sums, and is the first that begins with an empty field.
+    pub(super) fn is_bare_total(&self, record: &Record) -> bool {
+        // The second row may repeat the first by chance.
+        let may_be = self.rows > 1 && !self.has_gap && begins_empty(record);
+        may_be && self.count_in(record) == record.filled().count().max(1)
+    }
+}
+
+fn begins_empty(record: &Record) -> bool {
+    record.fields().next().is_some_and(|(field, _)| field.is_empty())
+}
+
+/// Reads a number roughly, ignoring currency signs and whatever separates thousands.
+fn number(field: &[u8], decimal_sign: u8) -> Option<f64> {
+    let (mut digits, mut divisor, mut sign) = (None, None, 1.0);
+    for &byte in field {
+        match byte {
+            b'0'..=b'9' => {
+                digits = Some(digits.unwrap_or(0.0) * 10.0 + f64::from(byte - b'0'));
+                divisor = divisor.map(|divisor| divisor * 10.0);
+            }
+            b'-' if digits.is_none() => sign = -1.0,
+            _ if byte == decimal_sign => divisor = Some(1.0),
+            _ if byte.is_ascii_alphabetic() || b"-:/".contains(&byte) => return None,
+            _ => {}
+        }
+    }
+    Some(sign * digits? / divisor.unwrap_or(1.0))
+}

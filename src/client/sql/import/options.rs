@@ -1,0 +1,139 @@
+//! The options of `import`.
+
+use encoding_rs::Encoding;
+
+use super::lines::Lines;
+use super::numbers::Decimal;
+use crate::client::values::BadValue;
+
+/// Help text below the options.
+const DETAILS: &str = "\
+All rows go in or none. An import of over 4 MiB of SQL is streamed to /db/load, for which the user
+needs the permission `load`; with --batch the permission `execute` is enough, but the batches before
+an error stay in.
+
+Values are sent as text, which numeric columns convert. A field that is empty and not quoted is
+NULL, and \"\" is empty text, just as `query --format csv` writes them; with --null TEXT it is TEXT
+without quotes that is NULL. In a column of numbers an empty field is NULL, quoted or not, but for
+--tsv. Blobs are base64 in a CSV, and stay so: `query --format insert` keeps them.
+
+Files of spreadsheets are read as they are saved, also in UTF-16, with semicolons or tabs, and with
+decimal commas where the column holds numbers. What could be read in two ways is refused, with the
+option that decides. So is text in a column of numbers, a title above the header, and a total.
+
+A file that begins with a JSON object is JSON Lines: one object per line, whose keys name columns.
+Values keep their types. `query --format jsonl --stored` writes a file that comes back exactly.
+";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(in crate::client) struct Import {
+    /// The file; - is standard input
+    #[arg(value_name = "FILE")]
+    pub(super) file: String,
+    /// The table
+    pub(super) table: String,
+    /// The target column of each field, in order, instead of the names in the first line [default:
+    /// the first line]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub(super) columns: Vec<String>,
+    /// The first line is data; without --columns, fields follow the table's column order
+    #[arg(long)]
+    pub(super) no_header: bool,
+    /// Create the table, if it does not exist; its columns are TEXT, or without a type for JSON Lines
+    #[arg(long)]
+    pub(super) create: bool,
+    /// The field separator; tab or \t for a tab [default: detected, else a comma]
+    #[arg(long, value_name = "CHARACTER", value_parser = read_separator)]
+    pub(super) separator: Option<u8>,
+    /// The file is as `query --format tsv` writes it: tabs, no quotes, \N for NULL, and \t, \n, \r and
+    /// \\ in text
+    #[arg(long, conflicts_with = "separator")]
+    pub(super) tsv: bool,
+    /// The encoding, such as windows-1252 [default: UTF-8, or UTF-16 if detected]
+    #[arg(long, value_name = "NAME", value_parser = read_encoding)]
+    pub(super) encoding: Option<&'static Encoding>,
+    /// The decimal separator [default: detected]
+    #[arg(long, value_name = "SIGN")]
+    pub(super) decimal: Option<Decimal>,
+    /// How to treat rows whose fields are all empty, such as cleared spreadsheet rows, or empty
+    /// lines in a one-column file
+    #[arg(long, value_name = "WHAT")]
+    pub(super) empty_rows: Option<EmptyRows>,
+    /// How to treat rows that look like a total of the rows above
+    #[arg(long, value_name = "WHAT")]
+    pub(super) total_rows: Option<TotalRows>,
+    /// Leave out these lines of the file, such as a title or units: 1-3,5
+    #[arg(long, value_name = "LINES")]
+    pub(super) skip_lines: Option<Lines>,
+    /// How to treat text in a column of numbers, such as n/a or $5 [default: refuse it]
+    #[arg(long, value_name = "WHAT")]
+    pub(super) misfits: Option<Misfits>,
+    /// The unquoted field that is NULL
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub(super) null: String,
+    /// Commit this many rows per transaction
+    #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) batch: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum EmptyRows {
+    /// Skip the row
+    Skip,
+    /// Insert a row of NULLs
+    Keep,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum TotalRows {
+    /// Skip the row
+    Skip,
+    /// Insert it like any other row
+    Keep,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Misfits {
+    /// Store NULL
+    Null,
+    /// Store the value as text
+    Keep,
+}
+
+/// Returns the error message for invalid UTF-8.
+pub(super) fn not_utf8(what: &str) -> String {
+    format!("{what} not UTF-8: name the encoding of the file, as with --encoding windows-1252")
+}
+
+fn read_separator(text: &str) -> Result<u8, BadValue> {
+    match text.as_bytes() {
+        _ if text == "tab" || text == "\\t" => Ok(b'\t'),
+        [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\n' | b'\r') => Ok(*byte),
+        _ => Err(BadValue::Not("a single ASCII character other than a quote or a line end")),
+    }
+}
+
+/// Looks up an encoding by its WHATWG label (<https://encoding.spec.whatwg.org>).
+fn read_encoding(text: &str) -> Result<&'static Encoding, BadValue> {
+    Encoding::for_label(text.as_bytes()).ok_or(BadValue::Encoding)
+}
+
+impl Import {
+    pub(super) fn skipped(&self) -> Lines {
+        self.skip_lines.clone().unwrap_or_default()
+    }
+
+    /// Returns a given option that only a CSV file can follow.
+    pub(super) fn csv_option(&self) -> Option<&'static str> {
+        let options = [
+            (!self.columns.is_empty(), "--columns"),
+            (self.no_header, "--no-header"),
+            (self.decimal.is_some(), "--decimal"),
+            (self.empty_rows.is_some(), "--empty-rows"),
+            (self.total_rows.is_some(), "--total-rows"),
+            (!self.null.is_empty(), "--null"),
+        ];
+        options.into_iter().find_map(|(is_given, name)| is_given.then_some(name))
+    }
+}

@@ -1,0 +1,164 @@
+//! Reads SQL files in UTF-8 or UTF-16, with any line endings.
+//!
+//! SQLite does not end a `--` comment at a lone carriage return, and it stops at a NUL. Both would
+//! silently drop statements. So CR line endings are converted to LF, and a NUL is an error.
+
+use std::io::{self, Read};
+
+use crate::text::Utf8;
+
+/// Bytes read at once.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The text of a file or of standard input.
+pub(super) struct SqlText<R> {
+    source: Utf8<R>,
+    state: State,
+    chunk: Vec<u8>,
+    /// The read position in `chunk`.
+    at: usize,
+}
+
+/// The lexer state until the line ending is detected, and then that line ending.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Plain,
+    /// After a minus, which may begin a comment.
+    Minus,
+    Comment,
+    /// After a slash, which may begin a comment.
+    Slash,
+    Block,
+    /// After a star in a block comment, which may end it.
+    Star,
+    Quoted(u8),
+    /// After a carriage return, which is held back until the next byte.
+    Return,
+    EndInNewline,
+    EndInReturn,
+}
+
+impl<R: Read> SqlText<R> {
+    pub(super) fn new(source: R) -> SqlText<R> {
+        SqlText { source: Utf8::new(source), state: State::Plain, chunk: Vec::new(), at: 0 }
+    }
+
+    /// Reads the next chunk, which is empty at the end of input.
+    fn fill(&mut self) -> io::Result<()> {
+        self.at = 0;
+        loop {
+            self.chunk.resize(CHUNK_BYTES, 0);
+            let length = self.source.read(&mut self.chunk)?;
+            self.chunk.truncate(length);
+            if length == 0 {
+                if self.state == State::Return {
+                    (self.chunk, self.state) = (vec![b'\r'], State::EndInNewline);
+                }
+                return Ok(());
+            }
+            if self.chunk.contains(&0) {
+                let what =
+                    "there is a NUL in the text, where SQLite would stop reading: take it out";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+            }
+            if self.state != State::EndInNewline {
+                self.detect_line_ends();
+            }
+            if !self.chunk.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Detects the line ending and converts CR endings to LF.
+    fn detect_line_ends(&mut self) {
+        let mut looked = Vec::with_capacity(self.chunk.len() + 1);
+        for &byte in &self.chunk {
+            let before = self.state;
+            self.state = before.after(byte);
+            match (before, self.state) {
+                (State::Return, State::EndInNewline) => looked.push(b'\r'),
+                (State::Return, _) => looked.push(b'\n'),
+                _ => {}
+            }
+            match self.state {
+                State::Return => {}
+                State::EndInReturn if byte == b'\r' => looked.push(b'\n'),
+                _ => looked.push(byte),
+            }
+        }
+        self.chunk = looked;
+    }
+}
+
+impl State {
+    fn after(self, byte: u8) -> State {
+        match (self, byte) {
+            (State::EndInNewline | State::EndInReturn, _) => self,
+            (State::Return, b'\n') => State::EndInNewline,
+            (State::Return, _) => State::EndInReturn,
+            (State::Quoted(quote), _) if byte == quote => State::Plain,
+            (State::Quoted(_), _) => self,
+            (_, b'\n') => State::EndInNewline,
+            (_, b'\r') => State::Return,
+            (State::Comment, _) | (State::Minus, b'-') => State::Comment,
+            (State::Star, b'/') => State::Plain,
+            (State::Block | State::Star, b'*') => State::Star,
+            (State::Block | State::Star, _) | (State::Slash, b'*') => State::Block,
+            (_, b'-') => State::Minus,
+            (_, b'/') => State::Slash,
+            (_, b'\'' | b'"' | b'`') => State::Quoted(byte),
+            (State::Plain | State::Minus | State::Slash, _) => State::Plain,
+        }
+    }
+}
+
+impl<R: Read> Read for SqlText<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.at == self.chunk.len() {
+            self.fill()?;
+        }
+        let count = (&self.chunk[self.at..]).read(buffer)?;
+        self.at += count;
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Gives a byte at a time.
+    struct Slow<'a>(&'a [u8]);
+
+    impl Read for Slow<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            let length = buffer.len().min(1);
+            self.0.read(&mut buffer[..length])
+        }
+    }
+
+    #[test]
+    fn a_return_alone_can_end_lines() {
+        for (text, expected) in [
+            ("-- it's a\rSELECT 'b\rc';\r\r", "-- it's a\nSELECT 'b\nc';\n\n"),
+            ("SELECT 1 - 2;\r-- x\r", "SELECT 1 - 2;\n-- x\n"),
+            ("-- a\r\nSELECT 'b\rc';\r\n", "-- a\r\nSELECT 'b\rc';\r\n"),
+            ("SELECT 'a\rb';", "SELECT 'a\rb';"),
+            ("/* it's **/ SELECT 'a\rb';\n", "/* it's **/ SELECT 'a\rb';\n"),
+            ("SELECT 'a\rb';\nSELECT 1;\r", "SELECT 'a\rb';\nSELECT 1;\r"),
+            ("SELECT 1;\r", "SELECT 1;\r"),
+            ("", ""),
+        ] {
+            assert_eq!(io::read_to_string(SqlText::new(text.as_bytes())).unwrap(), expected);
+            assert_eq!(io::read_to_string(SqlText::new(Slow(text.as_bytes()))).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_nul_is_refused() {
+        let error =
+            io::read_to_string(SqlText::new(&b"-- a long b\0\nDROP TABLE t;"[..])).unwrap_err();
+        assert!(error.to_string().contains("NUL"), "{error}");
+    }
+}

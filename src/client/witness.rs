@@ -1,0 +1,60 @@
+//! Asks the live cluster what an archive cannot tell: whose it is, and whether it lacks writes.
+
+use serde_json::{Value, json};
+
+use super::connection::{Client, Effect};
+use super::failure::Failure;
+use crate::archive::Archive;
+use crate::command::history::is_between;
+
+/// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
+pub(super) fn page(entry: u64, client: &mut Client) -> Result<Value, Failure> {
+    get(&format!("db/archive?index={entry}"), client)
+}
+
+fn get(target: &str, client: &mut Client) -> Result<Value, Failure> {
+    let bytes = client.get(target)?.successful()?.bytes()?;
+    serde_json::from_slice(&bytes).map_err(|_| Failure::not_of_this_api())
+}
+
+/// Whether a page comes from the cluster that writes this timeline.
+pub(super) fn is_of(page: &Value, archive: &Archive) -> bool {
+    // Older servers do not name their timeline, but its first millisecond tells it from others.
+    let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
+    page["timeline"].as_str().map_or(page["oldest"] == oldest, |name| name == archive.timeline())
+}
+
+/// Finds the timeline that the cluster writes.
+pub(super) fn own<'a>(all: &'a [Archive], client: &mut Client) -> Option<&'a Archive> {
+    let page = page(1, client).ok()?;
+    all.iter().find(|archive| is_of(&page, archive))
+}
+
+/// Whether the cluster of this archive confirms that nothing was written after `entry`, up to
+/// `time`.
+pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Client) -> bool {
+    let mut next = 0;
+    while let Ok(page) = page(next, client)
+        && let Some(changes) = page["changes"].as_array()
+        && is_of(&page, archive)
+        && page["gaps"] == json!([])
+        && !changes.iter().any(|change| is_between(change, entry, time))
+    {
+        match page["next"].as_u64() {
+            Some(older) if older > entry => next = older,
+            Some(_) | None => return true,
+        }
+    }
+    false
+}
+
+/// Whether the cluster is empty, and not because somebody has dropped its tables.
+pub(super) fn is_new(client: &mut Client) -> bool {
+    let is_unwritten = |page: Value| page["changes"] == json!([]) && page["next"] == 0;
+    let schema =
+        client.post("db/query", br#"["SELECT count(*) FROM sqlite_schema"]"#, Effect::None);
+    let schema = schema.and_then(|answer| answer.successful()?.bytes()).unwrap_or_default();
+    let schema: Value = serde_json::from_slice(&schema).unwrap_or_default();
+    schema["results"][0]["values"] == json!([[0]])
+        && get("db/history", client).is_ok_and(is_unwritten)
+}

@@ -1,0 +1,30 @@
+//! Settings that [`Config`](super::Config) lacks. It is released, and a new field would break the
+//! programs that build one.
+
+use std::ffi::OsString;
+
+use super::Failure;
+use super::arguments::Arguments;
+
+/// The values of the newer flags.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extras {
+    /// The default of `PRAGMA recursive_triggers`.
+    pub(crate) recursive_triggers: bool,
+    /// The memory budget; `None` derives it from the machine.
+    pub(crate) memory_bytes_max: Option<u64>,
+    /// Whether `-http-max-conns` was given, and so does not follow from the budget.
+    pub(crate) names_connections: bool,
+}
+
+impl Extras {
+    /// Parses the arguments, excluding the program name.
+    pub(crate) fn from_arguments(given: impl Iterator<Item = OsString>) -> Result<Self, Failure> {
+        let Arguments { values, named, .. } = Arguments::read(given)?;
+        Ok(Self {
+            recursive_triggers: values.switch("recursive-triggers"),
+            memory_bytes_max: Some(values.count("memory-max")).filter(|bytes| *bytes > 0),
+            names_connections: named.contains(&"http-max-conns"),
+        })
+    }
+}

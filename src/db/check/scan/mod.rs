@@ -1,0 +1,183 @@
+//! Proves by sequential scans that indexes agree with their tables.
+//!
+//! `PRAGMA integrity_check` looks up each row in each index, which is slow once an index outgrows
+//! the cache. Here SQLite computes the entries that an index must have, in the table's order. The
+//! entries that it has are read from its pages. Each side adds up keyed hashes of its entries, so
+//! the order does not matter. The key is random, so a wrong index has the right sum with a chance
+//! of one in 2^64. The walk along the index also checks order and uniqueness.
+//!
+//! A scan never condemns a file. Whatever is unusual leaves the table unproven, and
+//! `integrity_check` decides. A proof holds only if the pages pass `quick_check`.
+//!
+//! | file   | purpose                                       |
+//! |--------|-----------------------------------------------|
+//! | plan   | what the schema says about each index         |
+//! | tree   | reads the entries of an index from its pages  |
+//! | record | decodes, compares and hashes entries          |
+
+mod plan;
+mod record;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use self::plan::{Index, Role};
+use self::record::Record;
+use self::tree::Trees;
+use super::error::LoadError;
+use super::watch::Watch;
+use crate::db::files::header::Encoding;
+
+/// A scan reads each page once, so a larger cache would only take memory.
+const SMALL_CACHE: &str = "PRAGMA cache_size=-128";
+
+/// The scans cannot vouch for something.
+#[derive(Debug)]
+struct Unproven;
+
+impl From<rusqlite::Error> for Unproven {
+    fn from(_: rusqlite::Error) -> Self {
+        Self
+    }
+}
+
+/// What is left for `integrity_check`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Doubts {
+    /// These tables. The indexes of all others are sound.
+    Tables(BTreeSet<String>),
+    /// The schema is not as SQLite writes it.
+    Everything,
+}
+
+/// Scans all indexes on two threads. This thread first runs `pages`, whose failure ends the scans.
+pub(super) fn beside<T>(
+    path: &Path,
+    watch: &Watch,
+    pages: impl FnOnce(&Connection) -> Result<T, LoadError>,
+) -> Result<(T, Doubts), LoadError> {
+    let connection = watch.open(path)?;
+    let planned =
+        Trees::open(path).and_then(|trees| Ok((plan::read(&connection, trees.encoding)?, trees)));
+    let Ok((plan, trees)) = planned else {
+        return Ok((pages(&connection)?, Doubts::Everything));
+    };
+    let mut tables = plan.unproven;
+    if plan.indexes.is_empty() {
+        return Ok((pages(&connection)?, Doubts::Tables(tables)));
+    }
+    let (indexes, next, key) = (&plan.indexes, AtomicUsize::new(0), RandomState::new());
+    let scans = Scans { path, watch, trees, indexes, next, key };
+    thread::scope(|scope| {
+        // Without a second thread, this one does all the work.
+        let helper = thread::Builder::new().name("check".to_owned());
+        let helper = helper.spawn_scoped(scope, || scans.work()).ok();
+        let found = pages(&connection).inspect_err(|_| watch.stop())?;
+        drop(connection);
+        tables.extend(scans.work().inspect_err(|_| watch.stop())?);
+        if let Some(helper) = helper {
+            tables.extend(helper.join().expect("a scan returns its errors")?);
+        }
+        Ok((found, Doubts::Tables(tables)))
+    })
+}
+
+/// The work that the threads share.
+struct Scans<'a> {
+    path: &'a Path,
+    watch: &'a Watch,
+    trees: Trees,
+    indexes: &'a [Index],
+    /// The first index that no thread has taken.
+    next: AtomicUsize,
+    key: RandomState,
+}
+
+/// A set of entries, in a form that does not depend on their order.
+#[derive(Default, PartialEq, Eq)]
+struct Sum {
+    entries: u64,
+    hashes: u64,
+}
+
+impl Sum {
+    fn add(&mut self, hash: u64) {
+        self.entries += 1;
+        self.hashes = self.hashes.wrapping_add(hash);
+    }
+}
+
+impl Scans<'_> {
+    /// Scans indexes until none is left. Returns the tables of those that are unproven.
+    fn work(&self) -> Result<Vec<String>, LoadError> {
+        let connection = self.watch.open(self.path)?;
+        connection.execute_batch(SMALL_CACHE)?;
+        let mut unproven = Vec::new();
+        while let Some(index) = self.indexes.get(self.next.fetch_add(1, Ordering::Relaxed)) {
+            if self.prove(&connection, index).is_err() {
+                unproven.push(index.table.clone());
+            }
+            if !self.watch.goes_on() {
+                return Err(LoadError::Stopped);
+            }
+        }
+        Ok(unproven)
+    }
+
+    fn prove(&self, connection: &Connection, index: &Index) -> Result<(), Unproven> {
+        let held = self.held(index)?;
+        match &index.role {
+            Role::Table => Ok(()),
+            Role::Index { select, .. } if self.wanted(connection, select)? == held => Ok(()),
+            Role::Index { .. } => Err(Unproven),
+        }
+    }
+
+    /// Sums the entries that an index holds, and checks that each follows the one before.
+    fn held(&self, index: &Index) -> Result<Sum, Unproven> {
+        let (mut sum, mut record, mut last) = (Sum::default(), Record::new(), Record::new());
+        self.trees.walk(index.root, self.watch, &mut |bytes, is_whole| {
+            record.read(bytes, is_whole, index)?;
+            if sum.entries > 0 {
+                record.follows(&last, index, self.trees.encoding)?;
+            }
+            let mut hasher = self.key.build_hasher();
+            record.values().for_each(|value| record::hash(value, &mut hasher));
+            sum.add(hasher.finish());
+            std::mem::swap(&mut record, &mut last);
+            Ok(())
+        })?;
+        Ok(sum)
+    }
+
+    /// Sums the entries that the rows of the table call for.
+    fn wanted(&self, connection: &Connection, select: &str) -> Result<Sum, Unproven> {
+        let mut statement = connection.prepare(select)?;
+        let columns = statement.column_count();
+        let is_doubled = self.trees.encoding != Encoding::Utf8;
+        let (mut sum, mut rows) = (Sum::default(), statement.query([])?);
+        while let Some(row) = rows.next()? {
+            let mut hasher = self.key.build_hasher();
+            for at in (0..columns).step_by(1 + usize::from(is_doubled)) {
+                let value = match row.get_ref(at)? {
+                    ValueRef::Text(_) if is_doubled => {
+                        ValueRef::Text(row.get_ref(at + 1)?.as_blob().or(Err(Unproven))?)
+                    }
+                    value => value,
+                };
+                record::hash(value, &mut hasher);
+            }
+            sum.add(hasher.finish());
+        }
+        Ok(sum)
+    }
+}

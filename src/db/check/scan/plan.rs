@@ -1,0 +1,287 @@
+//! Reads from the schema where each index is, how it is ordered and what it must hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::{Connection, Row};
+
+use super::Unproven;
+use crate::db::copies::dump::literal::quote_name;
+use crate::db::files::header::Encoding;
+use crate::db::run::extensions;
+use crate::db::sql::lexer::{Kind, Tokens};
+
+/// What `PRAGMA index_xinfo` gives as the column number of a row id.
+const ROW_ID: i64 = -1;
+
+/// The indexes of a database.
+pub(super) struct Plan {
+    pub(super) indexes: Vec<Index>,
+    /// Tables with an index that cannot be scanned.
+    pub(super) unproven: BTreeSet<String>,
+}
+
+/// An index b-tree.
+pub(super) struct Index {
+    pub(super) table: String,
+    pub(super) root: u32,
+    /// The columns that order the entries.
+    pub(super) columns: Vec<Column>,
+    /// How many leading columns are unique together, if any are.
+    pub(super) unique: Option<usize>,
+    pub(super) role: Role,
+}
+
+pub(super) enum Role {
+    /// The rows of a WITHOUT ROWID table. Their other columns follow the key.
+    Table,
+    Index {
+        /// Selects the entries from the table. In a UTF-16 database each value comes twice, the
+        /// second time as a blob, because SQLite hands out text as UTF-8.
+        select: String,
+        ends_with_row_id: bool,
+    },
+}
+
+pub(super) struct Column {
+    pub(super) collation: Collation,
+    pub(super) is_descending: bool,
+    pub(super) may_be_null: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Collation {
+    Binary,
+    NoCase,
+    RightTrim,
+}
+
+/// A table or an index in `sqlite_schema`.
+struct Stored {
+    name: String,
+    is_table: bool,
+    root: u32,
+    sql: String,
+}
+
+/// The tables and indexes, by their names in lower case.
+type Schema = BTreeMap<String, Stored>;
+
+/// A row of `PRAGMA index_list`.
+struct Listed {
+    name: String,
+    is_unique: bool,
+    is_primary: bool,
+    is_partial: bool,
+}
+
+/// A row of `PRAGMA index_xinfo`.
+struct Part {
+    /// The column of the table. Negative for the row id and for an expression.
+    number: i64,
+    is_descending: bool,
+    collation: String,
+    is_key: bool,
+}
+
+struct Table<'a> {
+    stored: &'a Stored,
+    /// The name of each column, and whether it is NOT NULL.
+    columns: Vec<(String, bool)>,
+    /// The index that holds the rows of a WITHOUT ROWID table.
+    rows_in: Option<&'a str>,
+    encoding: Encoding,
+}
+
+pub(super) fn read(connection: &Connection, encoding: Encoding) -> Result<Plan, Unproven> {
+    let schema = schema(connection)?;
+    let mut plan = Plan { indexes: Vec::new(), unproven: BTreeSet::new() };
+    for stored in schema.values().filter(|stored| stored.is_table) {
+        match indexes_of(connection, &schema, stored, encoding) {
+            Ok(indexes) => plan.indexes.extend(indexes),
+            Err(Unproven) => plan.unproven.extend([stored.name.clone()]),
+        }
+    }
+    Ok(plan)
+}
+
+/// Fails if SQLite might understand the schema in another way, and so use other root pages.
+fn schema(connection: &Connection) -> Result<Schema, Unproven> {
+    let mut statement =
+        connection.prepare("SELECT type, name, rootpage, sql FROM sqlite_schema")?;
+    let (mut schema, mut rows) = (Schema::new(), statement.query([])?);
+    while let Some(row) = rows.next()? {
+        let (kind, name): (String, String) = (row.get(0)?, row.get(1)?);
+        let sql = row.get::<_, Option<String>>(3)?.unwrap_or_default();
+        // SQLite takes any row without SQL for the index of a constraint.
+        if name.contains('\0') || sql.contains('\0') || (sql.is_empty() && kind != "index") {
+            return Err(Unproven);
+        }
+        let is_table = match kind.as_str() {
+            "table" => true,
+            "index" => false,
+            "view" | "trigger" => continue,
+            _ => return Err(Unproven),
+        };
+        let stored = Stored { name, is_table, root: row.get(2)?, sql };
+        if schema.insert(stored.name.to_ascii_lowercase(), stored).is_some() {
+            return Err(Unproven);
+        }
+    }
+    Ok(schema)
+}
+
+fn indexes_of(
+    connection: &Connection,
+    schema: &Schema,
+    stored: &Stored,
+    encoding: Encoding,
+) -> Result<Vec<Index>, Unproven> {
+    let listed = pragma(connection, "index_list", &stored.name, |row| {
+        let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
+        Ok(Listed { name, is_unique, is_primary: row.get::<_, String>(3)? == "pk", is_partial })
+    })?;
+    if listed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let columns =
+        pragma(connection, "table_xinfo", &stored.name, |row| Ok((row.get(1)?, row.get(3)?)))?;
+    // For the name of a table, this pragma answers only if it is WITHOUT ROWID.
+    let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
+    let primary = listed.iter().find(|index| index.is_primary && !has_row_id);
+    let table = Table { stored, columns, rows_in: primary.map(|index| &*index.name), encoding };
+    let plan = |index: &Listed| {
+        let parts = pragma(connection, "index_xinfo", &index.name, |row| {
+            let (number, is_descending) = (row.get(1)?, row.get(3)?);
+            Ok(Part { number, is_descending, collation: row.get(4)?, is_key: row.get(5)? })
+        })?;
+        table.index(index, parts, schema.get(&index.name.to_ascii_lowercase()))
+    };
+    listed.iter().map(plan).collect()
+}
+
+/// The table-valued form of a pragma would not do, because a table can have its name.
+fn pragma<T>(
+    connection: &Connection,
+    pragma: &str,
+    name: &str,
+    read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<Vec<T>> {
+    let mut statement =
+        connection.prepare(&format!("PRAGMA main.{pragma}({})", quote_name(name)))?;
+    statement.query_map([], read)?.collect()
+}
+
+impl Table<'_> {
+    fn index(
+        &self,
+        listed: &Listed,
+        mut parts: Vec<Part>,
+        stored: Option<&Stored>,
+    ) -> Result<Index, Unproven> {
+        let keys = parts.iter().filter(|part| part.is_key).count();
+        let (root, role) = match (self.rows_in == Some(&listed.name), stored) {
+            (true, None) => {
+                parts.truncate(keys);
+                (self.stored.root, Role::Table)
+            }
+            (false, Some(stored)) => {
+                let select = self.select(listed, &parts, &stored.sql)?;
+                (stored.root, Role::Index { select, ends_with_row_id: self.rows_in.is_none() })
+            }
+            (true, Some(_)) | (false, None) => return Err(Unproven),
+        };
+        let column = |part: &Part| {
+            Ok(Column {
+                collation: Collation::named(&part.collation)?,
+                is_descending: part.is_descending,
+                may_be_null: !self.column(part).is_some_and(|(_, is_not_null)| *is_not_null),
+            })
+        };
+        let columns = parts.iter().map(column).collect::<Result<_, Unproven>>()?;
+        let unique = listed.is_unique.then_some(keys);
+        Ok(Index { table: self.stored.name.clone(), root, columns, unique, role })
+    }
+
+    fn column(&self, part: &Part) -> Option<&(String, bool)> {
+        self.columns.get(usize::try_from(part.number).ok()?)
+    }
+
+    fn select(&self, listed: &Listed, parts: &[Part], sql: &str) -> Result<String, Unproven> {
+        let (terms, condition) = split(sql);
+        let mut values = Vec::new();
+        for (at, part) in parts.iter().enumerate() {
+            let value = match self.column(part) {
+                Some((name, _)) => quote_name(name),
+                None if part.number == ROW_ID => self.row_id()?.to_owned(),
+                None => format!("({})", terms.get(at).ok_or(Unproven)?),
+            };
+            values.push(match self.encoding {
+                Encoding::Utf8 => value,
+                Encoding::Utf16Little | Encoding::Utf16Big => {
+                    format!("{value}, CAST({value} AS BLOB)")
+                }
+            });
+        }
+        // SQLite ignores NOT INDEXED on a WITHOUT ROWID table, and would read the index itself.
+        let way = self.rows_in.map(|index| format!("INDEXED BY {}", quote_name(index)));
+        let way = way.as_deref().unwrap_or("NOT INDEXED");
+        let (values, table) = (values.join(", "), quote_name(&self.stored.name));
+        let select = format!("SELECT {values} FROM main.{table} {way}");
+        if !listed.is_partial {
+            return Ok(select);
+        }
+        // CASE hides the condition from the planner, so that each row is tested.
+        Ok(format!("{select} WHERE CASE WHEN ({condition}) THEN 1 END"))
+    }
+
+    /// A name of the row id that no column has taken.
+    fn row_id(&self) -> Result<&'static str, Unproven> {
+        let is_taken =
+            |name| self.columns.iter().any(|(taken, _)| taken.eq_ignore_ascii_case(name));
+        ["rowid", "_rowid_", "oid"].into_iter().find(|name| !is_taken(name)).ok_or(Unproven)
+    }
+}
+
+impl Collation {
+    fn named(name: &str) -> Result<Self, Unproven> {
+        match name.to_ascii_uppercase().as_str() {
+            "BINARY" => Ok(Self::Binary),
+            // An extension may have replaced the other two.
+            _ if extensions::are_loaded() => Err(Unproven),
+            "NOCASE" => Ok(Self::NoCase),
+            "RTRIM" => Ok(Self::RightTrim),
+            _ => Err(Unproven),
+        }
+    }
+}
+
+/// Splits a CREATE INDEX that SQLite has parsed into its terms, without ASC and DESC, and the
+/// condition after WHERE.
+fn split(sql: &str) -> (Vec<String>, String) {
+    let solid = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
+    let mut tokens = solid.take_while(|token| !token.is_sign(";"));
+    tokens.find(|token| token.is_sign("("));
+    let (mut terms, mut depth, mut start) = (Vec::new(), 0_usize, None);
+    let mut end = 0;
+    for token in tokens.by_ref() {
+        if depth == 0 && (token.is_sign(",") || token.is_sign(")")) {
+            terms.push(sql[start.take().unwrap_or(end)..end].to_owned());
+            if token.is_sign(")") {
+                break;
+            }
+        } else if depth > 0 || !(token.is_word("ASC") || token.is_word("DESC")) {
+            depth = depth + usize::from(token.is_sign("(")) - usize::from(token.is_sign(")"));
+            start.get_or_insert(offset(sql, token.text));
+            end = offset(sql, token.text) + token.text.len();
+        }
+    }
+    let after_where = tokens.next().map(|token| offset(sql, token.text) + token.text.len());
+    let last = tokens.last().map(|token| offset(sql, token.text) + token.text.len());
+    let condition = after_where.zip(last).map(|(start, end)| sql[start..end].to_owned());
+    (terms, condition.unwrap_or_default())
+}
+
+/// Where `part`, a slice of `whole`, begins in it.
+fn offset(whole: &str, part: &str) -> usize {
+    part.as_ptr().addr() - whole.as_ptr().addr()
+}

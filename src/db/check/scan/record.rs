@@ -1,0 +1,234 @@
+//! Decodes, compares and hashes the entries of an index (SQLite: fileformat2.html, section 2).
+//!
+//! Only what SQLite itself writes is accepted. Its readers differ in what they make of the rest.
+
+use std::cmp::Ordering;
+use std::hash::Hasher;
+
+use rusqlite::types::ValueRef;
+
+use super::Unproven;
+use super::plan::{Collation, Index, Role};
+use crate::db::files::header::Encoding;
+
+/// Four bytes of a varint count up to 256 MiB, and fit the `usize` of every machine.
+const VARINT_BYTES_MAX: usize = 4;
+
+/// A value. Text and blobs are ranges of the record's bytes.
+#[derive(Clone, Copy)]
+enum Field {
+    Null,
+    Integer(i64),
+    Real(f64),
+    Text(usize, usize),
+    Blob(usize, usize),
+}
+
+/// The columns that order an entry. It is reused, so that a scan does not allocate for each entry.
+pub(super) struct Record {
+    bytes: Vec<u8>,
+    fields: Vec<Field>,
+}
+
+impl Record {
+    pub(super) fn new() -> Self {
+        Self { bytes: Vec::new(), fields: Vec::new() }
+    }
+
+    /// Decodes an entry of `index`. Unless `is_whole`, `bytes` are only its beginning.
+    pub(super) fn read(
+        &mut self,
+        bytes: &[u8],
+        is_whole: bool,
+        index: &Index,
+    ) -> Result<(), Unproven> {
+        let mut rest = bytes;
+        let mut at = varint(&mut rest)?;
+        let mut types = bytes.get(bytes.len() - rest.len()..at).ok_or(Unproven)?;
+        self.fields.clear();
+        for _ in &index.columns {
+            self.fields.push(field(varint(&mut types)?, bytes, &mut at)?);
+        }
+        self.bytes.clear();
+        self.bytes.extend_from_slice(&bytes[..at]);
+        let is_usual = match index.role {
+            Role::Table => !self.fields.iter().any(|field| matches!(field, Field::Null)),
+            Role::Index { ends_with_row_id, .. } => {
+                let ends_well =
+                    !ends_with_row_id || matches!(self.fields.last(), Some(Field::Integer(_)));
+                ends_well && is_whole && types.is_empty() && at == bytes.len()
+            }
+        };
+        if is_usual { Ok(()) } else { Err(Unproven) }
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
+        self.fields.iter().map(|field| match *field {
+            Field::Null => ValueRef::Null,
+            Field::Integer(integer) => ValueRef::Integer(integer),
+            Field::Real(real) => ValueRef::Real(real),
+            Field::Text(start, end) => ValueRef::Text(&self.bytes[start..end]),
+            Field::Blob(start, end) => ValueRef::Blob(&self.bytes[start..end]),
+        })
+    }
+
+    /// Checks that this entry may come directly after `last`.
+    pub(super) fn follows(
+        &self,
+        last: &Self,
+        index: &Index,
+        encoding: Encoding,
+    ) -> Result<(), Unproven> {
+        let mut has_null = false;
+        let pairs = last.values().zip(self.values()).zip(&index.columns);
+        for (at, ((before, value), column)) in pairs.enumerate() {
+            // A unique key may repeat only if it has a NULL.
+            if index.unique == Some(at) && !has_null {
+                break;
+            }
+            let order = compare(before, value, column.collation, encoding)?;
+            match if column.is_descending { order.reverse() } else { order } {
+                Ordering::Less => return Ok(()),
+                Ordering::Greater => break,
+                Ordering::Equal => has_null |= column.may_be_null && value == ValueRef::Null,
+            }
+        }
+        Err(Unproven)
+    }
+}
+
+/// Takes a varint in its shortest form from the front of `bytes`.
+pub(super) fn varint(bytes: &mut &[u8]) -> Result<usize, Unproven> {
+    let mut number = 0;
+    for (at, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
+        number = (number << 7) | usize::from(byte & 0x7f);
+        if byte & 0x80 == 0 {
+            *bytes = &bytes[at + 1..];
+            return Ok(number);
+        }
+        if number == 0 {
+            break;
+        }
+    }
+    Err(Unproven)
+}
+
+/// Decodes the value of a serial type at `at`, and moves `at` past it.
+fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<Field, Unproven> {
+    let length = match serial_type {
+        0 | 8 | 9 => 0,
+        1..=4 => serial_type,
+        5 => 6,
+        6 | 7 => 8,
+        10 | 11 => return Err(Unproven),
+        _ => (serial_type - 12) / 2,
+    };
+    let (start, end) = (*at, *at + length);
+    let body = bytes.get(start..end).ok_or(Unproven)?;
+    *at = end;
+    let integer = || {
+        let first = i64::from(body[0].cast_signed());
+        body[1..].iter().fold(first, |number, byte| (number << 8) | i64::from(*byte))
+    };
+    Ok(match serial_type {
+        0 => Field::Null,
+        1..=6 => Field::Integer(integer()),
+        7 => match f64::from_bits(integer().cast_unsigned()) {
+            real if real.is_nan() => return Err(Unproven),
+            real => Field::Real(real),
+        },
+        8 => Field::Integer(0),
+        9 => Field::Integer(1),
+        _ if serial_type.is_multiple_of(2) => Field::Blob(start, end),
+        _ => Field::Text(start, end),
+    })
+}
+
+/// Feeds a value to a hasher. A whole real counts as an integer, because SQLite stores either for
+/// the other.
+pub(super) fn hash(value: ValueRef<'_>, hasher: &mut impl Hasher) {
+    let (kind, number, bytes): (u8, u64, &[u8]) = match value {
+        ValueRef::Null => (0, 0, &[]),
+        ValueRef::Integer(integer) => (1, integer.cast_unsigned(), &[]),
+        ValueRef::Real(real) => match i64::try_from(whole_part(real)) {
+            Ok(integer) if real.fract() == 0.0 => (1, integer.cast_unsigned(), &[]),
+            Ok(_) | Err(_) => (2, real.to_bits(), &[]),
+        },
+        ValueRef::Text(text) => (3, text.len() as u64, text),
+        ValueRef::Blob(blob) => (4, blob.len() as u64, blob),
+    };
+    let mut head = [kind; 9];
+    head[1..].copy_from_slice(&number.to_le_bytes());
+    hasher.write(&head);
+    if !bytes.is_empty() {
+        hasher.write(bytes);
+    }
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "it saturates far beyond any integer of SQLite"
+)]
+fn whole_part(real: f64) -> i128 {
+    real as i128
+}
+
+/// Orders two values as SQLite does (SQLite: datatype3.html, section 4.1).
+fn compare(
+    left: ValueRef<'_>,
+    right: ValueRef<'_>,
+    collation: Collation,
+    encoding: Encoding,
+) -> Result<Ordering, Unproven> {
+    let reals = |left: f64, right: f64| left.partial_cmp(&right).unwrap_or(Ordering::Equal);
+    let mixed = |integer: i64, real: f64| {
+        i128::from(integer).cmp(&whole_part(real)).then(reals(0.0, real.fract()))
+    };
+    let rank = |value| match value {
+        ValueRef::Null => 0,
+        ValueRef::Integer(_) | ValueRef::Real(_) => 1,
+        ValueRef::Text(_) => 2,
+        ValueRef::Blob(_) => 3,
+    };
+    Ok(match (left, right) {
+        (ValueRef::Integer(left), ValueRef::Integer(right)) => left.cmp(&right),
+        (ValueRef::Real(left), ValueRef::Real(right)) => reals(left, right),
+        (ValueRef::Integer(left), ValueRef::Real(right)) => mixed(left, right),
+        (ValueRef::Real(left), ValueRef::Integer(right)) => mixed(right, left).reverse(),
+        (ValueRef::Blob(left), ValueRef::Blob(right)) => left.cmp(right),
+        (ValueRef::Text(left), ValueRef::Text(right)) => {
+            // BINARY compares the stored bytes. The other collations exist for UTF-8 only.
+            if collation == Collation::Binary || encoding == Encoding::Utf8 {
+                collate(left, right, collation)
+            } else {
+                collate(&utf8(left, encoding)?, &utf8(right, encoding)?, collation)
+            }
+        }
+        _ => rank(left).cmp(&rank(right)),
+    })
+}
+
+fn collate(left: &[u8], right: &[u8], collation: Collation) -> Ordering {
+    match collation {
+        Collation::Binary => left.cmp(right),
+        Collation::RightTrim => trimmed(left).cmp(trimmed(right)),
+        Collation::NoCase => {
+            let lower = |(a, b): (&u8, &u8)| (a.to_ascii_lowercase(), b.to_ascii_lowercase());
+            // After a NUL in both texts, SQLite compares only their lengths.
+            let end = left.iter().zip(right).map(lower).find(|(a, b)| a != b || *a == 0);
+            end.map_or(Ordering::Equal, |(a, b)| a.cmp(&b)).then(left.len().cmp(&right.len()))
+        }
+    }
+}
+
+fn trimmed(text: &[u8]) -> &[u8] {
+    &text[..text.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1)]
+}
+
+/// Converts valid UTF-16.
+fn utf8(text: &[u8], encoding: Encoding) -> Result<Vec<u8>, Unproven> {
+    let (units, []) = text.as_chunks() else { return Err(Unproven) };
+    let unit = if encoding == Encoding::Utf16Big { u16::from_be_bytes } else { u16::from_le_bytes };
+    let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
+    text.map(String::into_bytes).or(Err(Unproven))
+}

@@ -1,0 +1,105 @@
+//! The columns of a table, and which values an INSERT stores in them unchanged (SQLite:
+//! datatype3.html, stricttables.html).
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use crate::db::sql::lexer::Tokens;
+
+/// 2^63. A column of numeric affinity turns smaller whole reals into integers.
+const INTEGERS_END: f64 = 9_223_372_036_854_775_808.0;
+
+/// A column as `PRAGMA table_xinfo` shows it.
+pub(super) struct Column {
+    pub(super) name: String,
+    /// In upper case.
+    pub(super) declared: String,
+    pub(super) key: i64,
+    /// 1 for a hidden column of a virtual table, 2 or 3 for a generated column.
+    pub(super) hidden: i64,
+    is_required: bool,
+}
+
+/// What a column does with a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Rule {
+    affinity: Affinity,
+    is_required: bool,
+    /// Whether values of other types are refused.
+    is_strict: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Affinity {
+    Blob,
+    Text,
+    Real,
+    /// NUMERIC and INTEGER, which store values alike.
+    Numeric,
+}
+
+impl Column {
+    pub(super) fn all(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Self>> {
+        let sql = "SELECT name, upper(type), pk, hidden, \"notnull\"
+                   FROM pragma_table_xinfo(?1, 'main') ORDER BY cid";
+        connection
+            .prepare(sql)?
+            .query_map([table], |row| {
+                Ok(Self {
+                    name: row.get(0)?,
+                    declared: row.get(1)?,
+                    key: row.get(2)?,
+                    hidden: row.get(3)?,
+                    is_required: row.get(4)?,
+                })
+            })?
+            .collect()
+    }
+
+    pub(super) fn rule(&self, is_strict: bool) -> Rule {
+        let has = |parts: &[&str]| parts.iter().any(|part| self.declared.contains(part));
+        let affinity = match self.declared.as_str() {
+            "ANY" if is_strict => return Rule { is_required: self.is_required, ..Rule::ANY },
+            _ if has(&["INT"]) => Affinity::Numeric,
+            _ if has(&["CHAR", "CLOB", "TEXT"]) => Affinity::Text,
+            declared if declared.is_empty() || has(&["BLOB"]) => Affinity::Blob,
+            _ if has(&["REAL", "FLOA", "DOUB"]) => Affinity::Real,
+            _ => Affinity::Numeric,
+        };
+        Rule { affinity, is_required: self.is_required, is_strict }
+    }
+}
+
+impl Rule {
+    pub(super) const ANY: Self =
+        Self { affinity: Affinity::Blob, is_required: false, is_strict: false };
+
+    /// Whether an INSERT would neither refuse nor convert the value.
+    pub(super) fn keeps(self, value: ValueRef<'_>) -> bool {
+        match (self.affinity, value) {
+            (_, ValueRef::Null) => !self.is_required,
+            (Affinity::Numeric, ValueRef::Integer(_))
+            | (Affinity::Real, ValueRef::Real(_))
+            | (Affinity::Text, ValueRef::Text(_))
+            | (Affinity::Blob, ValueRef::Blob(_)) => true,
+            _ if self.is_strict => false,
+            (Affinity::Blob, _) | (_, ValueRef::Blob(_)) => true,
+            (Affinity::Text, _) | (_, ValueRef::Integer(_)) => false,
+            (_, ValueRef::Real(number)) => number.fract() != 0.0 || number.abs() >= INTEGERS_END,
+            (_, ValueRef::Text(text)) => !is_number(text),
+        }
+    }
+}
+
+fn is_number(text: &[u8]) -> bool {
+    // Rust also reads words such as "inf".
+    text.iter()
+        .all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' | 9..=13 | b' '))
+        && std::str::from_utf8(text).is_ok_and(|text| text.trim().parse::<f64>().is_ok())
+}
+
+/// Whether `word` follows the columns of a `CREATE TABLE`, as STRICT and WITHOUT do.
+pub(super) fn has_option(sql: &str, word: &str) -> bool {
+    let tokens = Tokens::of(sql).take_while(|token| !token.is_sign(";"));
+    tokens.fold(false, |found, token| !token.is_sign(")") && (found || token.is_word(word)))
+}

@@ -1,0 +1,117 @@
+//! Tells whether a name still means the same column after a migration.
+//!
+//! ALTER TABLE never reorders columns, and it adds them at the end. What the order leaves open,
+//! the rows that both sides have can witness.
+
+use rusqlite::Result;
+use rusqlite::types::ToSqlOutput;
+
+use super::schema::{Element, Schema};
+use super::table::Table;
+use crate::db::copies::dump::literal::quote_name;
+
+/// Rows that must have changed in a column before it is doubted. One is an ordinary update.
+const CHANGED_MIN: u64 = 2;
+
+/// One table at two times.
+pub(in crate::db) struct Migration<'s> {
+    then: Table<'s>,
+    now: Table<'s>,
+    /// The quoted names in lower case, each with its type and its place in the key.
+    old: Vec<(String, String)>,
+    new: Vec<(String, String)>,
+}
+
+impl<'s> Migration<'s> {
+    pub(in crate::db) fn read(sides: [(&'s Schema, &Element); 2]) -> Result<Self> {
+        let [old, new] = sides.map(|(schema, table)| -> Result<Vec<_>> {
+            let sql = "SELECT lower(name), upper(type) || ' ' || pk
+                       FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";
+            let column =
+                |row: &rusqlite::Row<'_>| Ok((quote_name(&row.get::<_, String>(0)?), row.get(1)?));
+            schema.connection.prepare(sql)?.query_map([&table.name], column)?.collect()
+        });
+        let [then, now] = sides.map(|(schema, table)| Table::read(schema, table));
+        Ok(Self { then: then?, now: now?, old: old?, new: new? })
+    }
+
+    /// Whether columns were at most added.
+    pub(super) fn keeps_all(&self) -> bool {
+        self.new.starts_with(&self.old)
+    }
+
+    /// Whether one name is gone and another is new.
+    pub(in crate::db) fn may_rename(&self) -> bool {
+        self.old.iter().any(|it| !self.now.has(&it.0))
+            && self.new.iter().any(|it| !self.then.has(&it.0))
+    }
+
+    /// Whether the columns that both sides have are too few to tell two rows with one key apart.
+    pub(in crate::db) fn hides_rows(&self) -> bool {
+        let is_in_key = |name: &String| self.then.key.iter().any(|part| part.column == *name);
+        let shared = self.then.shared_with(&self.now);
+        self.may_rename()
+            || (shared.len() < self.then.columns.len() && shared.iter().all(is_in_key))
+    }
+
+    /// The first column whose name another column may have taken.
+    pub(in crate::db) fn moved(&self) -> Result<Option<String>> {
+        let kept = self.old.iter().filter(|it| self.now.has(&it.0));
+        if let Some((old, _)) = kept.clone().zip(&self.new).find(|(old, new)| old != new) {
+            return Ok(Some(old.0.clone()));
+        }
+        let dropped = self.old.len() - kept.clone().count();
+        for (at, (name, kind)) in kept.enumerate() {
+            // With so many columns dropped, only these can have come to this place.
+            let rivals = self.old[at..=at + dropped].iter();
+            for (rival, _) in rivals.filter(|it| it.1 == *kind && !self.now.has(&it.0)) {
+                let (mut own, mut other) = (0_u64, 0_u64);
+                self.witness(name, rival, |is_own, is_other| {
+                    own += u64::from(is_own && !is_other);
+                    other += u64::from(is_other && !is_own);
+                })?;
+                if own <= other {
+                    return Ok(Some(name.clone()));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last old column, if no row has kept its value there. A column that was dropped and
+    /// added again looks like that.
+    pub(super) fn refilled(&self) -> Result<Option<String>> {
+        let last = self.old.iter().rfind(|it| self.now.has(&it.0));
+        let Some((name, _)) = last.filter(|_| !self.then.key.is_empty()) else { return Ok(None) };
+        let (mut kept, mut changed) = (false, 0);
+        self.witness(name, "NULL", |is_own, is_null| {
+            kept |= is_own && !is_null;
+            changed += u64::from(!is_own);
+        })?;
+        Ok((!kept && changed >= CHANGED_MIN).then(|| name.clone()))
+    }
+
+    /// Tells for each row of both sides whether `column` holds its old value, and that of `rival`.
+    fn witness(&self, column: &str, rival: &str, mut visit: impl FnMut(bool, bool)) -> Result<()> {
+        let key = self.then.key_towards(&self.now);
+        if key.is_empty() {
+            return Ok(());
+        }
+        let list: Vec<_> = key.iter().map(|part| part.column.as_str()).collect();
+        let tests: Vec<_> = key.iter().map(|it| format!("{}=?{}", it.column, it.collate)).collect();
+        let sql = format!("SELECT {column},{rival},{} FROM {}", list.join(","), self.then.name);
+        let mut all = self.then.connection.prepare(&sql)?;
+        let sql = format!("SELECT {column} FROM {} WHERE {}", self.now.name, tests.join(" AND "));
+        let (mut lookup, mut rows) = (self.now.connection.prepare(&sql)?, all.query([])?);
+        while let Some(row) = rows.next()? {
+            for at in 0..key.len() {
+                lookup.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(row.get_ref(at + 2)?))?;
+            }
+            if let Some(pair) = lookup.raw_query().next()? {
+                let value = pair.get_ref(0)?;
+                visit(value == row.get_ref(0)?, value == row.get_ref(1)?);
+            }
+        }
+        Ok(())
+    }
+}

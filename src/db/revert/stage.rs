@@ -1,0 +1,203 @@
+//! Copies rows of an archived state into a temporary table of the script, a stage.
+//!
+//! A stage has the row id in `id` and the values in `c0`, `c1` and so on. Its columns have no type,
+//! so no value is converted.
+//!
+//! Row ids are reused, and VACUUM moves them. A row without a key is therefore known only by its
+//! values, and equal rows are counted: `own` in this state, `other` in the other state. The stage
+//! holds the surplus, numbered from 1 in `n`.
+
+use std::io::Write;
+
+use super::error::RevertError;
+use crate::db::copies::dump::literal::push_value;
+use crate::db::diff::schema::{Element, Schema};
+use crate::db::diff::table::{KeyPart, Table};
+
+/// An INSERT ends after this many bytes. Long ones run faster, and short ones need less memory.
+const STATEMENT_BYTES: usize = 64 << 10;
+
+/// Values that name a row without a key. More would not fit on a line.
+const LABEL_VALUES_MAX: usize = 8;
+
+/// How the rows of a table are read and found. All names are quoted for SQL.
+#[derive(Clone)]
+pub(super) struct Shape {
+    pub(super) name: String,
+    pub(super) columns: Vec<String>,
+    /// Empty if rows are known by their values.
+    pub(super) key: Vec<KeyPart>,
+    /// The name of the row id, if there is one and no column holds it.
+    pub(super) rowid: Option<&'static str>,
+}
+
+/// Which rows of a state are staged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Taken {
+    All,
+    /// Those that the other state lacks.
+    Own,
+}
+
+/// A temporary table with rows of a shape.
+pub(super) struct Stage {
+    pub(super) name: String,
+    pub(super) shape: Shape,
+}
+
+impl Shape {
+    pub(super) fn read(schema: &Schema, element: &Element) -> rusqlite::Result<Self> {
+        let Table { name, mut columns, mut key, mut rowid, .. } = Table::read(schema, element)?;
+        // The row ids of a virtual table never move, so they are its key.
+        if let Some(id) = rowid.take_if(|_| element.module.is_some()) {
+            columns.insert(0, id.to_owned());
+            key = vec![KeyPart::plain(id)];
+        }
+        Ok(Self { name, columns, key, rowid })
+    }
+
+    pub(super) fn place(&self, column: &str) -> Option<usize> {
+        self.columns.iter().position(|own| own.eq_ignore_ascii_case(column))
+    }
+
+    pub(super) fn values(&self, alias: &str) -> Vec<String> {
+        self.columns.iter().map(|column| format!("{alias}.{column}")).collect()
+    }
+
+    pub(super) fn id(&self, alias: &str) -> String {
+        self.rowid.map_or("NULL".to_owned(), |id| format!("{alias}.{id}"))
+    }
+
+    /// Tests that the row `l` has the key of the row with these values.
+    pub(super) fn has_key(&self, values: &[String]) -> String {
+        let test = |(part, value): (&KeyPart, String)| {
+            format!("l.{}={value}{}", part.column, part.collate)
+        };
+        let tests: Vec<String> = self.key.iter().zip(self.key_of(values)).map(test).collect();
+        tests.join(" AND ")
+    }
+
+    pub(super) fn key_of(&self, values: &[String]) -> Vec<String> {
+        let places = self.key.iter().filter_map(|part| self.place(&part.column));
+        places.map(|at| values[at].clone()).collect()
+    }
+
+    /// An expression that names the row with these values for a reader.
+    pub(super) fn label(&self, values: &[String]) -> String {
+        if self.key.is_empty() {
+            listed(&values[..values.len().min(LABEL_VALUES_MAX)])
+        } else {
+            listed(&self.key_of(values))
+        }
+    }
+
+    pub(super) fn has_own_rows(&self, schema: &Schema) -> rusqlite::Result<bool> {
+        schema.connection.prepare(&self.select(Taken::Own))?.exists([])
+    }
+
+    /// The query whose rows fill a stage.
+    fn select(&self, taken: Taken) -> String {
+        let (name, id, values) = (&self.name, self.id("s"), self.values("s"));
+        let is_same = same(&values, &self.values("l"));
+        let in_other = |found: String| match taken {
+            Taken::All => "0".to_owned(),
+            Taken::Own => {
+                format!("EXISTS(SELECT 1 FROM other.{name} l WHERE {found} AND {is_same})")
+            }
+        };
+        if !self.key.is_empty() {
+            let (list, stays) = (values.join(","), in_other(self.has_key(&values)));
+            return format!("SELECT {id},1,1,0,{list} FROM main.{name} s WHERE NOT {stays}");
+        }
+        let staged = staged("", values.len());
+        let named = values.iter().zip(&staged).map(|(value, name)| format!("+{value} {name}"));
+        let list = named.collect::<Vec<_>>().join(",");
+        let stays = self.rowid.map_or("0".to_owned(), |rowid| in_other(format!("l.{rowid}={id}")));
+        let mut both = format!("SELECT 0 side,{stays} stays,{id} id,{list} FROM main.{name} s");
+        if taken == Taken::Own {
+            both += &format!(" UNION ALL SELECT 1,0,NULL,{list} FROM other.{name} s");
+        }
+        let (list, exact) = (staged.join(","), exact(&staged, ""));
+        format!(
+            "SELECT id,n,own,other,{list} FROM (
+               SELECT *, row_number() OVER w n, sum(1-side) OVER w own, sum(side) OVER w other
+               FROM ({both}) WINDOW w AS (PARTITION BY {exact} ORDER BY side,stays,id
+                 ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING))
+             WHERE n<=own-other ORDER BY id"
+        )
+    }
+}
+
+impl Stage {
+    /// Writes the creation of an empty stage.
+    pub(super) fn new(name: String, shape: Shape, out: &mut dyn Write) -> std::io::Result<Self> {
+        let columns = staged("", shape.columns.len()).join(",");
+        writeln!(out, "CREATE TEMP TABLE {name}(id,n,own,other,{columns});")?;
+        Ok(Self { name, shape })
+    }
+
+    pub(super) fn fill(
+        &self,
+        schema: &Schema,
+        taken: Taken,
+        out: &mut dyn Write,
+    ) -> Result<(), RevertError> {
+        copy_rows(schema, &self.shape.select(taken), &self.name, out)
+    }
+
+    /// The values of its row `s`.
+    pub(super) fn values(&self) -> Vec<String> {
+        staged("s.", self.shape.columns.len())
+    }
+}
+
+/// Writes the statements that put the result of a query into a table.
+pub(super) fn copy_rows(
+    schema: &Schema,
+    query: &str,
+    table: &str,
+    out: &mut dyn Write,
+) -> Result<(), RevertError> {
+    let mut statement = schema.connection.prepare(query)?;
+    let (width, mut text) = (statement.column_count(), Vec::new());
+    let mut rows = statement.query([])?;
+    loop {
+        let row = rows.next()?;
+        if !text.is_empty() && (row.is_none() || text.len() >= STATEMENT_BYTES) {
+            write!(out, "INSERT OR IGNORE INTO {table} VALUES")?;
+            out.write_all(&text[1..])?;
+            writeln!(out, ";")?;
+            text.clear();
+        }
+        let Some(row) = row else { return Ok(()) };
+        for at in 0..width {
+            text.extend_from_slice(if at == 0 { b",(" } else { b"," });
+            push_value(&mut text, row.get_ref(at)?);
+        }
+        text.push(b')');
+    }
+}
+
+/// Tests that values have the same types and bytes. Only an index on the left ones can serve it.
+pub(super) fn same(left: &[String], right: &[String]) -> String {
+    format!("({}) IS ({})", exact(left, ""), exact(right, "+"))
+}
+
+/// An expression that writes values as SQL.
+pub(super) fn listed(values: &[String]) -> String {
+    let quoted: Vec<String> = values.iter().map(|value| format!("quote({value})")).collect();
+    let list = quoted.join("||','||");
+    if values.len() > 1 { format!("'('||{list}||')'") } else { list }
+}
+
+/// Lists each value with its type, because 1 equals 1.0. `atan2` tells 0.0 from -0.0.
+fn exact(values: &[String], sign: &str) -> String {
+    let pair = |it: &String| {
+        format!("{sign}{it} COLLATE BINARY,iif(typeof({it})='real',atan2({it},-1)>0,typeof({it}))")
+    };
+    values.iter().map(pair).collect::<Vec<_>>().join(",")
+}
+
+pub(super) fn staged(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|at| format!("{prefix}c{at}")).collect()
+}

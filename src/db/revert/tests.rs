@@ -1,0 +1,304 @@
+//! A revert gives what plain SQLite gives for the later writes alone, or it refuses.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::{Plan, RevertError};
+use crate::db::check::rehearse::rehearse_on_copy;
+
+const SHOP: &str = "
+    CREATE TABLE c(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE ON CONFLICT REPLACE);
+    CREATE TABLE o(id INTEGER PRIMARY KEY, c REFERENCES c ON DELETE CASCADE, twice AS (id * 2));
+    CREATE TABLE log(what);
+    CREATE TABLE w(k COLLATE NOCASE, j, v, c REFERENCES c, PRIMARY KEY(k COLLATE BINARY, j))
+      WITHOUT ROWID;
+    CREATE TABLE p(k TEXT PRIMARY KEY COLLATE NOCASE, v UNIQUE);
+    CREATE VIRTUAL TABLE names USING fts5(name, content=c, content_rowid=id);
+    CREATE VIRTUAL TABLE notes USING fts5(body);
+    CREATE VIRTUAL TABLE old USING fts4(body);
+    CREATE VIRTUAL TABLE box USING rtree(id, low, high);
+    CREATE INDEX of_c ON o(c);
+    CREATE VIEW v AS SELECT * FROM o;
+    CREATE TRIGGER added AFTER INSERT ON c BEGIN
+      INSERT INTO names(rowid, name) VALUES(new.id, new.name); END;
+    CREATE TRIGGER removed AFTER DELETE ON c BEGIN INSERT INTO log VALUES(old.name);
+      INSERT INTO names(names, rowid, name) VALUES('delete', old.id, old.name); END;
+    INSERT INTO c(name) VALUES('ann'), ('bob'), ('cy');
+    INSERT INTO o VALUES(1, 1), (2, 2), (3, 3);
+    INSERT INTO log VALUES('a'), ('b'), ('b'), (1), (1.0), (NULL), (x'00'), (0.0), ('e');
+    INSERT INTO w VALUES('a', 1, 1, 1), ('A', 1, 2, 1), ('b', 2, char(0, 13), NULL);
+    INSERT INTO p VALUES('a', 1), ('b', 2);
+    INSERT INTO notes VALUES('one'), ('two'); INSERT INTO old VALUES('one'), ('two');
+    INSERT INTO box VALUES(1, 0.1, 0.7), (2, 1, 2);";
+
+/// A mistake, and the writes that follow it.
+const TAKEN_BACK: &[(&str, &str)] = &[
+    ("DELETE FROM c WHERE id > 1", "INSERT INTO c(name) VALUES('di'); INSERT INTO o VALUES(9, 4)"),
+    ("DELETE FROM c WHERE id > 1", "ALTER TABLE c ADD age DEFAULT 7; VACUUM"),
+    ("UPDATE o SET c = 1", "ALTER TABLE o ADD note; UPDATE o SET note = id"),
+    ("INSERT INTO o VALUES(7, 1)", "ALTER TABLE o ADD note DEFAULT none"),
+    ("DELETE FROM w WHERE v = 2", "ALTER TABLE w DROP v"),
+    ("DELETE FROM log WHERE rowid IN (1, 2, 5)", "VACUUM; INSERT INTO log VALUES('f')"),
+    ("DELETE FROM log", "INSERT INTO log VALUES('x'), ('y')"),
+    ("INSERT INTO log VALUES('b'), ('z')", "DELETE FROM log WHERE rowid = 1; VACUUM"),
+    ("UPDATE log SET what = -0.0 WHERE rowid = 8", ""),
+    (
+        "UPDATE w SET v = 1.0 WHERE v = 1; DELETE FROM w WHERE j = 2",
+        "INSERT INTO w VALUES(3,3,3,3)",
+    ),
+    ("UPDATE p SET v = -v, k = upper(k); UPDATE p SET v = 3 + v", "INSERT INTO p VALUES('c', 3)"),
+    ("INSERT INTO p VALUES(NULL, 8), (NULL, 9)", "INSERT INTO p VALUES('c', 3)"),
+    ("DELETE FROM notes WHERE rowid = 1; UPDATE old SET body = 'x'", "INSERT INTO notes VALUES(3)"),
+    ("DELETE FROM box WHERE id = 1; UPDATE box SET high = 9", "INSERT INTO box VALUES(3, 1, 2)"),
+    ("DROP TABLE o", "INSERT INTO c(name) VALUES('di')"),
+    ("DELETE FROM w; DROP TABLE c", "INSERT INTO log VALUES('f')"),
+    ("DROP TABLE log; DROP TABLE w", "INSERT INTO o VALUES(9, 1)"),
+    ("DROP TABLE names; DROP TABLE notes; DROP TABLE old; DROP TABLE box", ""),
+    ("DROP VIEW v; DROP INDEX of_c; DROP TRIGGER removed", "INSERT INTO o VALUES(9, 1)"),
+    ("CREATE TABLE n(a); INSERT INTO n VALUES(1); CREATE INDEX i ON n(a)", "DELETE FROM box"),
+    ("ALTER TABLE w DROP v", "INSERT INTO w(k, j) VALUES('c', 3); CREATE INDEX i ON w(j)"),
+    ("ALTER TABLE log ADD more", "INSERT INTO log(what) VALUES('f')"),
+    ("ALTER TABLE c RENAME TO d", "INSERT INTO p VALUES('c', 3)"),
+    ("PRAGMA user_version = 3", "DELETE FROM p"),
+];
+
+/// A mistake, the writes that follow it, and a part of the refusal.
+const REFUSED: &[(&str, &str, &str)] = &[
+    (
+        "UPDATE p SET v = 5 WHERE v = 1",
+        "UPDATE p SET v = 5.0 WHERE v = 5",
+        "p, row 'a': it has been ch",
+    ),
+    ("UPDATE o SET id = 7 WHERE id = 1", "DELETE FROM o", "o, row 7: it has been deleted"),
+    ("DELETE FROM o", "INSERT INTO o(c) VALUES(2)", "o, row 1: another row has taken its key"),
+    ("DELETE FROM p", "INSERT INTO p VALUES('A', 7)", "p, row 'a': another row has taken its key"),
+    (
+        "DELETE FROM c WHERE id = 2",
+        "INSERT INTO c(name) VALUES('bob')",
+        "c, row 2: another row has taken a unique",
+    ),
+    (
+        "INSERT INTO c(name) VALUES('di')",
+        "INSERT INTO w VALUES(1, 1, 1, 4)",
+        "w, row (1,1): it would be without its parent 4 in c",
+    ),
+    ("DELETE FROM o WHERE id = 2", "DELETE FROM c WHERE id = 2", "o, row 2: it would be without"),
+    (
+        "INSERT INTO o VALUES(7, 1)",
+        "ALTER TABLE o ADD n; UPDATE o SET n = 1",
+        "o, row 7: it has been ch",
+    ),
+    (
+        "INSERT INTO log VALUES('z')",
+        "ALTER TABLE log ADD n; UPDATE log SET n = 1",
+        "row 'z': it has been ch",
+    ),
+    ("DELETE FROM p", "ALTER TABLE p RENAME v TO u", "p: the table has another definition"),
+    ("DROP TABLE p", "CREATE TABLE p(a)", "p: the table has been created anew"),
+    ("CREATE TABLE n(a)", "INSERT INTO n VALUES(1)", "n, row 1: it was added later"),
+    ("CREATE TABLE n(a)", "CREATE INDEX i ON n(a)", "i: the index would be left without n"),
+    ("CREATE TABLE n(a)", "CREATE VIEW u AS SELECT * FROM n", "no such table"),
+    ("ALTER TABLE p ADD n", "INSERT INTO p VALUES('c', 3, 4)", "row 'c': it was added later"),
+    (
+        "ALTER TABLE p ADD n",
+        "CREATE TRIGGER t AFTER DELETE ON o BEGIN UPDATE p SET n = 1; END",
+        "no such column",
+    ),
+    ("PRAGMA user_version = 3", "PRAGMA user_version = 4", "user_version: it has been changed"),
+    ("DELETE FROM p", "ALTER TABLE p RENAME TO q", "rename it back, revert"),
+    ("ALTER TABLE p RENAME v TO u", "INSERT INTO p VALUES('c', 3)", "rename it back with"),
+    ("ALTER TABLE p RENAME TO q", "UPDATE q SET v = -v", "rename it back with"),
+    ("DROP TABLE p", "CREATE TABLE p(k, v)", "restore --before 7 --table p --only-missing"),
+    ("VACUUM", "", "changed no row"),
+    ("CREATE VIRTUAL TABLE n USING fts5(a, content='')", "", "whose rows SQL cannot copy"),
+];
+
+fn run(path: &Path, sql: &str) {
+    Connection::open(path)
+        .unwrap()
+        .execute_batch(&format!("PRAGMA foreign_keys=ON;{sql}"))
+        .unwrap();
+}
+
+/// The definitions, rows and counters, in sorted lines. It fails if an index is wrong.
+fn contents(path: &Path) -> Vec<String> {
+    let connection = Connection::open(path).unwrap();
+    connection
+        .execute_batch("INSERT INTO names(names, rank) VALUES('integrity-check', 1)")
+        .unwrap();
+    let mut queries = vec!["SELECT name, sql FROM sqlite_schema".to_owned()];
+    queries.extend(["integrity_check", "user_version"].map(|it| format!("PRAGMA {it}")));
+    let tables = ["c", "o", "log", "w", "p", "box", "sqlite_sequence"];
+    queries.extend(tables.map(|it| format!("SELECT * FROM {it}")));
+    queries.extend(["notes", "old"].map(|it| format!("SELECT rowid, * FROM {it}")));
+    let mut lines = Vec::new();
+    for query in queries {
+        // The definitions show that a table is gone.
+        let Ok(mut statement) = connection.prepare(&query) else { continue };
+        let width = statement.column_count();
+        let line = |row: &rusqlite::Row<'_>| {
+            let value = |at| row.get_unwrap::<_, rusqlite::types::Value>(at);
+            Ok(format!("{query} {:?}", (0..width).map(value).collect::<Vec<_>>()))
+        };
+        lines.extend(statement.query_map([], line).unwrap().map(Result::unwrap));
+    }
+    lines.sort();
+    lines
+}
+
+/// Plays the shop, a mistake and later writes.
+pub(super) struct Story(tempfile::TempDir);
+
+impl Story {
+    pub(super) fn of(start: &str, mistake: &str, later: &str) -> Self {
+        let story = Self(tempfile::tempdir().unwrap());
+        run(
+            &story.file("before"),
+            &format!("PRAGMA synchronous=OFF; BEGIN; {SHOP} COMMIT; {start}"),
+        );
+        story.branch("before", "after", mistake);
+        story.branch("after", "live", later);
+        story
+    }
+
+    pub(super) fn file(&self, name: &str) -> std::path::PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn branch(&self, from: &str, to: &str, sql: &str) {
+        fs::copy(self.file(from), self.file(to)).unwrap();
+        run(&self.file(to), &format!("PRAGMA synchronous=OFF; {sql}"));
+    }
+
+    /// Reverts the mistake in the named file.
+    fn revert(&self, name: &str) -> Result<(), RevertError> {
+        self.revert_with(name, |_| {})
+    }
+
+    fn revert_with(&self, name: &str, set: impl FnOnce(&mut Plan)) -> Result<(), RevertError> {
+        let mut plan = Plan::of(7, &self.file("before"), &self.file("after"))?;
+        set(&mut plan);
+        let done = plan.rehearse(&self.file(name), &self.file("script"));
+        run(&self.file(name), "PRAGMA journal_mode=DELETE");
+        done
+    }
+}
+
+#[test]
+fn a_mistake_is_taken_back_once_and_later_writes_stay() {
+    for (mistake, later) in TAKEN_BACK {
+        let story = Story::of("", mistake, later);
+        story.branch("before", "expected", later);
+        story.revert("live").unwrap_or_else(|error| panic!("{mistake}: {error}"));
+        let expected = contents(&story.file("expected"));
+        assert_eq!(contents(&story.file("live")), expected, "{mistake}");
+        let again = story.revert("live");
+        assert!(matches!(again, Err(RevertError::Conflicts { .. })), "{mistake}: {again:?}");
+        assert_eq!(contents(&story.file("live")), expected, "{mistake}");
+    }
+}
+
+#[test]
+fn a_conflict_is_named_and_changes_nothing() {
+    for (mistake, later, why) in REFUSED {
+        let story = Story::of("", mistake, later);
+        let expected = contents(&story.file("live"));
+        let said = story.revert("live").expect_err(mistake).to_string();
+        assert!(said.contains(why), "{mistake}: {said}");
+        assert_eq!(contents(&story.file("live")), expected, "{mistake}");
+    }
+}
+
+#[test]
+fn writes_after_the_rehearsal_are_checked_too() {
+    let story = Story::of("", "DELETE FROM c WHERE id > 1", "");
+    story.revert("live").unwrap();
+    for (number, (meanwhile, why)) in [
+        ("INSERT INTO o VALUES(9, 1); DELETE FROM log WHERE rowid = 1; VACUUM; ANALYZE", None),
+        ("INSERT INTO o VALUES(2, 1)", Some("o, row 2: another row")),
+        ("CREATE TRIGGER t AFTER INSERT ON o BEGIN DELETE FROM p; END", Some("try again")),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        story.branch("after", &number.to_string(), meanwhile);
+        let mut script = File::open(story.file("script")).unwrap();
+        let done = rehearse_on_copy(&mut script, &story.file(&number.to_string()));
+        let said = done.err().map(|error| RevertError::of_script(&error.to_string()).to_string());
+        assert_eq!(said.is_some(), why.is_some(), "{meanwhile}: {said:?}");
+        assert!(said.iter().zip(why).all(|(said, why)| said.contains(why)), "{said:?}");
+    }
+}
+
+#[test]
+fn old_flaws_are_no_reason_to_refuse() {
+    let flaws = "PRAGMA foreign_keys=OFF; INSERT INTO o VALUES(8, 8); CREATE VIEW u AS SELECT z";
+    let later = "PRAGMA foreign_keys=OFF; INSERT INTO w VALUES(9, 9, 9, 9)";
+    Story::of(flaws, "DROP TABLE o; INSERT INTO c(name) VALUES('di')", later)
+        .revert("live")
+        .unwrap();
+}
+
+#[test]
+fn no_row_gets_another_parent_under_the_same_key() {
+    let start = "CREATE TABLE a(id INTEGER PRIMARY KEY, n, login UNIQUE);
+        CREATE TABLE b(id INTEGER PRIMARY KEY, a REFERENCES a, login REFERENCES a(login));
+        INSERT INTO a VALUES(1, 'a', 'a'), (2, 'old', 'b'), (3, 'guest', 'c');
+        INSERT INTO b VALUES(1, 2, NULL), (2, NULL, 'a')";
+    let reuse = "REPLACE INTO a VALUES(2, 'new', 'b')";
+    for (mistake, later, why) in [
+        ("DELETE FROM b", reuse.to_owned(), "a, row 2: it has changed"),
+        ("DELETE FROM b", "REPLACE INTO a VALUES(9, 'a', 'a')".to_owned(), "a, row 'a': it has ch"),
+        ("DELETE FROM b", format!("{reuse}; ALTER TABLE a RENAME n TO m"), "cannot be compared"),
+        ("DELETE FROM b", format!("{reuse}; ALTER TABLE a RENAME id TO k"), "cannot be compared"),
+        ("DELETE FROM b", format!("{reuse}; ALTER TABLE a RENAME TO z"), "z, row 2: it would get"),
+        (
+            "DELETE FROM b; DELETE FROM a WHERE id = 2",
+            "PRAGMA foreign_keys=OFF; INSERT INTO b VALUES(7, 2, NULL)".to_owned(),
+            "a, row 2: in b, it would come back to newer rows",
+        ),
+    ] {
+        let story = Story::of(start, mistake, &later);
+        let said = story.revert("live").expect_err(&later).to_string();
+        assert!(said.contains(why), "{later}: {said}");
+        story.revert_with("live", |plan| plan.trusts_parents = true).unwrap();
+    }
+    let orphans = "PRAGMA foreign_keys=OFF; DELETE FROM a";
+    Story::of(start, orphans, "").revert("live").unwrap();
+}
+
+#[test]
+fn no_value_comes_back_under_a_name_that_has_passed_on() {
+    let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b);
+        INSERT INTO t VALUES(1, 1, 2), (2, 3, 4)";
+    let rotate = "ALTER TABLE t RENAME TO u; CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)";
+    let back = "ALTER TABLE t RENAME a TO z; ALTER TABLE t RENAME COLUMN z TO a";
+    for (later, is_in_history, why) in [
+        ("ALTER TABLE t RENAME b TO z; ALTER TABLE t ADD b", false, Some("may be another")),
+        ("ALTER TABLE t DROP a; ALTER TABLE t RENAME b TO a", false, Some("may be another")),
+        ("ALTER TABLE main.t DROP COLUMN \"B\"; ALTER TABLE t ADD b;", true, Some("b was dropped")),
+        (rotate, true, Some("renamed to u")),
+        ("ALTER TABLE t DROP b", true, None),
+        (back, true, None),
+    ] {
+        let story = Story::of(start, "DELETE FROM t WHERE id = 2", later);
+        let change = serde_json::json!({ "sql": if is_in_history { later } else { "" } });
+        let said = story.revert_with("live", |plan| plan.note_later(&change));
+        let said = said.err().map(|error| error.to_string());
+        assert_eq!(said.is_some(), why.is_some(), "{later}: {said:?}");
+        if let Some((said, why)) = said.zip(why) {
+            assert!(said.contains(why), "{later}: {said}");
+            story.revert_with("live", |plan| plan.trusts_columns = true).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_counter_never_falls() {
+    let story = Story::of("", "INSERT INTO c(name) VALUES('di')", "");
+    story.revert("live").unwrap();
+    let counter = "SELECT * FROM sqlite_sequence [Text(\"c\"), Integer(4)]".to_owned();
+    assert!(contents(&story.file("live")).contains(&counter));
+}

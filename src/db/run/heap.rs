@@ -1,0 +1,124 @@
+//! Process-wide settings of SQLite: its heap draws from the memory budget, and its temporary files
+//! go to the data directory.
+
+#![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
+
+use std::ffi::{CString, c_int, c_void};
+use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::ptr::null_mut;
+use std::sync::OnceLock;
+
+use rusqlite::ffi;
+
+use crate::memory;
+
+/// What SQLite and malloc add to each allocation.
+const OVERHEAD_BYTES: usize = 24;
+
+/// SQLite's own allocator.
+struct Plain {
+    allocate: unsafe extern "C" fn(c_int) -> *mut c_void,
+    free: unsafe extern "C" fn(*mut c_void),
+    resize: unsafe extern "C" fn(*mut c_void, c_int) -> *mut c_void,
+    size: unsafe extern "C" fn(*mut c_void) -> c_int,
+}
+
+static PLAIN: OnceLock<Plain> = OnceLock::new();
+
+/// Charges SQLite's allocations to the job of the thread that makes them. Returns `None` if SQLite
+/// is in use already. No other thread may use it meanwhile.
+pub(crate) fn draw_from_budget() -> Option<()> {
+    let mut methods = MaybeUninit::<ffi::sqlite3_mem_methods>::uninit();
+    // SAFETY: this option fills the struct whenever it returns SQLITE_OK.
+    let methods = unsafe {
+        let code = ffi::sqlite3_config(ffi::SQLITE_CONFIG_GETMALLOC, methods.as_mut_ptr());
+        (code == ffi::SQLITE_OK).then(|| methods.assume_init())?
+    };
+    let plain = Plain {
+        allocate: methods.xMalloc?,
+        free: methods.xFree?,
+        resize: methods.xRealloc?,
+        size: methods.xSize?,
+    };
+    PLAIN.set(plain).ok()?;
+    let (xmalloc, xfree, xrealloc) = (Some(allocate as _), Some(free as _), Some(resize as _));
+    let ours =
+        ffi::sqlite3_mem_methods { xMalloc: xmalloc, xFree: xfree, xRealloc: xrealloc, ..methods };
+    // SAFETY: SQLite copies the struct. Our functions only wrap those that it had.
+    let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw const ours) };
+    (code == ffi::SQLITE_OK).then_some(())
+}
+
+/// Limits every page cache to `pages`. That of a temporary table has no pragma, and two of the
+/// usual size would take all that a small node has for one statement. Call it like
+/// [`draw_from_budget`].
+pub(crate) fn limit_caches(pages: c_int) -> Option<()> {
+    type SetSize = unsafe extern "C" fn(*mut ffi::sqlite3_pcache, c_int);
+    static LIMIT: OnceLock<(SetSize, c_int)> = OnceLock::new();
+    unsafe extern "C" fn set_size(cache: *mut ffi::sqlite3_pcache, wanted: c_int) {
+        if let Some((plain, pages)) = LIMIT.get() {
+            // SAFETY: SQLite calls this as it would call its own function.
+            unsafe { plain(cache, wanted.min(*pages)) }
+        }
+    }
+    let mut methods = MaybeUninit::<ffi::sqlite3_pcache_methods2>::uninit();
+    // SAFETY: this option fills the struct whenever it returns SQLITE_OK.
+    let mut methods = unsafe {
+        let code = ffi::sqlite3_config(ffi::SQLITE_CONFIG_GETPCACHE2, methods.as_mut_ptr());
+        (code == ffi::SQLITE_OK).then(|| methods.assume_init())?
+    };
+    LIMIT.set((methods.xCachesize.replace(set_size)?, pages)).ok()?;
+    // SAFETY: SQLite copies the struct. Our function only wraps the one that it had.
+    let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_PCACHE2, &raw const methods) };
+    (code == ffi::SQLITE_OK).then_some(())
+}
+
+/// Makes `folder` the place for sorts and temporary tables, unless the environment names one.
+/// SQLite's default, `/var/tmp`, is often small, in memory or read-only. No connection may be open.
+pub(crate) fn keep_temporary_files_in(folder: &Path) {
+    let is_named = |name| std::env::var_os(name).is_some_and(|path| Path::new(&path).is_dir());
+    if is_named("SQLITE_TMPDIR") || is_named("TMPDIR") {
+        return;
+    }
+    if let Ok(folder) = CString::new(folder.as_os_str().as_bytes()) {
+        // SAFETY: no other thread reads the variable yet. The text is never freed: only the pragma
+        // `temp_store_directory` would do that, and it is refused.
+        unsafe { ffi::sqlite3_temp_directory = folder.into_raw() };
+    }
+}
+
+fn plain() -> &'static Plain {
+    PLAIN.get().expect("it is set before SQLite gets these functions")
+}
+
+const fn cost(bytes: c_int) -> usize {
+    bytes.unsigned_abs() as usize + OVERHEAD_BYTES
+}
+
+unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
+    // SAFETY: SQLite calls this as it would call its own function. So it is in the two below.
+    memory::charge(cost(bytes)).map_or(null_mut(), |()| unsafe { (plain().allocate)(bytes) })
+}
+
+unsafe extern "C" fn free(block: *mut c_void) {
+    // SAFETY: see `allocate`. The block's size is read before it is freed.
+    let bytes = unsafe {
+        let bytes = (plain().size)(block);
+        (plain().free)(block);
+        bytes
+    };
+    memory::refund(cost(bytes));
+}
+
+unsafe extern "C" fn resize(block: *mut c_void, bytes: c_int) -> *mut c_void {
+    // SAFETY: see `allocate`.
+    let (before, after) = (cost(unsafe { (plain().size)(block) }), cost(bytes));
+    if memory::charge(after.saturating_sub(before)).is_err() {
+        return null_mut();
+    }
+    memory::refund(before.saturating_sub(after));
+    // SAFETY: see `allocate`.
+    unsafe { (plain().resize)(block, bytes) }
+}

@@ -1,0 +1,86 @@
+//! What the guard must know of the schema.
+//!
+//! Virtual tables keep their data in shadow tables, and a write to one corrupts them. SQLite's
+//! defensive mode would prevent that, but it goes by name alone. It also locks `docs_content`
+//! beside `fts5(content='docs_content')`.
+
+use std::collections::BTreeSet;
+
+use rusqlite::{Connection, Result};
+
+use crate::db::copies::dump::{Module, Rows, Shadows};
+use crate::db::sql::lexer::Tokens;
+use crate::db::sql::scan;
+
+/// The facts about one version of the schema.
+#[derive(Default)]
+pub(in crate::db) struct Schema {
+    /// `None` before the schema is read.
+    pub(super) version: Option<i32>,
+    pub(super) has_virtual_tables: bool,
+    pub(super) has_like_in_index: bool,
+    /// In lower case.
+    shadows: BTreeSet<String>,
+}
+
+impl Schema {
+    pub(in crate::db) fn read(connection: &Connection) -> Result<Self> {
+        // A virtual table has no root page.
+        let sql = "SELECT name, coalesce(sql, '') FROM main.sqlite_schema WHERE type='table'
+                   AND EXISTS(SELECT 1 FROM main.sqlite_schema WHERE type='table' AND rootpage=0)";
+        let mut statement = connection.prepare(sql)?;
+        let text = |row: &rusqlite::Row<'_>, at: usize| -> Result<String> {
+            Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
+        };
+        let tables = statement.query_map([], |row| Ok((text(row, 0)?, text(row, 1)?)))?;
+        let tables: Vec<(String, String)> = tables.collect::<Result<_>>()?;
+        let built_in = Shadows::of(tables.iter().map(|(name, sql)| (name, sql)));
+        let of_extensions: Vec<String> = tables
+            .iter()
+            .filter(|(_, sql)| scan::is_virtual_table(sql))
+            .filter(|(_, sql)| Module::parse(sql).is_some_and(|one| one.rows() == Rows::Unknown))
+            .map(|(name, _)| name.to_ascii_lowercase() + "_")
+            .collect();
+        let mut shadows = BTreeSet::new();
+        for (name, _) in &tables {
+            let lower = name.to_ascii_lowercase();
+            let may_be = of_extensions.iter().any(|prefix| lower.starts_with(prefix));
+            if built_in.has(name) || (may_be && is_named_as_shadow(connection, name)?) {
+                shadows.insert(lower);
+            }
+        }
+        Ok(Self {
+            version: Some(version(connection)?),
+            has_virtual_tables: !tables.is_empty(),
+            has_like_in_index: has_like_in_index(connection)?,
+            shadows,
+        })
+    }
+
+    pub(in crate::db) fn has_shadow(&self, table: &str) -> bool {
+        !self.shadows.is_empty() && self.shadows.contains(&table.to_ascii_lowercase())
+    }
+}
+
+pub(in crate::db) fn version(connection: &Connection) -> Result<i32> {
+    connection.pragma_query_value(Some("main"), "schema_version", |row| row.get(0))
+}
+
+fn has_like_in_index(connection: &Connection) -> Result<bool> {
+    let sql = "SELECT sql FROM main.sqlite_schema WHERE type='index' AND instr(upper(sql), 'LIKE')";
+    let has_like = |row: &rusqlite::Row<'_>| {
+        let sql = String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?);
+        Ok(Tokens::of(&sql).any(|token| token.is_word("LIKE")))
+    };
+    connection.prepare(sql)?.query_map([], has_like)?.try_fold(false, |any, one| Ok(any || one?))
+}
+
+/// Asks SQLite, which asks the module of the table's prefix.
+fn is_named_as_shadow(connection: &Connection, table: &str) -> Result<bool> {
+    let mut is_shadow = false;
+    connection.pragma(Some("main"), "table_list", table, |row| {
+        is_shadow = row.get::<_, String>("type")? == "shadow";
+        Ok(())
+    })?;
+    Ok(is_shadow)
+}

@@ -1,0 +1,60 @@
+//! What a statement's caller learns when the memory budget refuses it.
+
+use rusqlite::{Error, ffi};
+
+use super::authorizer::Access;
+use super::connection::{VALUE_BYTES_MAX, written_bytes_max};
+use super::execute::{Run, Stop};
+use super::fault::{self, Fault};
+use crate::memory::{self, Short};
+
+impl Run<'_> {
+    /// Without memory, SQLite may roll back the whole open transaction. The request's next
+    /// statements would then commit one by one, so the request fails as a whole instead.
+    pub(super) fn after_step<T>(&self, result: Result<T, Stop>, was_open: bool) -> Result<T, Stop> {
+        memory::next_statement();
+        // A request with `transaction` ends at its first failure anyway.
+        let is_lost = was_open && self.connection.is_autocommit() && !self.guard.is_grouped();
+        match &result {
+            Err(Stop::Failed(why)) if is_lost && self.access == Access::Write => {
+                Short::named_in(why)
+                    .map_or(result, |short| Err(Stop::Fault(Fault::short_of(short))))
+            }
+            _ => result,
+        }
+    }
+
+    /// Explains an error with this primary code, if the budget has caused it.
+    pub(super) fn beyond_budget(&self, code: i32, error: &Error) -> Option<Stop> {
+        let bytes_max = written_bytes_max();
+        let is_limited = self.access == Access::Write && !self.guard.is_strict();
+        if code == ffi::SQLITE_TOOBIG && is_limited && bytes_max < VALUE_BYTES_MAX {
+            return Some(Stop::Failed(format!(
+                "{}: this node writes values and rows of up to {bytes_max} bytes, raise \
+                 -memory-max for larger ones",
+                fault::message(error)
+            )));
+        }
+        let is_refused = memory::is_refused();
+        memory::next_statement();
+        let short = memory::shortage()?;
+        match code {
+            ffi::SQLITE_NOMEM => Some(Stop::short_of(short)),
+            ffi::SQLITE_INTERRUPT | ffi::SQLITE_ERROR if is_refused => Some(Stop::short_of(short)),
+            // The draft's file reports a refusal in this way.
+            ffi::SQLITE_IOERR if is_refused => Some(Stop::Fault(Fault::short_of(short))),
+            _ => None,
+        }
+    }
+}
+
+impl Stop {
+    /// A statement that can never fit fails by itself. One that could fit fails its whole request,
+    /// which the client may send again.
+    pub(super) fn short_of(short: Short) -> Self {
+        match short {
+            Short::Never => Stop::Failed(short.to_string()),
+            Short::Now => Stop::Fault(Fault::short_of(short)),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Applies an entry that changes the page size.
+//!
+//! A database in WAL mode cannot change its page size. Such an entry therefore holds all pages,
+//! compared with zeros. They become a new file, which takes the place of the old one.
+
+use std::fs::File;
+use std::io::BufRead;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use super::base::Unwritten;
+use super::changes::{Chain, Decoder};
+use super::drafting::{PagesTask, Written};
+use crate::db::files::replace;
+use crate::db::run::fault::Fault;
+use crate::db::run::meanwhile;
+use crate::db::state_machine::StateMachine;
+use crate::os;
+use crate::stats::{self, Stat};
+use crate::storage::durable;
+
+impl StateMachine {
+    /// Whether these changes have pages of another size. Applying them advances the mark.
+    pub(crate) fn is_resized_by(&self, changes: &mut dyn BufRead) -> bool {
+        let page_bytes = os::lock(&self.base).page_bytes();
+        Decoder::peek_page_bytes(changes).is_some_and(|bytes| bytes != page_bytes)
+    }
+
+    /// Applies the next entry, which must continue the chain. An error changes nothing, unless the
+    /// fault needs a restart.
+    pub(super) fn resize(&mut self, entry: &mut PagesTask<'_>) -> Result<Written, Fault> {
+        let file = durable::temporary_path(&self.marked.folder().join("resized"));
+        let done = match write_file(entry, &file) {
+            Ok(()) => self.take_over(entry, &file).map(|()| Written::Done),
+            Err(Unwritten::Differs) => Ok(Written::Differs),
+            Err(Unwritten::Fault(fault)) => Err(fault),
+        };
+        if let Err(error) = durable::remove(&file) {
+            log::warn!("a temporary file stays until the next start: {error}");
+        }
+        done
+    }
+
+    fn take_over(&mut self, entry: &PagesTask<'_>, file: &Path) -> Result<(), Fault> {
+        let mut after = self.standing_after(entry.id, entry.stamp);
+        after.chain = Some(entry.pages.to);
+        after.settings.foreign_keys = entry.pages.foreign_keys;
+        let path = replace::rewrite(&mut self.marked, file, after.clone());
+        self.switch_to(&path.map_err(|error| error.fault())?, after)
+    }
+}
+
+fn write_file(entry: &mut PagesTask<'_>, path: &Path) -> Result<(), Unwritten> {
+    let unwritable = |error| Unwritten::Fault(Fault::unwritable(&durable::at(path, &error)));
+    let mut changes = Decoder::new(&mut *entry.changes, Chain(entry.pages.from))?;
+    let page_bytes = changes.page_bytes as u64;
+    let file = File::create(path).map_err(unwritable)?;
+    file.set_len(u64::from(changes.pages) * page_bytes).map_err(unwritable)?;
+    let mut page = vec![0; changes.page_bytes];
+    while let Some(number) = changes.next_page()? {
+        page.fill(0);
+        changes.patch(&mut page)?;
+        file.write_all_at(&page, u64::from(number - 1) * page_bytes).map_err(unwritable)?;
+        stats::add(Stat::WrittenBodies, page_bytes);
+        meanwhile::look();
+    }
+    if changes.chain() == Chain(entry.pages.to) { Ok(()) } else { Err(Unwritten::Differs) }
+}

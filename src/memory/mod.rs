@@ -1,0 +1,56 @@
+//! The memory budget, which bounds the peak resident size of the server.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `shares` | how the budget is divided |
+//! | `line` | who gets memory next; pure |
+//! | `pool` | a share that threads wait for |
+//! | `job` | the account of one thread's work, which SQLite's allocator charges |
+//!
+//! Clients draw from two pools, always in this order: one for requests, then [`work`]. Nobody waits
+//! for the first while holding the second, and the writer thread waits for neither.
+//!
+//! A process that never calls [`install`], such as the client, has no budget.
+
+mod job;
+mod line;
+mod pool;
+mod shares;
+
+use std::sync::{Arc, LazyLock, OnceLock};
+
+pub(crate) use job::{
+    Job, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage, used,
+};
+pub(crate) use pool::{Held, NEVER_FITS, Patience, Pool, Short, Use};
+pub(crate) use shares::{Needs, Shares};
+
+static SHARES: OnceLock<Shares> = OnceLock::new();
+
+/// Sets the budget of this process. Call it once, before any other thread starts.
+pub(crate) fn install(shares: Shares) {
+    SHARES.get_or_init(|| shares);
+    // rusqlite panics if SQLite has no memory for a value. That is caught, and is no defect.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if shortage().is_none() {
+            report(panic);
+        }
+    }));
+}
+
+/// The shares of this process.
+pub(crate) fn shares() -> &'static Shares {
+    SHARES.get().unwrap_or(&Shares::UNLIMITED)
+}
+
+/// The size for one of the node's buffers: `usual`, or less under a small budget.
+pub(crate) fn scaled(usual: usize) -> usize {
+    shares().scaled(usual)
+}
+
+/// The pool for SQLite's heap, results, backups and password hashes.
+pub(crate) fn work() -> &'static Arc<Pool> {
+    static WORK: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(shares().work));
+    &WORK
+}

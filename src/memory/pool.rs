@@ -1,0 +1,277 @@
+//! A share of the budget that threads draw from, and wait for in order.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use super::line::{Line, Size, Ticket, Wish};
+use crate::os::lock;
+
+/// How often a waiter looks whether it is still wanted.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The time limit of work that has none of its own. A request's default is the same.
+const WAIT_USUAL: Duration = Duration::from_secs(30);
+
+/// The writer thread's place in the line. All clients wait for it.
+const FIRST: Ticket = 0;
+
+/// The start of every message about work that can never fit. The way out may differ.
+pub(crate) const NEVER_FITS: &str = "this needs more memory than the node has for one request";
+
+const NEVER: &str = "this needs more memory than the node has for one request: do less at a time, \
+                     or raise -memory-max";
+const NOW: &str = "other requests kept the node's memory for too long: try again, or raise \
+                   -memory-max";
+
+/// Why there is no memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Short {
+    /// It would not fit even if nothing else ran.
+    Never,
+    /// Others hold it, and the time to wait is over.
+    Now,
+}
+
+impl Short {
+    /// Finds a shortage in a message. The released error types have no variant for it.
+    pub(crate) fn named_in(message: &str) -> Option<Self> {
+        let named = [(NEVER_FITS, Self::Never), (NOW, Self::Now)];
+        named.into_iter().find_map(|(words, short)| message.contains(words).then_some(short))
+    }
+
+    pub(crate) const fn sentence(self) -> &'static str {
+        match self {
+            Self::Never => NEVER,
+            Self::Now => NOW,
+        }
+    }
+}
+
+impl fmt::Display for Short {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.sentence())
+    }
+}
+
+impl std::error::Error for Short {}
+
+/// How long work waits for memory, each time that it needs more.
+#[derive(Clone)]
+pub(crate) struct Patience {
+    pub(crate) time_max: Duration,
+    /// Polled while waiting. False ends the wait.
+    pub(crate) is_wanted: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
+}
+
+impl Patience {
+    pub(crate) const NONE: Self = Self { time_max: Duration::ZERO, is_wanted: None };
+    pub(crate) const USUAL: Self = Self { time_max: WAIT_USUAL, is_wanted: None };
+}
+
+/// The figures of a pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Use {
+    pub(crate) size: u64,
+    pub(crate) size_for_one: u64,
+    pub(crate) held: u64,
+    pub(crate) waiting: u64,
+    /// How often somebody had to wait, gave up waiting, or asked for too much.
+    pub(crate) waits: u64,
+    pub(crate) timeouts: u64,
+    pub(crate) refusals: u64,
+}
+
+/// A share of the budget.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    size: Size,
+    line: Mutex<Line<Thread>>,
+    tickets: AtomicU64,
+    waits: AtomicU64,
+    timeouts: AtomicU64,
+    refusals: AtomicU64,
+}
+
+impl Pool {
+    pub(super) fn new(size: Size) -> Arc<Self> {
+        Self::admitting(size, u64::MAX)
+    }
+
+    /// Creates a pool in which newcomers wait while the sum would exceed `admitted_max`.
+    pub(crate) fn admitting(size: Size, admitted_max: u64) -> Arc<Self> {
+        let (line, tickets) = (Mutex::new(Line::new(size, admitted_max)), (FIRST + 1).into());
+        let [waits, timeouts, refusals] = Default::default();
+        Arc::new(Self { size, line, tickets, waits, timeouts, refusals })
+    }
+
+    /// Takes a place in the line, with no memory yet.
+    pub(crate) fn hold(self: &Arc<Self>) -> Held {
+        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
+        Held { pool: Arc::clone(self), ticket, bytes: 0 }
+    }
+
+    pub(super) fn hold_first(self: &Arc<Self>) -> Held {
+        Held { pool: Arc::clone(self), ticket: FIRST, bytes: 0 }
+    }
+
+    /// Waits for `bytes`, or for the most that one holder can get. It is for buffers of a fixed
+    /// size, which must work under any budget.
+    pub(super) fn take_up_to(self: &Arc<Self>, bytes: u64) -> Result<Held, Short> {
+        let mut held = self.hold();
+        held.grow_to(bytes.min(self.size.largest), &Patience::USUAL).map(|()| held)
+    }
+
+    /// Records memory that is in use already, so that others wait for it.
+    pub(crate) fn record(self: &Arc<Self>, bytes: u64) -> Held {
+        let mut held = self.hold();
+        if bytes > 0 {
+            lock(&self.line).add(held.ticket, bytes);
+            held.bytes = bytes;
+        }
+        held
+    }
+
+    pub(crate) const fn size_for_one(&self) -> u64 {
+        self.size.largest
+    }
+
+    pub(crate) fn figures(&self) -> Use {
+        let (line, count) = (lock(&self.line), |count: &AtomicU64| count.load(Ordering::Relaxed));
+        Use {
+            size: self.size.bytes(),
+            size_for_one: self.size.largest,
+            held: line.held(),
+            waiting: line.waiters() as u64,
+            waits: count(&self.waits),
+            timeouts: count(&self.timeouts),
+            refusals: count(&self.refusals),
+        }
+    }
+
+    /// Counts work that can never fit.
+    pub(crate) fn refuse(&self) -> Short {
+        self.refusals.fetch_add(1, Ordering::Relaxed);
+        Short::Never
+    }
+
+    fn wait(&self, ticket: Ticket, patience: &Patience) -> Result<(), Short> {
+        self.waits.fetch_add(1, Ordering::Relaxed);
+        let began = Instant::now();
+        loop {
+            thread::park_timeout(patience.time_max.saturating_sub(began.elapsed()).min(LOOK_EVERY));
+            if !lock(&self.line).is_waiting(ticket) {
+                return Ok(());
+            }
+            let is_wanted = patience.is_wanted.as_ref().is_none_or(|is_wanted| is_wanted());
+            if began.elapsed() >= patience.time_max || !is_wanted {
+                break;
+            }
+        }
+        let mut line = lock(&self.line);
+        if !line.leave(ticket) {
+            return Ok(());
+        }
+        serve(line);
+        self.timeouts.fetch_add(1, Ordering::Relaxed);
+        Err(Short::Now)
+    }
+}
+
+fn serve(mut line: MutexGuard<'_, Line<Thread>>) {
+    let served = line.serve();
+    drop(line);
+    served.iter().for_each(Thread::unpark);
+}
+
+/// Memory from a pool. It goes back on drop.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pool: Arc<Pool>,
+    ticket: Ticket,
+    bytes: u64,
+}
+
+impl Held {
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// Waits until it holds at least `bytes`. An error changes nothing.
+    pub(crate) fn grow_to(&mut self, bytes: u64, patience: &Patience) -> Result<(), Short> {
+        if bytes <= self.bytes {
+            return Ok(());
+        }
+        if bytes > self.pool.size.largest {
+            return Err(self.pool.refuse());
+        }
+        let wish = Wish { ticket: self.ticket, from: self.bytes, to: bytes };
+        let mut line = lock(&self.pool.line);
+        if !line.grant(wish) {
+            if patience.time_max.is_zero() {
+                return Err(Short::Now);
+            }
+            line.wait(wish, thread::current());
+            drop(line);
+            self.pool.wait(self.ticket, patience)?;
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Gives back all but `bytes`.
+    pub(crate) fn shrink_to(&mut self, bytes: u64) {
+        self.set(bytes.min(self.bytes));
+    }
+
+    fn set(&mut self, bytes: u64) {
+        if bytes == self.bytes {
+            return;
+        }
+        // The next large holder may want blocks of another size than those that malloc has kept.
+        if self.bytes.saturating_sub(bytes) > self.pool.size.common / 2 {
+            crate::os::return_memory();
+        }
+        let mut line = lock(&self.pool.line);
+        line.set(Wish { ticket: self.ticket, from: self.bytes, to: bytes });
+        self.bytes = bytes;
+        serve(line);
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiter_gets_what_is_given_back_or_gives_up() {
+        let pool = Pool::new(Size { common: 10, largest: 100 });
+        let first = pool.take_up_to(1000).unwrap();
+        assert_eq!(pool.hold().grow_to(101, &Patience::USUAL), Err(Short::Never));
+        assert_eq!(pool.hold().grow_to(11, &Patience::NONE), Err(Short::Now));
+        let gone = Patience { time_max: Duration::MAX, is_wanted: Some(Arc::new(|| false)) };
+        assert_eq!(pool.hold().grow_to(11, &gone), Err(Short::Now));
+        thread::scope(|scope| {
+            let second = scope.spawn(|| pool.take_up_to(50).map(|held| held.bytes()));
+            while pool.figures().waiting == 0 {
+                thread::yield_now();
+            }
+            drop(first);
+            assert_eq!(second.join().unwrap(), Ok(50));
+        });
+        let Use { held, waits, timeouts, refusals, .. } = pool.figures();
+        assert_eq!((held, waits, timeouts, refusals), (0, 2, 1, 1));
+    }
+}

@@ -1,0 +1,223 @@
+//! Divides the budget. Every limit on memory follows from here.
+
+use super::line::Size;
+use crate::os::Machine;
+
+const MIB: u64 = 1 << 20;
+
+/// The heap and the stacks of an idle node, and `/status`.
+const IDLE_BYTES: u64 = 3 * MIB;
+
+/// What the budget must leave beside the program and an idle node, or ordinary requests fail.
+const FREE_BYTES_MIN: u64 = 12 * MIB;
+
+/// The node's buffers for Raft, entries and drafts at their usual sizes.
+const BUFFERS_BYTES: u64 = 96 * MIB;
+
+/// The stack and the buffers of a connection.
+const CONNECTION_BYTES: u64 = 28 << 10;
+
+/// The same with TLS, which buffers a record each way.
+const ENCRYPTED_CONNECTION_BYTES: u64 = 64 << 10;
+
+/// The address space of a connection's stack.
+const CONNECTION_ADDRESS_BYTES: u64 = MIB + CONNECTION_BYTES;
+
+/// Connections have a fixed share, so they get many only where memory is plentiful.
+const CONNECTIONS_USUAL: u64 = 320;
+
+/// Beyond `CONNECTIONS_USUAL`, there is a connection for this much of the budget.
+const BYTES_PER_CONNECTION: u64 = 384 << 10;
+
+/// Fewer connections would not serve a browser beside the monitoring.
+const CONNECTIONS_MIN: u64 = 32;
+
+/// More connections need `-http-max-conns`.
+const CONNECTIONS_MAX: u64 = 1024;
+
+/// The copies of a value while it is written or read. Loading its dump takes twice as many, and a
+/// load gets about twice the memory.
+const VALUE_COPIES: u64 = 4;
+
+/// The buffers and the cache beside a value.
+const BESIDE_VALUE_BYTES: u64 = MIB;
+
+/// What a job may use without its pool, where memory is plentiful. It covers an ordinary read.
+const JOB_BYTES_MAX: u64 = MIB;
+
+/// What the configuration asks of the budget.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Needs {
+    /// The value of `-memory-max`, if it is given.
+    pub(crate) bytes: Option<u64>,
+    /// Whether clients use TLS.
+    pub(crate) is_encrypted: bool,
+    /// The buffers that CDC and the archive hold all the time.
+    pub(crate) standing_bytes: u64,
+    /// The largest buffer that cannot be made smaller: a password hash or a part of an upload.
+    pub(crate) block_bytes: u64,
+}
+
+/// The budget and its parts, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shares {
+    /// The whole budget.
+    pub(crate) bytes: u64,
+    /// The least budget with which this program works.
+    pub(crate) bytes_min: u64,
+    /// The node's buffers. Clients cannot take them.
+    buffers: u64,
+    /// How many clients may be connected.
+    pub(crate) connections: usize,
+    /// The caches of the read connections that are not in use.
+    pub(crate) idle_readers: u64,
+    /// What each connection has for its job. With hundreds of clients, the pool's lock is slow.
+    pub(super) job_bytes: u64,
+    /// Bodies and the statements parsed from them.
+    pub(crate) requests: Size,
+    /// SQLite's heap, results, backups and password hashes.
+    pub(crate) work: Size,
+    /// The largest block that fits. Its holder has all of `work.largest`, so there is only one.
+    pub(crate) block_bytes_max: u64,
+}
+
+impl Shares {
+    pub(super) const UNLIMITED: Self = Self {
+        bytes: u64::MAX,
+        bytes_min: 0,
+        buffers: BUFFERS_BYTES,
+        connections: usize::MAX,
+        idle_readers: u64::MAX,
+        job_bytes: 0,
+        requests: Size::UNLIMITED,
+        work: Size::UNLIMITED,
+        block_bytes_max: u64::MAX,
+    };
+
+    /// Divides the given budget, or else three quarters of the machine's memory. The last quarter
+    /// is for the kernel's sockets and file cache, and for other programs.
+    pub(crate) fn of(machine: &Machine, needs: Needs) -> Self {
+        let mut aside = 0;
+        loop {
+            let shares = Self::beside(aside, machine, needs);
+            if shares.block_bytes_max >= needs.block_bytes {
+                return shares;
+            }
+            aside += (needs.block_bytes - shares.block_bytes_max).next_multiple_of(MIB);
+        }
+    }
+
+    /// Divides the budget after setting bytes `aside` for a block that the pool cannot hold.
+    fn beside(aside: u64, machine: &Machine, needs: Needs) -> Self {
+        let fixed = machine.program_bytes + IDLE_BYTES + needs.standing_bytes + aside;
+        let bytes_min = (fixed + FREE_BYTES_MIN).next_multiple_of(MIB);
+        let bytes = needs.bytes.unwrap_or(machine.bytes / 4 * 3).max(bytes_min);
+        let free = bytes - fixed;
+        let buffers = (free / 4).min(BUFFERS_BYTES);
+        let each = if needs.is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
+        let addressable = machine.address_bytes.map_or(u64::MAX, |limit| {
+            limit.saturating_sub(bytes.min(limit) / 4 * 3) / CONNECTION_ADDRESS_BYTES
+        });
+        let wanted = (free / BYTES_PER_CONNECTION).clamp(CONNECTIONS_USUAL, CONNECTIONS_MAX);
+        let connections = wanted.min(free / 3 / each).min(addressable).max(CONNECTIONS_MIN);
+        let is_small = buffers < BUFFERS_BYTES;
+        let job_bytes = if is_small { 0 } else { (free / 16 / connections).min(JOB_BYTES_MAX) };
+        let rest = free - buffers - connections * (each + job_bytes);
+        let half = (rest - rest / 16) / 2;
+        Self {
+            bytes,
+            bytes_min,
+            buffers,
+            connections: usize::try_from(connections).unwrap_or(usize::MAX),
+            idle_readers: rest / 16,
+            job_bytes,
+            requests: Size { common: half / 4, largest: half - half / 4 },
+            work: Size { common: half / 3, largest: half - half / 3 },
+            block_bytes_max: aside + half - half / 3,
+        }
+    }
+
+    /// Whether the node's buffers are smaller than usual.
+    pub(crate) const fn is_small(&self) -> bool {
+        self.buffers < BUFFERS_BYTES
+    }
+
+    pub(super) fn scaled(&self, usual: usize) -> usize {
+        if !self.is_small() {
+            return usual;
+        }
+        usize::try_from(usual as u64 * self.buffers / BUFFERS_BYTES).unwrap_or(usual).max(1)
+    }
+
+    /// What a load takes from the pool for requests, to use it for its work.
+    pub(crate) const fn borrowed_by_load(&self) -> u64 {
+        if self.is_small() { self.requests.largest } else { 0 }
+    }
+
+    /// The largest schema. Every read holds it beside its values, and malloc adds half to it.
+    pub(crate) const fn schema_bytes_max(&self) -> u64 {
+        self.work.largest / 3
+    }
+
+    /// The largest schema that a read can hold at all. A backup of a working node is within it.
+    pub(crate) const fn loaded_schema_bytes_max(&self) -> u64 {
+        self.work.largest / 5 * 3
+    }
+
+    /// The largest value or row that may be written. It can be read and dumped again.
+    pub(crate) const fn value_bytes_max(&self) -> u64 {
+        self.work.largest.saturating_sub(BESIDE_VALUE_BYTES) / VALUE_COPIES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(mib: u64) -> Machine {
+        Machine { bytes: mib * MIB, address_bytes: None, program_bytes: 16 * MIB }
+    }
+
+    #[test]
+    fn the_shares_stay_within_the_budget() {
+        for mib in [31, 48, 64, 128, 256, 1000, 1 << 20] {
+            for is_encrypted in [false, true] {
+                let needs = Needs { bytes: Some(mib * MIB), is_encrypted, ..Needs::default() };
+                let shares = Shares::of(&machine(64), needs);
+                let each = if is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
+                let each = each + shares.job_bytes;
+                let pools = shares.requests.bytes() + shares.work.bytes() + shares.idle_readers;
+                let own = 16 * MIB + IDLE_BYTES + shares.buffers;
+                assert!(pools + own + shares.connections as u64 * each <= mib * MIB, "{shares:?}");
+                assert!(mib < 48 || is_encrypted || shares.connections > 300, "{shares:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_default_leaves_room_and_always_starts() {
+        assert_eq!(Shares::of(&machine(128), Needs::default()).bytes, 96 * MIB);
+        assert_eq!(Shares::of(&machine(32), Needs::default()).bytes, 31 * MIB);
+        let large = Shares::of(&machine(8192), Needs::default());
+        assert_eq!((large.connections, large.scaled(4 << 20)), (1024, 4 << 20));
+        assert!(large.value_bytes_max() > 256 * MIB);
+    }
+
+    #[test]
+    fn a_block_gets_what_the_pool_lacks_and_no_more() {
+        let needs = Needs { block_bytes: 19 * MIB, ..Needs::default() };
+        for mib in [32, 64, 96, 128] {
+            let shares = Shares::of(&machine(mib), needs);
+            assert!((19 * MIB..20 * MIB).contains(&shares.block_bytes_max), "{shares:?}");
+            let pools = shares.requests.bytes() + shares.work.common + shares.block_bytes_max;
+            assert!(16 * MIB + IDLE_BYTES + shares.buffers + pools < shares.bytes, "{shares:?}");
+        }
+        assert_eq!(Shares::of(&machine(256), needs), Shares::of(&machine(256), Needs::default()));
+    }
+
+    #[test]
+    fn stacks_fit_into_a_limited_address_space() {
+        let machine = Machine { address_bytes: Some(256 * MIB), ..machine(256) };
+        assert!((64..128).contains(&Shares::of(&machine, Needs::default()).connections));
+    }
+}

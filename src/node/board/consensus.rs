@@ -1,0 +1,88 @@
+//! What the consensus thread publishes: its role, its log and its peers' progress.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::elapsed::elapsed;
+use crate::node::cluster::membership::Membership;
+use crate::os::lock;
+use crate::raft::{EntryId, Index, NodeId, Term};
+
+/// State published by the consensus thread.
+#[derive(Clone, Debug, Default)]
+pub(in crate::node) struct RaftView {
+    pub(in crate::node) role: &'static str,
+    pub(in crate::node) term: Term,
+    pub(in crate::node) leader: Option<NodeId>,
+    pub(in crate::node) commit: Index,
+    pub(in crate::node) last: EntryId,
+    pub(in crate::node) membership: Membership,
+    pub(in crate::node) membership_index: Index,
+}
+
+/// Replication progress that limits log compaction. Members that are receiving the whole database
+/// are tracked in `copying` instead.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::node) struct Needs {
+    pub(in crate::node) has_others: bool,
+    /// The highest index held by all responsive members.
+    pub(in crate::node) held_by_live: Option<Index>,
+    /// The highest index held by all members.
+    pub(in crate::node) held_by_all: Option<Index>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::node) struct ConsensusPosts {
+    raft: Mutex<RaftView>,
+    /// This node is the leader and has committed an entry of its own term.
+    is_leading: AtomicBool,
+    /// Last contact with the leader, in `elapsed` time; 0 means never.
+    leader_heard_at: AtomicU64,
+    needs: Mutex<Needs>,
+}
+
+impl ConsensusPosts {
+    pub(in crate::node) fn post_raft(&self, is_leading: bool, change: impl FnOnce(&mut RaftView)) {
+        change(&mut lock(&self.raft));
+        self.is_leading.store(is_leading, Ordering::Release);
+    }
+
+    pub(in crate::node) fn raft(&self) -> RaftView {
+        self.with_raft(RaftView::clone)
+    }
+
+    /// Calls `look` under the lock, which avoids cloning the view.
+    pub(in crate::node) fn with_raft<T>(&self, look: impl FnOnce(&RaftView) -> T) -> T {
+        look(&lock(&self.raft))
+    }
+
+    pub(in crate::node) fn has_leader(&self) -> bool {
+        lock(&self.raft).leader.is_some()
+    }
+
+    pub(in crate::node) fn is_leading(&self) -> bool {
+        self.is_leading.load(Ordering::Acquire)
+    }
+
+    pub(in crate::node) fn post_leader_heard(&self) {
+        self.leader_heard_at.store(elapsed(), Ordering::Release);
+    }
+
+    /// Time since the last contact with the leader; `None` if there was none.
+    pub(in crate::node) fn leader_silent_for(&self) -> Option<Duration> {
+        match self.leader_heard_at.load(Ordering::Acquire) {
+            0 => None,
+            // Round up, because the true duration is never zero.
+            at => Some(Duration::from_millis(elapsed().saturating_sub(at).max(1))),
+        }
+    }
+
+    pub(in crate::node) fn post_needs(&self, needs: Needs) {
+        *lock(&self.needs) = needs;
+    }
+
+    pub(in crate::node) fn needs(&self) -> Needs {
+        *lock(&self.needs)
+    }
+}

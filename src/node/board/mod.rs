@@ -1,0 +1,300 @@
+//! The board: state that the consensus and writer threads publish to other threads.
+//!
+//! `consensus` and `writer` each hold what that one thread posts. This file has what several threads
+//! post, and the answers that need both parts.
+
+mod consensus;
+mod elapsed;
+mod writer;
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use self::consensus::ConsensusPosts;
+use self::writer::WriterPosts;
+use super::clocks::{self, Reading};
+use super::copying::Copying;
+use super::requests::ReadError;
+use super::status::ReadFaults;
+use super::unarchived::Unarchived;
+use crate::db::fault::FaultKind;
+use crate::db::readers::ReadError as QueryError;
+use crate::os::{self, lock};
+use crate::raft::{EntryId, Index};
+
+pub(super) use consensus::{Needs, RaftView};
+pub(super) use writer::NotApplied;
+
+#[derive(Debug, Default)]
+pub(super) struct Board {
+    pub(super) consensus: ConsensusPosts,
+    pub(super) writer: WriterPosts,
+    /// The commit index when this node last became the leader.
+    inherited: AtomicU64,
+    /// The first commit index learned after startup, plus 1; 0 until then.
+    catch_up_to: AtomicU64,
+    /// All entries below `catch_up_to` are applied.
+    is_caught_up: AtomicBool,
+    /// The last log index at startup.
+    held_at_start: AtomicU64,
+    copying: Copying,
+    unarchived: Unarchived,
+    is_stopping: AtomicBool,
+    /// A backup must be restored before writes are accepted.
+    is_restoring: AtomicBool,
+    /// Bytes of entries that are proposed and not yet applied or refused.
+    bytes_in_flight: AtomicU64,
+    /// Since this node became leader, a comparison found that its data matches a majority.
+    is_like_majority: AtomicBool,
+    /// Describes any known damage to the database.
+    damage: Mutex<Option<String>>,
+    /// Result of the last clock comparison; `None` before the first.
+    clock: Mutex<Option<Reading>>,
+    read_faults: Mutex<ReadFaults>,
+}
+
+impl Board {
+    pub(super) fn post_inherited(&self, commit: Index) {
+        self.inherited.store(commit, Ordering::Release);
+    }
+
+    /// Waits until a new leader has applied the writes that former leaders acknowledged.
+    pub(super) fn wait_inherited(&self, wait_max: Duration) -> Result<(), NotApplied> {
+        let inherited = self.inherited.load(Ordering::Acquire);
+        let is_applied = self.writer.applied() >= inherited;
+        // Reads go on while a full disk keeps the writer from applying.
+        if is_applied || self.writer.fault().is_some_and(|fault| fault.kind == FaultKind::DiskFull)
+        {
+            return Ok(());
+        }
+        self.wait_applied(inherited, wait_max)
+    }
+
+    pub(super) fn bytes_in_flight(&self) -> u64 {
+        self.bytes_in_flight.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add_in_flight(&self, bytes: u64) {
+        self.bytes_in_flight.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn settle(&self, bytes: u64) {
+        self.bytes_in_flight.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn post_like_majority(&self, is_like: bool) {
+        self.is_like_majority.store(is_like, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_like_majority(&self) -> bool {
+        self.is_like_majority.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn post_damage(&self, damage: Option<String>) {
+        // Reads that have failed were of a file that is replaced or proven sound.
+        lock(&self.read_faults).last.take_if(|_| damage.is_none());
+        *lock(&self.damage) = damage;
+    }
+
+    pub(super) fn damage(&self) -> Option<String> {
+        lock(&self.damage).clone()
+    }
+
+    pub(super) fn post_clock(&self, clock: Reading) {
+        *lock(&self.clock) = Some(clock);
+    }
+
+    pub(super) fn clock(&self) -> Option<Reading> {
+        *lock(&self.clock)
+    }
+
+    /// Returns Unix time in milliseconds, using the peers' time if the local clock is wrong.
+    pub(super) fn now(&self) -> i64 {
+        let own = clocks::own();
+        let corrected = self.clock().map_or(own, |reading| reading.correct(own));
+        // The current members decide, because peers may have joined since the last comparison.
+        let is_alone = || self.consensus.with_raft(|view| view.membership.members.len() <= 1);
+        if corrected != own && is_alone() { self.trust_clock(own) } else { corrected }
+    }
+
+    /// Like `now`, after an operator has said that the clocks are right. A step back since the last
+    /// comparison is that correction.
+    pub(super) fn now_as_corrected(&self) -> i64 {
+        let (own, now) = (clocks::own(), self.now());
+        let is_corrected = clocks::is_set_back(now, own) && !self.is_clock_wrong();
+        if is_corrected { self.trust_clock(own) } else { now }
+    }
+
+    pub(super) fn is_clock_wrong(&self) -> bool {
+        self.clock().is_some_and(|reading| reading.ahead != 0)
+    }
+
+    fn trust_clock(&self, own: i64) -> i64 {
+        self.post_clock(Reading::of(own, &[], own));
+        own
+    }
+
+    /// Converts a read error, and records I/O errors and corruption for the operator.
+    pub(super) fn read_failed(&self, error: QueryError) -> ReadError {
+        if let QueryError::Fault(fault) = &error
+            && matches!(fault.kind, FaultKind::InputOutput | FaultKind::Damaged)
+        {
+            log::error!("a read failed: {fault}");
+            let mut faults = lock(&self.read_faults);
+            faults.count += 1;
+            faults.last = Some((os::now(), fault.to_string()));
+        }
+        error.into()
+    }
+
+    pub(super) fn read_faults(&self) -> ReadFaults {
+        lock(&self.read_faults).clone()
+    }
+
+    /// Sets the commit index that this node must catch up to, unless one is already set.
+    pub(super) fn post_catch_up_to(&self, commit: Index) {
+        let first = self.catch_up_to.compare_exchange(
+            0,
+            commit.saturating_add(1),
+            Ordering::AcqRel,
+            Ordering::Acquire,
+        );
+        if first.is_ok() {
+            let applied = self.writer.applied();
+            self.catch_up(applied);
+        }
+    }
+
+    /// Clears the catch-up target after the leader's database has arrived. The next append sets a
+    /// new target that includes the writes made during the transfer.
+    pub(super) fn expect_more(&self) {
+        if !self.is_caught_up() {
+            self.catch_up_to.store(0, Ordering::Release);
+        }
+    }
+
+    /// Marks the node as caught up if `applied` has reached the target.
+    pub(super) fn catch_up(&self, applied: Index) {
+        let to = self.catch_up_to.load(Ordering::Acquire);
+        if to > 0 && applied + 1 >= to {
+            self.is_caught_up.store(true, Ordering::Release);
+        }
+    }
+
+    pub(super) fn unarchived(&self) -> &Unarchived {
+        &self.unarchived
+    }
+
+    pub(super) fn copying(&self) -> &Copying {
+        &self.copying
+    }
+
+    pub(super) fn post_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.writer.wake_all();
+    }
+
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.is_caught_up.load(Ordering::Acquire)
+    }
+
+    /// Records the last applied entry and the last log entry at startup.
+    pub(super) fn post_start(&self, applied: EntryId, last: EntryId) {
+        self.writer.post_disk(|disk| disk.applied = applied);
+        self.held_at_start.store(last.index, Ordering::Release);
+    }
+
+    /// Counts the unapplied entries that have been in the log since startup.
+    pub(super) fn unapplied_since_start(&self) -> u64 {
+        let last = self.consensus.with_raft(|view| view.last.index);
+        let held = last.min(self.held_at_start.load(Ordering::Acquire));
+        held.saturating_sub(self.writer.applied())
+    }
+
+    /// Whether every entry committed before startup is applied. The leader's commit index is not
+    /// enough, because a new leader does not yet know which earlier entries are committed.
+    pub(super) fn has_applied_all(&self) -> bool {
+        self.is_caught_up() && self.unapplied_since_start() == 0
+    }
+
+    /// Counts unapplied entries that may hold acknowledged writes. Without a leader, the node
+    /// cannot tell which entries at the end of its log are committed.
+    pub(super) fn unapplied(&self) -> u64 {
+        if self.consensus.has_leader() && self.has_applied_all() {
+            return 0;
+        }
+        let last = self.consensus.with_raft(|view| view.last.index);
+        last.saturating_sub(self.writer.applied())
+    }
+
+    pub(super) fn post_restoring(&self, is_restoring: bool) {
+        self.is_restoring.store(is_restoring, Ordering::Release);
+    }
+
+    pub(super) fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Acquire)
+    }
+
+    pub(super) fn wait_applied(&self, index: Index, wait_max: Duration) -> Result<(), NotApplied> {
+        self.writer.wait_applied(index, wait_max, || self.is_stopping())
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(index: Index) -> EntryId {
+        EntryId { term: 1, index }
+    }
+
+    fn post(board: &Board, leader: Option<&str>, last: Index, applied: Index) {
+        board.consensus.post_raft(false, |view| {
+            view.leader = leader.map(str::to_owned);
+            view.last = at(last);
+        });
+        board.writer.post_disk(|disk| disk.applied = at(applied));
+        board.catch_up(applied);
+    }
+
+    fn counts(board: &Board) -> (u64, u64) {
+        (board.unapplied_since_start(), board.unapplied())
+    }
+
+    #[test]
+    fn a_node_is_behind_until_it_has_applied_the_log_it_started_with() {
+        let board = Board::default();
+        board.post_start(at(5), at(30));
+        post(&board, None, 30, 5);
+        assert_eq!(counts(&board), (25, 25), "nobody says what is committed");
+        board.post_catch_up_to(5);
+        post(&board, Some("1"), 31, 5);
+        assert_eq!(counts(&board), (25, 26), "a new leader does not know it yet");
+        post(&board, Some("1"), 31, 31);
+        assert_eq!(counts(&board), (0, 0));
+        post(&board, Some("1"), 40, 35);
+        assert_eq!(counts(&board), (0, 0), "as any follower amid writes");
+        post(&board, None, 40, 35);
+        assert_eq!(counts(&board), (0, 5), "the leader may have acknowledged them, and is gone");
+    }
+
+    #[test]
+    fn a_node_that_has_applied_all_it_has_is_not_behind() {
+        let board = Board::default();
+        assert_eq!(counts(&board), (0, 0), "a new node");
+        board.post_start(at(30), at(30));
+        post(&board, None, 30, 30);
+        assert_eq!(counts(&board), (0, 0), "no leader, and nothing left to apply");
+
+        let board = Board::default();
+        board.post_start(at(5), at(30));
+        board.post_catch_up_to(8);
+        post(&board, Some("1"), 8, 8);
+        assert_eq!(counts(&board), (0, 0), "what it held came to nothing in the leader's log");
+    }
+}

@@ -1,0 +1,167 @@
+//! What the writer thread publishes: how far it has saved and applied, and the state of its disk.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use super::elapsed::elapsed;
+use crate::db::fault::Fault;
+use crate::node::status::DiskStatus;
+use crate::os::{self, lock};
+use crate::raft::{EntryId, Index};
+
+/// How often a waiting thread checks whether the node is stopping.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+/// State published by the writer thread, as of its last batch.
+#[derive(Clone, Debug, Default)]
+pub(in crate::node) struct DiskView {
+    pub(in crate::node) applied: EntryId,
+    pub(in crate::node) applied_unix_milliseconds: i64,
+    /// The last entry that may have changed the database.
+    pub(in crate::node) changed: EntryId,
+    /// The random seed of the `changed` entry.
+    pub(in crate::node) changed_seed: u64,
+    pub(in crate::node) checkpoint: EntryId,
+    pub(in crate::node) log_start: EntryId,
+    pub(in crate::node) log_bytes: u64,
+    pub(in crate::node) foreign_keys: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum NotApplied {
+    TimedOut,
+    Stopping,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::node) struct WriterPosts {
+    disk: Mutex<DiskView>,
+    /// Signalled when `disk.applied` advances and a thread is waiting.
+    moved: Condvar,
+    /// Waiters on `moved`, so that the writer need not signal when there are none.
+    waiting: AtomicU64,
+    /// When the running sync began or last made progress, in `elapsed` time; 0 if none is running.
+    syncing_since: AtomicU64,
+    /// Recent duration of a sync, in milliseconds.
+    sync_time: AtomicU64,
+    /// The OS id of the writer thread; 0 if unknown.
+    writer_thread: AtomicU64,
+    /// Number of the last `Ready` that the writer has synced. A message would wake the consensus
+    /// thread, which rarely needs the number at once.
+    saved: AtomicU64,
+    /// The database size limit to stamp on entries; 0 if unknown.
+    database_blocks_max: AtomicU64,
+    /// The fault that currently stalls the writer.
+    fault: Mutex<Option<Fault>>,
+    room: Mutex<DiskStatus>,
+}
+
+impl WriterPosts {
+    pub(in crate::node) fn post_disk(&self, change: impl FnOnce(&mut DiskView)) {
+        change(&mut lock(&self.disk));
+        if self.waiting.load(Ordering::SeqCst) > 0 {
+            self.moved.notify_all();
+        }
+    }
+
+    pub(in crate::node) fn disk(&self) -> DiskView {
+        lock(&self.disk).clone()
+    }
+
+    pub(in crate::node) fn post_saved(&self, number: u64) {
+        self.saved.store(number, Ordering::Release);
+    }
+
+    pub(in crate::node) fn saved(&self) -> u64 {
+        self.saved.load(Ordering::Acquire)
+    }
+
+    pub(in crate::node) fn post_database_blocks_max(&self, blocks: u64) {
+        self.database_blocks_max.store(blocks, Ordering::Relaxed);
+    }
+
+    pub(in crate::node) fn database_blocks_max(&self) -> u64 {
+        self.database_blocks_max.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::node) fn post_fault(&self, fault: Option<Fault>) {
+        *lock(&self.fault) = fault;
+    }
+
+    pub(in crate::node) fn fault(&self) -> Option<Fault> {
+        lock(&self.fault).clone()
+    }
+
+    pub(in crate::node) fn post_room(&self, room: DiskStatus) {
+        *lock(&self.room) = room;
+    }
+
+    pub(in crate::node) fn room(&self) -> DiskStatus {
+        *lock(&self.room)
+    }
+
+    pub(in crate::node) fn post_syncing(&self, is_syncing: bool) {
+        self.syncing_since.store(if is_syncing { elapsed() } else { 0 }, Ordering::Release);
+    }
+
+    pub(in crate::node) fn post_sync_time(&self, time: Duration) {
+        let milliseconds = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        self.sync_time.store(milliseconds, Ordering::Relaxed);
+    }
+
+    pub(in crate::node) fn sync_time(&self) -> Duration {
+        Duration::from_millis(self.sync_time.load(Ordering::Relaxed))
+    }
+
+    /// How long the writer has waited for the disk without any progress.
+    pub(in crate::node) fn syncing_for(&self) -> Duration {
+        match self.syncing_since.load(Ordering::Acquire) {
+            0 => Duration::ZERO,
+            since => Duration::from_millis(elapsed().saturating_sub(since)),
+        }
+    }
+
+    pub(in crate::node) fn post_writer_thread(&self, id: u64) {
+        self.writer_thread.store(id, Ordering::Release);
+    }
+
+    pub(in crate::node) fn writer_thread(&self) -> u64 {
+        self.writer_thread.load(Ordering::Acquire)
+    }
+
+    pub(super) fn wait_applied(
+        &self,
+        index: Index,
+        wait_max: Duration,
+        is_stopping: impl Fn() -> bool,
+    ) -> Result<(), NotApplied> {
+        let deadline = os::now() + wait_max;
+        self.waiting.fetch_add(1, Ordering::SeqCst);
+        let mut disk = lock(&self.disk);
+        let result = loop {
+            let left = deadline.saturating_duration_since(os::now());
+            match disk.applied.index {
+                applied if applied >= index => break Ok(()),
+                _ if is_stopping() => break Err(NotApplied::Stopping),
+                _ if left.is_zero() => break Err(NotApplied::TimedOut),
+                _ => {
+                    let waited = self.moved.wait_timeout(disk, left.min(PATIENCE));
+                    disk = waited.unwrap_or_else(PoisonError::into_inner).0;
+                }
+            }
+        };
+        drop(disk);
+        self.waiting.fetch_sub(1, Ordering::SeqCst);
+        result
+    }
+
+    pub(in crate::node) fn applied(&self) -> Index {
+        lock(&self.disk).applied.index
+    }
+
+    /// Makes all waiting threads check whether the node is stopping.
+    pub(super) fn wake_all(&self) {
+        self.moved.notify_all();
+    }
+}

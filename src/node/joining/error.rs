@@ -1,0 +1,143 @@
+//! Why a node does not get into a cluster or out of it, sorted by what happens next.
+
+use std::io;
+use std::time::Duration;
+
+use crate::node::cluster::identity::IdentityError;
+use crate::node::requests::MemberError;
+use crate::transport::CallError;
+
+/// An attempt has failed. The node logs why and tries again.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum Setback {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The words of `JoinAs`.
+    #[error("{0}")]
+    Credentials(String),
+    /// The words of a `List` or a `Register`.
+    #[error("{0}")]
+    Service(String),
+    #[error("the node is stopping")]
+    Stopping,
+    #[error("this node has members or a log already")]
+    NotEmpty,
+
+    // Joining.
+    #[error("a node cannot join itself")]
+    OwnAddress,
+    #[error("its response is invalid")]
+    InvalidResponse,
+    #[error("the leader was not found at {0} nodes")]
+    TooManyHops(usize),
+    #[error("failed to join via node at {address}: {why}")]
+    Via { address: String, why: Box<Setback> },
+    #[error("a cluster is at {}, but joining it failed", .0.join(", "))]
+    NotAdmitted(Vec<String>),
+    #[error("no node of a cluster was found")]
+    NoNode,
+    #[error("the node at {0} belongs to no cluster yet")]
+    NoClusterAt(String),
+    #[error("the node at {0} belongs to another cluster")]
+    OtherClusterAt(String),
+    /// A new node cannot know whose data it is meant to hold.
+    #[error(
+        "discovery finds more than one cluster: give each its own name, or pick one with -join"
+    )]
+    SeveralClusters,
+
+    // Founding.
+    #[error("{found} of {expected} nodes are here")]
+    TooFew { found: usize, expected: usize },
+    #[error(
+        "at most half of the listed voters answer ({}), and the others may be a cluster: start \
+         them, or take them off the list",
+        .0.join(", ")
+    )]
+    NoMajority(Vec<String>),
+    #[error("two nodes are called {id}, at {one} and {other}: one needs another -node-id")]
+    SameId { id: String, one: String, other: String },
+    #[error("node {0} is to found the cluster")]
+    OtherFounder(String),
+    #[error("node {0} has yet to give up founding a cluster")]
+    Rival(String),
+    #[error(
+        "node {0} is bound to another cluster: start the founder of that cluster, or give node {0} \
+         an empty data directory if the founder is gone for good"
+    )]
+    BoundElsewhere(String),
+
+    // The key of a `Register`.
+    #[error("{0} does not exist")]
+    NoKey(String),
+    #[error("{0} does not exist; this node creates it in {1:?}")]
+    NoKeyYet(String, Duration),
+    #[error("{0} describes no node: delete it, or use another -disco-key")]
+    InvalidKey(String),
+    #[error("{key} names node {id:?}: {why}; delete the key only if its cluster is gone for good")]
+    ViaKey { key: String, id: String, why: Box<Setback> },
+    #[error(
+        "{key} belongs to another cluster, at {address}: give each cluster its own -disco-key, or \
+         delete the key if that cluster is gone"
+    )]
+    ForeignKey { key: String, address: String },
+}
+
+/// The node gives up, and the process ends.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Fatal {
+    #[error("clustering failure: failed to join cluster: failed to join cluster")]
+    AttemptsUsedUp,
+    #[error("clustering failure: bootstrap: no cluster within {waited:?}: {why}")]
+    Late { waited: Duration, why: Setback },
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+}
+
+/// The answer to another node's call.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum Refusal {
+    #[error("this version does not support the call {0}")]
+    UnknownCall(String),
+    #[error("the request has no valid member field")]
+    NoMember,
+    #[error("this node belongs to no cluster yet")]
+    NoCluster,
+    #[error("leader not found")]
+    NoLeader,
+    #[error(
+        "node {0} was removed from the cluster; to join again, give it an empty data directory"
+    )]
+    Removed(String),
+    #[error("the claim has no cluster id")]
+    NamelessClaim,
+    #[error("node {0} has another data directory by now")]
+    OtherIncarnation(String),
+    #[error("node {0} has members already")]
+    HasMembers(String),
+    #[error(transparent)]
+    Change(MemberError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+}
+
+/// The node stops all the same, and may still be a member.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum LeaveError {
+    #[error("leader not found")]
+    NoLeader,
+    #[error("the leader is not a member")]
+    UnlistedLeader,
+    #[error("another node has become the leader")]
+    OtherLeader,
+    #[error("it was removed before")]
+    RemovedBefore,
+    #[error(transparent)]
+    Change(MemberError),
+    #[error(transparent)]
+    Call(#[from] Setback),
+    #[error(transparent)]
+    File(#[from] io::Error),
+}

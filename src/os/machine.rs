@@ -1,0 +1,128 @@
+//! Finds how much memory the process may have, and how much its program takes.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::{Resource, getrlimit};
+
+/// The memory that a process can address. On 32 bits the kernel takes up to half of the 4 GiB, and
+/// the stacks of the connections take much of the rest, however much memory the machine has.
+const ADDRESSABLE_BYTES: u64 = if usize::BITS < 64 { 1 << 30 } else { u64::MAX };
+
+/// The size of a release build, for a system without `/proc`.
+const PROGRAM_BYTES: u64 = 16 << 20;
+
+/// What the system allows this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Machine {
+    /// The least of the machine's memory and of the limits by cgroups(7) and `ulimit`.
+    pub(crate) bytes: u64,
+    /// The limit of `ulimit -v` or `-d`. A thread's whole stack counts for it, used or not.
+    pub(crate) address_bytes: Option<u64>,
+    /// The mapped files: the program and its libraries. They count as resident once they are read.
+    pub(crate) program_bytes: u64,
+}
+
+impl Machine {
+    /// Asks the system.
+    pub(crate) fn read() -> Self {
+        let info = rustix::system::sysinfo();
+        let physical = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
+        let limit = |resource| getrlimit(resource).current;
+        let address_bytes = limit(Resource::As).into_iter().chain(limit(Resource::Data)).min();
+        let bytes = limit(Resource::Rss).map_or(physical, |resident| resident.min(physical));
+        Self::under(Path::new("/"), bytes, address_bytes)
+    }
+
+    /// Reads `proc` and `sys` under `root`.
+    fn under(root: &Path, bytes: u64, address_bytes: Option<u64>) -> Self {
+        let read = |name: &str| fs::read_to_string(root.join(name)).unwrap_or_default();
+        let groups = read("proc/self/cgroup");
+        let limits = groups.lines().flat_map(|line| group_limits(root, line));
+        let bytes = limits.chain(address_bytes).chain([ADDRESSABLE_BYTES]).fold(bytes, u64::min);
+        let mapped: u64 = read("proc/self/maps").lines().filter_map(file_bytes).sum();
+        Self {
+            bytes,
+            address_bytes,
+            program_bytes: if mapped > 0 { mapped } else { PROGRAM_BYTES },
+        }
+    }
+}
+
+/// The memory limits of a cgroup and its ancestors, given its line in `/proc/self/cgroup`. Limits
+/// hidden by a container are missed.
+fn group_limits(root: &Path, line: &str) -> Vec<u64> {
+    let mut parts = line.splitn(3, ':').skip(1);
+    let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { return Vec::new() };
+    let (folder, files): (_, &[&str]) = match controllers {
+        "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
+        "memory" => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
+        _ => return Vec::new(),
+    };
+    let limit = |(group, file): (&Path, &&str)| {
+        let path = root.join(folder).join(group.strip_prefix("/").ok()?).join(file);
+        // "max" means no limit, and fails to parse.
+        fs::read_to_string(path).ok()?.trim().parse().ok()
+    };
+    let places = Path::new(group).ancestors();
+    places.flat_map(|group| files.iter().map(move |file| (group, file))).filter_map(limit).collect()
+}
+
+/// The size of a readable mapping of a file, given its line in `/proc/self/maps`.
+fn file_bytes(line: &str) -> Option<u64> {
+    let mut fields = line.split_whitespace();
+    let (start, end) = fields.next()?.split_once('-')?;
+    let is_read = fields.next()?.starts_with('r') && fields.nth(3)?.starts_with('/');
+    let number = |text| u64::from_str_radix(text, 16).ok();
+    number(end)?.checked_sub(number(start)?).filter(|_| is_read)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn machine(files: &[(&str, &str)], address_bytes: Option<u64>) -> Machine {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        Machine::under(root.path(), 512 * MIB, address_bytes)
+    }
+
+    #[test]
+    fn the_least_limit_counts() {
+        let second = [
+            ("proc/self/cgroup", "0::/system.slice/quorlited.service\n"),
+            ("sys/fs/cgroup/system.slice/quorlited.service/memory.max", "max\n"),
+            ("sys/fs/cgroup/system.slice/memory.max", "134217728\n"),
+        ];
+        assert_eq!(machine(&second, None).bytes, 128 * MIB);
+        assert_eq!(machine(&second, Some(100 * MIB)).bytes, 100 * MIB);
+        let high = ("sys/fs/cgroup/system.slice/quorlited.service/memory.high", "67108864\n");
+        assert_eq!(machine(&[second[0], second[2], high], None).bytes, 64 * MIB);
+        let container = [("proc/self/cgroup", "0::/\n"), ("sys/fs/cgroup/memory.max", "67108864")];
+        assert_eq!(machine(&container, None).bytes, 64 * MIB);
+        let first = [
+            ("proc/self/cgroup", "5:cpu:/a\n4:memory:/docker/b\n"),
+            ("sys/fs/cgroup/memory/docker/b/memory.limit_in_bytes", "268435456\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+        ];
+        assert_eq!(machine(&first, None).bytes, 256 * MIB);
+        assert_eq!(machine(&second[..2], None).bytes, 512 * MIB);
+        assert_eq!(machine(&[], None).bytes, 512 * MIB);
+    }
+
+    #[test]
+    fn the_program_is_the_files_that_are_mapped() {
+        let maps = "1000-3000 r-xp 00000000 fe:00 7 /usr/bin/quorlited\n\
+                    3000-9000 ---p 00002000 fe:00 7 /usr/bin/quorlited\n\
+                    9000-a000 rw-p 00000000 00:00 0 [heap]\n\
+                    a000-b000 rw-p 00000000 00:00 0\n";
+        assert_eq!(machine(&[("proc/self/maps", maps)], None).program_bytes, 0x2000);
+        assert_eq!(machine(&[], None).program_bytes, PROGRAM_BYTES);
+    }
+}

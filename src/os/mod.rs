@@ -1,0 +1,415 @@
+//! Operating system services: named threads, locks, clocks, memory and disk space.
+//!
+//! Platform differences and clock access are kept here, so that they are easy to find. This module
+//! knows nothing about nodes or requests.
+
+mod machine;
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::ptr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+pub(crate) use machine::Machine;
+
+/// The highest nice value.
+const LOWEST_PRIORITY: i32 = 19;
+
+/// With this nice increment, a thread gets a third of the time of one that competes with it.
+const YIELDING: i32 = 5;
+
+/// With less memory than this, all threads share one malloc arena.
+const MEMORY_FOR_POOLS: u64 = 2 << 30;
+
+/// The stack below the caller's frame that [`shed_stack`] leaves for the calls that it makes.
+const STACK_BYTES_KEPT: usize = 8 << 10;
+
+/// Exit code after a fatal internal error.
+const DIED: i32 = 70;
+
+/// Exit code of a process whose disk failed.
+const DIED_OF_DISK: i32 = 74;
+
+/// Spawns a thread with a name, which debuggers and `top -H` show.
+pub fn spawn<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    Builder::new().name(name.to_owned()).spawn(work)
+}
+
+/// Spawns a named thread with the given stack size, for threads that exist in large numbers.
+pub fn spawn_with_stack<T: Send + 'static>(
+    name: &str,
+    stack_bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    Builder::new().name(name.to_owned()).stack_size(stack_bytes).spawn(work)
+}
+
+/// Locks a mutex, ignoring poisoning. No code panics with a locked value half updated, and a panic
+/// in a thread that owns state ends the process (see [`spawn_owner`]).
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The wall clock: time since 1970. It may go back; only stamps and reports may use it.
+pub fn wall_clock() -> Duration {
+    #[cfg(test)]
+    if let Some(time) = simulated::get(|machine| machine.wall_clock) {
+        return time;
+    }
+    #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]
+    let now = SystemTime::now();
+    now.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The monotonic clock.
+pub fn now() -> Instant {
+    #[cfg(test)]
+    if let Some(now) = simulated::get(|machine| machine.now) {
+        return now;
+    }
+    Instant::now()
+}
+
+/// Time elapsed since `then` on the monotonic clock.
+pub fn since(then: Instant) -> Duration {
+    now().saturating_duration_since(then)
+}
+
+/// How long to wait for another thread: `usual`, or zero in a single-threaded simulation.
+pub fn patience(usual: Duration) -> Duration {
+    #[cfg(test)]
+    if simulated::is_set() {
+        return Duration::ZERO;
+    }
+    usual
+}
+
+/// Bytes available to unprivileged users on the file system that holds `path`.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    #[cfg(test)]
+    if let Some(bytes) = simulated::get(|machine| machine.free_bytes) {
+        return Ok(bytes);
+    }
+    let status = rustix::fs::statvfs(path)?;
+    Ok(status.f_bavail.saturating_mul(status.f_frsize))
+}
+
+/// Whether a write failed because of a full disk, a quota or the file size limit (`ulimit -f`).
+pub fn is_no_room(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
+    )
+}
+
+/// Catches SIGXFSZ, so that a write past the file size limit fails instead of killing the process.
+pub fn outlive_file_limits() -> io::Result<()> {
+    signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default()).map(drop)
+}
+
+/// The process's memory limit: the least of physical memory, cgroups(7) limits, `ulimit` and the
+/// address space.
+pub fn memory_bytes() -> u64 {
+    Machine::read().bytes
+}
+
+/// Limits malloc to one arena if memory is scarce. Otherwise each thread's arena reserves 64 MiB of
+/// address space and retains freed memory. Call this before spawning threads.
+pub fn share_memory_if_little() {
+    share_memory_of(memory_bytes());
+}
+
+/// Like [`share_memory_if_little`], for a process that may use `bytes`.
+pub(crate) fn share_memory_of(bytes: u64) {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if bytes < MEMORY_FOR_POOLS {
+        #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
+        // SAFETY: takes two numbers; no other thread allocates yet.
+        unsafe {
+            libc::mallopt(libc::M_ARENA_MAX, 1);
+        }
+    }
+}
+
+/// Limits the free memory that malloc keeps at the end of each arena, where [`return_memory`] does
+/// not reach it. By default the limit grows with the largest block ever freed, up to 64 MiB.
+pub fn keep_little_free_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    for option in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+        /// Larger than the buffers of backups and ordinary requests, so those are reused.
+        const BYTES: i32 = 1 << 20;
+        #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
+        // SAFETY: takes two numbers; no other thread allocates yet.
+        unsafe {
+            libc::mallopt(option, BYTES);
+        }
+    }
+}
+
+/// Gives back the part of this thread's stack that only deeper calls have used. Threads of
+/// connections live long, and one deeply nested statement would stay resident in each.
+pub(crate) fn shed_stack() {
+    let (mut attributes, mut bottom, mut bytes) = (MaybeUninit::uninit(), ptr::null_mut(), 0);
+    let page = rustix::param::page_size();
+    let in_use = (&raw const page).addr().saturating_sub(STACK_BYTES_KEPT) / page * page;
+    #[expect(unsafe_code, reason = "the only way to find and to empty a stack (madvise(2))")]
+    // SAFETY: the attributes are read only if they were filled. The range is this thread's stack
+    // below all live frames. It stays mapped, and reads as zeros afterwards.
+    unsafe {
+        if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
+            return;
+        }
+        libc::pthread_attr_getstack(attributes.as_ptr(), &raw mut bottom, &raw mut bytes);
+        libc::pthread_attr_destroy(attributes.as_mut_ptr());
+        if (bottom.addr()..bottom.addr() + bytes).contains(&in_use) {
+            libc::madvise(bottom, in_use - bottom.addr(), libc::MADV_DONTNEED);
+        }
+    }
+}
+
+/// Raises the open-file limit to the hard limit, since most shells and service managers set it
+/// lower. Returns the limit in effect.
+pub fn raise_files_max() -> usize {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: maximum, maximum };
+    let files_max = if setrlimit(Resource::Nofile, raised).is_ok() { maximum } else { current };
+    files_max.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX))
+}
+
+/// Total size of the files in a folder, recursively. Unreadable entries count as 0.
+pub fn folder_bytes(path: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(path) else { return 0 };
+    entries
+        .flatten()
+        .map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => folder_bytes(&entry.path()),
+            Ok(metadata) => metadata.len(),
+            Err(_) => 0,
+        })
+        .sum()
+}
+
+/// Spawns a thread that owns state which other threads rely on. A panic in it ends the process,
+/// because that state can no longer be trusted.
+pub fn spawn_owner(
+    name: &'static str,
+    stack_bytes: usize,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    spawn_with_stack(name, stack_bytes, move || {
+        if catch_unwind(AssertUnwindSafe(work)).is_err() {
+            die(&format!("thread {name} panicked"));
+        }
+    })
+}
+
+/// Logs the reason and exits immediately, like a crash. The next start recovers.
+pub fn die(why: &str) -> ! {
+    log::error!("{why}");
+    #[cfg(test)]
+    assert!(!simulated::is_set(), "{why}");
+    #[expect(clippy::exit, reason = "the one place that ends the process without unwinding")]
+    std::process::exit(DIED)
+}
+
+/// Like `die`, for a disk failure. Adds advice for the operator.
+pub fn die_of_disk(why: &str) -> ! {
+    #[cfg(test)]
+    assert!(!simulated::is_set(), "{why}");
+    log::error!(
+        "{why}: stopping because the disk can no longer be relied on (is it failing, or mounted \
+         read-only?); check the system log, then start this node again: it \
+         resumes from the data that was synced"
+    );
+    #[expect(clippy::exit, reason = "as above, with a code of its own")]
+    std::process::exit(DIED_OF_DISK)
+}
+
+/// Gives the calling thread the lowest CPU priority. Its I/O priority follows (ioprio_set(2)).
+pub fn lower_priority() {
+    if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
+        log::warn!("cannot lower the priority of a background thread: {error}");
+    }
+}
+
+/// Lets other threads go first, but never starves the calling one. For work that holds a snapshot.
+pub fn yield_priority() {
+    // The work is correct at any priority.
+    rustix::process::nice(YIELDING).ok();
+}
+
+/// Starts a graceful shutdown by raising SIGTERM.
+pub fn ask_to_stop() {
+    if let Err(error) = signal_hook::low_level::raise(signal_hook::consts::SIGTERM) {
+        die(&format!("the process cannot signal itself: {error}"));
+    }
+}
+
+/// The kernel's ID of the calling thread; 0 if unavailable.
+pub fn thread_id() -> u64 {
+    let link = std::fs::read_link("/proc/thread-self").ok();
+    let name = link.as_ref().and_then(|path| path.file_name()?.to_str());
+    name.and_then(|name| name.parse().ok()).unwrap_or(0)
+}
+
+/// A sample of a thread's scheduling state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Activity {
+    /// Total CPU time in nanoseconds.
+    pub ran: u64,
+    /// Whether it is blocked on a lock, channel or join. Disk I/O and sleeping do not count.
+    pub waits_for_thread: bool,
+}
+
+impl Activity {
+    /// Samples the thread with this ID; `None` if `/proc` does not provide the data.
+    pub fn of(thread: u64) -> Option<Self> {
+        let read =
+            |what: &str| std::fs::read_to_string(format!("/proc/self/task/{thread}/{what}")).ok();
+        let ran = read("schedstat")?.split_whitespace().next()?.parse().ok()?;
+        // The number of the system call it is in, or "running".
+        let call = read("syscall")?;
+        let number = call.split_whitespace().next()?.parse::<libc::c_long>();
+        Some(Self { ran, waits_for_thread: number == Ok(libc::SYS_futex) })
+    }
+}
+
+/// Whether this process ignores a signal, as it may under `nohup` or as a background job.
+pub fn is_ignored(signal: i32) -> bool {
+    let mut action = MaybeUninit::<libc::sigaction>::uninit();
+    #[expect(unsafe_code, reason = "the only way to ask without changing it (sigaction(2))")]
+    // SAFETY: no new action is given, and the old one is written whole where 0 is returned.
+    unsafe {
+        libc::sigaction(signal, ptr::null(), action.as_mut_ptr()) == 0
+            && action.assume_init().sa_sigaction == libc::SIG_IGN
+    }
+}
+
+/// An unpredictable random number.
+pub fn random_u64() -> u64 {
+    let mut bytes = [0; 8];
+    fill_random(&mut bytes);
+    u64::from_le_bytes(bytes)
+}
+
+/// Length of a [`random_name`].
+pub const RANDOM_NAME_BYTES: usize = 32;
+
+/// A unique random name of 32 hexadecimal digits.
+pub fn random_name() -> String {
+    format!("{:016x}{:016x}", random_u64(), random_u64())
+}
+
+/// Makes the allocator return freed memory to the system.
+pub fn return_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        #[expect(unsafe_code, reason = "glibc's only way; it takes its own locks (malloc_trim(3))")]
+        // SAFETY: takes no pointer and may be called at any time from any thread.
+        unsafe {
+            libc::malloc_trim(0);
+        }
+    }
+}
+
+/// Fills a buffer of at most 256 bytes with unpredictable random data.
+pub fn fill_random(bytes: &mut [u8]) {
+    #[cfg(test)]
+    if simulated::is_set() {
+        return simulated::fill(bytes);
+    }
+    let filled = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty());
+    // Small requests are filled whole once the system has booted (getrandom(2)).
+    assert!(filled == Ok(bytes.len()), "the system gives no random bytes: {filled:?}");
+}
+
+/// Per-thread fake clocks, disk space and randomness for tests.
+#[cfg(test)]
+pub(crate) mod simulated {
+    use std::cell::Cell;
+    use std::time::{Duration, Instant};
+
+    /// The simulated readings.
+    #[derive(Clone, Copy)]
+    pub(crate) struct Machine {
+        pub(crate) now: Instant,
+        pub(crate) wall_clock: Duration,
+        pub(crate) free_bytes: u64,
+    }
+
+    thread_local! {
+        static MACHINE: Cell<Option<Machine>> = const { Cell::new(None) };
+    }
+
+    thread_local! {
+        static RANDOM: Cell<u64> = const { Cell::new(0) };
+    }
+
+    /// Seeds the simulated random numbers.
+    pub(crate) fn seed(seed: u64) {
+        RANDOM.set(seed);
+    }
+
+    /// Fills `bytes` from the seeded generator (splitmix64).
+    pub(super) fn fill(bytes: &mut [u8]) {
+        for chunk in bytes.chunks_mut(8) {
+            let state = RANDOM.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+            RANDOM.set(state);
+            let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+            let mixed = (mixed ^ (mixed >> 31)).to_le_bytes();
+            chunk.copy_from_slice(&mixed[..chunk.len()]);
+        }
+    }
+
+    /// Sets this thread's simulated machine; `None` restores the real one.
+    pub(crate) fn set(machine: Option<Machine>) {
+        MACHINE.set(machine);
+    }
+
+    pub(super) fn is_set() -> bool {
+        MACHINE.get().is_some()
+    }
+
+    pub(super) fn get<T>(what: impl FnOnce(Machine) -> T) -> Option<T> {
+        MACHINE.get().map(what)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn what_a_thread_waits_for() {
+        let (tell, told) = mpsc::channel();
+        let (go_on, wait) = mpsc::channel::<()>();
+        let thread = spawn("waiting", move || {
+            tell.send(thread_id()).unwrap();
+            wait.recv().ok();
+        });
+        let id = told.recv().unwrap();
+        assert!(id > 0 && id != thread_id());
+        while !Activity::of(id).unwrap().waits_for_thread {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert_eq!(Activity::of(id), Activity::of(id), "it does not run");
+        // The current thread is running.
+        let before = Activity::of(thread_id()).unwrap();
+        assert!(!before.waits_for_thread);
+        while Activity::of(thread_id()).unwrap().ran == before.ran {}
+        drop(go_on);
+        thread.unwrap().join().unwrap();
+    }
+}

@@ -1,0 +1,129 @@
+//! A failed request to an object store: its class and its message.
+//!
+//! The protocols need finer classes than the users of a place, who get a [`PlaceError`].
+
+use std::time::Duration;
+
+use crate::duration;
+use crate::places::PlaceError;
+
+/// Characters of a service's message that are shown.
+const MESSAGE_MAX: usize = 300;
+
+/// The class of a failure, which decides what the caller does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::places) enum Kind {
+    /// A later retry may succeed.
+    Transient,
+    /// There is no such object or upload.
+    Missing,
+    /// There is no such bucket.
+    NoBucket,
+    /// The credentials lack permission.
+    Denied,
+    /// A precondition failed: the object has changed.
+    Changed,
+    /// The service says that it lacks a feature that the request uses.
+    Unsupported,
+    /// Any other failure. It is not retried.
+    Final,
+    /// The service may still be working on the request, so the upload must not be aborted.
+    Unknown,
+}
+
+/// A failed request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::places) struct Failure {
+    pub(in crate::places) kind: Kind,
+    /// The service's error code; empty if there is none.
+    pub(in crate::places) code: String,
+    /// The message, without a final period.
+    pub(in crate::places) text: String,
+}
+
+impl Failure {
+    pub(in crate::places) fn of_ours(text: impl Into<String>) -> Self {
+        Self { kind: Kind::Final, code: String::new(), text: text.into() }
+    }
+
+    /// A connection error or timeout.
+    pub(in crate::places) fn of_connection(asked: &str, host: &str, error: &ureq::Error) -> Self {
+        let why = match error {
+            ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
+                format!("{host} cannot be reached: the connection timed out")
+            }
+            ureq::Error::Timeout(_) => format!("{host} stopped responding"),
+            ureq::Error::HostNotFound => format!("there is no host {host}"),
+            ureq::Error::ConnectProxyFailed(why) => format!("the proxy does not connect: {why}"),
+            error => format!("{host}: {error}"),
+        };
+        // A clock that is far off fails in TLS, before the service can say so.
+        let is_of_time = why.contains("not valid yet") || why.contains("expired");
+        let hint = is_of_time.then_some("check the clock of this machine");
+        Self::transient(format!("{asked}: {why}")).advise(hint)
+    }
+
+    pub(in crate::places) fn transient(text: String) -> Self {
+        Self { kind: Kind::Transient, code: String::new(), text }
+    }
+
+    /// An error response, quoted in the service's own words.
+    pub(in crate::places) fn of_service(
+        asked: &str,
+        kind: Kind,
+        status: u16,
+        code: &str,
+        message: &str,
+    ) -> Self {
+        let said = match (code, message.trim_end_matches('.')) {
+            ("", "") => format!("it answered {status}"),
+            ("", message) => format!("it answered {status}: {message}"),
+            (code, "") => format!("{code} ({status})"),
+            (code, message) => format!("{code} ({status}): {message}"),
+        };
+        Self { kind, code: code.to_owned(), text: format!("{asked}: {said}") }
+    }
+
+    /// Adds advice for the operator to the message.
+    pub(in crate::places) fn advise(mut self, hint: Option<&str>) -> Self {
+        if let Some(hint) = hint {
+            self.text = format!("{}; {hint}", self.text);
+        }
+        self
+    }
+
+    pub(in crate::places) fn is_transient(&self) -> bool {
+        self.kind == Kind::Transient
+    }
+
+    /// Whether the service itself sent the error. After a proxy's error it may still be working.
+    pub(in crate::places) fn is_of_service(&self) -> bool {
+        !self.code.is_empty()
+    }
+
+    /// Adds the number of attempts and their total time to the message.
+    pub(in crate::places) fn after(mut self, attempts: u32, time: Duration) -> Self {
+        if attempts > 1 {
+            let time = duration::print(Duration::from_secs(time.as_secs()));
+            self.text = format!("{} (tried {attempts} times in {time})", self.text);
+        }
+        self
+    }
+}
+
+impl From<Failure> for PlaceError {
+    fn from(Failure { kind, text, .. }: Failure) -> Self {
+        match kind {
+            Kind::Missing => Self::Missing(text),
+            Kind::Denied => Self::Denied(text),
+            Kind::Changed => Self::Changed(text),
+            Kind::Transient | Kind::Unknown => Self::Temporary(text),
+            Kind::NoBucket | Kind::Unsupported | Kind::Final => Self::Final(text),
+        }
+    }
+}
+
+/// Shortens a service's words. Control characters could inject terminal escapes into the log.
+pub(in crate::places) fn printable(words: &str) -> String {
+    words.chars().take(MESSAGE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}

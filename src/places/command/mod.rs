@@ -1,0 +1,230 @@
+//! The type `exec`: an operator's commands, such as `age`, `rclone` or `ssh`.
+//!
+//! A file is stored if `command` reads all of its stdin and exits with status 0. `fetch` prints a
+//! file, or nothing if there is none. `remove` removes one.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `program` | starting a command; its errors |
+//! | `input`, `output`, `stderr` | its three streams |
+//! | `shell` | the shell for a command that is one string |
+
+mod input;
+mod output;
+mod program;
+mod shell;
+mod stderr;
+
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::time::Duration;
+
+use serde_json::Value;
+
+pub(crate) use self::program::CommandError;
+use self::program::{Cause, Program, Variables};
+use super::error::{PlaceError, optional};
+use super::place::{Content, Guarded, Metadata, Place, PlaceKind, Purpose, Put, Reader};
+use crate::fields::{ConfigError, Fields};
+use crate::stop::Stop;
+
+/// The default name of copies.
+const NAME_DEFAULT: &str = "quorlite.sqlite";
+
+/// Default time that a command may stall. A hung command must not block all later backups.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
+
+const NO_COMMAND: &str = "command is missing in sub";
+
+const NO_FETCH: &str = "the log needs a way to read files: give sub a \"fetch\" command that prints \
+                        the file $QUORLITE_BACKUP_NAME, or nothing if there is none";
+
+pub(super) struct Commands {
+    name: String,
+    purpose: Purpose,
+    /// Stores a file. In a restore without `fetch`, it prints the copy instead.
+    command: Option<Program>,
+    fetch: Option<Program>,
+    remove: Option<Program>,
+}
+
+impl Commands {
+    pub(super) fn new(mut sub: Fields, purpose: Purpose, stop: &Stop) -> Result<Self, ConfigError> {
+        let command = parse("command", sub.take("command"))?;
+        let fetch = parse("fetch", sub.take("fetch"))?;
+        let (mut remove, mut name, mut timeout) = (None, None, TIMEOUT_DEFAULT);
+        let mut prints_copy = false;
+        match purpose {
+            Purpose::Archive if fetch.is_none() => return Err(ConfigError::rule(NO_FETCH)),
+            Purpose::Restore(idle) => (timeout, prints_copy) = (idle, fetch.is_none()),
+            Purpose::Archive | Purpose::Backup(_) => {}
+        }
+        if !prints_copy {
+            remove = parse("remove", sub.take("remove"))?;
+            timeout = sub.duration("timeout")?.unwrap_or(timeout);
+            name = sub.text("name")?.filter(|name| !name.is_empty());
+        }
+        sub.finish()?;
+        if command.is_none() && (prints_copy || matches!(purpose, Purpose::Backup(_))) {
+            return Err(ConfigError::rule(NO_COMMAND));
+        }
+        let [command, fetch, remove] = [command, fetch, remove]
+            .map(|words| words.map(|words| Program { words, timeout, stop: stop.clone() }));
+        let name = name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
+        Ok(Self { name, purpose, command, fetch, remove })
+    }
+
+    /// The command that prints the one copy of a restore without `fetch`.
+    fn printing(&self) -> Option<&Program> {
+        let prints_copy = matches!(self.purpose, Purpose::Restore(_)) && self.fetch.is_none();
+        self.command.as_ref().filter(|_| prints_copy)
+    }
+
+    /// Names a file without the archive's folder, so that the commands need not create one.
+    fn variable(&self, name: &str) -> (&'static str, String) {
+        let flat = name.strip_prefix(&self.name).map(|rest| rest.replace('/', "."));
+        ("QUORLITE_BACKUP_NAME", flat.map_or(name.to_owned(), |rest| self.name.clone() + &rest))
+    }
+}
+
+impl Place for Commands {
+    fn kind(&self) -> PlaceKind {
+        PlaceKind::Command
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn locate(&self, name: &str) -> String {
+        match self.printing() {
+            Some(program) => format!("the output of {}", program.name()),
+            None => format!("the output of fetch for {name}"),
+        }
+    }
+
+    fn describe(&self) -> String {
+        format!("exec:{}, name:{}", self.command.as_ref().map_or("", Program::name), self.name)
+    }
+
+    fn can_remove(&self) -> bool {
+        self.remove.is_some()
+    }
+
+    /// Tells only whether the file is missing, and only with `fetch`. Its size needs a download.
+    fn stat(&self, name: &str) -> Result<Metadata, PlaceError> {
+        if self.fetch.is_some() {
+            self.get(name)?;
+        }
+        Ok(Metadata::default())
+    }
+
+    fn version(&self, _name: &str) -> Result<Option<String>, PlaceError> {
+        Ok(None)
+    }
+
+    fn get(&self, name: &str) -> Result<Reader, PlaceError> {
+        if let Some(program) = self.printing() {
+            return read_from(program, &[]);
+        }
+        let fetch = self.fetch.as_ref().ok_or_else(|| PlaceError::Final(NO_FETCH.to_owned()))?;
+        let mut output = BufReader::new(read_from(fetch, &[self.variable(name)])?);
+        match output.fill_buf() {
+            Ok([]) => Err(PlaceError::Missing(format!("fetch prints nothing for {name}"))),
+            Ok(_) => Ok(Box::new(output)),
+            Err(error) => Err(PlaceError::Temporary(format!(
+                "cannot fetch {name}: {error} (for a file that does not exist, the command must \
+                 print nothing and succeed)"
+            ))),
+        }
+    }
+
+    fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
+        let Put { name, content, source, may_replace } = put;
+        let store =
+            self.command.as_ref().ok_or_else(|| PlaceError::Final(NO_COMMAND.to_owned()))?;
+        let mut variables = vec![self.variable(name)];
+        if let Content::Copy(copy, _) = content {
+            variables.push(("QUORLITE_BACKUP_INDEX", copy.index.to_string()));
+            variables.push(("QUORLITE_BACKUP_TAG", copy.tag.clone()));
+            variables.extend(copy.bytes.map(|bytes| ("QUORLITE_BACKUP_BYTES", bytes.to_string())));
+            variables.extend(copy.sha256.clone().map(|sha256| ("QUORLITE_BACKUP_SHA256", sha256)));
+        }
+        write_to(store, &variables, &mut Guarded { source, may_replace })
+    }
+
+    /// A plain `rm` fails for a missing file. The archive looks for the file first. A copy is
+    /// large, so it is looked for only after a failure.
+    fn remove(&self, name: &str) -> Result<(), PlaceError> {
+        let Some(remove) = &self.remove else { return Ok(()) };
+        let run = || write_to(remove, &[self.variable(name)], &mut io::empty());
+        if self.purpose == Purpose::Archive {
+            return optional(self.stat(name))?.map_or(Ok(()), |_| run());
+        }
+        run().or_else(|error| match self.stat(name) {
+            Err(PlaceError::Missing(_)) => Ok(()),
+            _ => Err(error),
+        })
+    }
+}
+
+fn read_from(program: &Program, variables: Variables<'_>) -> Result<Reader, PlaceError> {
+    let started = output::start(program, variables);
+    Ok(Box::new(started.map_err(|error| failed(program, &Cause::NotStarted(error).into()))?))
+}
+
+fn write_to(
+    program: &Program,
+    variables: Variables<'_>,
+    source: &mut dyn Read,
+) -> Result<(), PlaceError> {
+    input::feed(program, variables, source).map_err(|error| failed(program, &error))
+}
+
+fn failed(program: &Program, error: &CommandError) -> PlaceError {
+    PlaceError::Temporary(format!("{} {error}", program.name()))
+}
+
+/// Parses a command into its argv. The value is an array, or a string for the shell.
+pub(crate) fn parse(name: &str, value: Option<Value>) -> Result<Option<Vec<String>>, ConfigError> {
+    let wrong = || ConfigError::wrong(name, "in sub", "a non-empty string or array of strings");
+    let words: Vec<String> = match value {
+        None => return Ok(None),
+        Some(Value::String(text)) if !text.trim().is_empty() => shell::words(&text),
+        Some(Value::Array(words)) => {
+            let words = words.iter().map(|word| word.as_str().map(str::to_owned));
+            words.collect::<Option<_>>().ok_or_else(wrong)?
+        }
+        Some(_) => return Err(wrong()),
+    };
+    match words.first() {
+        Some(program) if !program.is_empty() => Ok(Some(words)),
+        Some(_) | None => Err(wrong()),
+    }
+}
+
+/// Runs a command on `input`. It must read all of it and exit with status 0.
+pub(crate) fn feed(
+    words: &[String],
+    input: &mut dyn Read,
+    timeout: Duration,
+    stop: &Stop,
+) -> Result<(), CommandError> {
+    input::feed(&Program { words: words.to_vec(), timeout, stop: stop.clone() }, &[], input)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_command_is_words_or_a_text_for_a_shell() {
+        let words = |value| parse("command", Some(value));
+        assert_eq!(words(json!("a | b")).unwrap().unwrap().last().unwrap(), "a | b");
+        assert_eq!(words(json!(["a", "b c"])).unwrap().unwrap(), ["a", "b c"]);
+        for value in [json!(""), json!(" "), json!([]), json!([""]), json!([1]), json!(1)] {
+            assert!(words(value.clone()).is_err(), "{value}");
+        }
+    }
+}

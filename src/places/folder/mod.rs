@@ -1,0 +1,384 @@
+//! The type `file`: a folder on a local or network disk.
+//!
+//! A copy is written to a temporary file, synced and renamed, so a file with the final name is
+//! always complete. The temporary file is locked, because another cluster may use the same name.
+//!
+//! `METADATA.json` describes the newest copy in rqlite's format. A reader can protect a copy from
+//! removal with a shared `flock`.
+//!
+//! Other users may write to the folder. Every write therefore creates a new file with an
+//! unguessable name, so that it follows no symlink and no other process has the file open.
+
+mod disk;
+mod naming;
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::io::Errno;
+use serde_json::json;
+
+use self::disk::Disk;
+use super::error::PlaceError;
+use super::place::{
+    CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceKind, Purpose, Put, Reader, Seen,
+};
+use super::throttle;
+use crate::fields::{ConfigError, Fields};
+use crate::os;
+use crate::stats::{self, Stat};
+use crate::stop::Stop;
+use crate::storage::{copies, durable};
+
+/// Name prefix of temporary files.
+const UNFINISHED: &str = ".upload-";
+
+/// Name of the file that tests whether the folder is writable.
+const PROBE: &str = "touch";
+
+/// rqlite's name for the file that describes the newest copy.
+const METADATA: &str = "METADATA.json";
+
+/// Permissions of copies, which are as sensitive as the database.
+const MODE: u32 = 0o600;
+
+/// Permissions of the archive's folder. The log is as sensitive as the database.
+const LOG_FOLDER_MODE: u32 = 0o700;
+
+pub(super) struct Folder {
+    folder: PathBuf,
+    name: String,
+    purpose: Purpose,
+    /// Makes the names of temporary files unique to this process.
+    token: String,
+    stop: Stop,
+    /// Only a node that stores copies watches the disk.
+    disk: Option<Mutex<Disk>>,
+}
+
+impl Folder {
+    pub(super) fn new(sub: Fields, purpose: Purpose, stop: &Stop) -> Result<Self, ConfigError> {
+        let (folder, name, disk);
+        if let Purpose::Backup(data) = &purpose {
+            (folder, name) = folder_and_name(sub)?;
+            disk = Some(Mutex::new(Disk::new(&folder, data)));
+        } else {
+            let path = path(sub)?;
+            name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            (folder, disk) = (path.parent().unwrap_or(&path).to_owned(), None);
+        }
+        Ok(Self { folder, name, purpose, token: os::random_name(), stop: stop.clone(), disk })
+    }
+
+    /// Fails if the copy has a journal or WAL, which SQLite would apply to its replacement. Another
+    /// program has the copy open, or was killed while it did.
+    fn check_alone(&self, name: &str) -> Result<(), PlaceError> {
+        for ending in ["-journal", "-wal"] {
+            let path = self.path(&format!("{name}{ending}"));
+            if fs::symlink_metadata(&path).is_ok_and(|found| found.len() > 0) {
+                return Err(PlaceError::Final(format!(
+                    "{} belongs to the copy that is to be replaced: open that with sqlite3 once, \
+                     or remove the file",
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.join(name)
+    }
+
+    fn unfinished(&self, name: &str) -> PathBuf {
+        self.folder.join(format!("{UNFINISHED}{}-{name}", self.token))
+    }
+
+    /// Removes the abandoned temporary files whose final name matches `is_it`.
+    fn discard_where(&self, is_it: impl Fn(&str) -> bool) -> Result<(), PlaceError> {
+        let found = self.all_unfinished(is_it);
+        for path in found.map_err(|error| durable::at(&self.folder, &error))? {
+            match lock(&path) {
+                Ok(_lock) => copies::remove(&path)?,
+                Err(why) => log::debug!("skipping an upload that is still running: {why}"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the temporary files of all processes whose final name matches `is_it`.
+    fn all_unfinished(&self, is_it: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(&self.folder)? {
+            let entry = entry?;
+            let file_name = entry.file_name().to_string_lossy().into_owned();
+            let token_and_name = file_name.strip_prefix(UNFINISHED).and_then(|n| n.split_once('-'));
+            if token_and_name.is_some_and(|(_, of)| is_it(of)) {
+                found.push(entry.path());
+            }
+        }
+        Ok(found)
+    }
+
+    /// Replaces a file atomically, through the temporary file `unfinished`.
+    fn replace(&self, unfinished: &Path, put: Put<'_>) -> Result<(), PlaceError> {
+        let Put { name, content, source, may_replace } = put;
+        let written = self.write(unfinished, source).map_err(PlaceError::from);
+        let replaced = written.and_then(|_lock| {
+            may_replace()?;
+            let Content::Copy(_, seen) = content else {
+                return Ok(copies::rename(unfinished, &self.path(name))?);
+            };
+            self.check_alone(name)?;
+            naming::rename_over(seen, unfinished, &self.path(name))
+        });
+        replaced.inspect_err(|_| {
+            // On a full disk, the temporary file would block other writes.
+            fs::remove_file(unfinished).ok();
+        })
+    }
+
+    fn write(&self, path: &Path, source: &mut dyn Read) -> io::Result<File> {
+        // An earlier attempt of this process may have left the file.
+        fs::remove_file(path).ok();
+        let made = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path);
+        let mut file = made.map_err(|error| durable::at(path, &error))?;
+        copies::share(&file, &self.folder);
+        // Some file systems have no locks. There, only its unique name protects the file.
+        flock(&file, FlockOperation::NonBlockingLockExclusive).ok();
+        let copied = io::copy(source, &mut file);
+        stats::add(Stat::WrittenBackups, file.metadata().map_or(0, |metadata| metadata.len()));
+        copied.map_err(|error| durable::at(path, &error))?;
+        durable::sync_open(&file, path)?;
+        Ok(file)
+    }
+
+    /// A failure is not fatal: the copy is stored, and only rqlite uses the metadata.
+    fn write_metadata(&self, copy: &Copy) {
+        let metadata = json!({
+            "id": copy.index.to_string(),
+            "timestamp": copy.taken_at,
+            "name": self.locate(&copy.name),
+        });
+        let text = metadata.to_string();
+        let (source, may_replace): (_, MayReplace<'_>) = (&mut text.as_bytes(), &mut || Ok(()));
+        let put = Put { name: METADATA, content: Content::Catalogue, source, may_replace };
+        if let Err(error) = self.put(put) {
+            log::warn!("the backup is stored, but writing METADATA.json failed: {error}");
+        }
+    }
+
+    fn put_log(&self, put: Put<'_>) -> Result<(), PlaceError> {
+        if let Some(folder) = self.path(put.name).parent().filter(|folder| !folder.exists()) {
+            DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder)?;
+            copies::share_folder(folder, &self.folder);
+            copies::sync_folder_of(folder)?;
+        }
+        // With this name, the next start removes the file if a crash leaves it.
+        self.replace(&self.path(&format!("{UNFINISHED}{}-{}", os::random_name(), self.name)), put)
+    }
+
+    /// Only a restore follows links, because there the operator has named the file.
+    fn open_file(&self, name: &str) -> Result<File, PlaceError> {
+        let path = self.path(name);
+        let is_restore = matches!(self.purpose, Purpose::Restore(_));
+        let opened = if is_restore { File::open(&path) } else { open(&path) };
+        opened.map_err(|error| {
+            // An archive must not take a disk that is away for the end of the log.
+            let is_missing = error.kind() == io::ErrorKind::NotFound
+                && (self.purpose != Purpose::Archive || self.folder.is_dir());
+            let text = self.unreadable(name, &error);
+            if is_missing { PlaceError::Missing(text) } else { PlaceError::Temporary(text) }
+        })
+    }
+
+    fn unreadable(&self, name: &str, error: &io::Error) -> String {
+        format!("cannot read {}: {error}", self.locate(name))
+    }
+}
+
+impl Place for Folder {
+    fn kind(&self) -> PlaceKind {
+        PlaceKind::Folder
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn locate(&self, name: &str) -> String {
+        self.path(name).display().to_string()
+    }
+
+    fn describe(&self) -> String {
+        format!("dir:{}, file:{}", self.folder.display(), self.name)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        os::free_bytes(&self.folder).ok()
+    }
+
+    fn probe(&self) -> Result<(), PlaceError> {
+        let Some(mut disk) = self.disk.as_ref().map(os::lock) else { return Ok(()) };
+        disk.create_folder()?;
+        disk.check()?;
+        let catalogue = format!("{}{CATALOGUE}", self.name);
+        self.discard_where(|name| {
+            name.ends_with(&self.name) || [METADATA, PROBE, &catalogue].contains(&name)
+        })?;
+        let probe = self.unfinished(PROBE);
+        self.write(&probe, &mut io::empty()).and_then(|_| fs::remove_file(&probe))?;
+        disk.warn_if_unsafe();
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), PlaceError> {
+        self.disk.as_ref().map_or(Ok(()), |disk| os::lock(disk).check())
+    }
+
+    fn stat(&self, name: &str) -> Result<Metadata, PlaceError> {
+        let path = self.path(name);
+        match fs::symlink_metadata(&path) {
+            Ok(found) => Ok(Metadata {
+                bytes: Some(found.len()),
+                version: Some(naming::version_of(&found)),
+                crc32c: None,
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(PlaceError::Missing(self.unreadable(name, &error)))
+            }
+            Err(error) => Err(durable::at(&path, &error).into()),
+        }
+    }
+
+    fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+        Ok(naming::version(&self.path(name))?)
+    }
+
+    fn digest(&self, name: &str) -> Result<Option<String>, PlaceError> {
+        let path = self.path(name);
+        let read = open(&path).and_then(|mut file| throttle::digest(&mut file, &self.stop));
+        Ok(Some(read.map_err(|error| durable::at(&path, &error))?))
+    }
+
+    /// Takes a shared lock, which keeps retention from removing a copy.
+    fn get(&self, name: &str) -> Result<Reader, PlaceError> {
+        let file = self.open_file(name)?;
+        if matches!(self.purpose, Purpose::Restore(_)) {
+            flock(&file, FlockOperation::LockShared)
+                .map_err(|error| PlaceError::Temporary(self.unreadable(name, &error.into())))?;
+        } else {
+            // Not every file system has locks.
+            flock(&file, FlockOperation::NonBlockingLockShared).ok();
+        }
+        Ok(Box::new(file))
+    }
+
+    /// Takes no lock, because retention removes only copies.
+    fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
+        let mut bytes = Vec::new();
+        let read = self.open_file(name)?.read_to_end(&mut bytes);
+        read.map_err(|error| PlaceError::Temporary(self.unreadable(name, &error)))?;
+        Ok(bytes)
+    }
+
+    fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
+        let name = put.name;
+        match put.content {
+            Content::Copy(copy, _) => {
+                self.check_alone(name)?;
+                self.replace(&self.unfinished(name), put)?;
+                self.write_metadata(copy);
+                Ok(())
+            }
+            Content::Catalogue => self.replace(&self.unfinished(name), put),
+            Content::Log => self.put_log(put).map_err(|error| {
+                PlaceError::Temporary(format!("cannot store {}: {error}", self.locate(name)))
+            }),
+        }
+    }
+
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
+        self.check_alone(name)?;
+        let (from, to) = (self.path(name), self.path(kept_as));
+        if fs::symlink_metadata(&to).is_ok() {
+            return Err(PlaceError::Changed(format!("{} is in the way", to.display())));
+        }
+        naming::rename_over(&Seen::Absent, &from, &to)
+    }
+
+    fn discard(&self, name: &str) -> Result<(), PlaceError> {
+        self.discard_where(|of| of == name)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), PlaceError> {
+        let path = self.path(name);
+        if self.purpose == Purpose::Archive {
+            return Ok(copies::remove(&path)?);
+        }
+        // The name comes from the catalogue, which other users may have written.
+        if name.contains('/') {
+            let folder = self.folder.display();
+            return Err(PlaceError::Final(format!("{name} is no name of a backup in {folder}")));
+        }
+        let _lock = lock(&path)?;
+        Ok(copies::remove(&path)?)
+    }
+}
+
+/// Reads the settings of a folder to store copies in.
+fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
+    let (folder, name) = (sub.needed_text("dir")?, sub.needed_text("name")?);
+    sub.finish()?;
+    if !Path::new(&folder).is_absolute() {
+        return Err(ConfigError::Rule(format!("dir in sub must be an absolute path: {folder}")));
+    }
+    if name.contains('/') || name == "." || name == ".." {
+        return Err(ConfigError::Rule(format!("name in sub must be a plain file name: {name}")));
+    }
+    Ok((folder.into(), name))
+}
+
+/// Reads the path of a copy to read, which may also be given in one piece.
+fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
+    let path = match (sub.text("dir")?, sub.text("name")?) {
+        (Some(folder), Some(name)) => Path::new(&folder).join(name),
+        (None, None) => PathBuf::from(sub.needed_text("path")?),
+        _ => return Err(ConfigError::rule("dir and name must both be given in sub, or path")),
+    };
+    sub.finish()?;
+    if !path.is_absolute() {
+        return Err(ConfigError::rule("the path in sub must be absolute"));
+    }
+    Ok(path)
+}
+
+/// Opens a regular file for reading, without following a symlink or blocking on a FIFO.
+fn open(path: &Path) -> io::Result<File> {
+    let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
+    let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no file")) }
+}
+
+/// Locks a file before its removal, so that no reader starts on it.
+fn lock(path: &Path) -> Result<Option<File>, PlaceError> {
+    let file = match open(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(durable::at(path, &error).into()),
+    };
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Err(Errno::WOULDBLOCK) => {
+            Err(PlaceError::Temporary(format!("{} is being read", path.display())))
+        }
+        // Some file systems have no locks, so no reader can hold one either.
+        Ok(()) | Err(_) => Ok(Some(file)),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,93 @@
+//! Parses the configuration: rqlite's fields, plus `ca_cert`. Builds the URLs of the JSON API.
+
+use std::path::PathBuf;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+use ureq::http::Uri;
+
+use crate::fields::{ConfigError, Fields};
+use crate::places::bucket::Keys;
+
+/// The default endpoint.
+const ENDPOINT: &str = "https://storage.googleapis.com";
+
+/// A key is one segment of a URL, so its slashes are encoded too.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The location and credentials of a bucket.
+#[derive(Clone)]
+pub(super) struct Settings {
+    /// Without a final slash.
+    endpoint: String,
+    /// The project in which a missing bucket is created.
+    pub(super) project: Option<String>,
+    pub(super) bucket: String,
+    /// A leading slash is part of a key, as in rqlite.
+    pub(super) keys: Keys,
+    /// The key file of the service account.
+    pub(super) credentials: PathBuf,
+    /// CA certificates to verify the service with; `None` uses the system's.
+    pub(super) authorities: Option<PathBuf>,
+}
+
+impl Settings {
+    pub(super) fn new(mut sub: Fields) -> Result<Self, ConfigError> {
+        let mut optional = |name| sub.text(name).map(|text| text.filter(|text| !text.is_empty()));
+        let endpoint = optional("endpoint")?;
+        let project = optional("project_id")?;
+        let authorities = optional("ca_cert")?.map(PathBuf::from);
+        let bucket = sub.needed_text("bucket")?;
+        let path = sub.needed_text("name")?;
+        let credentials = sub.needed_text("credentials_path")?.into();
+        sub.finish()?;
+        let endpoint = endpoint.as_deref().unwrap_or(ENDPOINT).trim_end_matches('/').to_owned();
+        if !is_url(&endpoint) {
+            return Err(ConfigError::rule(
+                "endpoint must be like https://HOST[:PORT] or http://HOST[:PORT]",
+            ));
+        }
+        if bucket.contains('/') {
+            return Err(ConfigError::rule(
+                "bucket must be a plain name: omit gs://, and put folders in name",
+            ));
+        }
+        if path.ends_with('/') {
+            return Err(ConfigError::rule(
+                "name must end with the name of the copy, not with a slash",
+            ));
+        }
+        let keys = Keys { bucket: format!("gs://{bucket}"), path };
+        Ok(Self { endpoint, project, bucket, keys, credentials, authorities })
+    }
+
+    pub(super) fn buckets_url(&self) -> String {
+        format!("{}/storage/v1/b", self.endpoint)
+    }
+
+    pub(super) fn bucket_url(&self) -> String {
+        format!("{}/{}", self.buckets_url(), encode(&self.bucket))
+    }
+
+    pub(super) fn object_url(&self, key: &str) -> String {
+        format!("{}/o/{}", self.bucket_url(), encode(key))
+    }
+
+    pub(super) fn rewrite_url(&self, from: &str, to: &str) -> String {
+        format!("{}/rewriteTo/b/{}/o/{}", self.object_url(from), encode(&self.bucket), encode(to))
+    }
+
+    pub(super) fn upload_url(&self, query: &str) -> String {
+        format!("{}/upload/storage/v1/b/{}/o?{query}", self.endpoint, encode(&self.bucket))
+    }
+}
+
+/// Encodes one segment of a path, or one value of a query.
+pub(super) fn encode(text: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(text, ENCODED)
+}
+
+/// Whether `text` is an HTTP URL without a query. A password in it would show in messages.
+pub(super) fn is_url(text: &str) -> bool {
+    let is_http = |url: Uri| matches!(url.scheme_str(), Some("http" | "https"));
+    text.parse().is_ok_and(is_http) && !text.contains(['@', '?', '#'])
+}

@@ -1,0 +1,123 @@
+//! Remembers facts about backup targets in a small file in the data directory.
+//!
+//! Without them, an unmounted disk or a briefly unreadable catalogue would look like a new target.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use serde_json::{Map, Value, json};
+
+use crate::os;
+use crate::storage::durable;
+
+/// Name of the file in the data directory.
+const FILE_NAME: &str = "backup-places.json";
+
+/// The backup thread and the archive's thread share the file.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// An observation about a target.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fact {
+    /// The mount point of the target's file system.
+    Mount,
+    /// "yes" if the target was on a different file system than the data directory.
+    OwnDisk,
+    /// "yes" if the catalogue has ever been readable.
+    ReadableCatalogue,
+    /// The timeline that this cluster has at the target.
+    Timeline,
+}
+
+impl Fact {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Mount => "mount",
+            Self::OwnDisk => "own_disk",
+            Self::ReadableCatalogue => "readable_catalogue",
+            Self::Timeline => "timeline",
+        }
+    }
+}
+
+/// The stored facts about one target.
+pub(crate) struct Memory {
+    file: PathBuf,
+    place: String,
+    known: Map<String, Value>,
+}
+
+impl Memory {
+    /// Loads the facts about the target `place` from the data directory `folder`.
+    pub(crate) fn new(folder: &Path, place: String) -> Self {
+        let mut memory = Self { file: folder.join(FILE_NAME), place, known: Map::new() };
+        memory.known = memory.read().remove(&memory.place).map(facts).unwrap_or_default();
+        memory
+    }
+
+    /// The file's path, for messages that tell the operator to remove it.
+    pub(crate) fn file(&self) -> &Path {
+        &self.file
+    }
+
+    pub(crate) fn get(&self, fact: Fact) -> Option<&str> {
+        self.known.get(fact.name())?.as_str()
+    }
+
+    /// Stores a fact durably. A failure is only logged.
+    pub(crate) fn note(&mut self, fact: Fact, value: &str) {
+        if self.get(fact) == Some(value) {
+            return;
+        }
+        self.known.insert(fact.name().to_owned(), json!(value));
+        let _writing = os::lock(&WRITING);
+        let mut all = self.read();
+        all.insert(self.place.clone(), Value::Object(self.known.clone()));
+        let text = format!("{:#}\n", Value::Object(all));
+        if let Err(error) = durable::replace(&self.file, text.as_bytes()) {
+            log::warn!("cannot save the state of the backup target: {error}");
+        }
+    }
+
+    fn read(&self) -> Map<String, Value> {
+        let read = fs::read(&self.file).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        match read {
+            Ok(all) => facts(all),
+            Err(error) => {
+                if error.kind() != io::ErrorKind::NotFound {
+                    log::warn!(
+                        "{} cannot be read and will be recreated: {error}",
+                        self.file.display()
+                    );
+                }
+                Map::new()
+            }
+        }
+    }
+}
+
+fn facts(value: Value) -> Map<String, Value> {
+    if let Value::Object(facts) = value { facts } else { Map::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_are_remembered_apart_and_a_damaged_file_is_none() {
+        let folder = tempfile::tempdir().unwrap();
+        let memory = |place: &str| Memory::new(folder.path(), place.to_owned());
+        memory("a").note(Fact::Mount, "/mnt");
+        memory("b").note(Fact::ReadableCatalogue, "yes");
+        assert_eq!(memory("a").get(Fact::Mount), Some("/mnt"));
+        assert_eq!(memory("a").get(Fact::ReadableCatalogue), None);
+        assert_eq!(memory("b").get(Fact::Mount), None);
+        fs::write(memory("a").file(), "{\"a\": [").unwrap();
+        assert_eq!(memory("a").get(Fact::Mount), None);
+        memory("a").note(Fact::Mount, "/media");
+        assert_eq!(memory("a").get(Fact::Mount), Some("/media"));
+    }
+}

@@ -1,0 +1,188 @@
+//! The interface of all places.
+
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::error::PlaceError;
+
+/// Appended to the configured name of copies to form the name of their catalogue.
+pub(crate) const CATALOGUE: &str = ".catalogue.json";
+
+/// Named files. A name is relative to the folder of the copies.
+pub(crate) trait Place: Send + Sync {
+    fn kind(&self) -> PlaceKind;
+
+    /// The configured name of copies, without the timestamp prefix.
+    fn name(&self) -> &str;
+
+    /// How messages name a file.
+    fn locate(&self, name: &str) -> String;
+
+    /// The place's name in `/status` and the log: `dir:/x, file:y` or `s3://bucket/path`.
+    fn describe(&self) -> String {
+        self.locate(self.name())
+    }
+
+    fn can_remove(&self) -> bool {
+        true
+    }
+
+    /// Free space, if known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// The memory that an upload holds at once.
+    fn part_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Creates and checks the place at startup. A service that is down must not delay it.
+    fn probe(&self) -> Result<(), PlaceError> {
+        Ok(())
+    }
+
+    /// Checks that the place is usable, before anything is written.
+    fn check(&self) -> Result<(), PlaceError> {
+        Ok(())
+    }
+
+    fn stat(&self, name: &str) -> Result<Metadata, PlaceError>;
+
+    /// The [version](Metadata::version) alone, for a place that can tell it with less work.
+    fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+        Ok(self.stat(name)?.version)
+    }
+
+    /// Computes the SHA-256 of a file as it is stored; `None` if that would need a download.
+    fn digest(&self, _name: &str) -> Result<Option<String>, PlaceError> {
+        Ok(None)
+    }
+
+    /// Opens a file. The stream fails if the transfer is truncated.
+    fn get(&self, name: &str) -> Result<Reader, PlaceError>;
+
+    /// Reads a small file whole, as for a catalogue.
+    fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
+        let mut bytes = Vec::new();
+        self.get(name)?.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Creates or replaces a file. On success it is complete and as durable as the place allows.
+    /// A failure leaves no partial file under its name.
+    fn put(&self, put: Put<'_>) -> Result<(), PlaceError>;
+
+    /// Preserves a file under the unused name `kept_as`. A bucket also leaves the original.
+    fn set_aside(&self, name: &str, _kept_as: &str) -> Result<(), PlaceError> {
+        Err(PlaceError::Final(format!("{name} cannot be renamed at {}", self.describe())))
+    }
+
+    /// Removes the leftovers of an interrupted upload of this name, but never a complete file.
+    fn discard(&self, _name: &str) -> Result<(), PlaceError> {
+        Ok(())
+    }
+
+    /// Removes a file. Succeeds if it is missing, and fails if a reader has locked a copy.
+    fn remove(&self, name: &str) -> Result<(), PlaceError>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PlaceKind {
+    Folder,
+    Command,
+    Bucket,
+}
+
+/// What a place is opened for. It decides which settings are needed, and how careful reads and
+/// removals are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Storing the copies of the node with this data directory.
+    Backup(PathBuf),
+    /// Writing or reading an archive.
+    Archive,
+    /// Fetching a copy, with this idle timeout.
+    Restore(Duration),
+}
+
+pub(crate) type Reader = Box<dyn Read + Send>;
+
+/// The last word on a write. If it fails, the old file stays.
+pub(crate) type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), PlaceError>;
+
+/// What a place tells about a file.
+#[derive(Default)]
+pub(crate) struct Metadata {
+    pub(crate) bytes: Option<u64>,
+    /// Changes when the file is replaced: a modification time, an ETag or a generation.
+    pub(crate) version: Option<String>,
+    /// The checksum that a download must have.
+    pub(super) crc32c: Option<u32>,
+}
+
+/// One file to store.
+pub(crate) struct Put<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) content: Content<'a>,
+    pub(crate) source: &'a mut dyn Read,
+    /// Called after all of `source` is read, as late as the place allows.
+    pub(crate) may_replace: MayReplace<'a>,
+}
+
+/// What a file holds.
+#[derive(Clone, Copy)]
+pub(crate) enum Content<'a> {
+    /// A backup. The write fails if its name no longer holds what was seen, as far as the place
+    /// can tell.
+    Copy(&'a Copy, &'a Seen),
+    /// A JSON document that describes the copies.
+    Catalogue,
+    /// A file of the archive. Its name begins with the archive's folder.
+    Log,
+}
+
+/// Describes a copy to store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Copy {
+    /// A plain file name. An existing copy of this name is replaced once the new one is complete.
+    pub name: String,
+    /// The stored length, if known in advance.
+    pub bytes: Option<u64>,
+    /// Index of the last log entry in the copy.
+    pub index: u64,
+    /// Equal tags mean equal content of the database.
+    pub tag: String,
+    /// When it was taken, milliseconds since 1970.
+    pub taken_at: i64,
+    /// SHA-256 of the uncompressed database, if known.
+    pub sha256: Option<String>,
+}
+
+/// What a name held at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Seen {
+    /// The target cannot tell.
+    Unknown,
+    /// The name was free.
+    Absent,
+    /// A file with this modification time, ETag or generation.
+    Marked(String),
+}
+
+/// A reader that calls `may_replace` at EOF and fails if that does.
+pub(crate) struct Guarded<'a> {
+    pub(crate) source: &'a mut dyn Read,
+    pub(crate) may_replace: MayReplace<'a>,
+}
+
+impl Read for Guarded<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(buffer)?;
+        if count == 0 && !buffer.is_empty() {
+            (self.may_replace)().map_err(io::Error::other)?;
+        }
+        Ok(count)
+    }
+}

@@ -1,0 +1,27 @@
+//! The type `s3`: a bucket of any S3-compatible service.
+//!
+//! Permission to create objects is enough for backups. Checking uploads, reading the catalogue,
+//! removing copies and aborting stale uploads happen only where the credentials allow it.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `settings`, `credentials` | the configuration; finding keys outside it |
+//! | `service` | the operations on objects |
+//! | `upload`, `parts` | uploading one copy; part sizes |
+//! | `client` | signing and sending a request |
+//! | `failure`, `xml` | error responses; XML parsing |
+
+mod client;
+mod credentials;
+mod failure;
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
+mod parts;
+mod service;
+mod settings;
+mod upload;
+#[cfg(test)]
+mod upload_tests;
+mod xml;
+
+pub(super) use client::Client;

@@ -1,0 +1,122 @@
+//! Counts, hashes and rate-limits an upload stream, and aborts it on shutdown.
+
+use std::fs::File;
+use std::io::{self, Read, Seek as _};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::hex;
+use crate::stop::Stop;
+
+/// Maximum interval between checks for shutdown.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
+
+/// Buffer size for hashing.
+const READ_BYTES: usize = 256 << 10;
+
+pub(crate) struct Metered<R> {
+    source: R,
+    stop: Stop,
+    /// Limit in bytes per second.
+    rate: Option<u64>,
+    began: Instant,
+    bytes: u64,
+    digest: Sha256,
+    is_over: bool,
+}
+
+impl<R: Read> Metered<R> {
+    pub(crate) fn new(source: R, rate: Option<u64>, stop: Stop) -> Self {
+        let (began, digest) = (Instant::now(), Sha256::new());
+        Self { source, stop, rate, began, bytes: 0, digest, is_over: false }
+    }
+
+    /// Returns the byte count and SHA-256. Fails if the stream was not read to its end.
+    pub(crate) fn finish(self) -> io::Result<(u64, String)> {
+        if !self.is_over {
+            return Err(io::Error::other("the target did not read the whole copy"));
+        }
+        Ok((self.bytes, hex::encode(&self.digest.finalize())))
+    }
+
+    /// Sleeps as long as the stream is ahead of its rate.
+    fn keep_pace(&self) -> io::Result<()> {
+        loop {
+            if self.stop.is_set() {
+                return Err(io::Error::other("the node is stopping"));
+            }
+            let Some(rate) = self.rate else { return Ok(()) };
+            let due = Duration::from_secs_f64(to_float(self.bytes) / to_float(rate));
+            let ahead = due.saturating_sub(self.began.elapsed());
+            if ahead.is_zero() {
+                return Ok(());
+            }
+            thread::sleep(ahead.min(SLEEP_MAX));
+        }
+    }
+}
+
+impl<R: Read> Read for Metered<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.keep_pace()?;
+        // Read at most a tenth of a second's worth, to keep slow rates smooth.
+        let most = self.rate.and_then(|rate| usize::try_from(rate / 10).ok()).unwrap_or(usize::MAX);
+        let length = buffer.len().min(most.max(1));
+        let count = self.source.read(&mut buffer[..length])?;
+        self.digest.update(&buffer[..count]);
+        self.bytes += count as u64;
+        self.is_over = count == 0 && !buffer.is_empty();
+        Ok(count)
+    }
+}
+
+/// Computes the file's SHA-256 and rewinds it.
+pub(crate) fn digest(file: &mut File, stop: &Stop) -> io::Result<String> {
+    let mut digest = Sha256::new();
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        let count = file.read(&mut buffer)?;
+        if count == 0 {
+            break;
+        }
+        if stop.is_set() {
+            return Err(io::Error::other("the node is stopping"));
+        }
+        digest.update(&buffer[..count]);
+    }
+    file.rewind()?;
+    Ok(hex::encode(&digest.finalize()))
+}
+
+#[expect(clippy::cast_precision_loss, reason = "for a pace, and far below 2^53")]
+fn to_float(bytes: u64) -> f64 {
+    bytes as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_are_measured_and_held_to_their_rate() {
+        let began = Instant::now();
+        let bytes = vec![7; 3000];
+        let mut metered = Metered::new(&bytes[..], Some(10_000), Stop::default());
+        let mut copied = Vec::new();
+        metered.read_to_end(&mut copied).unwrap();
+        assert!(began.elapsed() >= Duration::from_millis(180), "{:?}", began.elapsed());
+        let (count, digest) = metered.finish().unwrap();
+        assert_eq!((count, copied), (3000, bytes));
+        assert_eq!(digest, hex::encode(&Sha256::digest(vec![7; 3000])));
+
+        let mut cut = Metered::new(&b"abc"[..], None, Stop::default());
+        cut.read_exact(&mut [0; 3]).unwrap();
+        assert!(cut.finish().is_err(), "nobody has seen its end");
+        let stop = Stop::default();
+        stop.set();
+        let error = Metered::new(&b"abc"[..], None, stop).read(&mut [0; 3]).unwrap_err();
+        assert_eq!(error.to_string(), "the node is stopping");
+    }
+}

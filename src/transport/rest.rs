@@ -1,0 +1,94 @@
+//! What the transport and the node tell each other, so that an idle cluster can rest.
+//!
+//! A leader sends [`REST_HEADER`] with each heartbeat. A follower that holds the whole log and can
+//! do with fewer heartbeats responds with status 204 and the same header. That stands for the reply
+//! `Contents::unchanged_reply`. Any other response is an objection, so an older follower gets every
+//! heartbeat.
+//!
+//! A resting follower cannot tell from a short silence that its leader has died. It watches the
+//! *line* instead: the connection that brings the heartbeats closes with the leader's process.
+
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+
+use crate::http;
+use crate::os;
+
+/// The header with which a leader offers to rest, and a follower agrees.
+pub(super) const REST_HEADER: &str = "x-quorlite-rest";
+
+/// How long a follower objects after a read that needed frequent heartbeats. Clients that poll
+/// come back within this time.
+const PACE_KEPT: Duration = Duration::from_mins(1);
+
+/// The state that the threads of a node share about resting.
+#[derive(Debug)]
+pub(crate) struct Rest {
+    has_objection: AtomicBool,
+    pace_wanted_at: Mutex<Option<Instant>>,
+    line: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    alarm: (Sender<()>, Receiver<()>),
+}
+
+/// Lives as long as a connection, and then sounds the alarm.
+struct Line(Sender<()>);
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.0.try_send(()).ok();
+    }
+}
+
+impl Rest {
+    pub(super) fn new() -> Self {
+        Self {
+            has_objection: AtomicBool::new(false),
+            pace_wanted_at: Mutex::default(),
+            line: Mutex::default(),
+            alarm: bounded(1),
+        }
+    }
+
+    pub(super) fn note_objection(&self) {
+        self.has_objection.store(true, Ordering::Release);
+    }
+
+    /// On a leader: whether a follower has objected since the last call.
+    pub(crate) fn take_objection(&self) -> bool {
+        self.has_objection.swap(false, Ordering::AcqRel)
+    }
+
+    /// On a follower: asks for every heartbeat during the next [`PACE_KEPT`].
+    pub(crate) fn want_pace(&self) {
+        *os::lock(&self.pace_wanted_at) = Some(os::now());
+    }
+
+    pub(super) fn is_pace_wanted(&self) -> bool {
+        os::lock(&self.pace_wanted_at).is_some_and(|at| os::since(at) < PACE_KEPT)
+    }
+
+    /// Watches the connection on which a heartbeat has arrived.
+    pub(super) fn watch(&self, connection: &http::Client) {
+        let line = connection.keep(|| Arc::new(Line(self.alarm.0.clone())));
+        *os::lock(&self.line) = Some(line);
+    }
+
+    /// Whether the connection of the last heartbeat is still open.
+    pub(crate) fn has_line(&self) -> bool {
+        os::lock(&self.line).as_ref().is_some_and(|line| line.strong_count() > 0)
+    }
+
+    /// Holds a message when the consensus thread must wake up.
+    pub(crate) fn alarm(&self) -> &Receiver<()> {
+        &self.alarm.1
+    }
+
+    pub(crate) fn sound_alarm(&self) {
+        // A full channel has the alarm already.
+        self.alarm.0.try_send(()).ok();
+    }
+}

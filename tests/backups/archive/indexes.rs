@@ -1,0 +1,108 @@
+//! A broken index gets one verdict everywhere. Backups keep the rows for `--reindex`.
+
+use std::fs;
+
+use rusqlite::Connection;
+use serde_json::{Value, json};
+
+use super::{applied, assert_refused, await_archived, await_copy, client, fields, restored};
+use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::support::server::{Options, Server};
+use crate::support::{database, eventually};
+
+const ROWS: &str = "CREATE TABLE t(a, b); INSERT INTO t VALUES(1, 5), (2, 6), (3, 6);
+    CREATE INDEX i ON t(a); CREATE INDEX j ON t(a)";
+
+const WORDS: [&str; 2] = ["row 1 missing from index i", "restore --reindex"];
+
+/// Makes a database whose indexes `i` and `j` hold column `a`, whatever their SQL says.
+fn file(shelf: &Shelf, name: &str, [i, j]: [&str; 2]) -> String {
+    let path = shelf.beside(name);
+    database::create(&path, ROWS);
+    let sql = format!(
+        "PRAGMA writable_schema=ON;
+         UPDATE sqlite_schema SET sql = iif(name = 'i', '{i}', '{j}') WHERE type = 'index'"
+    );
+    Connection::open(&path).and_then(|file| file.execute_batch(&sql)).expect("the test is right");
+    path.to_str().expect("it is text").to_owned()
+}
+
+fn run(shelf: &Shelf, server: &Server, words: &[&str]) -> (i32, String) {
+    let port = server.http().port().to_string();
+    let (status, _, said) =
+        client(shelf, &[&["-q", "-H", "127.0.0.1", "-p", &port], words].concat());
+    (status, said)
+}
+
+#[track_caller]
+fn assert_says((found, said): (i32, String), status: i32, words: &[&str]) {
+    assert!(found == status && words.iter().all(|word| said.contains(word)), "{found}: {said}");
+}
+
+fn assert_mended(server: &Server) {
+    assert_eq!(server.value("PRAGMA integrity_check"), json!("ok"), "the indexes");
+    let rows = server.query("SELECT a FROM t INDEXED BY i WHERE b = 6");
+    assert_eq!(rows, json!([[2], [3]]), "the rows");
+}
+
+#[test]
+fn a_file_is_refused_alike_until_its_indexes_are_built_anew() {
+    let (shelf, server) = (Shelf::new(), Server::fresh());
+    let other = "CREATE INDEX j ON t(a)";
+    let bad = file(&shelf, "bad.db", ["CREATE INDEX i ON t(b)", other]);
+    let bytes = fs::read(&bad).unwrap();
+    for way in [&[][..], &["--dry-run"], &["--no-verify"], &["--table", "t"]] {
+        assert_says(run(&shelf, &server, &[&["restore", &bad], way].concat()), 7, &WORDS);
+    }
+    assert_says(run(&shelf, &server, &["restore", &bad, "--reindex", "--dry-run"]), 0, &[]);
+    let twice = file(&shelf, "twice.db", ["CREATE UNIQUE INDEX i ON t(b)", other]);
+    assert_says(
+        run(&shelf, &server, &["restore", &twice, "--reindex"]),
+        7,
+        &["rows repeat", "t.b"],
+    );
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), json!(0));
+    for way in [&["--table", "t", "--yes"][..], &[], &["--delta"]] {
+        server.execute(&["DROP TABLE IF EXISTS t"]);
+        let words = [&["restore", &bad, "--reindex"], way].concat();
+        assert_says(run(&shelf, &server, &words), 0, &["a copy with new indexes is used"]);
+        assert_mended(&server);
+    }
+    assert_eq!(fs::read(&bad).unwrap(), bytes, "the file stays as it is");
+}
+
+#[test]
+fn backups_of_a_broken_index_are_kept_and_say_so() {
+    let shelf = Shelf::new();
+    let server = Options::default().flags(&["-auto-backup", &shelf.config(&fields())]).start();
+    // SQLite cannot judge the indexes of a table while one of them needs an unknown function.
+    let bad = file(&shelf, "bad.db", ["CREATE INDEX i ON t(b)", "CREATE INDEX j ON t(mine(a))"]);
+    assert_says(run(&shelf, &server, &["restore", &bad]), 0, &[]);
+    await_copy(&server, applied(&server));
+    server.execute(&["DROP INDEX j"]);
+    let before = (await_archived(&server) + 1).to_string();
+    assert_refused(restored(&shelf, &["--before", &before]), 7, &WORDS);
+    restored(&shelf, &["--before", &before, "--reindex"]).unwrap();
+
+    let copy = shelf.beside("copy.gz").to_str().unwrap().to_owned();
+    let taken = run(&shelf, &server, &["backup", "--compress", "-o", &copy]);
+    assert_says(taken, 0, &["kept, but not verified", WORDS[0], WORDS[1]]);
+    let sidecar: Value =
+        serde_json::from_slice(&fs::read(format!("{copy}.json")).unwrap()).unwrap();
+    assert_eq!(sidecar["verified"], json!(false));
+
+    let (mut server, plain) = (server, Shelf::new());
+    server.change_flags(&["-auto-backup", &plain.config(&json!({}))]);
+    server.restart();
+    eventually("a backup", WAIT_MAX, || (status(&server)["last_verified"] == false).then_some(()));
+    assert!(server.log().contains("the automatic backup is kept, but not verified"));
+    let scheduled = plain.folder().join("b.gz");
+    for source in [&[copy.as_str()][..], &[scheduled.to_str().unwrap()], &["--before", &before]] {
+        let fresh = Server::fresh();
+        assert_says(run(&shelf, &fresh, &[&["restore"], source].concat()), 7, &WORDS);
+        assert_says(run(&shelf, &fresh, &[&["restore", "--reindex"], source].concat()), 0, &[]);
+        assert_mended(&fresh);
+    }
+    server.execute(&["REINDEX"]);
+    assert_mended(&server);
+}

@@ -1,0 +1,128 @@
+//! `revert` takes back one entry while other clients write.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::Value;
+
+use super::{applied, archiving, await_archived, client, contents, fields};
+use crate::shelf::Shelf;
+use crate::support::server::Server;
+
+/// Clients that write during the revert, and the most rows that each of them writes.
+const WRITERS: usize = 4;
+const ROWS_MAX: usize = 2000;
+
+/// Returns the entry that deletes the customers.
+fn mistake(server: &Server) -> String {
+    server.execute(&[
+        "CREATE TABLE customers (id INTEGER PRIMARY KEY, name)",
+        "CREATE TABLE notes (what)",
+        "CREATE TRIGGER noted AFTER DELETE ON customers BEGIN INSERT INTO notes VALUES(old.id); END",
+        "INSERT INTO customers VALUES (1, 'fiona'), (2, 'declan')",
+    ]);
+    server.execute(&["DELETE FROM customers"]);
+    applied(server).to_string()
+}
+
+fn revert(shelf: &Shelf, server: &Server, words: &[&str]) -> (i32, String, String) {
+    client(shelf, &[&["-H", &server.http().to_string(), "revert"], words].concat())
+}
+
+fn count(server: &Server, table: &str) -> Value {
+    server.value(&format!("SELECT count(*) FROM {table}"))
+}
+
+#[test]
+fn the_customers_come_back_while_others_write() {
+    let shelf = Shelf::new();
+    let server = archiving(&shelf.config(&fields()));
+    let (entry, is_done) = (mistake(&server), AtomicBool::new(false));
+    let write = || {
+        let rounds = (0..ROWS_MAX).take_while(|_| !is_done.load(Ordering::Relaxed));
+        rounds.map(|_| server.execute(&["INSERT INTO t DEFAULT VALUES"])).count()
+    };
+    let ((status, shown, said), written) = std::thread::scope(|scope| {
+        let writers = [(); WRITERS].map(|()| scope.spawn(write));
+        let ran = revert(&shelf, &server, &[&entry]);
+        is_done.store(true, Ordering::Relaxed);
+        (ran, writers.map(|writer| writer.join().unwrap()).iter().sum::<usize>())
+    });
+    assert!(status == 0 && shown.contains("2 rows added: 1, 2"), "{shown}{said}");
+    assert_eq!(["customers", "notes", "t"].map(|table| count(&server, table)), [2, 0, written]);
+    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert!(status == 1 && said.contains("customers, row 2: it is back already"), "{said}");
+}
+
+#[test]
+fn a_dry_run_and_a_refusal_change_nothing() {
+    let shelf = Shelf::new();
+    let server = archiving(&shelf.config(&fields()));
+    let entry = mistake(&server);
+    assert_eq!(revert(&shelf, &server, &[&entry, "--dry-run"]).0, 0);
+    assert_eq!(revert(&shelf, &server, &["99999"]).0, 2);
+    server.execute(&["INSERT INTO customers(name) VALUES ('ann')"]);
+    let expected = contents(&server);
+    let (status, shown, _) = revert(&shelf, &server, &[&entry, "--json"]);
+    let report: Value = serde_json::from_str(&shown).unwrap();
+    assert!(status == 1 && report["conflicts"][0]["row"] == "1", "{report}");
+    assert_eq!(contents(&server), expected);
+
+    server.execute(&["DELETE FROM customers"]);
+    let entry = await_archived(&server).to_string();
+    let copy = shelf.beside("copy.db");
+    std::fs::write(&copy, server.get("/db/backup").body).unwrap();
+    assert_eq!(
+        client(&shelf, &["-H", &server.http().to_string(), "restore", copy.to_str().unwrap()]).0,
+        0
+    );
+    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert!(status == 1 && said.contains("has replaced the whole database since"), "{said}");
+}
+
+#[test]
+fn the_history_shows_that_a_column_is_another_one() {
+    let shelf = Shelf::new();
+    let server = archiving(&shelf.config(&fields()));
+    server.execute(&[
+        "CREATE TABLE goods (id INTEGER PRIMARY KEY, price)",
+        "INSERT INTO goods VALUES (1, 1), (2, 2)",
+    ]);
+    server.execute(&["DELETE FROM goods WHERE id = 2"]);
+    let entry = applied(&server).to_string();
+    server.execute(&["ALTER TABLE goods DROP price", "ALTER TABLE goods ADD price"]);
+    let migration = applied(&server).to_string();
+    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert!(status == 1 && said.contains("column price was dropped"), "{said}");
+    assert_eq!(revert(&shelf, &server, &[&entry, "--same-columns", "--dry-run"]).0, 0);
+    assert_eq!(revert(&shelf, &server, &[&migration]).0, 0);
+    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert!(status == 0 && count(&server, "goods") == 2, "{said}");
+}
+
+#[test]
+fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
+    let shelf = Shelf::new();
+    let server = archiving(&shelf.config(&fields()));
+    server.execute(&[
+        "CREATE TABLE customers (id INTEGER PRIMARY KEY, name)",
+        "CREATE TABLE orders (id INTEGER PRIMARY KEY, customer REFERENCES customers)",
+        "INSERT INTO customers VALUES (1, 'fiona'), (2, 'declan'), (3, 'ann')",
+        "INSERT INTO orders VALUES (1, 1), (2, 3)",
+    ]);
+    server.execute(&["DELETE FROM orders"]);
+    let entry = applied(&server).to_string();
+    server.execute(&[
+        "UPDATE customers SET name = 'Fiona' WHERE id = 1",
+        "DELETE FROM customers WHERE id = 3",
+        "INSERT INTO customers(name) VALUES ('eve')",
+        "CREATE VIRTUAL TABLE words USING fts5(word)",
+        "CREATE TRIGGER feed AFTER INSERT ON orders BEGIN INSERT INTO words VALUES(new.id); END",
+    ]);
+    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert!(status == 1 && said.contains("feed: the trigger is newer"), "{said}");
+    server.execute(&["DROP TRIGGER feed"]);
+    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert!(status == 1 && said.contains("customers, row 3"), "{said}");
+    assert_eq!(revert(&shelf, &server, &[&entry, "--same-parents"]).0, 0);
+    assert_eq!(count(&server, "orders"), 2);
+}

@@ -1,0 +1,119 @@
+//! Results that are too long to hold: the client prints them in parts as they arrive.
+
+use std::fmt::Write as _;
+use std::io::Read as _;
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::fake::{Fake, reply};
+use crate::program::{command, quorlite, quorlite_alone};
+use crate::support::server::Server;
+
+/// Enough for several parts.
+const ROWS: usize = 6000;
+
+/// Text with every sign that the client looks for when it cuts a response.
+const SIGNS: &str = r#"],["\"},{\"#;
+
+/// A query of `rows` numbers, each with `value` beside it.
+fn counted(rows: usize, value: &str) -> String {
+    format!(
+        "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < {rows}) \
+         SELECT n, {value} AS v FROM c"
+    )
+}
+
+fn text() -> String {
+    SIGNS.repeat(20)
+}
+
+#[test]
+fn the_parts_leave_no_trace_in_any_format() {
+    let server = Server::fresh();
+    let sql = counted(ROWS, &format!("'{}'", text()));
+    let print = |options: &[&str]| quorlite(&server, &[&["query", &sql], options].concat()).run();
+    let json: Vec<Value> = serde_json::from_str(&print(&["-f", "json"]).expect()).unwrap();
+    assert!(json.iter().zip(1..).all(|(row, n)| row["n"] == n && row["v"] == text()));
+    assert_eq!(json.len(), ROWS);
+    for (format, lines) in [
+        ("csv", ROWS + 1),
+        ("tsv", ROWS + 1),
+        ("list", ROWS),
+        ("jsonl", ROWS),
+        ("line", 3 * ROWS - 1),
+        ("table", 2 * ROWS + 3),
+    ] {
+        assert_eq!(print(&["-f", format]).expect().lines().count(), lines, "{format}");
+    }
+    let shell = quorlite(&server, &["--batch"]).input(format!(".mode json\n{sql};\n")).run();
+    assert!(serde_json::from_str::<Vec<Value>>(&shell.expect()).unwrap() == json);
+
+    let list = print(&["-f", "list"]).expect();
+    let script = quorlite(&server, &["script", "-f", "list", "-"]).input(format!("{sql};{sql};"));
+    assert!(script.run().expect() == list.repeat(2));
+    server.execute(&["CREATE TABLE t(a)"]);
+    quorlite(&server, &["backup", "copy.db"]).run().expect();
+    assert!(print(&["-f", "list", "--in", "copy.db"]).expect() == list);
+}
+
+#[test]
+fn an_error_after_some_rows_says_that_they_are_incomplete() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a)"]);
+    quorlite(&server, &["backup", "copy.db"]).run().expect();
+    let sql = counted(ROWS, &format!("iif(n < {ROWS}, '{}', json('x'))", text()));
+    let shell = quorlite(&server, &[]).input(format!("{sql};\n")).run();
+    assert_eq!(shell.status, Some(1), "even the lenient shell");
+    let two = format!("SELECT 0; {sql}; SELECT 'last'");
+    for source in [&[][..], &["--in", "copy.db"]] {
+        let ran = quorlite(&server, &[&["query", "-f", "json", &sql], source].concat()).run();
+        assert_eq!(ran.status, Some(1));
+        assert!(ran.stderr.contains("malformed JSON; the output is incomplete"), "{}", ran.stderr);
+        assert!(serde_json::from_str::<Value>(&ran.stdout).is_err());
+        let ran = quorlite(&server, &[&["query", "-f", "list", &two], source].concat()).run();
+        assert!(ran.status == Some(1) && ran.stdout.ends_with("\nlast\n"));
+        assert!(ran.stderr.contains("statement 2: malformed JSON"), "{}", ran.stderr);
+    }
+}
+
+#[test]
+fn a_result_that_breaks_off_fails_and_is_not_asked_for_again() {
+    let home = tempfile::tempdir().unwrap();
+    let mut body = r#"{"results":[{"columns":["n","v"],"values":["#.to_owned();
+    (0..ROWS).for_each(|n| write!(body, "[{n},\"{:200}\"],", "").unwrap());
+    for headers in [&[("Content-Length", "9999999")][..], &[]] {
+        let answer = reply("200 OK", headers, body.as_bytes());
+        let fake = Fake::start(move |_| answer.clone());
+        let node = fake.address.to_string();
+        for (command, status) in [("query", 3), ("execute", 6)] {
+            let arguments = ["-H", &node, "-a", &node, command, "SELECT 1"];
+            let ran = quorlite_alone(home.path(), &arguments).run();
+            assert_eq!(ran.status, Some(status), "{}", ran.stderr);
+            assert!(ran.stderr.contains("the output is incomplete"), "{}", ran.stderr);
+        }
+        assert_eq!(fake.heads().len(), 2);
+    }
+}
+
+#[test]
+fn memory_does_not_grow_with_the_result() {
+    let server = Server::fresh();
+    let port = server.http().port().to_string();
+    let mut client = command(server.scratch());
+    let endless = counted(usize::MAX >> 1, "hex(zeroblob(500))");
+    client.args(["-H", "127.0.0.1", "-p", &port, "query", "-f", "list", &endless]);
+    let mut client = client.stdout(Stdio::piped()).spawn().unwrap();
+    let mut output = client.stdout.take().unwrap();
+    let mut peak_after = |bytes: u64| -> u64 {
+        let read = std::io::copy(&mut output.by_ref().take(bytes), &mut std::io::sink());
+        assert_eq!(read.unwrap(), bytes);
+        let status = std::fs::read_to_string(format!("/proc/{}/status", client.id())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        line.trim_end_matches("kB").trim().parse().unwrap()
+    };
+    let (early, late) = (peak_after(2 << 20), peak_after(16 << 20));
+    drop(output);
+    assert_eq!(client.wait().unwrap().code(), Some(8));
+    assert!(late < early + 4096, "{early} kB grew to {late} kB");
+}

@@ -1,0 +1,292 @@
+//! `restore --table` after keys were reused, row ids have moved or columns have changed, and with
+//! full-text indexes. Each refusal is followed by the way out that it names.
+
+use super::tables::asked;
+use super::{digest, put_database, restore};
+use crate::program::quorlite;
+use crate::support::server::Server;
+
+const SHOP: &str = "
+    CREATE TABLE customers(id INTEGER PRIMARY KEY, name);
+    CREATE TABLE orders(id INTEGER PRIMARY KEY, customer REFERENCES customers ON DELETE CASCADE,
+                        what);
+    INSERT INTO customers VALUES(1, 'fiona'), (2, 'declan'), (3, 'ann');
+    INSERT INTO orders VALUES(1, 1, 'f'), (2, 2, 'd'), (3, 3, 'a');";
+
+const OWNERS: &str = "SELECT group_concat(name || ':' || what ORDER BY what)
+                      FROM orders JOIN customers c ON c.id = customer";
+
+/// A server whose database has changed since the backup `file`.
+struct Day(Server);
+
+impl Day {
+    fn new() -> Self {
+        Self(Server::fresh())
+    }
+
+    fn begin(&self, saved: &str, since: &str) {
+        std::fs::remove_file(self.0.scratch().join("file")).ok();
+        put_database(&self.0, "file", saved);
+        restore(&self.0, &["file"]).expect();
+        self.write(since);
+    }
+
+    fn write(&self, sql: &str) {
+        self.0.execute(&[sql]);
+    }
+
+    fn restores(&self, options: &str) {
+        restore(&self.0, &words(options)).expect();
+    }
+
+    fn refuses(&self, options: &str, why: &str) {
+        let before = digest(&self.0);
+        let ran = restore(&self.0, &words(options));
+        assert!(ran.status == Some(1) && ran.stderr.contains(why), "{why}: {ran:?}");
+        assert_eq!(digest(&self.0), before);
+    }
+
+    fn stops_after(&self, options: &str, meanwhile: &str, why: &str) {
+        let mut terminal = asked(&self.0, &[vec!["restore"], words(options)].concat());
+        self.write(meanwhile);
+        let before = digest(&self.0);
+        terminal.press("y\n");
+        terminal.expect(why);
+        terminal.ends(1);
+        assert_eq!(digest(&self.0), before);
+    }
+}
+
+fn words(options: &str) -> Vec<&str> {
+    options.split(' ').chain(["file"]).collect()
+}
+
+#[test]
+fn a_reused_key_gets_no_children_of_another_row() {
+    let day = Day::new();
+    let both = "--table customers --table orders --only-missing";
+    let reuse = "PRAGMA foreign_keys=ON; DELETE FROM customers WHERE id > 1;
+                 INSERT INTO customers(name) VALUES('zed')";
+    day.begin(SHOP, reuse);
+    day.refuses(both, "row 2 of customers differs");
+    day.write("INSERT INTO orders VALUES(9, 2, 'z')");
+    for options in ["--table orders --only-missing", "--table orders", "--table customers"] {
+        day.refuses(options, "wrong parent, because row 2 of customers");
+    }
+    day.write(
+        "BEGIN; PRAGMA defer_foreign_keys=ON; UPDATE customers SET id = 1000 WHERE id = 2;
+         UPDATE orders SET customer = 1000 WHERE customer = 2; COMMIT",
+    );
+    day.restores(both);
+    assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fiona:f,zed:z");
+
+    day.begin(SHOP, "DELETE FROM orders WHERE id = 3");
+    let reuse = "REPLACE INTO customers VALUES(3, 'zed')";
+    day.stops_after("--table orders --only-missing", reuse, "wrong parent");
+}
+
+#[test]
+fn an_updated_parent_matters_only_if_its_children_differ() {
+    let day = Day::new();
+    day.begin(SHOP, "UPDATE customers SET name = 'x'; INSERT INTO customers VALUES(4, 'y')");
+    day.restores("--table customers");
+    day.write("UPDATE customers SET name = 'fi' WHERE id = 1; DELETE FROM orders WHERE id = 2");
+    day.restores("--table customers --table orders --only-missing");
+    day.write("DELETE FROM orders");
+    day.refuses("--table orders", "add --trust-keys customers");
+    day.restores("--table orders --trust-keys customers");
+    assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fi:f");
+}
+
+#[test]
+fn rows_without_a_key_come_back_once() {
+    let day = Day::new();
+    let saved =
+        "CREATE TABLE t(v, w); INSERT INTO t(v) VALUES('a'), ('b'), ('b'), ('c'), ('d'), ('e')";
+    let (missing, all) =
+        ("--table t --only-missing", "SELECT group_concat(v, '' ORDER BY v) FROM t");
+    for (since, expected) in [
+        ("DELETE FROM t WHERE rowid < 3; VACUUM", "abbcde"),
+        ("DELETE FROM t WHERE v = 'b'; VACUUM; INSERT INTO t(v) VALUES('f')", "abbcdef"),
+        ("DELETE FROM t WHERE v = 'a'; UPDATE t SET v = 'x' WHERE v = 'd'; VACUUM", "abbcex"),
+        ("DELETE FROM t WHERE v > 'a'; ALTER TABLE t DROP w", "abbcde"),
+    ] {
+        day.begin(saved, since);
+        day.restores(missing);
+        assert_eq!(day.0.value(all), expected, "{since}");
+        restore(&day.0, &words(missing));
+        assert_eq!(day.0.value(all), expected, "twice after {since}");
+    }
+    day.begin(saved, "DELETE FROM t WHERE v > 'c'; INSERT INTO t(v) VALUES('f')");
+    day.refuses(missing, "if they are new, add --trust-keys t");
+    day.restores("--table t --only-missing --trust-keys t");
+    assert_eq!(day.0.value(all), "abbcdef");
+
+    day.begin(saved, "DELETE FROM t WHERE rowid < 3; INSERT INTO t(v) VALUES('f'), ('g')");
+    day.stops_after(missing, "INSERT INTO t(v) VALUES('b')", "since the preview");
+    day.stops_after("--table t", "VACUUM", "since the preview");
+    day.restores("--table t");
+    assert_eq!(day.0.value(all), "abbcde");
+
+    let since = "ALTER TABLE t ADD n; UPDATE t SET n = v; DELETE FROM t WHERE v < 'c'; VACUUM";
+    day.begin(saved, since);
+    day.restores("--table t");
+    assert_eq!(day.0.value("SELECT group_concat(v || n) || count(*) FROM t"), "cc,dd,ee6");
+}
+
+#[test]
+fn rows_come_back_into_the_columns_that_both_sides_have() {
+    let day = Day::new();
+    let since = "ALTER TABLE customers ADD bought DEFAULT 0;
+        CREATE UNIQUE INDEX names ON customers(name);
+        CREATE TRIGGER counts AFTER INSERT ON orders
+          BEGIN UPDATE customers SET bought = bought + 1 WHERE id = new.customer; END;
+        INSERT INTO orders(customer) VALUES(1); DELETE FROM customers WHERE id = 2";
+    let all = "SELECT group_concat(name || bought ORDER BY id) FROM customers";
+    for options in ["--table customers --only-missing", "--table customers"] {
+        day.begin(SHOP, since);
+        day.restores(options);
+        day.write("INSERT INTO orders(customer) VALUES(1)");
+        assert_eq!(day.0.value(all), "fiona2,declan0,ann0");
+    }
+    day.write("UPDATE customers SET name = 'x' WHERE id = 1");
+    day.restores("--table customers --trust-keys customers");
+    assert_eq!(day.0.value(all), "fiona2,declan0,ann0");
+
+    day.write("DELETE FROM customers WHERE id = 2; ALTER TABLE customers RENAME name TO called");
+    day.refuses("--table customers --only-missing", "rename it back");
+    let trusting = "--table customers --trust-keys customers";
+    day.refuses(trusting, "trigger counts would fail: no such column: bought");
+    day.write("DROP TRIGGER counts; CREATE VIEW v AS SELECT called FROM customers");
+    day.refuses(&format!("{trusting} --dry-run"), "view v would fail");
+    day.write("ALTER TABLE customers RENAME called TO name");
+    day.restores("--table customers --only-missing");
+    assert_eq!(day.0.value(all), "fiona2,declan0,ann0");
+}
+
+#[test]
+fn a_parent_that_cannot_be_compared_gets_no_children() {
+    let day = Day::new();
+    let reuse = "DELETE FROM orders WHERE id = 3; REPLACE INTO customers VALUES(3, 'zed')";
+    for (rename, parent) in [("name TO n", "customers"), ("id TO k", "customers"), ("TO c", "c")] {
+        day.begin(SHOP, &format!("{reuse}; ALTER TABLE customers RENAME {rename}"));
+        day.refuses("--table orders --only-missing", "cannot be compared");
+        if parent == "customers" {
+            day.write("INSERT INTO orders VALUES(9, 3, 'z')");
+            day.refuses("--table customers", "cannot be compared");
+        }
+        day.restores(&format!("--table orders --only-missing --trust-keys {parent}"));
+    }
+}
+
+#[test]
+fn no_value_comes_back_under_a_name_that_has_passed_on() {
+    let day = Day::new();
+    let saved = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b);
+                 INSERT INTO t VALUES(1, 1, 2), (2, 3, 4), (3, 5, 6)";
+    for migration in [
+        "ALTER TABLE t RENAME b TO z; ALTER TABLE t ADD b",
+        "ALTER TABLE t DROP a; ALTER TABLE t RENAME b TO a",
+        "DELETE FROM t; ALTER TABLE t DROP a; ALTER TABLE t RENAME b TO a",
+        "ALTER TABLE t ADD z; UPDATE t SET z = b * 100; ALTER TABLE t DROP b;
+         ALTER TABLE t RENAME z TO b",
+    ] {
+        day.begin(saved, &format!("DELETE FROM t WHERE id = 2; {migration}"));
+        day.refuses("--table t --only-missing", "may be another column");
+        day.restores("--table t --only-missing --same-columns");
+    }
+    day.begin(saved, "DELETE FROM t WHERE id = 2; ALTER TABLE t RENAME TO u");
+    day.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)");
+    day.refuses("--table t --only-missing", "u has more of the file's rows");
+    day.write("ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t");
+    day.restores("--table t --only-missing");
+}
+
+#[test]
+fn a_table_that_a_cascade_has_emptied_is_named() {
+    let day = Day::new();
+    day.begin(SHOP, "DELETE FROM orders; DELETE FROM customers");
+    let ran = restore(&day.0, &words("--table customers"));
+    assert!(ran.status == Some(0) && ran.stderr.contains("--table orders --only-m"), "{ran:?}");
+}
+
+/// Articles, a log, and an index `words` with its options and its triggers' condition.
+fn articles(options: &str, when: &str) -> String {
+    let remove = if options.is_empty() {
+        "DELETE FROM words WHERE rowid = old.id"
+    } else {
+        "INSERT INTO words(words, rowid, body) VALUES('delete', old.id, old.body)"
+    };
+    let [new, old] = ["new", "old"].map(|row| when.replace("ROW", row));
+    format!(
+        "CREATE TABLE a(id INTEGER PRIMARY KEY, body); CREATE TABLE log(begin);
+         CREATE VIRTUAL TABLE words USING fts5(body{options});
+         CREATE TRIGGER put AFTER INSERT ON a {new} BEGIN INSERT INTO log VALUES(1);
+           INSERT INTO \"Words\"(rowid, body) VALUES(new.id, new.body); END;
+         CREATE TRIGGER take AFTER DELETE ON a {old} BEGIN {remove}; END;
+         INSERT INTO a VALUES(1, 'fog one'), (2, 'fog two'), (3, 'rain');"
+    )
+}
+
+const FOUND: &str = "SELECT group_concat(rowid) FROM words('fog')";
+
+#[test]
+fn an_index_that_triggers_fill_finds_the_rows() {
+    let day = Day::new();
+    let since = "INSERT INTO a VALUES(4, 'fog four'); DELETE FROM a WHERE id < 3";
+    for (options, when, old) in [
+        ("", "", "1,2"),
+        (", content=''", "", "1,2"),
+        (", content=a, content_rowid=id", "", "1,2"),
+        (", content=a, content_rowid=id", "WHEN ROW.id > 1", "2"),
+    ] {
+        day.begin(&articles(options, when), since);
+        let logged = day.0.value("SELECT count(*) FROM log");
+        day.restores("--table a --only-missing");
+        assert_eq!(day.0.value(FOUND), format!("{old},4"), "{options}");
+        day.write("DELETE FROM a WHERE id = 2");
+        day.restores("--table a");
+        assert_eq!(day.0.value(FOUND), old, "{options}");
+        assert_eq!(day.0.value("SELECT count(*) FROM log"), logged);
+        day.write("INSERT INTO a VALUES(5, 'fog'); DROP TABLE a");
+        day.restores("--table a");
+        assert_eq!(day.0.value(FOUND), old, "{options}");
+        day.write("INSERT INTO words(words) VALUES('integrity-check')");
+        quorlite(&day.0, &["diff", "file", "live", "--table", "a"])
+            .run()
+            .fails(0, "no differences");
+    }
+}
+
+#[test]
+fn an_index_that_triggers_cannot_mend_is_named() {
+    let day = Day::new();
+    let saved = articles("", "")
+        + "CREATE TABLE b(body);
+           CREATE TRIGGER too AFTER INSERT ON b BEGIN INSERT INTO words VALUES(new.body); END";
+    day.begin(&saved, "DELETE FROM a; DROP TABLE a");
+    day.refuses("--table a", "index words right; add --table b --table words");
+    day.restores("--table a --table b --table words");
+    assert_eq!(day.0.value(FOUND), "1,2");
+
+    day.begin(&articles("", ""), "DELETE FROM words WHERE rowid = 1; DELETE FROM a WHERE id = 2");
+    day.restores("--table a --table words --only-missing");
+    assert_eq!(day.0.value(FOUND), "1,2");
+
+    for options in ["", ", content=''"] {
+        day.begin(&articles(options, ""), "INSERT INTO a VALUES(4, 'fog'); DROP TABLE a");
+        day.refuses("--table a --only-missing", "leave out --only-missing");
+        day.restores("--table a --table words");
+        assert_eq!(day.0.value(FOUND), "1,2");
+    }
+
+    let plain = "CREATE TABLE a(id INTEGER PRIMARY KEY, body); INSERT INTO a VALUES(7, 'fog')";
+    day.begin(plain, &format!("DROP TABLE a; {}", articles("", "")));
+    day.restores("--table a");
+    day.write("INSERT INTO a VALUES(8, 'fog')");
+    assert_eq!(day.0.value(FOUND), "7,8");
+    day.write("ALTER TABLE a RENAME body TO text");
+    day.refuses("--table a", "drop it and its triggers");
+    day.write("DROP TRIGGER put; DROP TRIGGER take; DROP TABLE words");
+    day.restores("--table a");
+}

@@ -1,0 +1,108 @@
+//! Large changes in a cluster: their files go away, and one that does not fit blocks no member.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
+use crate::node::Node;
+use crate::support::disk::Disk;
+use crate::support::eventually;
+
+fn start() -> Option<Cluster> {
+    let flags = vec!["-raft-snap-int", "200ms", "-disk-free-min", "1M", "-disk-reserve", "0"];
+    let cluster = Cluster::start(Plan { flags, ..Plan::steady() })?;
+    cluster.node(cluster.leader()).execute(&["CREATE TABLE t (b)", "INSERT INTO t VALUES(1)"]);
+    Some(cluster)
+}
+
+#[test]
+fn bodies_that_all_members_have_applied_go_away() {
+    let Some(mut cluster) = start() else { return };
+    for _ in 0..3 {
+        cluster.node(cluster.leader()).execute(&["UPDATE t SET b = randomblob(5000000)"]);
+    }
+    cluster.converge(CONVERGE_MAX);
+    for node in &cluster.nodes {
+        eventually("no body is left", CONVERGE_MAX, || {
+            let mut bodies = std::fs::read_dir(node.directory().join("bodies")).ok()?;
+            bodies.next().is_none().then_some(())
+        });
+    }
+}
+
+/// Adds a node whose data directory is on `disk`, and returns its number.
+fn join_on(cluster: &mut Cluster, disk: &Disk) -> usize {
+    let (number, first) = (cluster.add_node(), cluster.node(1).advertised);
+    cluster.node_mut(number).set_directory(&disk.path().join("node"));
+    cluster.node_mut(number).join = vec![first];
+    cluster.spawn(number);
+    cluster.await_all_ready(CONVERGE_MAX);
+    number
+}
+
+#[test]
+fn a_follower_without_room_says_so_and_catches_up_with_a_small_database() {
+    let Some(disk) = Disk::mount(12) else { return };
+    // The first change is too large to receive, and the second too large to apply.
+    for function in ["randomblob", "zeroblob"] {
+        let Some(mut cluster) = start() else { return };
+        let small = join_on(&mut cluster, &disk);
+        let (leader, follower) = (cluster.node(cluster.leader()), cluster.node(small));
+        let backup = leader.get("/db/backup").body;
+        leader.execute(&[&format!("INSERT INTO t VALUES({function}(8000000))")]);
+        eventually("the follower says what it lacks", CONVERGE_MAX, || {
+            let ready = follower.get("/readyz").text();
+            (ready.contains("no room for") || ready.contains("disk is full")).then_some(())
+        });
+        if function == "randomblob" {
+            leader.execute(&["DELETE FROM t WHERE rowid > 1"]);
+            leader.request("POST", "/db/execute", br#"["VACUUM"]"#);
+        } else {
+            assert_eq!(leader.request("POST", "/db/load", &backup).status(), 200);
+        }
+        leader.execute(&["INSERT INTO t VALUES(2)"]);
+        eventually("the follower is ready", CONVERGE_MAX, || follower.is_ready().then_some(()));
+        cluster.converge(CONVERGE_MAX);
+        assert_eq!(cluster.node(small).rows("SELECT b FROM t"), json!([[1], [2]]));
+        drop(cluster);
+        std::fs::remove_dir_all(disk.path().join("node")).unwrap();
+    }
+}
+
+#[test]
+fn a_member_that_misses_a_write_on_full_disks_needs_no_copy() {
+    let Some(mut cluster) = Cluster::start(Plan { megabytes: 96, ..Plan::steady() }) else {
+        return;
+    };
+    let leader = cluster.leader();
+    cluster.node(leader).execute(&["CREATE TABLE t AS SELECT zeroblob(15000000) AS b"]);
+    cluster.converge(CONVERGE_MAX);
+    let absent = cluster.others(leader)[0];
+    let balloon = |node: &Node| node.directory().with_file_name("balloon");
+    let fill = |node: &Node| {
+        let status = rustix::fs::statvfs(node.directory()).unwrap();
+        let bytes = (status.f_bavail * status.f_frsize).saturating_sub(12 << 20);
+        let file = std::fs::OpenOptions::new().append(true).create(true).open(balloon(node));
+        file.unwrap().write_all(&vec![1; usize::try_from(bytes).unwrap()]).unwrap();
+    };
+    cluster.node(absent).request("POST", "/snapshot", b"");
+    cluster.kill9(absent);
+    fill(cluster.node(absent));
+    cluster.node(leader).execute(&["INSERT INTO t VALUES(1)"]);
+    // A node that is short of space shortens its log every two seconds.
+    for _ in 0..5 {
+        cluster.others(absent).into_iter().for_each(|live| fill(cluster.node(live)));
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    for live in cluster.others(absent) {
+        std::fs::remove_file(balloon(cluster.node(live))).unwrap();
+    }
+    cluster.spawn(absent);
+    eventually("the member has the write", CONVERGE_MAX, || {
+        let target = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t";
+        let reply = cluster.node(absent).try_request("GET", target, b"").ok()?;
+        reply.text().contains("[[2]]").then_some(())
+    });
+}

@@ -1,0 +1,85 @@
+//! A folder that was copied without its times opens at any moment, unless its content differs.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+use std::time::SystemTime;
+
+use quorlite::db::mark::{Mark, State};
+use quorlite::db::{recovery, replace};
+use tempfile::TempDir;
+
+use crate::support::{Node, folder, generous, photograph};
+
+/// Copies a folder as `cp -r` does. The checksums of pages are lost, as in a large database.
+fn copied(from: &Path) -> TempDir {
+    let copy = photograph(from);
+    fs::remove_file(copy.path().join("sums")).ok();
+    let database = Mark::read(copy.path()).expect("it has a mark").path(copy.path());
+    let file = File::options().write(true).open(database).expect("it is there");
+    file.set_modified(SystemTime::UNIX_EPOCH).expect("it is one's own");
+    copy
+}
+
+fn assert_copies_are_judged(from: &Path, what: &str) {
+    let mark = recovery::recover(copied(from).path()).expect(what).mark().clone();
+    if let State::Whole(_) = mark.state {
+        let copy = copied(from);
+        let mut bytes = fs::read(mark.path(copy.path())).expect("it is there");
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(mark.path(copy.path()), bytes).expect("it is one's own");
+        let error = recovery::recover(copy.path()).expect_err(what).to_string();
+        assert!(error.contains("its content differs"), "{what}: {error}");
+    }
+}
+
+#[test]
+fn a_copy_opens_after_loads_vacuums_crashes_and_partial_checkpoints() {
+    let mut home = folder();
+    let mut node = Node::start(home.path());
+    assert_copies_are_judged(home.path(), "a new database");
+    node.apply("CREATE TABLE t(a INTEGER PRIMARY KEY, b)");
+    let (mut reader, mut dice) = (None, 1_u64);
+    for step in 0..150 {
+        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        match (dice >> 33) % 9 {
+            0 | 1 => node.apply("INSERT INTO t(b) VALUES(randomblob(30000)), (1), (2)"),
+            2 => node.apply("UPDATE t SET b = randomblob(900) WHERE a % 2"),
+            3 => node.writer.execute_batch("DELETE FROM t WHERE a % 3; VACUUM").unwrap(),
+            4 | 5 => reader = reader.is_none().then(|| node.snapshot(&generous())),
+            6 => {
+                let crashed = copied(home.path());
+                (reader, node) = (None, Node::start(crashed.path()));
+                home = crashed;
+            }
+            7 => {
+                let (file, standing) = (home.path().join("load"), node.standing());
+                node.writer.execute("VACUUM INTO ?1", [file.to_str()]).unwrap();
+                replace::replace(&mut node.marked, None, &file, standing).unwrap();
+                fs::remove_file(file).unwrap();
+                (reader, node) = (None, Node::start(home.path()));
+                assert_copies_are_judged(home.path(), "a load");
+            }
+            _ => {}
+        }
+        if step % 2 == 0 {
+            node.checkpoint();
+            assert_copies_are_judged(home.path(), &format!("step {step}"));
+        }
+    }
+}
+
+#[test]
+fn a_folder_of_an_older_release_has_a_way_out_and_is_sealed_at_its_first_start() {
+    let home = folder();
+    let mark = Node::start(home.path()).marked.mark().clone();
+    mark.write(home.path()).unwrap();
+    let copy = copied(home.path());
+    let error = recovery::recover(copy.path()).unwrap_err().to_string();
+    let time = error.split_once("touch -d ").unwrap().1.split(' ').next().unwrap();
+    let touched = Command::new("touch").args(["-d", time]).arg(mark.path(copy.path())).status();
+    assert!(touched.unwrap().success());
+    recovery::recover(copy.path()).unwrap();
+    assert_copies_are_judged(copy.path(), "after the first start");
+}

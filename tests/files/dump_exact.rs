@@ -1,0 +1,247 @@
+//! A loaded dump gives the same answers as its source, whatever the source holds.
+
+use std::io::Read as _;
+use std::path::Path;
+use std::process::Command;
+
+use quorlite::command::Stamp;
+use quorlite::db::apply::Applier;
+use quorlite::db::connection::WriterSettings;
+use quorlite::db::dump::{self, Selection};
+use quorlite::db::outcome::StatementResult;
+use quorlite::db::snapshot;
+use quorlite::db::work::Interrupter;
+use quorlite::raft::EntryId;
+use rusqlite::Connection;
+
+use crate::support::{folder, generous, has_shell, query};
+
+const SCHEMA: &str =
+    "SELECT type, name, sql FROM sqlite_schema WHERE name <> 'sqlite_stat4' ORDER BY 1, 2";
+
+fn open(path: &Path) -> Connection {
+    Connection::open(path).expect("the database opens")
+}
+
+fn load_here(path: &Path, mut text: &[u8]) {
+    let applier = Applier::open(path, WriterSettings::default(), Interrupter::default());
+    let outcome = applier.expect("it opens").apply_script(Stamp::default(), &mut text);
+    let result = outcome.expect("no fault").result;
+    assert!(!matches!(result, StatementResult::Failed(_)), "{result:?}");
+}
+
+fn load_in_shell(path: &Path, text: &[u8]) {
+    let script = path.with_extension("sql");
+    std::fs::write(&script, text).expect("a file can be written");
+    let input = std::fs::File::open(script).expect("it is there");
+    let status = Command::new("sqlite3").arg("-bail").arg(path).stdin(input).status();
+    assert!(status.expect("sqlite3 runs").success(), "sqlite3 loads the dump");
+}
+
+/// Dumps what `sql` creates, loads it here and in `sqlite3`, and compares the rows of `questions`.
+fn assert_answers_of(selection: Selection, sql: &str, questions: &[&str]) -> String {
+    let home = folder();
+    let path = home.path().join("source");
+    open(&path).execute_batch(&format!("{sql}; PRAGMA journal_mode=WAL")).expect("good SQL");
+    let source = open(&path);
+    let snapshot = snapshot::connect(&path).expect("it opens");
+    let snapshot = snapshot.pin(EntryId::default(), &generous()).expect("it can be pinned");
+    let mut text = String::new();
+    let mut pipe = dump::dump(snapshot, selection).expect("the dump begins");
+    pipe.read_to_string(&mut text).expect("the dump ends");
+    let mut loads = vec![("here", load_here as fn(&Path, &[u8]))];
+    if has_shell() {
+        loads.push(("shell", load_in_shell));
+    }
+    for (name, load) in loads {
+        let path = home.path().join(name);
+        load(&path, text.as_bytes());
+        let copy = open(&path);
+        for question in questions {
+            let (found, expected) = (query(&copy, question), query(&source, question));
+            let differing = found.iter().zip(&expected).find(|(one, other)| one != other);
+            assert_eq!((differing, found.len()), (None, expected.len()), "{name}: {question}");
+        }
+    }
+    text
+}
+
+fn assert_answers(sql: &str, questions: &[&str]) -> String {
+    assert_answers_of(Selection::All, sql, &[questions, &["PRAGMA integrity_check"]].concat())
+}
+
+#[test]
+fn an_index_of_some_rows_finds_only_those() {
+    let sql = "CREATE TABLE post(id INTEGER PRIMARY KEY, body);
+        INSERT INTO post VALUES(1, 'cat news'), (2, 'cat draft');
+        CREATE VIRTUAL TABLE f USING fts5(body, content=post, content_rowid=id);
+        INSERT INTO f(rowid, body) VALUES(1, 'cat news');
+        CREATE VIRTUAL TABLE g USING fts4(body, content=post);
+        INSERT INTO g(docid, body) VALUES(2, 'cat draft');
+        CREATE VIRTUAL TABLE astray USING fts5(x, content=gone);
+        INSERT INTO astray(rowid, x) VALUES(7, 'cat'); ANALYZE";
+    let search = "SELECT rowid, body, rank FROM f('cat')";
+    let others = ["SELECT docid FROM g WHERE g MATCH 'cat'", "SELECT rowid FROM astray('cat')"];
+    assert_answers(sql, &[SCHEMA, search, others[0], others[1]]);
+    let selection = Selection::Tables(vec!["f".to_owned(), "post".to_owned()]);
+    let text = assert_answers_of(selection, sql, &[search]);
+    assert!(!text.contains("g_seg") && !text.contains("astray"), "{text}");
+}
+
+#[test]
+fn every_kind_of_fts5_table_comes_back() {
+    for (options, then) in [
+        (", content=''", ""),
+        (", content='', columnsize=0", ""),
+        (", content='', contentless_delete=1", "DELETE FROM f WHERE rowid = 3"),
+        (", content='', contentless_unindexed=1", ""),
+        (", locale=1", "INSERT INTO f VALUES(fts5_locale('de', 'cat'), 1)"),
+        (", tokendata=1", ""),
+        (", tokenize='trigram remove_diacritics 1'", ""),
+        (", detail=none, prefix=2", "INSERT INTO f(f, rank) VALUES('rank', 'bm25(3.0)')"),
+        ("", "INSERT INTO f(f, rank) VALUES('secure-delete', 1); DELETE FROM f WHERE rowid = 3"),
+    ] {
+        let create = format!("CREATE VIRTUAL TABLE f USING fts5(a, b UNINDEXED{options})");
+        let search = "SELECT rowid, a, b, rank, fts5_get_locale(f, 0) FROM f('cat')";
+        let questions = [SCHEMA, search, "SELECT * FROM f_config"];
+        assert_answers(&create, &questions);
+        let rows = "INSERT INTO f(rowid, a, b) VALUES(3, 'cat', 'x'), (9, 'cat and dog', 2.5)";
+        assert_answers(&format!("{create}; {rows}; {then}"), &questions);
+    }
+}
+
+#[test]
+fn other_virtual_tables_come_back() {
+    assert_answers(
+        "CREATE VIRTUAL TABLE less USING fts4(a, content='', languageid=l);
+         INSERT INTO less(docid, a, l) VALUES(4, 'cat', 2), (5, 'cat', 0);
+         CREATE VIRTUAL TABLE packed USING fts4(a, compress=hex, uncompress=unhex);
+         INSERT INTO packed VALUES('cat');
+         CREATE VIRTUAL TABLE old USING fts3(a); INSERT INTO old(old) VALUES('automerge=4');
+         CREATE VIRTUAL TABLE aux USING fts4aux(packed);
+         CREATE VIRTUAL TABLE words USING fts3tokenize(porter);
+         CREATE VIRTUAL TABLE shape USING geopoly(name);
+         INSERT INTO shape(rowid, _shape, name) VALUES(8, '[[0,0],[1,0],[0.3,1],[0,0]]', 'x')",
+        &[
+            SCHEMA,
+            "SELECT docid FROM less WHERE less MATCH 'cat' AND l = 2",
+            "SELECT CAST(a AS TEXT) FROM packed WHERE packed MATCH 'cat'",
+            "SELECT * FROM old_stat",
+            "SELECT * FROM aux",
+            "SELECT token FROM words WHERE input = 'running'",
+            "SELECT rowid, name FROM shape WHERE geopoly_overlap(_shape, geopoly_regular(0,0,1,4))",
+        ],
+    );
+}
+
+#[test]
+fn an_index_with_an_unknown_tokenizer_or_option_comes_back() {
+    assert_answers_of(
+        Selection::All,
+        "CREATE VIRTUAL TABLE f USING fts5(a, tokenize=ascii); INSERT INTO f VALUES('cat');
+         CREATE VIRTUAL TABLE g USING fts5(a, prefix=2); PRAGMA writable_schema=ON;
+         UPDATE sqlite_schema SET sql = replace(sql, 'ascii', 'mine') WHERE name = 'f';
+         UPDATE sqlite_schema SET sql = replace(sql, 'prefix', 'future') WHERE name = 'g'",
+        &[SCHEMA, "SELECT * FROM f_data", "SELECT * FROM f_content"],
+    );
+}
+
+#[test]
+fn counters_and_statistics_stay_as_they_are() {
+    let table = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES(5)";
+    for change in [
+        "DELETE FROM sqlite_sequence",
+        "UPDATE sqlite_sequence SET seq = 2",
+        "INSERT INTO sqlite_sequence VALUES('gone', 1), ('t', 9), (NULL, 1), (7, 'x'), (x'74', 2)",
+        "DROP TABLE t",
+        "DROP TABLE t; INSERT INTO sqlite_sequence VALUES('t', 3)",
+    ] {
+        assert_answers(&format!("{table}; {change}"), &[SCHEMA, "SELECT * FROM sqlite_sequence"]);
+    }
+    let sql = format!("{table}; ANALYZE; INSERT INTO sqlite_stat1 VALUES(1, 2, 3), ('gone', 0, 0)");
+    assert_answers(&sql, &["SELECT * FROM sqlite_stat1"]);
+}
+
+#[test]
+fn odd_tables_and_schemas_come_back() {
+    let columns: Vec<_> = (0..2_000).map(|number| format!("c{number}")).collect();
+    let sql = format!(
+        "CREATE TABLE down(id INTEGER PRIMARY KEY DESC);
+         INSERT INTO down(rowid, id) VALUES(4, 9), (7, NULL), (8, 'x');
+         CREATE TABLE checked(a CHECK(a > 0)); PRAGMA ignore_check_constraints=ON;
+         INSERT INTO checked VALUES(-1), (1);
+         CREATE TABLE wide({}); INSERT INTO wide(c1999) VALUES(1);
+         CREATE TABLE made(a AS (1), b, c AS (b) STORED); INSERT INTO made(rowid, b) VALUES(3, 2);
+         CREATE VIEW astray AS SELECT * FROM gone;
+         CREATE TRIGGER lost INSTEAD OF INSERT ON astray BEGIN DELETE FROM gone; END;
+         CREATE INDEX dashes ON made(b) WHERE b <> '--'",
+        columns.join(",")
+    );
+    let rows = ["down", "checked", "made"].map(|table| format!("SELECT rowid, * FROM {table}"));
+    assert_answers_of(
+        Selection::All,
+        &sql,
+        &[SCHEMA, &rows[0], &rows[1], &rows[2], "SELECT * FROM wide"],
+    );
+    let view = "SELECT sql FROM sqlite_schema WHERE tbl_name = 'astray'";
+    assert_answers_of(Selection::Tables(vec!["astray".to_owned()]), &sql, &[view]);
+}
+
+#[test]
+fn utf16_text_is_equal_in_either_encoding() {
+    for (encoding, odd) in [("le", "(x'6100FFFF'), (x'610000D8')"), ("be", "(x'FFFE'), (x'DC00')")]
+    {
+        assert_answers(
+            &format!(
+                "PRAGMA encoding='UTF-16{encoding}'; CREATE TABLE t(a);
+                 INSERT INTO t VALUES(char(8364, 128512)), (char(65279, 0, 13, 10));
+                 INSERT INTO t SELECT CAST(column1 AS TEXT) FROM (VALUES {odd});
+                 CREATE VIRTUAL TABLE f USING fts5(a, content='');
+                 INSERT INTO f(rowid, a) VALUES(2, 'cat')"
+            ),
+            &["SELECT * FROM t", "SELECT rowid FROM f('cat')"],
+        );
+    }
+}
+
+#[test]
+fn reals_are_exact_in_an_older_shell_too() {
+    assert_answers(
+        "CREATE TABLE t(a, b, c);
+         WITH RECURSIVE n(i, x) AS (SELECT 0, 1 UNION ALL
+           SELECT i + 1, x * 48271 % 2147483647 FROM n WHERE i < 60000)
+         INSERT INTO t SELECT x / 7.0 * pow(10, i % 625 - 332), x / 3.0 * pow(10, i % 28 - 20),
+           -x / pow(10, i % 12) FROM n;
+         INSERT INTO t VALUES(570.428100379, 330.9287294873034, -2.2606631148481385e-299);
+         WITH RECURSIVE n(i) AS (SELECT -1074 UNION ALL SELECT i + 1 FROM n WHERE i < 1023)
+         INSERT INTO t(a) SELECT pow(2, i) FROM n",
+        &["SELECT * FROM t"],
+    );
+}
+
+#[test]
+fn rows_that_an_edited_schema_would_refuse_or_convert_come_back() {
+    for (columns, end) in [
+        ("a NOT NULL ON CONFLICT IGNORE, b NOT NULL", ""),
+        ("a TEXT, b VARCHAR(9)", ""),
+        ("a INTEGER, b DECIMAL(3, 1)", ""),
+        ("a BLOB, b REAL", ""),
+        ("a ANY, b INT", " STRICT"),
+    ] {
+        let sql = format!(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b);
+             INSERT INTO t(a, b) VALUES('x', 'x'), (zeroblob(300000), '007'), (' 1e3 ', 2.0),
+               (NULL, 2.5), (5, NULL);
+             CREATE INDEX i ON t(b); PRAGMA writable_schema=ON;
+             UPDATE sqlite_schema SET sql = replace(sql, 'a, b)', '{columns}){end}') WHERE name = 't'"
+        );
+        assert_answers(&sql, &[SCHEMA, "SELECT * FROM t", "SELECT * FROM sqlite_sequence"]);
+    }
+    assert_answers(
+        "CREATE TABLE t(a); INSERT INTO t VALUES(NULL); PRAGMA writable_schema=ON;
+         UPDATE sqlite_schema SET sql = 'create  table if not exists t (a not null) ;'",
+        &["SELECT * FROM t"],
+    );
+    let sql = "CREATE TABLE t(a DATE NOT NULL, b INT); INSERT INTO t VALUES('2026-01-02', 1e30)";
+    assert!(!assert_answers(sql, &["SELECT * FROM t"]).contains("writable_schema"));
+}

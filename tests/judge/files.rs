@@ -1,0 +1,69 @@
+//! Makes the database file that a run starts from (SQLite: fileformat2.html, section 1.3).
+
+use std::fs;
+use std::path::Path;
+
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, OpenFlags};
+
+use super::generator::Generator;
+use super::plain::Plain;
+
+const ENCODINGS: [&str; 4] = ["UTF-8", "UTF-8", "UTF-16le", "UTF-16be"];
+
+/// Changes to a header that SQLite accepts, and may undo by itself.
+const AGES: [fn(&mut Vec<u8>); 6] = [
+    |_| (),
+    |file| file[18..20].copy_from_slice(&[2, 2]),
+    // SQLite before 3.7.0 has made the file.
+    |file| [28..32, 92..100].into_iter().for_each(|field| file[field].fill(0)),
+    // Such a version has written to a newer file, and has left the page count as it was.
+    |file| {
+        file[28..32].copy_from_slice(&2_u32.to_be_bytes());
+        file[27] ^= 1;
+    },
+    // `auto_vacuum` is FULL, but pages are free.
+    |file| file[64..68].fill(0),
+    // A cache size is suggested, and space is set aside behind the last page.
+    |file| {
+        file[48..52].copy_from_slice(&50_u32.to_be_bytes());
+        file.resize(file.len() + 65_536, 0);
+    },
+];
+
+pub(super) fn make(generator: &mut Generator, path: &Path) {
+    let encoding = ENCODINGS[generator.below(ENCODINGS.len())];
+    let page_bytes: u32 = generator.text("{page_size}").parse().unwrap();
+    let auto_vacuum = generator.text("{auto_vacuum}");
+    let open = || Connection::open(path).unwrap();
+    let first = format!(
+        "PRAGMA page_size={page_bytes}; PRAGMA auto_vacuum={auto_vacuum}; PRAGMA user_version=1"
+    );
+    open().execute_batch(&first).unwrap();
+    if generator.below(4) == 0 {
+        change(path, |file| reserve(file, page_bytes));
+    }
+    let connection = open();
+    let is_legacy = generator.below(4) == 0;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_LEGACY_FILE_FORMAT, is_legacy).unwrap();
+    let freed = "CREATE TABLE freed AS SELECT zeroblob(70000)";
+    connection.execute_batch(&format!("PRAGMA encoding='{encoding}'; {freed}")).unwrap();
+    drop(connection);
+    Plain::new(path).run(&generator.setup(), OpenFlags::default());
+    open().execute_batch("DROP TABLE freed").unwrap();
+    change(path, AGES[generator.below(AGES.len())]);
+}
+
+/// Reserves the end of each page, as extensions do. The file must have one empty page.
+fn reserve(file: &mut [u8], page_bytes: u32) {
+    const RESERVED: u8 = 24;
+    file[20] = RESERVED;
+    let content_start = u16::try_from(page_bytes - u32::from(RESERVED)).unwrap();
+    file[105..107].copy_from_slice(&content_start.to_be_bytes());
+}
+
+fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut file = fs::read(path).unwrap();
+    change(&mut file);
+    fs::write(path, file).unwrap();
+}

@@ -1,0 +1,162 @@
+//! The state machines of a leader and a follower, without Raft and HTTP.
+
+use std::fs;
+use std::io::Read;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorlite::command::{Batch, Changes, Pages, Stamp};
+use quorlite::db::apply::Task;
+use quorlite::db::drafting::{Drafted, PagesTask, Written};
+use quorlite::db::dump::{Selection, dump};
+use quorlite::db::outcome::StatementResult;
+use quorlite::db::pages::{self, Journal};
+use quorlite::db::readers::{Gone, QueryOptions};
+use quorlite::db::snapshot::{self, Limits, Snapshot};
+use quorlite::db::state_machine::{Options, StateMachine};
+use quorlite::db::upload::{Room, Upload};
+use quorlite::raft::EntryId;
+use tempfile::TempDir;
+
+use super::generator::Request;
+use super::plain::Answer;
+use super::play::Subject;
+
+/// Requests in one entry. The leader drafts a round's further entries before it applies any.
+const REQUESTS_PER_ENTRY: usize = 6;
+
+pub(super) struct Machines {
+    /// The leader comes first.
+    machines: [StateMachine; 2],
+    /// Entries that are not applied yet.
+    drafted: Vec<Drafted>,
+    folder: TempDir,
+}
+
+impl Machines {
+    pub(super) fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let backup_limits =
+            Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
+        let machines = ["leader", "follower"].map(|name| {
+            let directory = folder.path().join(name);
+            StateMachine::open(&Options { directory, readers_max: 0, backup_limits }).unwrap()
+        });
+        Self { machines, drafted: Vec::new(), folder }
+    }
+
+    /// The leader applies the entries one by one, and the follower as many at once as it can.
+    fn apply(&mut self) {
+        let drafted = std::mem::take(&mut self.drafted);
+        for (machine, at_once) in self.machines.iter_mut().zip([1, usize::MAX]) {
+            let mut rest = &drafted[..];
+            while !rest.is_empty() {
+                let written = write(machine, &rest[..at_once.min(rest.len())]);
+                assert!(written.iter().all(|one| *one == Written::Done), "{written:?}");
+                rest = &rest[written.len()..];
+            }
+        }
+    }
+}
+
+impl Subject for Machines {
+    fn restore(&mut self, file: &[u8]) {
+        let room = Room { folder: self.folder.path().to_owned(), reserve: 0 };
+        let (file, path) =
+            (read_all(Upload::new(file, room).unwrap()), self.folder.path().join("body"));
+        for machine in &mut self.machines {
+            fs::write(&path, &file).unwrap();
+            machine.replace(next(machine, 1), Stamp::default(), &path).unwrap().unwrap();
+            fs::remove_file(&path).unwrap();
+        }
+        if self.machines[0].standing().settings.foreign_keys {
+            self.write(vec![Request::of("PRAGMA foreign_keys=OFF")]);
+        }
+    }
+
+    fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)> {
+        let batch = |request: &Request| Batch {
+            statements: request.statements.clone(),
+            transaction: request.transaction,
+            returns_rows: true,
+            ..Batch::default()
+        };
+        let batches: Vec<Batch> = requests.iter().map(batch).collect();
+        let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
+        let mut answers: Vec<Answer> = Vec::new();
+        while answers.len() < batches.len() {
+            let tasks: Vec<_> =
+                batches[answers.len()..].iter().take(REQUESTS_PER_ENTRY).map(task).collect();
+            let drafted =
+                self.machines[0].draft(&tasks).unwrap_or_else(|why| panic!("{why}: {tasks:?}"));
+            for applied in &drafted.applied {
+                answers.push(applied.outcomes.iter().map(|one| one.result.clone()).collect());
+            }
+            self.drafted.push(drafted);
+            if !self.machines[0].has_draft() {
+                self.apply();
+            }
+        }
+        self.apply();
+        requests.into_iter().zip(answers).collect()
+    }
+
+    fn read(&mut self, request: &Request) -> Answer {
+        let options = QueryOptions { transaction: request.transaction, ..QueryOptions::default() };
+        let never: Gone = Arc::new(|| false);
+        let outcomes = self.machines[1].readers().query(&request.statements, &options, &never);
+        let outcomes = outcomes.unwrap_or_else(|why| panic!("{why}: {request:?}"));
+        outcomes.into_iter().map(|outcome| outcome.result).collect()
+    }
+
+    fn backups(&mut self) -> Vec<Vec<u8>> {
+        let backup = |machine| read_all(pages::Pages::new(pin(machine), Journal::Delete).unwrap());
+        self.machines.iter_mut().map(backup).collect()
+    }
+
+    fn dump(&mut self) -> String {
+        let dump = dump(pin(&mut self.machines[1]), Selection::All).unwrap();
+        String::from_utf8(read_all(dump)).unwrap()
+    }
+
+    fn load_sql(&mut self, sql: &str) {
+        let path = self.folder.path().join("script");
+        fs::write(&path, sql).unwrap();
+        let drafted = self.machines[0].draft_script(Stamp::default(), &path).unwrap();
+        let result = &drafted.applied[0].outcomes[0].result;
+        assert!(!matches!(result, StatementResult::Failed(_)), "{result:?}");
+        self.drafted.push(drafted);
+        self.apply();
+    }
+}
+
+fn write(machine: &mut StateMachine, drafted: &[Drafted]) -> Vec<Written> {
+    let entry = |drafted: &Drafted| Pages {
+        from: drafted.checksums.0,
+        to: drafted.checksums.1,
+        foreign_keys: drafted.applied.last().unwrap().foreign_keys,
+        has_changes: drafted.has_changes,
+        event_bytes: None,
+        changes: Changes::Here(0..0),
+    };
+    let mut entries: Vec<_> = drafted.iter().map(|one| (entry(one), one.changes())).collect();
+    let mut tasks = Vec::new();
+    for (place, (pages, changes)) in (1..).zip(&mut entries) {
+        tasks.push(PagesTask { id: next(machine, place), stamp: Stamp::default(), pages, changes });
+    }
+    machine.write_pages(&mut tasks).unwrap()
+}
+
+fn next(machine: &StateMachine, place: u64) -> EntryId {
+    EntryId { term: 1, index: machine.applied().index + place }
+}
+
+fn pin(machine: &mut StateMachine) -> Snapshot {
+    machine.pin(snapshot::connect(&machine.readers().path()).unwrap()).unwrap()
+}
+
+fn read_all(mut source: impl Read) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    source.read_to_end(&mut bytes).unwrap();
+    bytes
+}

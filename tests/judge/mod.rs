@@ -1,0 +1,72 @@
+//! The differential test: Quorlite and plain SQLite run the same requests.
+//!
+//! `grammar` and `generator` make the SQL from a seed, and `files` makes the first database.
+//! `plain` is the judge. `machines` is Quorlite within this process, where a seed repeats exactly.
+//! `servers` is a cluster of real processes. `play` compares every answer and the final data.
+
+mod files;
+mod generator;
+mod grammar;
+mod machines;
+mod plain;
+mod play;
+mod servers;
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use self::machines::Machines;
+use self::play::{Tally, play};
+use self::servers::Servers;
+use crate::support::environment_number;
+use crate::support::golden::say;
+use crate::support::skipping::skip;
+
+/// Plays `JUDGE_SEEDS` seeds from `JUDGE_FIRST` on, and more until `JUDGE_MINUTES` have passed.
+#[test]
+fn every_answer_is_that_of_plain_sqlite() {
+    let first = environment_number("JUDGE_FIRST", 1);
+    let end = first + environment_number("JUDGE_SEEDS", 24);
+    let until = Instant::now() + Duration::from_mins(environment_number("JUDGE_MINUTES", 0));
+    let mut tally = Tally::default();
+    for seed in (first..).take_while(|seed| *seed < end || Instant::now() < until) {
+        play(seed, &mut Machines::new(), &mut tally);
+    }
+    say(&format!("from seed {first}: {tally}"));
+    tally.assert_varied();
+}
+
+#[test]
+fn one_node_writes_reads_backs_up_and_restores_as_plain_sqlite_does() {
+    on_servers(1);
+}
+
+#[test]
+fn three_nodes_write_read_back_up_and_restore_as_plain_sqlite_does() {
+    on_servers(3);
+}
+
+fn on_servers(nodes: usize) {
+    let Some(mut servers) = Servers::start(nodes) else { return };
+    let first = environment_number("JUDGE_FIRST", 1000 * nodes as u64);
+    let mut tally = Tally::default();
+    for seed in first..first + environment_number("JUDGE_SEEDS", 3) {
+        play(seed, &mut servers, &mut tally);
+    }
+    say(&format!("{nodes} nodes, from seed {first}: {tally}"));
+    tally.assert_varied();
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn valgrind_finds_no_bad_access_to_memory() {
+    let output = Command::new("valgrind")
+        .args(["--quiet", "--error-exitcode=9"])
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", "judge::every_answer_is_that_of_plain_sqlite"])
+        .env("JUDGE_SEEDS", "3")
+        .output();
+    let Ok(output) = output else { return skip("valgrind is not installed") };
+    let [said, found] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+    assert!(output.status.success() && said.contains(" 1 passed"), "{said}{found}");
+}

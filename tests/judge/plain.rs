@@ -1,0 +1,147 @@
+//! The judge: plain SQLite with its default settings, and a new connection for each request.
+//!
+//! Of Quorlite it uses only the types of statements and results.
+
+use std::path::{Path, PathBuf};
+
+use quorlite::command::{Parameters, Statement, Value};
+use quorlite::db::outcome::{Rows, StatementResult};
+use rusqlite::types::{self, ValueRef};
+use rusqlite::{Connection, Error, OpenFlags, Result, params_from_iter};
+
+use super::generator::Request;
+use super::grammar::SEARCHES;
+
+/// One result for each statement that has run.
+pub(super) type Answer = Vec<StatementResult>;
+
+pub(super) struct Plain {
+    path: PathBuf,
+    /// The one setting that outlives a request.
+    foreign_keys: bool,
+}
+
+impl Plain {
+    pub(super) fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), foreign_keys: false }
+    }
+
+    /// A query runs on a connection that is read-only.
+    pub(super) fn run(&mut self, request: &Request, flags: OpenFlags) -> Answer {
+        let connection = Connection::open_with_flags(&self.path, flags).unwrap();
+        connection.pragma_update(None, "synchronous", "OFF").unwrap();
+        if self.foreign_keys {
+            connection.pragma_update(None, "foreign_keys", true).unwrap();
+        }
+        if request.transaction {
+            connection.execute_batch("BEGIN").unwrap();
+        }
+        let mut answer = Vec::new();
+        for statement in &request.statements {
+            answer.push(run(&connection, statement).unwrap_or_else(failed));
+            if request.transaction && has_failed(&answer) {
+                return answer;
+            }
+        }
+        if request.transaction
+            && let Err(error) = connection.execute_batch("COMMIT")
+        {
+            *answer.last_mut().unwrap() = failed(error);
+        }
+        self.foreign_keys =
+            connection.pragma_query_value(None, "foreign_keys", |row| row.get(0)).unwrap();
+        answer
+    }
+}
+
+/// Whether the last statement has failed.
+pub(super) fn has_failed(answer: &Answer) -> bool {
+    matches!(answer.last(), Some(StatementResult::Failed(_)))
+}
+
+fn run(connection: &Connection, statement: &Statement) -> Result<StatementResult> {
+    let Parameters::Positional(values) = &statement.parameters else { unreachable!() };
+    let mut compiled = connection.prepare(&statement.sql)?;
+    let columns: Vec<String> = compiled.column_names().map(str::to_owned).collect();
+    let mut cursor = compiled.query(params_from_iter(values.iter().map(bound)))?;
+    let mut rows = Rows { columns, ..Rows::default() };
+    while let Some(row) = cursor.next()? {
+        rows.values.extend((0..rows.columns.len()).map(|at| owned(row.get_ref_unwrap(at))));
+    }
+    if !rows.columns.is_empty() {
+        return Ok(StatementResult::Rows(rows));
+    }
+    let (last_insert_id, rows_affected) = (connection.last_insert_rowid(), connection.changes());
+    Ok(StatementResult::Written { last_insert_id, rows_affected })
+}
+
+fn failed(error: Error) -> StatementResult {
+    StatementResult::Failed(match error {
+        Error::SqliteFailure(_, Some(message)) | Error::SqlInputError { msg: message, .. } => {
+            message
+        }
+        other => other.to_string(),
+    })
+}
+
+fn bound(value: &Value) -> types::Value {
+    match value.clone() {
+        Value::Null => types::Value::Null,
+        Value::Integer(integer) => integer.into(),
+        Value::Real(real) => real.into(),
+        Value::Text(text) => text.into(),
+        Value::Blob(bytes) => bytes.into(),
+    }
+}
+
+fn owned(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(integer) => Value::Integer(integer),
+        ValueRef::Real(real) => Value::Real(real),
+        ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into_owned()),
+        ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
+    }
+}
+
+/// The kind of copy that is compared.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Copy {
+    File,
+    /// It keeps no page size, encoding or sample of an index.
+    Dump,
+}
+
+/// Describes all that a user can see of a database, one row a line.
+pub(super) fn contents(path: &Path, copy: Copy) -> Vec<String> {
+    let connection = Connection::open(path).unwrap();
+    let tables =
+        "SELECT name, wr FROM pragma_table_list WHERE schema = 'main' AND name <> 'sqlite_schema'
+                  AND (type = 'table' OR name = 'docs_content') ORDER BY name";
+    let mut tables = connection.prepare(tables).unwrap();
+    let tables = tables.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get::<_, bool>(1)?)));
+    let mut queries: Vec<String> = SEARCHES.iter().map(|&sql| sql.to_owned()).collect();
+    for (name, is_without_rowid) in tables.unwrap().map(Result::unwrap) {
+        let row_id = if is_without_rowid || name.starts_with("sqlite_") { "" } else { "rowid," };
+        if copy == Copy::File || name != "sqlite_stat4" {
+            queries.push(format!("SELECT {row_id} * FROM {name}"));
+        }
+    }
+    let mut pragmas = vec!["user_version"];
+    if copy == Copy::File {
+        pragmas.extend(["page_size", "auto_vacuum", "encoding", "integrity_check"]);
+    }
+    queries.extend(pragmas.iter().map(|pragma| format!("PRAGMA {pragma}")));
+    queries.push("SELECT type, name, tbl_name, sql FROM sqlite_schema".to_owned());
+    let mut lines = Vec::new();
+    for sql in queries {
+        match run(&connection, &Statement::plain(&sql)).unwrap_or_else(failed) {
+            StatementResult::Rows(rows) => lines.extend(
+                rows.values.chunks(rows.columns.len()).map(|row| format!("{sql}: {row:?}")),
+            ),
+            other => lines.push(format!("{sql}: {other:?}")),
+        }
+    }
+    lines.sort();
+    lines
+}

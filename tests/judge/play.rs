@@ -1,0 +1,215 @@
+//! Plays one seed on Quorlite and on plain SQLite, and panics at the first difference.
+
+use std::path::Path;
+use std::{fmt, fs};
+
+use quorlite::command::{Statement, Value};
+use quorlite::db::outcome::StatementResult;
+use rusqlite::{Connection, OpenFlags};
+
+use super::files;
+use super::generator::{Generator, Request};
+use super::plain::{Answer, Copy, Plain, contents};
+use crate::support::golden::say;
+
+const ROUNDS: usize = 30;
+const WRITES_AT_ONCE_MAX: usize = 10;
+const READS_A_ROUND: usize = 5;
+
+/// Quorlite, as the test drives it.
+pub(super) trait Subject {
+    /// Replaces the database with a file, and turns foreign keys off.
+    fn restore(&mut self, file: &[u8]);
+    /// Sends the requests at once. Returns them as they were sent, in the order of the log.
+    fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)>;
+    fn read(&mut self, request: &Request) -> Answer;
+    /// One backup of each node.
+    fn backups(&mut self) -> Vec<Vec<u8>>;
+    fn dump(&mut self) -> String;
+    fn load_sql(&mut self, sql: &str);
+}
+
+/// What has been compared.
+#[derive(Default)]
+pub(super) struct Tally {
+    seeds: u64,
+    statements: u64,
+    errors: u64,
+    plans: u64,
+    rows: usize,
+    copies: u64,
+}
+
+impl Tally {
+    /// A generator whose statements all fail, or none, would prove little.
+    pub(super) fn assert_varied(&self) {
+        let is_mixed = (self.statements / 50..self.statements / 2).contains(&self.errors);
+        assert!(is_mixed && self.plans > 0 && self.rows > 0, "{self}");
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { seeds, statements, errors, plans, rows, copies } = self;
+        write!(
+            f,
+            "{seeds} seeds, {statements} statements ({errors} errors, {plans} plans), \
+             {copies} copies with {rows} rows; no difference"
+        )
+    }
+}
+
+struct Game<'a> {
+    seed: u64,
+    subject: &'a mut dyn Subject,
+    tally: &'a mut Tally,
+    generator: Generator,
+    plain: Plain,
+    /// The judge's database. Scratch files lie beside it.
+    truth: &'a Path,
+    /// The SQL so far, which `JUDGE_SHOW=1` prints after a failure.
+    history: Vec<String>,
+}
+
+pub(super) fn play(seed: u64, subject: &mut dyn Subject, tally: &mut Tally) {
+    let folder = tempfile::tempdir().unwrap();
+    let truth = &folder.path().join("truth");
+    let (generator, plain) = (Generator::new(seed), Plain::new(truth));
+    tally.seeds += 1;
+    let mut game = Game { seed, subject, tally, generator, plain, truth, history: Vec::new() };
+    files::make(&mut game.generator, truth);
+    game.subject.restore(&fs::read(truth).unwrap());
+    // SQLite cannot change the page size in WAL mode, and ROLLBACK TO fails on a stale header.
+    let renew = "PRAGMA journal_mode=DELETE; BEGIN IMMEDIATE; COMMIT";
+    Connection::open(truth).unwrap().execute_batch(renew).unwrap();
+    for _ in 0..ROUNDS {
+        game.round();
+    }
+    game.copies();
+}
+
+impl Game<'_> {
+    fn round(&mut self) {
+        let count = 1 + self.generator.below(WRITES_AT_ONCE_MAX);
+        let requests = (0..count).map(|_| self.generator.write()).collect();
+        for (request, answer) in self.subject.write(requests) {
+            self.judge(&request, answer, OpenFlags::default());
+        }
+        for _ in 0..READS_A_ROUND {
+            let request = self.generator.read();
+            let answer = self.subject.read(&request);
+            self.judge(&request, answer, OpenFlags::SQLITE_OPEN_READ_ONLY);
+        }
+    }
+
+    fn judge(&mut self, request: &Request, found: Answer, flags: OpenFlags) {
+        self.history.push(format!("{request:?}"));
+        let expected = self.plain.run(request, flags);
+        assert_eq!(found.len(), expected.len(), "{request:?}\n{found:?}\n{expected:?}");
+        for (statement, (found, expected)) in
+            request.statements.iter().zip(found.into_iter().zip(expected))
+        {
+            self.tally.statements += 1;
+            self.tally.errors += u64::from(matches!(expected, StatementResult::Failed(_)));
+            self.tally.plans += u64::from(statement.sql.starts_with("EXPLAIN"));
+            let has_inserted =
+                !matches!(expected, StatementResult::Written { last_insert_id: 0, .. });
+            let [found, expected] =
+                [found, expected].map(|it| essence(statement, it, has_inserted));
+            assert!(
+                found == expected,
+                "{statement:?}\nQuorlite: {found:?}\nSQLite:   {expected:?}"
+            );
+        }
+    }
+
+    /// Compares the backups and the dump, and what loading them gives.
+    fn copies(&mut self) {
+        let (backups, dump) = (self.subject.backups(), self.subject.dump());
+        for backup in &backups {
+            self.compare("the backup", backup, Copy::File);
+        }
+        let by_sqlite = self.truth.with_file_name("by-sqlite");
+        Connection::open(&by_sqlite).unwrap().execute_batch(&dump).unwrap();
+        self.compare("the dump in SQLite", &fs::read(by_sqlite).unwrap(), Copy::Dump);
+
+        let empty = self.truth.with_file_name("empty");
+        let truth = Connection::open(self.truth).unwrap();
+        let encoding: String =
+            truth.pragma_query_value(None, "encoding", |row| row.get(0)).unwrap();
+        // A load keeps the encoding, which decides what a blob is as text.
+        let sql = format!("PRAGMA encoding='{encoding}'; CREATE TABLE t(a); DROP TABLE t");
+        Connection::open(&empty).unwrap().execute_batch(&sql).unwrap();
+        self.subject.restore(&fs::read(empty).unwrap());
+        self.subject.load_sql(&dump);
+        for backup in self.subject.backups() {
+            self.compare("the loaded dump", &backup, Copy::Dump);
+        }
+
+        self.subject.restore(&backups[0]);
+        self.plain = Plain::new(self.truth);
+        self.round();
+        for backup in self.subject.backups() {
+            self.compare("the restored backup", &backup, Copy::File);
+        }
+    }
+
+    fn compare(&mut self, what: &str, file: &[u8], copy: Copy) {
+        let path = self.truth.with_file_name("copy");
+        fs::write(&path, file).unwrap();
+        let (found, expected) = (contents(&path, copy), contents(self.truth, copy));
+        let only = |these: &[String], other: &[String]| -> Vec<String> {
+            these.iter().filter(|line| !other.contains(line)).take(5).cloned().collect()
+        };
+        assert!(
+            found == expected,
+            "{what} has {:#?}\nand lacks {:#?}",
+            only(&found, &expected),
+            only(&expected, &found)
+        );
+        self.tally.copies += 1;
+        self.tally.rows += expected.len();
+    }
+}
+
+impl Drop for Game<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            if std::env::var_os("JUDGE_SHOW").is_some() {
+                say(&self.history.join("\n"));
+            }
+            say(&format!("to repeat it: JUDGE_SHOW=1 scripts/simulate --sqlite 0 {}", self.seed));
+        }
+    }
+}
+
+/// Leaves out what is not SQLite's result.
+fn essence(statement: &Statement, result: StatementResult, has_inserted: bool) -> StatementResult {
+    let begins = |words: &[&str]| words.iter().any(|word| statement.sql.starts_with(word));
+    match result {
+        // As in rqlite, a count that the request has not set is that of an earlier request.
+        StatementResult::Written { last_insert_id, rows_affected } => {
+            let counts = begins(&["INSERT", "REPLACE", "UPDATE", "DELETE"]);
+            StatementResult::Written {
+                last_insert_id: if counts && has_inserted { last_insert_id } else { 0 },
+                rows_affected: if counts { rows_affected } else { 0 },
+            }
+        }
+        StatementResult::Rows(mut rows) => {
+            rows.declared.clear();
+            // Operands hold addresses in memory and the schema's version.
+            if begins(&["EXPLAIN"]) && !begins(&["EXPLAIN QUERY PLAN"]) {
+                let opcodes = rows.values.iter().skip(1).step_by(rows.columns.len());
+                rows.values = opcodes.cloned().collect::<Vec<Value>>();
+            }
+            StatementResult::Rows(rows)
+        }
+        // VACUUM gives its copy a random name.
+        StatementResult::Failed(why) => StatementResult::Failed(
+            why.split(' ')
+                .filter(|word| !word.starts_with("vacuum_"))
+                .collect::<Vec<_>>()
+                .join(" "),
+        ),
+    }
+}

@@ -1,0 +1,253 @@
+//! Many clients send ordinary and greedy requests to nodes with little memory and a small disk.
+//!
+//! `SMALL_BOX_SEED` chooses the requests. The disks need root. Without it they have no limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::support::client::{Client, Reply};
+use crate::support::disk::Disk;
+use crate::support::golden::say;
+use crate::support::server::{Options, Server};
+use crate::support::{Random, environment_number, eventually};
+
+const MIB: u64 = 1 << 20;
+
+/// The code of a debug build is larger by this much, and it counts as resident.
+pub(crate) const DEBUG_BYTES: u64 = if cfg!(debug_assertions) { 14 * MIB } else { 0 };
+
+/// Longer than any wait on a slow machine.
+const SILENCE_MAX: Duration = Duration::from_mins(10);
+
+const SCHEMA: [&str; 5] = [
+    "CREATE TABLE acks(request INTEGER, note, data BLOB)",
+    "CREATE INDEX acks_request ON acks(request)",
+    "CREATE TABLE readings(id INTEGER PRIMARY KEY, sensor, v, note)",
+    "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i<30000) \
+     INSERT INTO readings SELECT i, 'sensor-'||(i%50), i*7919%1000, printf('%064d', i) FROM c",
+    "CREATE TABLE ballast(data BLOB)",
+];
+
+/// Reads that need much of SQLite's heap, or of the stack.
+const GREEDY_READS: [&str; 9] = [
+    "SELECT id, note FROM readings WHERE id<12000 ORDER BY v",
+    "SELECT count(DISTINCT note||v) FROM readings",
+    "SELECT length(json_group_array(a.note)) FROM readings a, readings b WHERE b.id<20",
+    "SELECT length(randomblob(50000000))",
+    "SELECT zeroblob(200000000)",
+    "SELECT zeroblob(1500000), CAST(zeroblob(300000) AS TEXT)",
+    "SELECT length(replace(printf('%.9000c','a'), 'a', printf('%.9000c','b')))",
+    "SELECT json_valid(printf('%.990c%.990c','[',']')), printf('%.3000c','a') LIKE \
+     replace(printf('%.3000c','a'),'a','%a')",
+    "SELECT instr(zeroblob(90000000), 'a')",
+];
+
+/// Writes that need much memory or much disk.
+const GREEDY_WRITES: [&str; 8] = [
+    "INSERT INTO ballast VALUES(randomblob(50000000))",
+    "INSERT INTO ballast SELECT randomblob(2000) FROM readings WHERE id<6000",
+    "UPDATE ballast SET data=randomblob(2000) WHERE rowid%2=0",
+    "UPDATE readings SET v=v+1 RETURNING *",
+    "UPDATE readings SET v=v+1 WHERE id<2000 RETURNING *",
+    "CREATE INDEX by_note ON readings(note); DROP INDEX by_note",
+    "INSERT INTO ballast SELECT length(json_group_array(a.note)) FROM readings a, readings b \
+     WHERE b.id<20",
+    "VACUUM",
+];
+
+const DOWNLOADS: [&str; 5] =
+    ["/db/backup", "/db/backup?compress", "/db/backup?fmt=sql", "/db/backup?vacuum", "/db/digest"];
+
+/// A request, and the rows that it adds to `acks`.
+struct Asked {
+    target: String,
+    body: Option<String>,
+    rows: u64,
+}
+
+fn choose(random: &mut Random, request: u64) -> Asked {
+    let mut any = |texts: &[&'static str]| {
+        texts[usize::try_from(random.below(texts.len() as u64)).expect("it is small")]
+    };
+    let (read, write, download) = (any(&GREEDY_READS), any(&GREEDY_WRITES), any(&DOWNLOADS));
+    let form = any(&["/db/query?", "/db/query?level=none", "/db/request?pretty&blob_array"]);
+    let size = usize::try_from(random.below(1000)).expect("it is small").pow(2);
+    let insert = "INSERT INTO acks VALUES(?, ?, randomblob(?))";
+    let row = |note: &str, bytes: usize| json!([insert, request, note, bytes]).to_string();
+    let (target, body, rows) = match random.below(40) {
+        0..=7 => ("/db/execute?", row("small", 10), 1),
+        8..=9 => ("/db/execute?queue&wait", row("queued", 10), 1),
+        10..=13 => ("/db/execute?transaction", vec![row("batch", 10); 1000].join(","), 1000),
+        14 => ("/db/execute?", row(&"n".repeat(4 * size), 1), 1),
+        15 => ("/db/execute?", row("value", 5 * size), 1),
+        16..=17 => ("/db/execute?", json!(write).to_string(), 0),
+        18..=23 => (form, json!("SELECT * FROM readings WHERE id=7").to_string(), 0),
+        24..=31 => (form, json!(read).to_string(), 0),
+        32 => (form, "\";\",".repeat(size / 10) + "\";\"", 0),
+        33 => (form, format!("[\"SELECT ?\"{}]", ",1".repeat(size / 2)), 0),
+        34 => (form, format!("\"SELECT 1 IN (0{})\"", ",1234".repeat(size / 5)), 0),
+        35 => return Asked { target: download.to_owned(), body: None, rows: 0 },
+        36..=37 => return Asked { target: "/status?".to_owned(), body: None, rows: 0 },
+        _ => return Asked { target: "/readyz?".to_owned(), body: None, rows: 0 },
+    };
+    Asked { target: target.to_owned(), body: Some(format!("[{body}]")), rows }
+}
+
+/// What the clients have seen.
+#[derive(Default)]
+struct Seen {
+    /// The rows of each acknowledged request.
+    written: BTreeMap<u64, u64>,
+    /// Writes that were refused with a status that says that nothing was done.
+    refused: BTreeSet<u64>,
+    /// How often each status came. 0 is a closed connection, 1 a 200 with an error.
+    statuses: BTreeMap<u16, u64>,
+}
+
+fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> Seen {
+    let (mut random, mut seen, mut connection) = (Random(seed), Seen::default(), None);
+    for request in requests {
+        let Asked { target, body, rows } = choose(&mut random, request);
+        let connect =
+            || Client::connect_within(node.http(), SILENCE_MAX).expect("the node listens");
+        let mut client = connection.take().unwrap_or_else(connect);
+        let method = if body.is_some() { "POST" } else { "GET" };
+        let target = format!("{target}{}timeout=10m", if target.contains('?') { "&" } else { "?" });
+        // The node may close the connection before it has read a body that is too large.
+        let reply = client.request(method, &target, &[], body.unwrap_or_default().as_bytes());
+        let has_error = |reply: &Reply| method == "POST" && reply.text().contains("\"error\"");
+        let status = reply.as_ref().map_or(0, |reply| match reply.status() {
+            200 if has_error(reply) => 1,
+            status => status,
+        });
+        let text = reply.ok().filter(|_| status == 500).map(|reply| reply.text());
+        assert!(
+            text.as_ref().is_none_or(|text| text.contains("disk") || text.contains("was ended")),
+            "{target}: {text:?}"
+        );
+        assert!(!target.starts_with("/status") || status == 200, "{target}: {status}");
+        *seen.statuses.entry(status).or_default() += 1;
+        if rows > 0 && status == 200 {
+            seen.written.insert(request, rows);
+        } else if rows > 0 && [413, 507].contains(&status) {
+            seen.refused.insert(request);
+        }
+        connection = Some(client).filter(|_| status == 200);
+    }
+    seen
+}
+
+fn start(budget: u64, disk: Option<&Disk>, leader: Option<&Server>) -> Server {
+    let (budget, join) = (budget.to_string(), leader.map(|leader| leader.raft().to_string()));
+    let mut flags = vec!["-memory-max", &budget, "-raft-apply-timeout", "10m"];
+    flags.extend(["-raft-election-timeout", "10s", "-raft-heartbeat-timeout", "10s"]);
+    flags.extend(join.iter().flat_map(|join| ["-join", join]));
+    let options = Options::default().flags(&flags);
+    match disk {
+        Some(disk) => options.directory(&disk.path().join("node")).start(),
+        None => options.start(),
+    }
+}
+
+/// Every acknowledged write is on this node once, and can be read. No refused one is there.
+fn check_rows(node: &Server, seen: &Seen) {
+    let ask = |sql: &str| node.post("/db/query?level=none", &json!([sql]));
+    let counts = ask("SELECT request, count(*) FROM acks GROUP BY 1").json();
+    let number = |value: &Value| value.as_u64().expect("it is a number");
+    let rows = counts["results"][0]["values"].as_array().into_iter().flatten();
+    let found: BTreeMap<u64, u64> = rows.map(|row| (number(&row[0]), number(&row[1]))).collect();
+    for (request, rows) in &seen.written {
+        assert_eq!(found.get(request), Some(rows), "request {request}: {counts}");
+    }
+    assert!(seen.refused.iter().all(|request| !found.contains_key(request)), "a refused write");
+}
+
+/// Runs the load on nodes with these budgets in MiB. The first one leads.
+fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
+    let seed = environment_number("SMALL_BOX_SEED", 1);
+    let disks: Vec<_> = budgets.iter().map(|_| Disk::mount(disk_megabytes)).collect();
+    let mut nodes = Vec::new();
+    for (budget, disk) in budgets.iter().zip(&disks) {
+        nodes.push(start(budget * MIB + DEBUG_BYTES, disk.as_ref(), nodes.first()));
+    }
+    let leader = &nodes[0];
+    leader.execute(&SCHEMA);
+    let mut seen = Seen::default();
+    std::thread::scope(|scope| {
+        let spawn = |(number, node)| {
+            let requests = number * requests..(number + 1) * requests;
+            scope.spawn(move || client(node, seed * 1000 + number, requests))
+        };
+        for client in (0..clients).zip(nodes.iter().cycle()).map(spawn).collect::<Vec<_>>() {
+            let Seen { written, refused, statuses } = client.join().expect("no client panics");
+            seen.written.extend(written);
+            seen.refused.extend(refused);
+            statuses.iter().for_each(|(status, n)| *seen.statuses.entry(*status).or_default() += n);
+        }
+    });
+    say(&format!("seed {seed}, {} requests, by status: {:?}", clients * requests, seen.statuses));
+    assert!(!seen.written.is_empty(), "no write was acknowledged");
+
+    let write = |sql: &str| {
+        let target = "/db/execute?use_reserve";
+        eventually(sql, SILENCE_MAX, || {
+            leader.post(target, &json!([sql])).is_success().then_some(())
+        });
+    };
+    write("DELETE FROM ballast");
+    let applied = |node: &Server| node.get("/status?key=store.raft.applied_index").text();
+    for node in &nodes {
+        eventually("all is applied", SILENCE_MAX, || {
+            (applied(node) == applied(leader)).then_some(())
+        });
+        check_rows(node, &seen);
+    }
+    let everything = leader.post("/db/query", &json!(["SELECT * FROM acks"]));
+    assert!(everything.is_success(), "what was written can be read");
+    assert!(leader.get("/db/backup?fmt=sql").text().ends_with("COMMIT;\n"), "and dumped");
+    write("DELETE FROM acks");
+    eventually("the node writes again", SILENCE_MAX, || {
+        let insert = json!(["INSERT INTO ballast VALUES(randomblob(100000))"]);
+        leader.post("/db/execute", &insert).is_success().then_some(())
+    });
+    for (node, budget) in nodes.iter().zip(budgets) {
+        let (peak, used) = (node.resident_peak(), node.get("/status?key=memory").json());
+        let sum =
+            |key: &str| ["requests", "work"].map(|pool| used[pool][key].to_string()).join("+");
+        say(&format!(
+            "budget {budget} MiB: peak {:.1} MiB, {} waits, {} given up, {} refusals",
+            (peak - DEBUG_BYTES) as f64 / MIB as f64,
+            sum("waits"),
+            sum("timeouts"),
+            sum("refusals"),
+        ));
+        assert!(peak <= budget * MIB + DEBUG_BYTES, "a peak of {peak} bytes");
+    }
+}
+
+#[test]
+fn a_few_greedy_clients_stay_within_the_budget() {
+    judge(&[48], 100, 24, 8);
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn a_crowd_stays_within_the_budget_of_one_node() {
+    for (budget, disk_megabytes) in [(48, 100), (64, 150), (128, 200)] {
+        judge(&[budget], disk_megabytes, 256, environment_number("SMALL_BOX_REQUESTS", 2));
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn small_followers_keep_up_with_a_large_leader() {
+    judge(&[512, 48, 64], 200, 96, environment_number("SMALL_BOX_REQUESTS", 2));
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn a_small_leader_serves_its_followers_clients() {
+    judge(&[48, 64, 128], 150, 192, environment_number("SMALL_BOX_REQUESTS", 2));
+}
