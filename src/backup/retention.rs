@@ -3,7 +3,7 @@
 //! Nothing is removed or forgotten unless the target shows the newest copy and answers every
 //! lookup. A target that is away can look empty, and its copies may be the only ones.
 
-use super::catalogue::Catalogue;
+use super::catalogue::{Catalogue, Entry};
 use super::error::BackupError;
 use super::keep::Keep;
 use super::run::Runner;
@@ -38,18 +38,18 @@ impl Runner {
         catalogue: &Catalogue,
         removed: &mut Vec<String>,
     ) -> Result<(), BackupError> {
+        let Some(newest) = catalogue.newest() else { return Ok(()) };
+        let suspects = self.absent(catalogue.taken().map(|entry| entry.name.clone()))?;
+        if !self.shows(newest)? {
+            return Ok(());
+        }
+        // The target may have returned just before it showed the newest copy.
+        let missing = self.absent(suspects)?;
         // Copies that were removed by hand must not count as kept.
         let mut present = catalogue.clone();
-        let mut missing = Vec::new();
-        for entry in catalogue.taken() {
-            if self.target.find(&entry.name)? == Found::Absent {
-                present.forget(&entry.name);
-                missing.push(entry.name.clone());
-            }
-        }
-        let Some(newest) = catalogue.newest() else { return Ok(()) };
+        missing.iter().for_each(|name| present.forget(name));
         // A copy that is alone may have gone to a bare mount point.
-        if present.taken().count() < 2 || !self.is_stored(newest)? {
+        if present.taken().count() < 2 {
             return Ok(());
         }
         *removed = missing;
@@ -60,6 +60,9 @@ impl Runner {
                 continue;
             }
             if !is_stored {
+                if !self.shows(newest)? {
+                    return Ok(());
+                }
                 log::warn!("an old backup was modified, so it is not removed: {name}");
             } else if let Err(why) = self.target.place.remove(name) {
                 log::warn!("cannot remove an old backup yet: {why}");
@@ -69,6 +72,23 @@ impl Runner {
             removed.push(name.clone());
         }
         Ok(())
+    }
+
+    fn absent(&self, names: impl IntoIterator<Item = String>) -> Result<Vec<String>, BackupError> {
+        let mut absent = Vec::new();
+        for name in names {
+            if self.target.find(&name)? == Found::Absent {
+                absent.push(name);
+            }
+        }
+        Ok(absent)
+    }
+
+    /// Whether the target shows the newest copy. If not, the next run tries the removal again.
+    fn shows(&mut self, newest: &Entry) -> Result<bool, BackupError> {
+        let is_stored = self.is_stored(newest)?;
+        self.has_failed_removal |= !is_stored;
+        Ok(is_stored)
     }
 
     /// Forgets a lost copy that a new one has made up for, or the next proof would ask for it.

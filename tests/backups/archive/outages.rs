@@ -160,7 +160,11 @@ fn a_probe_fails_while_the_only_copy_is_gone() {
 fn nothing_is_removed_while_the_copies_cannot_be_seen() {
     let shelf = Shelf::new();
     let more = json!({ "timestamp": true, "keep": 2 });
-    let server = server(&shelf.exec_config(&commands(&shelf), &more));
+    // The target returns right after it has denied having the copy that the file `returns` names.
+    let mut commands = commands(&shelf);
+    let returns = r#"[ "$f" != "$(cat ../returns 2>/dev/null)" ] || rm -f ../hides"#;
+    commands["fetch"] = json!(format!("{} && {{ {returns}; }}", text(&commands["fetch"])));
+    let server = server(&shelf.exec_config(&commands, &more));
     let copy = text(&await_backup(&server)["last_name"]);
     let sequence = status(&server)["sequence"].as_u64().unwrap();
     set_flag(&shelf, "hides", true);
@@ -168,7 +172,8 @@ fn nothing_is_removed_while_the_copies_cannot_be_seen() {
         (status(&server)["sequence"].as_u64() > Some(sequence + 3)).then_some(())
     });
     assert!(shelf.copies().contains(&copy));
-    set_flag(&shelf, "hides", false);
+    fs::write(shelf.beside("returns"), &copy).unwrap();
+    eventually("the target returns", WAIT_MAX, || (!shelf.beside("hides").exists()).then_some(()));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     eventually("none was forgotten", WAIT_MAX, || (shelf.copies().len() == 2).then_some(()));
 }
