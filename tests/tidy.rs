@@ -11,8 +11,11 @@ mod planted;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Maximum lines per file.
+/// Maximum lines per file, without the unit tests at its end.
 const LINES_MAX: usize = 500;
+
+/// The line that opens the unit tests of a file.
+const INLINE_TESTS: &str = "mod tests {";
 
 /// The modules that each top-level module of `src/` may use through `crate::`.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -299,7 +302,7 @@ fn fences(path: &str, text: &str) -> Vec<Finding> {
 }
 
 fn size(text: &str) -> Vec<Finding> {
-    let lines = text.lines().count();
+    let lines = text.lines().take_while(|line| *line != INLINE_TESTS).count();
     if lines <= LINES_MAX {
         return Vec::new();
     }

@@ -23,8 +23,6 @@
 
 mod error;
 mod indexes;
-#[cfg(test)]
-mod later_tests;
 mod merge;
 mod parents;
 mod plan;

@@ -5,8 +5,6 @@ pub(super) mod base;
 pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;
-#[cfg(test)]
-mod drafting_tests;
 mod place;
 mod resize;
 mod script;

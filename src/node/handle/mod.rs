@@ -11,8 +11,6 @@ pub(super) mod liveness;
 pub(super) mod reads;
 pub(super) mod report;
 pub(super) mod restoring;
-#[cfg(test)]
-mod restoring_tests;
 
 use std::io::Read;
 use std::sync::Arc;

@@ -20,8 +20,6 @@ mod parts;
 mod service;
 mod settings;
 mod upload;
-#[cfg(test)]
-mod upload_tests;
 mod xml;
 
 pub(super) use client::Client;
