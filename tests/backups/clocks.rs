@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::faults::{Fault, Faults};
-use crate::shelf::{Shelf, await_backup};
+use crate::backups::shelf::{Shelf, await_backup};
 use crate::support::database;
+use crate::support::faults::{Fault, Faults};
 use crate::support::server::Options;
 
 const YEAR: i32 = 365 * 24 * 3600;

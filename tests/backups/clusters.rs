@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
 use crate::support::server::Server;
 use crate::support::{database, eventually};
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::shelf::Shelf;
+use crate::backups::shelf::Shelf;
 use crate::support::server::run;
 
 #[test]

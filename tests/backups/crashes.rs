@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, server};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server};
 use crate::support::{Random, environment_number, eventually};
 
 #[test]

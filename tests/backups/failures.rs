@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::disk::Disk;
 use crate::support::eventually;
 

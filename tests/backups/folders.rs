@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
 use crate::support::server::Server;
 use crate::support::{StopOnDrop, database, eventually};
 

@@ -9,9 +9,9 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::faults::{Fault, Faults};
-use crate::restore::flags;
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
+use crate::backups::restore::flags;
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status, unpack};
+use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::bucket::{Bucket, Fault, error};
-use crate::s3::{copy, put};
+use crate::backups::bucket::{Bucket, Fault, error};
+use crate::backups::s3::{copy, put};
 use crate::support::database;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::restore::{counter, database, digest, flags};
+use crate::backups::restore::{counter, database, digest, flags};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

@@ -5,7 +5,7 @@ use std::io::Read;
 use quorlite::backup::{Context, Copy, Stop, open_source, open_target};
 use serde_json::{Value, json};
 
-use crate::bucket::{Bucket, Fault, error};
+use crate::backups::bucket::{Bucket, Fault, error};
 use crate::support::Random;
 
 /// An object size slightly above two upload parts.
@@ -133,7 +133,13 @@ fn refusals_are_sentences_without_keys() {
         for word in words {
             assert!(error.contains(word), "{word} in: {error}");
         }
-        for key in [crate::bucket::ID, crate::bucket::SECRET, "WRONGWRONG", "NOBODY", "X-Amz"] {
+        for key in [
+            crate::backups::bucket::ID,
+            crate::backups::bucket::SECRET,
+            "WRONGWRONG",
+            "NOBODY",
+            "X-Amz",
+        ] {
             assert!(!error.contains(key), "{key} in: {error}");
         }
         assert!(read(sub).is_err(), "a refusal is not an empty bucket");

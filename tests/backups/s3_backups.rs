@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::bucket::{Bucket, Fault, ID, SECRET, error};
-use crate::restore::{self, digest};
-use crate::s3;
-use crate::shelf::{await_backup, counter, status};
+use crate::backups::bucket::{Bucket, Fault, ID, SECRET, error};
+use crate::backups::restore::{self, digest};
+use crate::backups::s3;
+use crate::backups::shelf::{await_backup, counter, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::bucket::{Bucket, Fault, error};
-use crate::s3::{copy, noise, put, read};
+use crate::backups::bucket::{Bucket, Fault, error};
+use crate::backups::s3::{copy, noise, put, read};
 
 /// An object size slightly above two upload parts.
 const LARGE: usize = (16 << 20) + 12_345;

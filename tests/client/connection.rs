@@ -9,8 +9,8 @@ mod tls;
 
 use std::path::Path;
 
-use crate::fake::{Fake, reply};
-use crate::program::{Ran, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{Ran, quorlite_alone};
 
 /// Starts a fake server that reports `name` as the leader.
 fn named(name: &'static str) -> Fake {

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::program::{quorlite, quorlite_alone};
-use crate::pseudo::Pseudo;
+use crate::client::program::{quorlite, quorlite_alone};
+use crate::client::pseudo::Pseudo;
 use crate::support::server::Options;
 
 #[test]

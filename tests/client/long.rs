@@ -6,8 +6,8 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::fake::{Fake, reply};
-use crate::program::{command, quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 /// Enough for several parts.

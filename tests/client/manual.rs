@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 
 use quorlite::manual::{PAGES, find};
 
-use crate::program::{PROGRAM, quorlite_alone};
+use crate::client::program::{PROGRAM, quorlite_alone};
 use crate::support::server::{self, Server};
 
 const README_LINES_MAX: usize = 150;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::fake::{Fake, reply};
-use crate::program::{Ran, quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{Ran, quorlite, quorlite_alone};
 use crate::support::server::{Options, PROGRAM, Server, free_port};
 
 /// A node that never becomes ready, because the cluster it waits for does not exist.

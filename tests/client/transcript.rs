@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::program::PROGRAM;
+use crate::client::program::PROGRAM;
 use crate::support::server::Server;
 
 /// Runs a transcript on a fresh server. Returns the difference, if any.

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 
 /// Each request runs once with each node as leader. `#` stands for that node's number.
 const REQUESTS: &[&[&str]] = &[

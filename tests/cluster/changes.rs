@@ -11,7 +11,7 @@ use quorlite::os::{lock, spawn};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, Plan};
+use crate::cluster::harness::{Cluster, Plan};
 use crate::support::eventually;
 use crate::support::server::Options;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Plan};
+use crate::cluster::harness::{Cluster, Plan};
 use crate::support::eventually;
 
 /// Timeout for an event on a busy machine.

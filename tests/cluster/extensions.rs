@@ -10,7 +10,7 @@ use flate2::write::{DeflateEncoder, GzEncoder};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::eventually;
 use crate::support::server::Options;
 

@@ -8,7 +8,7 @@ use std::io;
 
 use serde_json::Value;
 
-use crate::linear::{Call, Operation};
+use crate::checker::linear::{Call, Operation};
 use crate::support::client::Reply;
 
 #[derive(Clone, Debug, PartialEq)]

@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Between, Cluster, Plan};
+use crate::cluster::harness::{Between, Cluster, Plan};
 use crate::support::eventually;
-use crate::writes::Writes;
+use crate::support::writes::Writes;
 
 /// Observation time, which spans many heartbeats.
 const IDLE: Duration = Duration::from_secs(12);
@@ -66,7 +66,7 @@ fn an_idle_cluster_writes_nothing() {
     let plan = Plan { between: Between::Nothing, is_on_disk: true, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(1).execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
-    cluster.converge(crate::cluster::CONVERGE_MAX);
+    cluster.converge(crate::cluster::harness::CONVERGE_MAX);
     let look = || -> Vec<Writes> {
         let nodes = (1..=3).map(|number| cluster.node(number));
         nodes.map(|node| Writes::of(node.pid().expect("it runs"), node.directory())).collect()

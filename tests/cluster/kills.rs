@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Between, CONVERGE_MAX, Cluster, Plan};
-use crate::story::{Story, seed};
+use crate::cluster::harness::{Between, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::story::{Story, seed};
+use crate::cluster::workload::Workload;
 use crate::support::golden::say;
 use crate::support::{Random, environment_number};
-use crate::workload::Workload;
 
 /// Number of leader kills used to measure failover time.
 const FAILOVERS: u64 = 5;
@@ -190,7 +190,7 @@ fn nothing_happens_and_no_request_fails() {
     workload.await_writes(501_u64.saturating_sub(workload.written()), CONVERGE_MAX);
     let record = workload.stop();
     cluster.converge(CONVERGE_MAX);
-    crate::workload::verify(&cluster, &record, "no faults");
+    crate::cluster::workload::verify(&cluster, &record, "no faults");
     // A few requests may time out on a busy machine.
     let late: u64 = record.reasons.values().sum();
     assert!(late * 200 <= record.done, "{late} of {}: {:?}", record.done, record.reasons);

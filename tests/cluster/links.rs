@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use quorlite::os::{lock, spawn};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::sockets;
+use crate::cluster::sockets;
 use crate::support::Random;
 
 /// Polling interval of the proxies.

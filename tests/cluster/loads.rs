@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use serde_json::json;
 
-use crate::cluster::{Cluster, Plan};
-use crate::story::{Story, seed};
+use crate::cluster::harness::{Cluster, Plan};
+use crate::cluster::story::{Story, seed};
 use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::{StopOnDrop, database, eventually};
@@ -244,7 +244,7 @@ fn a_long_statement_causes_no_election() {
     assert!(took > Duration::from_secs(2), "{took:?} shows nothing");
     eventually("the followers have it too", SLOW_MAX, || {
         let sql = "SELECT count(*) FROM sqlite_schema WHERE name = 'long_one'";
-        let found = |node: &crate::node::Node| node.rows(sql) == json!([[1]]);
+        let found = |node: &crate::cluster::node::Node| node.rows(sql) == json!([[1]]);
         story.cluster.nodes.iter().all(found).then_some(())
     });
     assert_eq!(story.cluster.term(), term, "an election because of a long statement");

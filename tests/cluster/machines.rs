@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cluster::{Between, Cluster, Plan};
-use crate::faults::Fault;
-use crate::story::Story;
+use crate::cluster::harness::{Between, Cluster, Plan};
+use crate::cluster::story::Story;
 use crate::support::disk::Disk;
+use crate::support::faults::Fault;
 use crate::support::{Random, eventually};
 
 /// Size of each node's disk in the full-disk tests.

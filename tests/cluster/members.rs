@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Between, Cluster, Plan};
-use crate::story::Story;
+use crate::cluster::harness::{Between, Cluster, Plan};
+use crate::cluster::story::Story;
 use crate::support::eventually;
 
 /// Timeout for a membership change to reach all nodes.

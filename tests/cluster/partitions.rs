@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Between, Cluster, Plan};
-use crate::links::Rule;
-use crate::story::Story;
+use crate::cluster::harness::{Between, Cluster, Plan};
+use crate::cluster::links::Rule;
+use crate::cluster::story::Story;
 use crate::support::eventually;
 use crate::support::golden::say;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
-use crate::node::Node;
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::node::Node;
 use crate::support::disk::Disk;
 use crate::support::eventually;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Plan};
-use crate::node::Node;
-use crate::rotten;
-use crate::story::Story;
+use crate::cluster::harness::{Cluster, Plan};
+use crate::cluster::node::Node;
+use crate::cluster::story::Story;
 use crate::support::eventually;
+use crate::support::rot;
 
 const NEEDLE: &str = "a row that nobody will ever write again";
 
@@ -33,7 +33,7 @@ fn plant(cluster: &Cluster) {
         eventually("the row is in the main file", WORK_MAX, || {
             let has_it = has_table(node, "quiet");
             node.request("POST", "/snapshot", b"");
-            (has_it && rotten::count_text(&rotten::database_in(node.directory()), NEEDLE) == 1)
+            (has_it && rot::count_text(&rot::database_in(node.directory()), NEEDLE) == 1)
                 .then_some(())
         });
     }
@@ -46,8 +46,8 @@ fn has_table(node: &Node, name: &str) -> bool {
 }
 
 fn rot(cluster: &Cluster, number: usize) {
-    let path = rotten::database_in(cluster.node(number).directory());
-    assert_eq!(rotten::flip_text(&path, NEEDLE), 1, "the row is in the main file");
+    let path = rot::database_in(cluster.node(number).directory());
+    assert_eq!(rot::flip_text(&path, NEEDLE), 1, "the row is in the main file");
 }
 
 /// Returns a node's scrub status.
@@ -238,7 +238,7 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
     story.kill9(victim);
     let bodies = std::fs::read_dir(story.cluster.node(victim).directory().join("bodies"));
     let body = bodies.expect("the folder is there").next().expect("a body is kept");
-    rotten::flip(&body.expect("it can be read").path(), 50);
+    rot::flip(&body.expect("it can be read").path(), 50);
     story.spawn(victim);
     story.cluster.await_all_ready(WORK_MAX);
     let has_said = |what: &str| story.cluster.node(victim).said().contains(what);
@@ -262,7 +262,7 @@ fn a_node_whose_log_is_damaged_refuses_and_joins_again_as_new() {
     let logs = std::fs::read_dir(directory.join("raft")).expect("the folder is there");
     let mut logs: Vec<_> = logs.map(|log| log.expect("it can be read").path()).collect();
     logs.sort();
-    rotten::flip(&logs[0], 300);
+    rot::flip(&logs[0], 300);
     story.cluster.spawn(victim);
     let status = story.cluster.node_mut(victim).await_end(WORK_MAX);
     assert!(!status.success(), "it starts from a damaged log");

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
-use crate::links::Rule;
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::links::Rule;
 
 /// Timeout for a transfer on a busy machine.
 const ARRIVAL_MAX: Duration = Duration::from_secs(120);

@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::workload::{Workload, verify};
 use crate::support::golden::say;
 use crate::support::{Random, environment_number};
-use crate::workload::{Workload, verify};
 
 /// Acknowledged writes required before and after the faults for the test to be meaningful.
 const WRITES_MIN: u64 = 100;

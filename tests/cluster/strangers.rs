@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cluster::{Cluster, Plan};
-use crate::story::{Story, seed};
+use crate::cluster::harness::{Cluster, Plan};
+use crate::cluster::story::{Story, seed};
 use crate::support::{Random, eventually};
 
 /// Timeout for a node that cannot start to exit.
@@ -111,7 +111,10 @@ fn messages_of_another_cluster_change_nothing() {
         story.cluster.links().set(
             number,
             lost,
-            crate::links::Rule { is_refused: true, ..crate::links::Rule::default() },
+            crate::cluster::links::Rule {
+                is_refused: true,
+                ..crate::cluster::links::Rule::default()
+            },
         );
     }
     story.pass(100);

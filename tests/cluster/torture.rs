@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cluster::{Cluster, Plan};
-use crate::faults::Fault;
-use crate::links::Rule;
-use crate::story::{Story, seed};
+use crate::cluster::harness::{Cluster, Plan};
+use crate::cluster::links::Rule;
+use crate::cluster::story::{Story, seed};
 use crate::support::disk::Disk;
 use crate::support::environment_number;
+use crate::support::faults::Fault;
 use crate::support::golden::say;
 
 /// Default duration.

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use quorlite::os::spawn;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
-use crate::history::{Outcome, Record};
-use crate::linear::{self, Answer, Call, Operation};
+use crate::checker::linear::{self, Answer, Call, Operation};
+use crate::cluster::harness::Cluster;
+use crate::cluster::history::{Outcome, Record};
 use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::{Random, environment_number, eventually};

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
 
-use crate::PATIENCE;
+use crate::console::PATIENCE;
 use crate::support::client::Client;
 use crate::support::eventually;
 use crate::support::server::free_port;

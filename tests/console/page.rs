@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::browser::{Browser, ENTER, story};
+use crate::console::browser::{Browser, ENTER, story};
+use crate::console::{after_an_accident, replica_of, with_users};
 use crate::support::server::{Options, Server};
-use crate::{after_an_accident, replica_of, with_users};
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";

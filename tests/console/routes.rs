@@ -4,11 +4,11 @@ use std::net::Shutdown;
 
 use serde_json::{Value, json};
 
+use crate::console::{PATIENCE, after_an_accident, archived, replica_of, with_users};
 use crate::support::client::{Client, Reply};
 use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::server::{Options, Server, basic};
-use crate::{PATIENCE, after_an_accident, archived, replica_of, with_users};
 
 const COUNT: &str = "SELECT count(*) FROM customers";
 

@@ -2,7 +2,7 @@
 
 use quorlite::command::Batch;
 
-use crate::support::{Database, Dice, batch, show, statement};
+use crate::database::support::{Database, Dice, batch, show, statement};
 
 const SCHEMA: &[&str] = &[
     "CREATE TABLE parent(id INTEGER PRIMARY KEY, n UNIQUE)",

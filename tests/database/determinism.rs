@@ -2,7 +2,7 @@
 
 use quorlite::command::Batch;
 
-use crate::support::{Database, Dice, batch, show};
+use crate::database::support::{Database, Dice, batch, show};
 
 /// Requests that use every source of nondeterminism.
 fn entries() -> Vec<Batch> {

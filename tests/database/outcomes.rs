@@ -2,7 +2,7 @@
 
 use quorlite::command::{Parameters, Statement, Value};
 
-use crate::support::{Database, batch, show, statement};
+use crate::database::support::{Database, batch, show, statement};
 
 fn run(database: &mut Database, sql: &str, parameters: Parameters) -> String {
     let mut request = batch(&[]);
@@ -195,7 +195,7 @@ fn text_is_never_broken_and_types_are_declared_ones() {
         batch(&["INSERT INTO t VALUES(1, 2, CAST(x'61ff62' AS TEXT)) RETURNING *, a+1"]);
     request.statements.push(statement("SELECT a AS z FROM t"));
     let applied = db.apply(&[request]);
-    let rows = crate::support::rows(&applied[0].outcomes[0]);
+    let rows = crate::database::support::rows(&applied[0].outcomes[0]);
     assert_eq!(rows.declared, ["decimal(10,2)", "timestamp with time zone", "", ""]);
     assert_eq!(rows.values[2], Value::Text("a\u{fffd}b".to_owned()));
 }

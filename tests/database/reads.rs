@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorlite::db::readers::{Gone, QueryOptions, ReadError, Readers};
 
-use crate::support::{Database, nobody_leaves, query, rows, show, statement};
+use crate::database::support::{Database, nobody_leaves, query, rows, show, statement};
 
 const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n) SELECT count(*) FROM n";

@@ -7,7 +7,7 @@ use quorlite::db::fault::FaultKind;
 use quorlite::db::readers::QueryOptions;
 use quorlite::db::scan;
 
-use crate::support::{Database, batch, query, show, task};
+use crate::database::support::{Database, batch, query, show, task};
 
 const REFUSED: &[&str] = &[
     "ATTACH 'other.db' AS x",

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use quorlite::command::Stamp;
 use quorlite::db::fault::Fault;
 
-use crate::support::{Database, show};
+use crate::database::support::{Database, show};
 
 fn load(db: &mut Database, mut sql: &[u8]) -> Result<String, Fault> {
     let outcome = db.applier.as_mut().expect("open").apply_script(Stamp::default(), &mut sql)?;

@@ -9,7 +9,7 @@ use quorlite::db::mark::{Mark, State};
 use quorlite::db::{recovery, replace};
 use tempfile::TempDir;
 
-use crate::support::{Node, folder, generous, photograph};
+use crate::files::support::{Node, folder, generous, photograph};
 
 /// Copies a folder as `cp -r` does. The checksums of pages are lost, as in a large database.
 fn copied(from: &Path) -> TempDir {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use quorlite::db::mark::{Mark, State};
 use quorlite::db::recovery::{self, RecoveryError};
 
-use crate::support::{
+use crate::files::support::{
     Node, assert_sound, file_ending, folder, generous, open_writer, photograph, query,
 };
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use quorlite::db::dump::{self, Selection};
 use rusqlite::Connection;
 
-use crate::support::{Node, assert_sound, digest, folder, generous, has_shell, query};
+use crate::files::support::{Node, assert_sound, digest, folder, generous, has_shell, query};
 
 fn text_of(node: &Node, selection: Selection) -> Vec<u8> {
     let mut text = Vec::new();

@@ -14,7 +14,7 @@ use quorlite::db::work::Interrupter;
 use quorlite::raft::EntryId;
 use rusqlite::Connection;
 
-use crate::support::{folder, generous, has_shell, query};
+use crate::files::support::{folder, generous, has_shell, query};
 
 const SCHEMA: &str =
     "SELECT type, name, sql FROM sqlite_schema WHERE name <> 'sqlite_stat4' ORDER BY 1, 2";

@@ -10,7 +10,7 @@ use quorlite::db::load::{self, LoadError};
 use quorlite::db::upload::{Kind, Room, Upload};
 use rusqlite::Connection;
 
-use crate::support::{assert_sound, folder, query};
+use crate::files::support::{assert_sound, folder, query};
 
 fn make(folder: &Path, sql: &str) -> PathBuf {
     let path = folder.join("original");

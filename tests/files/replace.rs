@@ -7,7 +7,7 @@ use quorlite::db::mark::Mark;
 use quorlite::db::replace::{self, ReplaceError};
 use rusqlite::Connection;
 
-use crate::support::{Node, assert_sound, folder, generous, open_writer, photograph, query};
+use crate::files::support::{Node, assert_sound, folder, generous, open_writer, photograph, query};
 
 fn body(folder: &Path, value: i64) -> PathBuf {
     let path = folder.join(format!("body-{value}"));

@@ -16,7 +16,7 @@ use quorlite::storage::{Entry, Log, Options};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-use crate::support::folder;
+use crate::files::support::folder;
 
 /// A hand-built data directory with no applied entries.
 struct Directory {

@@ -11,7 +11,7 @@ use quorlite::db::snapshot::{Breach, Limits, Pins, WAL_BYTES_WORTH_FREEING};
 use quorlite::db::{compress, vacuum};
 use rusqlite::Connection;
 
-use crate::support::{Node, assert_sound, digest, folder, generous, query};
+use crate::files::support::{Node, assert_sound, digest, folder, generous, query};
 
 const TABLES: &str =
     "CREATE TABLE a(id INTEGER PRIMARY KEY, x); CREATE TABLE z(id INTEGER PRIMARY KEY, x)";

@@ -7,7 +7,7 @@ use quorlite::db::load::{self, LoadError};
 use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
-use crate::support::folder;
+use crate::files::support::folder;
 
 /// Creates a database with a custom collation and function available.
 fn make(folder: &Path, sql: &str) -> PathBuf {

@@ -164,5 +164,5 @@ pub(crate) fn assert_sound(connection: &Connection) {
 /// Whether the sqlite3 shell is installed.
 pub(crate) fn has_shell() -> bool {
     let status = Command::new("sqlite3").arg("--version").stdout(Stdio::null()).status();
-    status.inspect_err(|error| crate::skipping::skip(&format!("sqlite3: {error}"))).is_ok()
+    status.inspect_err(|error| crate::support::skipping::skip(&format!("sqlite3: {error}"))).is_ok()
 }

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use quorlite::api::forward::{Fate, Forwarder, Lookup, Outgoing, Passed, Terms, Upload};
 use quorlite::http::Method;
 
-use crate::support::{Fake, answered, execute, fate, leader_at, terms, why};
+use crate::forwarding::support::{Fake, answered, execute, fate, leader_at, terms, why};
 
 /// Returns an address with no listener.
 fn nobody() -> String {
-    format!("127.0.0.1:{}", crate::common::server::free_port())
+    format!("127.0.0.1:{}", crate::support::server::free_port())
 }
 
 #[test]
@@ -82,7 +82,9 @@ fn silence_ends_with_the_clients_timeout_as_an_unknown_outcome() {
     assert_eq!(fate(&passed), Some(Fate::Unknown));
     assert!(why(passed).ends_with("it did not answer in time"));
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
-    crate::common::eventually("the request arrives", Duration::from_secs(60), || fake.seen().pop());
+    crate::support::eventually("the request arrives", Duration::from_secs(60), || {
+        fake.seen().pop()
+    });
     assert_eq!(fake.seen().len(), 1);
 }
 

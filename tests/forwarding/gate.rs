@@ -11,7 +11,7 @@ use quorlite::db::snapshot;
 use quorlite::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
 use quorlite::node::{self, Node};
 
-use crate::support::{answered, leader_at, terms};
+use crate::forwarding::support::{answered, leader_at, terms};
 
 /// A stub for the Raft message handler.
 struct Messages;
@@ -175,7 +175,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
     assert_eq!(stranger.0, 403);
     assert!(get(("/db/query", "q=SELECT+count(*)+FROM+t")).2.contains("[[3]]"));
 
-    let mut client = crate::common::client::Client::connect(leading.raft).unwrap();
+    let mut client = crate::support::client::Client::connect(leading.raft).unwrap();
     let message = client.request("POST", "/raft/now", &[], b"x").unwrap();
     assert_eq!(message.text(), "message at /raft/now");
     let message = client.request("GET", "/forwardx/db/query", &[], b"").unwrap();
@@ -187,7 +187,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
 fn queued_requests_with_other_credentials_are_another_batch() {
     let directory = tempfile::tempdir().unwrap();
     let leading = Leading::start(directory.path());
-    let mut client = crate::common::client::Client::connect(leading.raft).unwrap();
+    let mut client = crate::support::client::Client::connect(leading.raft).unwrap();
     let mut post = |target: &str, who: &str, body: &str| {
         let headers = [("X-Quorlite-Secret", "s3"), ("Authorization", who)];
         let path = format!("/forward/db/execute?{target}");

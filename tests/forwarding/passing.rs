@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorlite::api::forward::{Forwarder, Lookup, Outgoing, SecretHeader, Upload};
 use quorlite::http::Method;
 
-use crate::support::{Fake, answered, execute, header, terms};
+use crate::forwarding::support::{Fake, answered, execute, header, terms};
 
 #[test]
 fn the_request_arrives_as_it_was_with_the_clients_credentials() {

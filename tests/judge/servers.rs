@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 use super::generator::Request;
 use super::plain::{Answer, has_failed};
 use super::play::Subject;
-use crate::cluster::{Between, CONVERGE_MAX, Cluster, Plan};
-use crate::node::Node;
+use crate::cluster::harness::{Between, CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::node::Node;
 
 /// Each write begins with this. Its result is the request's place in the log.
 const TAKE_TURN: &str = "UPDATE turn SET n = n + 1 RETURNING n";

@@ -7,8 +7,8 @@ use quorlite::raft::{
     NodeId, Payload, Ready, Role, Start, Term,
 };
 
-use crate::show;
-use crate::words::{Words, entry};
+use crate::raft::show;
+use crate::raft::words::{Words, entry};
 
 /// Minimum election timeout.
 const ELECTION_TICKS: u32 = 10;

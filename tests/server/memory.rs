@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::small_box::DEBUG_BYTES;
+use crate::server::small_box::DEBUG_BYTES;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server, run};
 use crate::support::{Random, database, eventually};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::rot;
 use crate::support::eventually;
+use crate::support::rot;
 use crate::support::server::{Options, Server};
 
 /// Disables the scrub rate limit.

@@ -3,9 +3,9 @@
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::rot;
 use crate::support::database;
 use crate::support::eventually;
+use crate::support::rot;
 use crate::support::server::{Options, Server};
 
 #[test]

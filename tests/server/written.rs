@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::eventually;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server};
-use crate::writes::{Writes, given};
+use crate::support::writes::{Writes, given};
 
 /// How long an idle node is watched.
 const IDLE: Duration = Duration::from_secs(12);

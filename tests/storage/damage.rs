@@ -2,7 +2,7 @@
 
 use quorlite::storage::{Entry, Flaw, Log, OpenError};
 
-use crate::support::*;
+use crate::storage::support::*;
 
 /// Writes three synced batches. Returns the entries and the file length after each batch.
 fn three_batches(folder: &std::path::Path) -> (Vec<Entry>, Vec<usize>) {

@@ -5,7 +5,7 @@ use std::fs;
 use quorlite::raft::EntryKind;
 use quorlite::storage::{Entry, Log, OpenError};
 
-use crate::support::*;
+use crate::storage::support::*;
 
 const NAME: &str = "0000000003-00000000000000000007.log";
 const SALT: u32 = 0x0bad_cafe;

@@ -1,13 +1,10 @@
 //! Simulates a full disk with a file size limit in a child process.
 
-use std::process::Command;
-
 use quorlite::storage::{Log, LogError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::*;
-
-const CHILD: &str = "QUORLITE_TEST_FULL_CHILD";
+use crate::storage::support::*;
+use crate::support::alone;
 
 fn limit(bytes: Option<u64>) {
     let maximum = getrlimit(Resource::Fsize).maximum;
@@ -20,56 +17,48 @@ fn is_full(result: &Result<(), LogError>) -> bool {
 
 #[test]
 fn a_full_disk_drops_the_batch_and_no_more() {
-    // The limit is process-wide, so the test reruns itself in a child process.
-    if std::env::var_os(CHILD).is_none() {
-        let status = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "full::a_full_disk_drops_the_batch_and_no_more"])
-            .env(CHILD, "1")
-            .status()
-            .unwrap();
-        assert!(status.success());
-        return;
-    }
-    // Without a handler, SIGXFSZ would kill the process.
-    let flag = std::sync::Arc::default();
-    signal_hook::flag::register(25, flag).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let (mut log, _) = open(folder.path(), exact());
-    log.set_hard_state(&hard_state(1, "n1"));
-    for index in 1..=5 {
-        log.append(&entry(1, index));
-    }
-    log.sync().unwrap();
-    let before = image(folder.path());
-    let length = only_file(&before).1.len() as u64;
-
-    // Leave space for only the first record of the batch.
-    limit(Some(length + 100));
-    for _ in 0..2 {
-        log.truncate_from(5);
-        log.append(&sized(2, 5, 10));
-        log.append(&sized(2, 6, 500));
-        log.set_hard_state(&hard_state(2, "n2"));
-        assert_eq!(log.last(), id(2, 6));
-        assert!(is_full(&log.sync()));
-        unchanged(&log, &before, folder.path());
-    }
-    assert!(is_full(&{
-        for index in 6..=8 {
+    alone(|| {
+        // Without a handler, SIGXFSZ would kill the process.
+        let flag = std::sync::Arc::default();
+        signal_hook::flag::register(25, flag).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let (mut log, _) = open(folder.path(), exact());
+        log.set_hard_state(&hard_state(1, "n1"));
+        for index in 1..=5 {
             log.append(&entry(1, index));
         }
-        log.reset(id(3, 50))
-    }));
-    unchanged(&log, &before, folder.path());
+        log.sync().unwrap();
+        let before = image(folder.path());
+        let length = only_file(&before).1.len() as u64;
 
-    limit(None);
-    log.append(&entry(3, 6));
-    log.sync().unwrap();
-    drop(log);
-    let (log, recovered) = open(folder.path(), exact());
-    assert_eq!(recovered.cut, None);
-    assert_eq!(recovered.hard_state, hard_state(1, "n1"));
-    assert_eq!((log.last(), entries(&log).len()), (id(3, 6), 6));
+        // Leave space for only the first record of the batch.
+        limit(Some(length + 100));
+        for _ in 0..2 {
+            log.truncate_from(5);
+            log.append(&sized(2, 5, 10));
+            log.append(&sized(2, 6, 500));
+            log.set_hard_state(&hard_state(2, "n2"));
+            assert_eq!(log.last(), id(2, 6));
+            assert!(is_full(&log.sync()));
+            unchanged(&log, &before, folder.path());
+        }
+        assert!(is_full(&{
+            for index in 6..=8 {
+                log.append(&entry(1, index));
+            }
+            log.reset(id(3, 50))
+        }));
+        unchanged(&log, &before, folder.path());
+
+        limit(None);
+        log.append(&entry(3, 6));
+        log.sync().unwrap();
+        drop(log);
+        let (log, recovered) = open(folder.path(), exact());
+        assert_eq!(recovered.cut, None);
+        assert_eq!(recovered.hard_state, hard_state(1, "n1"));
+        assert_eq!((log.last(), entries(&log).len()), (id(3, 6), 6));
+    });
 }
 
 fn unchanged(log: &Log, before: &Image, folder: &std::path::Path) {

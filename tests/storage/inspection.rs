@@ -4,7 +4,7 @@ use quorlite::raft::EntryKind;
 use quorlite::storage::inspect::{Condition, Piece, inspect};
 use quorlite::storage::{Flaw, Kind};
 
-use crate::support::*;
+use crate::storage::support::*;
 
 fn pieces(folder: &std::path::Path) -> Vec<Piece> {
     let before = image(folder);

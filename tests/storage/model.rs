@@ -3,7 +3,7 @@
 use quorlite::raft::{EntryId, HardState};
 use quorlite::storage::{Entry, Log, Options, ReadError};
 
-use crate::support::*;
+use crate::storage::support::*;
 
 #[derive(Clone, Default)]
 struct Model {

@@ -1,6 +1,6 @@
 //! Power cuts: any subset of the sectors of the batch being synced may reach the disk.
 
-use crate::support::*;
+use crate::storage::support::*;
 use quorlite::raft::HardState;
 use quorlite::storage::{Entry, Log, Options};
 

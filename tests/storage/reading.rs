@@ -2,7 +2,7 @@
 
 use quorlite::storage::{Options, ReadError};
 
-use crate::support::*;
+use crate::storage::support::*;
 
 #[test]
 fn a_reader_sees_what_is_buffered_and_what_is_old() {

@@ -5,13 +5,17 @@
 pub(crate) mod client;
 pub(crate) mod database;
 pub(crate) mod disk;
+pub(crate) mod faults;
 pub(crate) mod golden;
 mod names;
 pub(crate) mod ports;
+pub(crate) mod rot;
 pub(crate) mod server;
 pub(crate) mod skipping;
 pub(crate) mod synced;
+pub(crate) mod writes;
 
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -26,6 +30,20 @@ impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
+}
+
+/// Runs a test in a process of its own, for a test that limits or measures its whole process.
+pub(crate) fn alone(test: impl FnOnce()) {
+    const CHILD: &str = "QUORLITE_TEST_ALONE";
+    if std::env::var_os(CHILD).is_some() {
+        return test();
+    }
+    let thread = std::thread::current();
+    let name = thread.name().expect("a test's thread has the name of the test");
+    let mut child = Command::new(std::env::current_exe().expect("this program has a path"));
+    let output = child.args(["--exact", name]).env(CHILD, "1").output().expect("it can be run");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && said.contains(" 1 passed"), "{said}");
 }
 
 /// Polls `look` until it returns `Some`. Panics with `what` after `deadline`.

@@ -2,9 +2,9 @@
 
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
 
-use crate::certificates::{Authority, Identity, text};
-use crate::program::quorlite;
-use crate::visitor::Visitor;
+use crate::client::program::quorlite;
+use crate::tls::certificates::{Authority, Identity, text};
+use crate::tls::visitor::Visitor;
 
 fn flags(authority: &Authority, server: &Identity, more: &[&str]) -> Vec<String> {
     let mut flags = server.flags("http");

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::certificates::Authority;
 use crate::support::eventually;
 use crate::support::server::Server;
-use crate::visitor::Visitor;
+use crate::tls::certificates::Authority;
+use crate::tls::visitor::Visitor;
 
 const SOON: Duration = Duration::from_secs(60);
 

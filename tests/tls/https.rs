@@ -5,10 +5,10 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::json;
 
-use crate::certificates::{Authority, Identity, text};
-use crate::program::{Ran, quorlite};
+use crate::client::program::{Ran, quorlite};
 use crate::support::server::{Server, free_port, run};
-use crate::visitor::Visitor;
+use crate::tls::certificates::{Authority, Identity, text};
+use crate::tls::visitor::Visitor;
 
 fn server(authority: &Authority) -> (Server, Visitor) {
     let identity = authority.vouch("server", |_| {});

@@ -9,10 +9,10 @@ use rcgen::{CertificateParams, DnType, SanType, date_time_ymd};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::certificates::{Authority, Identity, text};
 use crate::support::eventually;
 use crate::support::server::{Server, free_port, run};
-use crate::visitor::{Answer, Visitor};
+use crate::tls::certificates::{Authority, Identity, text};
+use crate::tls::visitor::{Answer, Visitor};
 
 const SOON: Duration = Duration::from_secs(60);
 

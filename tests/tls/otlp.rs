@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::certificates::{Authority, text};
 use crate::support::eventually;
 use crate::support::server::Options;
+use crate::tls::certificates::{Authority, text};
 
 /// Timeout for a few pushes on a busy machine.
 const PUSHED_MAX: Duration = Duration::from_secs(90);

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::certificates::{Authority, Identity, text};
 use crate::support::eventually;
-use crate::visitor::Visitor;
+use crate::tls::certificates::{Authority, Identity, text};
+use crate::tls::visitor::Visitor;
 
 /// Timeout for the server to notice a changed file.
 const SOON: Duration = Duration::from_secs(30);

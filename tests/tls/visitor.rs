@@ -10,9 +10,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 
-use crate::certificates::{Authority, Identity};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
+use crate::tls::certificates::{Authority, Identity};
 
 /// Default read and write timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use quorlite::command::{Command, Stamp, Work};
 use quorlite::raft::{EntryKind, Payload};
 
-use crate::proxy::Proxy;
-use crate::raw::{self, Frame, u64s};
-use crate::support::{Node, Told, body, heartbeat, is_same, noise};
+use crate::transport::proxy::Proxy;
+use crate::transport::raw::{self, Frame, u64s};
+use crate::transport::support::{Node, Told, body, heartbeat, is_same, noise};
 
 const MIB: usize = 1 << 20;
 

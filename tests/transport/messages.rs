@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use quorlite::raft::{Append, Content, EntryId, EntryKind, Head, Message, Payload};
 use quorlite::storage::Entry;
 
-use crate::proxy::Proxy;
-use crate::support::{Node, PATIENCE, SOON, Told, heartbeat};
+use crate::transport::proxy::Proxy;
+use crate::transport::support::{Node, PATIENCE, SOON, Told, heartbeat};
 
 fn pair() -> (Node, Node) {
     let (mut a, mut b) = (Node::new("a/1"), Node::new("b/1"));

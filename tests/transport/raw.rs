@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::support::{CLUSTER, Node};
+use crate::transport::support::{CLUSTER, Node};
 
 pub(crate) const HEARTBEAT: u8 = 5;
 pub(crate) const APPEND: u8 = 7;

@@ -10,8 +10,8 @@ use quorlite::stats::{self, Stat};
 use quorlite::transport::{CallError, Known, SECRET_HEADER, Secret, call, marked};
 use serde_json::json;
 
-use crate::raw::{self, Frame, Posted, u64s};
-use crate::support::{Node, PATIENCE, Told, heartbeat, noise};
+use crate::transport::raw::{self, Frame, Posted, u64s};
+use crate::transport::support::{Node, PATIENCE, Told, heartbeat, noise};
 
 const PATHS: [&str; 3] = ["/raft/message", "/raft/body", "/raft/snapshot"];
 

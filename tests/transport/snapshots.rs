@@ -8,9 +8,9 @@ use quorlite::raft::{EntryId, Message, Payload};
 use quorlite::transport::ReceivedSnapshot;
 use sha2::{Digest as _, Sha256};
 
-use crate::proxy::Proxy;
-use crate::raw::{self, Frame, Posted, u64s};
-use crate::support::{Node, Told, is_same, noise};
+use crate::transport::proxy::Proxy;
+use crate::transport::raw::{self, Frame, Posted, u64s};
+use crate::transport::support::{Node, Told, is_same, noise};
 
 const MIB: usize = 1 << 20;
 const LAST: EntryId = EntryId { term: 3, index: 30 };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorlite::raft::EntryKind;
 
-use crate::support::{Node, Told, heartbeat, noise};
+use crate::transport::support::{Node, Told, heartbeat, noise};
 
 fn pair() -> (Node, Node) {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));

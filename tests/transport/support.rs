@@ -237,7 +237,7 @@ impl Node {
         let own = Arc::new(Own::new(id.to_owned(), secret));
         own.set_cluster(cluster);
         let links = links(&own, log.reader(), &ears);
-        let address = format!("127.0.0.1:{}", crate::ports::free_port());
+        let address = format!("127.0.0.1:{}", crate::support::ports::free_port());
         let server = serve(&address, &own, log.reader(), &ears);
         let (server, address) = server.expect("it works on this machine");
         Self {

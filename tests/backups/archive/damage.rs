@@ -8,7 +8,7 @@ use super::{
     after, applied, archiving, assert_refused, await_archived, await_copy, await_log, contents,
     fields, fill_file, log_files, restored,
 };
-use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, status};
 use crate::support::eventually;
 
 #[test]

@@ -8,8 +8,8 @@ use super::{
     after, applied, archiving, assert_refused, await_archived, await_copy, client, contents,
     fields, restored,
 };
-use crate::restore;
-use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::restore;
+use crate::backups::shelf::{Shelf, WAIT_MAX, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

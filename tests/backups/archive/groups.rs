@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::{archiving, await_archived, fields};
-use crate::shelf::Shelf;
+use crate::backups::shelf::Shelf;
 
 #[test]
 fn the_group_of_the_folder_can_read_everything() {

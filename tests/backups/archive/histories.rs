@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::truth::{self, State, TABLES, WORDS};
 use super::{applied, await_archived, await_copy, client, fields};
-use crate::shelf::Shelf;
+use crate::backups::shelf::Shelf;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database, environment_number};

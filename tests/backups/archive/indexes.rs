@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use super::{applied, assert_refused, await_archived, await_copy, client, fields, restored};
-use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 

@@ -21,7 +21,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::shelf::{Shelf, WAIT_MAX, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
 use crate::support::{database, eventually, ports};
 

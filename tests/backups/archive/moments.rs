@@ -8,10 +8,10 @@ use super::{
     after, applied, archiving, assert_refused, await_archived, await_copy, client, contents,
     fields, restored,
 };
-use crate::bucket::Bucket;
-use crate::gcs::Mock;
-use crate::restore;
-use crate::shelf::Shelf;
+use crate::backups::bucket::Bucket;
+use crate::backups::gcs::Mock;
+use crate::backups::restore;
+use crate::backups::shelf::Shelf;
 use crate::support::server::Options;
 use crate::support::{Random, environment_number};
 

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::{
     after, applied, archiving, await_archived, await_copy, await_log, commands, contents, fields,
 };
-use crate::bucket::{Bucket, Fault};
-use crate::gcs::Mock;
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::backups::bucket::{Bucket, Fault};
+use crate::backups::gcs::Mock;
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

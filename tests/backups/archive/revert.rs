@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 
 use super::{applied, archiving, await_archived, client, contents, fields};
-use crate::shelf::Shelf;
+use crate::backups::shelf::Shelf;
 use crate::support::server::Server;
 
 /// Clients that write during the revert, and the most rows that each of them writes.

@@ -8,8 +8,8 @@ use serde_json::json;
 use super::{
     after, applied, archiving, await_archived, await_copy, commands, contents, fields, restored,
 };
-use crate::restore;
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::backups::restore;
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

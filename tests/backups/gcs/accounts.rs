@@ -6,7 +6,7 @@ use serde_json::json;
 use super::google::Reply;
 use super::mock::Fault;
 use super::{Mock, assert_fails, put, read, target};
-use crate::s3::context;
+use crate::backups::s3::context;
 
 #[test]
 fn a_bad_configuration_or_key_is_refused_without_a_request() {

@@ -11,7 +11,7 @@ use std::io::Read;
 pub(crate) use mock::Mock;
 use quorlite::backup::{Target, open_source, open_target};
 
-use crate::s3::{context, copy};
+use crate::backups::s3::{context, copy};
 
 fn target(mock: &Mock) -> Box<dyn Target> {
     open_target("gcs", mock.sub("db"), &context()).expect("the configuration is good")

@@ -6,8 +6,8 @@ use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
 
 use super::Mock;
-use crate::restore::{self, digest};
-use crate::shelf::{Shelf, WAIT_MAX, await_backup, server};
+use crate::backups::restore::{self, digest};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::google::Reply;
 use super::mock::Fault;
 use super::{Mock, assert_fails, open, put, read, target};
-use crate::s3::{copy, noise};
+use crate::backups::s3::{copy, noise};
 
 const CHUNK: usize = 8 << 20;
 

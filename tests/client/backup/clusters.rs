@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::crashes::has_strace;
 use super::{assert_described, folder, names, said, sidecar, text};
-use crate::fake::{Fake, reply};
-use crate::program::{PROGRAM, Ran, quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{PROGRAM, Ran, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 

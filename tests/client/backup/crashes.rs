@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::{assert_described, fill, folder, names, said, sidecar, spawn, text};
-use crate::program::{PROGRAM, quorlite};
+use crate::client::program::{PROGRAM, quorlite};
 use crate::support::disk::Disk;
 use crate::support::server::Server;
 use crate::support::skipping::skip;

@@ -7,8 +7,8 @@ use quorlite::db::delta::{self, Checksums};
 use serde_json::Value;
 
 use super::{assert_described, fill, names};
-use crate::fake::{Fake, reply};
-use crate::program::{Ran, quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{Ran, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
 
 const CHANGE: &str = "UPDATE big SET b = randomblob(1000) WHERE id % 400 = 0";

@@ -11,8 +11,8 @@ use sha2::{Digest as _, Sha256};
 use std::io::Write as _;
 
 use super::{names, text};
-use crate::fake::{Fake, reply};
-use crate::program::quorlite_alone;
+use crate::client::fake::{Fake, reply};
+use crate::client::program::quorlite_alone;
 use crate::support::database;
 
 const OLD_SIDECAR: &str = r#"{"sequence": 1, "sha256": ""}"#;

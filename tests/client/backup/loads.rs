@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorlite::os::spawn as thread;
 
 use super::{fill, folder, said, sidecar, spawn, text};
-use crate::program::{quorlite, quorlite_alone};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};

@@ -23,7 +23,7 @@ use std::time::Duration;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::program::command;
+use crate::client::program::command;
 use crate::support::server::Server;
 
 /// Inserts `rows` rows of 1000 bytes each into table `big`.

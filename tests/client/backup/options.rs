@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use super::{assert_described, fill, folder, names, sha256, sidecar, text};
-use crate::fake::{Fake, reply};
-use crate::program::{PROGRAM, quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{PROGRAM, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 
@@ -60,7 +60,7 @@ fn a_backup_is_what_the_server_gives_in_every_form() {
         // With `-o -`, standard output gets exactly the same bytes.
         if !options.contains(&"--min-free") {
             let arguments = [&["backup", "-o", "-"][..], options].concat();
-            let mut command = crate::program::command(&folder);
+            let mut command = crate::client::program::command(&folder);
             let port = server.http().port().to_string();
             let output = command.args(["-p", &port]).args(arguments).output().unwrap();
             let said = String::from_utf8_lossy(&output.stderr).into_owned();

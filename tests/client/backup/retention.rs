@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::{Value, json};
 
 use super::{folder, names, sidecar, text};
-use crate::program::{Ran, command, quorlite};
+use crate::client::program::{Ran, command, quorlite};
 use crate::support::server::Server;
 
 const PATTERN: &str = "app-%Y%m%d-%H%M%S.db";

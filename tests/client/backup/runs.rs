@@ -10,7 +10,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::{Stalled, folder, names, said, sidecar, spawn, text};
-use crate::program::{PROGRAM, quorlite, quorlite_alone};
+use crate::client::program::{PROGRAM, quorlite, quorlite_alone};
 use crate::support::eventually;
 use crate::support::server::Server;
 use crate::support::skipping::skip;

@@ -6,7 +6,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use super::{folder, text};
-use crate::program::quorlite;
+use crate::client::program::quorlite;
 use crate::support::server::{Options, PROGRAM, Server};
 use crate::support::{database, eventually};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{leader, named, port, run};
-use crate::fake::{Fake, reply};
-use crate::program;
+use crate::client::fake::{Fake, reply};
+use crate::client::program;
 use crate::support::eventually;
 use crate::support::server::free_port;
 

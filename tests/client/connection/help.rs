@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use crate::fake::{Fake, reply};
-use crate::program::{PROGRAM, command, quorlite};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{PROGRAM, command, quorlite};
 use crate::support::server::{Server, free_port};
 
 use super::run;

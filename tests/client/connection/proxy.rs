@@ -1,7 +1,7 @@
 //! Proxies configured through environment variables.
 
 use super::{named, port, run};
-use crate::fake::{Fake, reply};
+use crate::client::fake::{Fake, reply};
 
 #[test]
 fn a_proxy_leads_to_other_machines_and_never_to_this_one() {

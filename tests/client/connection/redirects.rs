@@ -1,7 +1,7 @@
 //! The client repeats the same request at the target of a redirect.
 
 use super::{leader, named, port, run};
-use crate::fake::{Fake, reply};
+use crate::client::fake::{Fake, reply};
 
 fn redirecting(status: &'static str, location: String) -> Fake {
     Fake::start(move |_| reply(status, &[("Location", &location)], b""))

@@ -10,9 +10,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::{named, port, run};
-use crate::fake::{Fake, reply};
-use crate::program::command;
-use crate::pseudo::Pseudo;
+use crate::client::fake::{Fake, reply};
+use crate::client::program::command;
+use crate::client::pseudo::Pseudo;
 use crate::support::server::Server;
 
 /// A file that only its owner can read.

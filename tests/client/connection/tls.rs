@@ -16,8 +16,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 
 use super::{leader, named, run};
-use crate::fake::{Fake, reply};
-use crate::program::quorlite_alone;
+use crate::client::fake::{Fake, reply};
+use crate::client::program::quorlite_alone;
 
 /// A certificate authority.
 struct Authority {

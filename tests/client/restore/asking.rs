@@ -7,8 +7,8 @@ use std::process::Stdio;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 use super::{SCHEMA, digest, put, put_database, server};
-use crate::program::command;
-use crate::pseudo::Pseudo;
+use crate::client::program::command;
+use crate::client::pseudo::Pseudo;
 use crate::support::server::Server;
 
 /// Runs the client on a terminal and types `typed`. Returns the exit status and the output.

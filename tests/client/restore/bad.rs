@@ -1,8 +1,8 @@
 //! Both client and server reject invalid files with a reason and leave the data unchanged.
 
 use super::{SCHEMA, digest, gzip, leave_open, names, put, put_database, restore, server};
-use crate::fake::{Fake, reply};
-use crate::program::{quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::Random;
 
 fn noise(length: usize) -> Vec<u8> {

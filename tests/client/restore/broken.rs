@@ -12,8 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::{SCHEMA, digest, gzip, names, put, put_database, server};
-use crate::fake::{lying, reply};
-use crate::program::{command, quorlite, quorlite_alone};
+use crate::client::fake::{lying, reply};
+use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
@@ -113,7 +113,7 @@ fn a_server_that_dies_in_the_middle_has_taken_nothing() {
     assert_eq!(digest(&server), before);
 }
 
-fn restore_to(address: SocketAddr, home: &Path, name: &str) -> crate::program::Ran {
+fn restore_to(address: SocketAddr, home: &Path, name: &str) -> crate::client::program::Ran {
     let port = address.port().to_string();
     quorlite_alone(home, &["-H", "127.0.0.1", "-p", &port, "restore", "--no-verify", name]).run()
 }

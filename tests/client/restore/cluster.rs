@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{SCHEMA, digest, put, put_database, restore};
-use crate::program::quorlite;
+use crate::client::program::quorlite;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::{ODD, SCHEMA, gzip, put, put_database, restore, server};
-use crate::program::{quorlite, quorlite_alone};
+use crate::client::program::{quorlite, quorlite_alone};
 
 #[test]
 fn a_file_answers_as_the_server_does() {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::{SCHEMA, digest, gzip, put, put_database, restore, server};
-use crate::program::{quorlite, quorlite_alone};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 const FILE: &str = "

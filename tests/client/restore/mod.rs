@@ -20,8 +20,8 @@ use flate2::write::GzEncoder;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
-use crate::fake::{Fake, reply};
-use crate::program::{Ran, quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{Ran, quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::server::Server;
 

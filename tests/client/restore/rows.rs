@@ -3,7 +3,7 @@
 
 use super::tables::asked;
 use super::{digest, put_database, restore};
-use crate::program::quorlite;
+use crate::client::program::quorlite;
 use crate::support::server::Server;
 
 const SHOP: &str = "

@@ -1,8 +1,8 @@
 //! `restore --table` changes what its preview showed, or nothing.
 
 use super::{digest, put_database, restore};
-use crate::program::quorlite;
-use crate::pseudo::Pseudo;
+use crate::client::program::quorlite;
+use crate::client::pseudo::Pseudo;
 use crate::support::server::Server;
 
 const SHOP: &str = "

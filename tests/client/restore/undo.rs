@@ -6,7 +6,7 @@ use quorlite::db::mark::Mark;
 
 use super::tables::asked;
 use super::{SCHEMA, digest, put_database, restore, server};
-use crate::program::quorlite;
+use crate::client::program::quorlite;
 
 #[test]
 fn undo_survives_a_crash_and_can_be_undone() {

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::fake::{Fake, lying, reply};
-use crate::program::{quorlite, quorlite_alone};
+use crate::client::fake::{Fake, lying, reply};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::{Server, free_port};
 
 #[test]

@@ -5,9 +5,9 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::fake::{Fake, reply};
-use crate::program::{command, quorlite, quorlite_alone};
-use crate::shell::transcript;
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{command, quorlite, quorlite_alone};
+use crate::client::shell::transcript;
 use crate::support::server::{Server, free_port};
 
 /// Covers multi-line statements, dot-commands, an error and a missing final semicolon.

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use rustix::process::Signal;
 
-use crate::fake::{Fake, reply};
-use crate::pseudo::Pseudo;
+use crate::client::fake::{Fake, reply};
+use crate::client::pseudo::Pseudo;
 use crate::support::eventually;
 use crate::support::server::{Server, free_port};
 

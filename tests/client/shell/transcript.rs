@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::program::quorlite;
+use crate::client::program::quorlite;
 use crate::support::server::Server;
 
 /// The end of the input.

@@ -1,7 +1,7 @@
 //! `PRAGMA foreign_keys` applies to a whole script, although the server scopes it to one request.
 
-use crate::fake::{Fake, reply};
-use crate::program::quorlite_alone;
+use crate::client::fake::{Fake, reply};
+use crate::client::program::quorlite_alone;
 
 #[test]
 fn each_request_behind_the_pragma_begins_with_it() {

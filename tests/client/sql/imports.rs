@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::fake::{Fake, reply};
-use crate::program::{quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 /// More rows than fit one request: 5 MB of CSV.

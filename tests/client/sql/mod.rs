@@ -8,7 +8,7 @@ mod round_trips;
 
 use std::path::Path;
 
-use crate::transcript;
+use crate::client::transcript;
 
 /// Each transcript runs on its own server. Its first line describes the test.
 const TRANSCRIPTS: [&str; 12] = [

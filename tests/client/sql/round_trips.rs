@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use crate::fake::{Fake, reply};
-use crate::program::{quorlite, quorlite_alone};
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::Server;
 
 /// A table with edge cases of every value type, in columns whose types the API preserves.

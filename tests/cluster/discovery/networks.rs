@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Outside, await_cluster, await_line, needs, spawned, status};
-use crate::spaces::Spaces;
+use crate::cluster::spaces::Spaces;
 use crate::support::server::{Options, Server};
 
 /// Runs a node in a namespace. Its name server is in the first one.

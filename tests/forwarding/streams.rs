@@ -1,10 +1,4 @@
 //! Large forwarded bodies are streamed in both directions, and truncation is always visible.
-//!
-//! This is separate from the other forwarding tests because it measures process memory.
-
-#[path = "../forwarding/support.rs"]
-#[expect(dead_code, reason = "each test program uses its own part")]
-mod support;
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -14,7 +8,8 @@ use std::time::{Duration, Instant};
 use quorlite::api::forward::{Forwarder, Leader, Lookup, Outgoing, Passed, Terms, Upload};
 use quorlite::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
 
-use support::{Fake, header, terms, why};
+use super::support::{Fake, header, terms, why};
+use crate::support::alone;
 
 /// More than any buffer on the way.
 const LARGE: u64 = 200 << 20;
@@ -88,49 +83,55 @@ fn connect(address: SocketAddr) -> TcpStream {
 
 #[test]
 fn a_large_answer_passes_with_its_length_and_is_not_held() {
-    let fake = Fake::start(|_, talk| {
-        talk.head();
-        talk.say(&format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"));
-        let mut source = io::repeat(b'd').take(LARGE);
-        drop(io::copy(&mut source, talk.stream.get_mut()));
+    alone(|| {
+        let fake = Fake::start(|_, talk| {
+            talk.head();
+            talk.say(&format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"));
+            let mut source = io::repeat(b'd').take(LARGE);
+            drop(io::copy(&mut source, talk.stream.get_mut()));
+        });
+        let (_server, address) = Front::start(fake.leader());
+        let mut client = connect(address);
+        client
+            .write_all(b"GET /db/backup HTTP/1.1\r\nHost: f\r\nConnection: close\r\n\r\n")
+            .unwrap();
+        let began = Instant::now();
+        let head = read_head(&mut client);
+        assert_eq!(header(&head, "content-length"), Some("209715200"), "{head}");
+        assert_eq!(header(&head, "etag"), Some("\"t\""));
+        let received = io::copy(&mut client, &mut io::sink()).unwrap();
+        assert_eq!(received, LARGE);
+        assert_bounded(began);
     });
-    let (_server, address) = Front::start(fake.leader());
-    let mut client = connect(address);
-    client.write_all(b"GET /db/backup HTTP/1.1\r\nHost: f\r\nConnection: close\r\n\r\n").unwrap();
-    let began = Instant::now();
-    let head = read_head(&mut client);
-    assert_eq!(header(&head, "content-length"), Some("209715200"), "{head}");
-    assert_eq!(header(&head, "etag"), Some("\"t\""));
-    let received = io::copy(&mut client, &mut io::sink()).unwrap();
-    assert_eq!(received, LARGE);
-    assert_bounded(began);
 }
 
 #[test]
 fn a_large_upload_passes_and_is_not_held() {
-    let fake = Fake::start(|_, talk| {
-        talk.head();
-        talk.say("HTTP/1.1 100 Continue\r\n\r\n");
-        let mut bytes = 0;
-        while let Ok(Some(count)) = talk.chunk() {
-            bytes += count;
-        }
-        talk.answer("200 OK", "", &bytes.to_string());
+    alone(|| {
+        let fake = Fake::start(|_, talk| {
+            talk.head();
+            talk.say("HTTP/1.1 100 Continue\r\n\r\n");
+            let mut bytes = 0;
+            while let Ok(Some(count)) = talk.chunk() {
+                bytes += count;
+            }
+            talk.answer("200 OK", "", &bytes.to_string());
+        });
+        let (_server, address) = Front::start(fake.leader());
+        let mut client = connect(address);
+        let head = format!(
+            "POST /db/load HTTP/1.1\r\nHost: f\r\nContent-Length: {LARGE}\r\nConnection: close\r\n\r\n"
+        );
+        let began = Instant::now();
+        client.write_all(head.as_bytes()).unwrap();
+        io::copy(&mut io::repeat(b'u').take(LARGE), &mut client).unwrap();
+        let head = read_head(&mut client);
+        assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+        let mut body = String::new();
+        client.read_to_string(&mut body).unwrap();
+        assert_eq!(body, LARGE.to_string());
+        assert_bounded(began);
     });
-    let (_server, address) = Front::start(fake.leader());
-    let mut client = connect(address);
-    let head = format!(
-        "POST /db/load HTTP/1.1\r\nHost: f\r\nContent-Length: {LARGE}\r\nConnection: close\r\n\r\n"
-    );
-    let began = Instant::now();
-    client.write_all(head.as_bytes()).unwrap();
-    io::copy(&mut io::repeat(b'u').take(LARGE), &mut client).unwrap();
-    let head = read_head(&mut client);
-    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
-    let mut body = String::new();
-    client.read_to_string(&mut body).unwrap();
-    assert_eq!(body, LARGE.to_string());
-    assert_bounded(began);
 }
 
 #[test]

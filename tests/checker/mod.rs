@@ -1,6 +1,6 @@
 //! Tests the linearizability checker: valid histories pass, and planted anomalies are found.
 
-mod linear;
+pub(crate) mod linear;
 
 use linear::{Answer, Call, Operation, check};
 

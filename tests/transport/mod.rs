@@ -2,8 +2,6 @@
 
 mod bodies;
 mod messages;
-#[path = "../support/ports.rs"]
-mod ports;
 mod proxy;
 mod raw;
 mod refusals;

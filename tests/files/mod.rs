@@ -10,8 +10,6 @@ mod dump_exact;
 mod load;
 mod replace;
 mod rescue;
-#[path = "../support/skipping.rs"]
-mod skipping;
 mod snapshot;
 mod soundness;
 mod support;

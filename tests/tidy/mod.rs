@@ -3,9 +3,7 @@
 //! Each rule maps a file's text to the offending lines, and is itself tested on bad input. Nothing
 //! here parses Rust. A rule that needs more than text matching belongs in a lint.
 
-#[path = "tidy/cycles.rs"]
 mod cycles;
-#[path = "tidy/planted.rs"]
 mod planted;
 
 use std::fs;
@@ -309,6 +307,16 @@ fn size(text: &str) -> Vec<Finding> {
     vec![(LINES_MAX + 1, format!("{lines} lines, and {LINES_MAX} are allowed"))]
 }
 
+/// A file's unit tests end it. Those of a whole folder are its module `tests`.
+fn unit_tests(path: &str, text: &str) -> Vec<Finding> {
+    if path.ends_with("/tests.rs") || path.contains("/tests/") {
+        return Vec::new();
+    }
+    let lines = text.lines().enumerate().take_while(|(_, line)| *line != INLINE_TESTS);
+    let stray = lines.filter(|(_, line)| line.trim() == "#[test]");
+    stray.map(|(number, _)| (number + 1, "a test outside the module `tests`".to_owned())).collect()
+}
+
 fn module_doc(text: &str) -> Vec<Finding> {
     if text.starts_with("//! ") {
         return Vec::new();
@@ -425,6 +433,12 @@ fn files_are_short_documented_and_ascii() {
         assert_tidy(&all(folder, ".rs", |_, text| module_doc(text)));
         assert_tidy(&all(folder, ".rs", |_, text| ascii(text)));
     }
+}
+
+#[test]
+fn unit_tests_stand_in_a_module_called_tests() {
+    assert_tidy(&all("src", ".rs", unit_tests));
+    assert_eq!(unit_tests("a/b_tests.rs", "#[test]\nmod tests {\n    #[test]").len(), 1);
 }
 
 #[test]

@@ -1,9 +1,5 @@
 //! Tests the console: its routes over HTTP, and its page in Chromium.
 
-#[path = "../support/mod.rs"]
-#[expect(dead_code, reason = "each test program uses its own part")]
-mod support;
-
 mod browser;
 mod page;
 mod routes;
@@ -12,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use support::eventually;
-use support::server::{Options, Server};
+use crate::support::eventually;
+use crate::support::server::{Options, Server};
 
 /// Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(120);

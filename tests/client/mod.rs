@@ -1,9 +1,5 @@
 //! Black-box tests that run the `quorlite` program against real servers.
 
-#[path = "../support/mod.rs"]
-#[expect(dead_code, reason = "each test program uses its own part")]
-mod support;
-
 mod backup;
 mod connection;
 mod fake;
@@ -11,7 +7,7 @@ mod hashing;
 mod long;
 mod manual;
 mod node;
-mod program;
+pub(crate) mod program;
 mod pseudo;
 mod restore;
 mod shell;

@@ -1,12 +1,5 @@
 //! Tests automatic backups, and automatic restores at first start, with real servers and faults.
 
-#[path = "../support/faults.rs"]
-#[expect(dead_code, reason = "other test programs use the rest of it")]
-mod faults;
-#[path = "../support/mod.rs"]
-#[expect(dead_code, reason = "other test programs use the rest of it")]
-mod support;
-
 mod archive;
 mod bucket;
 mod clocks;

@@ -1,13 +1,5 @@
 //! Black-box tests of `quorlited`: real processes on loopback, seen through HTTP and signals.
 
-#[path = "../support/rot.rs"]
-mod rot;
-#[path = "../support/mod.rs"]
-#[expect(dead_code, reason = "each test program uses its own part")]
-mod support;
-#[path = "../support/writes.rs"]
-mod writes;
-
 mod abuse;
 mod backup;
 mod backup_http;

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::faults::{Fault, Faults};
-use crate::links::Links;
-use crate::node::{Node, Recipe};
-use crate::spaces::Spaces;
+use crate::cluster::links::Links;
+use crate::cluster::node::{Node, Recipe};
+use crate::cluster::spaces::Spaces;
 use crate::support::disk::Disk;
+use crate::support::faults::{Fault, Faults};
 use crate::support::golden::say;
 use crate::support::server::free_port;
 use crate::support::synced::PowerCut;

@@ -1,0 +1,11 @@
+//! Tests that call the library's public modules, and the rules of the source tree.
+
+mod database;
+mod files;
+mod forwarding;
+mod raft;
+mod storage;
+#[expect(dead_code, reason = "the tests of the programs use the rest of it")]
+mod support;
+mod tidy;
+mod transport;

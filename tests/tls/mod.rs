@@ -1,0 +1,10 @@
+//! Tests TLS on real servers and clusters, with certificates generated for each test.
+
+mod callers;
+mod certificates;
+mod hostile;
+mod https;
+mod nodes;
+mod otlp;
+mod reload;
+mod visitor;
