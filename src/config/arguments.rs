@@ -138,8 +138,13 @@ fn parse(flag: &Flag, text: &str) -> Result<Value, Failure> {
     };
     let what = if matches!(flag.1, Kind::Switch(_)) { "boolean value" } else { "value" };
     let for_flag = if matches!(flag.1, Kind::Switch(_)) { "for" } else { "for flag" };
+    let example = match flag.1 {
+        Kind::Bytes(_) => "\nA size is written as 4096, 64K, 48M or 2G.",
+        Kind::Span(_) => "\nA duration is written as 500ms, 10s, 5m or 1h30m.",
+        _ => "",
+    };
     value.ok_or_else(|| {
-        misuse(&format!("invalid {what} {text:?} {for_flag} -{}: parse error", flag.0))
+        misuse(&format!("invalid {what} {text:?} {for_flag} -{}: parse error{example}", flag.0))
     })
 }
 
@@ -261,6 +266,8 @@ mod tests {
             assert_eq!(failure.text.lines().next(), Some(message), "{line}");
             assert!(failure.text.contains("Usage: quorlited"), "{line}: usage follows");
         }
+        let Err(failure) = read("-memory-max 48MB") else { panic!("48MB was read") };
+        assert!(failure.text.lines().nth(1).unwrap().contains(" 48M "), "{}", failure.text);
     }
 
     #[test]

@@ -15,6 +15,9 @@ use serde_json::{Map, Value};
 use crate::duration::Span;
 use crate::size;
 
+/// Up to here, a bare number was probably meant as seconds. It is a month, or 2.7 ms.
+const LIKE_SECONDS_MAX: i64 = 31 * 24 * 3600;
+
 /// What the operator must correct in a configuration. `place` is a location such as "in sub".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ConfigError {
@@ -132,7 +135,13 @@ impl Fields {
             Some(Value::String(text)) => {
                 text.trim().parse::<Span>().ok().map(|span| span.nanoseconds)
             }
-            Some(value) => value.as_i64(),
+            Some(value) => value.as_i64().inspect(|number| {
+                if (1..=LIKE_SECONDS_MAX).contains(number) {
+                    log::warn!(
+                        "{name} is {number} nanoseconds: for seconds, write \"{number}s\" instead"
+                    );
+                }
+            }),
         };
         let wrong = || self.wrong(name, "a duration, such as \"5m\" or \"24h\"");
         let length = Span { nanoseconds: nanoseconds.ok_or_else(wrong)? }.if_positive();

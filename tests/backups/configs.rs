@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::backups::shelf::Shelf;
+use crate::backups::shelf::{Shelf, server};
 use crate::support::server::run;
 
 #[test]
@@ -25,4 +25,11 @@ fn a_bad_file_ends_the_start() {
     fs::write(&bad, "{").expect("a file can be written");
     let (code, _, errors) = run(&["-auto-backup", &bad, &folder]);
     assert!(code == Some(1) && errors.contains(parse), "{errors}");
+}
+
+#[test]
+fn a_number_that_looks_like_seconds_gets_a_warning() {
+    let shelf = Shelf::new();
+    let log = server(&shelf.config(&json!({ "interval": 3600 }))).log();
+    assert!(log.contains("interval is 3600 nanoseconds: for seconds, write \"3600s\""), "{log}");
 }

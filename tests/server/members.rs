@@ -90,3 +90,14 @@ fn members_set_by_hand_are_checked_and_then_in_force() {
     let term = server.get("/status?key=store.raft.term").text();
     assert!(term.parse::<u64>().is_ok_and(|term| term > 1 << 20), "terms leap: {term}");
 }
+
+#[test]
+fn the_next_leader_may_be_named_in_a_body_of_any_type() {
+    let server = Server::fresh();
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let ask = |body: &[u8]| server.client().request("POST", "/leader", &form, body).unwrap().text();
+    let as_json = server.post("/leader", &json!({"id": "nobody"})).text();
+    assert!(as_json.contains("nobody"), "{as_json}");
+    assert_eq!(ask(br#"{"id": "nobody"}"#), as_json);
+    assert_eq!(ask(b"a=b"), ask(b""));
+}

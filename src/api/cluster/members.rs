@@ -90,13 +90,12 @@ pub(in crate::api) fn step_down(api: &Api, request: &mut Request<'_>, params: &P
         let kind = kind.split(';').next().unwrap_or_default();
         kind.trim().eq_ignore_ascii_case("application/json")
     });
-    let mut target = String::new();
-    if is_json {
-        match target_of(&body) {
-            Ok(id) => target = id,
-            Err(why) => return reply::text(400, &why),
-        }
-    }
+    let target = match target_of(&body) {
+        Ok(id) => id,
+        // `curl -d` sends JSON as a form. rqlite ignores a body of another type, so no error here.
+        Err(_) if !is_json => String::new(),
+        Err(why) => return reply::text(400, &why),
+    };
     let target = Some(target.as_str()).filter(|id| !id.is_empty());
     let result = if params.has(Flag::Wait) {
         hand_over(api, target, params.timeout)
