@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use serde_json::json;
 
 use super::cluster::Peers;
 use super::status::SharedStatus;
 use crate::node::Handle;
-use crate::os;
+use crate::os::{self, Worker};
 
 /// Interval between checks of the progress, and between questions to the leader.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -38,9 +37,8 @@ pub(super) struct Drain {
 }
 
 impl Drain {
-    /// Waits until the entries applied so far can be restored, or `is_hurried` says yes. A message
-    /// to `wake` makes the archive's thread send at once.
-    pub(super) fn wait(&mut self, wake: &Sender<()>, is_hurried: &mut dyn FnMut() -> bool) {
+    /// Waits until the entries applied so far can be restored, or `is_hurried` says yes.
+    pub(super) fn wait(&mut self, archiver: &Worker, is_hurried: &mut dyn FnMut() -> bool) {
         self.status.with(|status| status.is_stopping = true);
         if self.has_given_up {
             return;
@@ -49,7 +47,7 @@ impl Drain {
             return self.stand_by(is_hurried);
         }
         self.status.with(|status| status.is_draining = true);
-        if let Err(why) = self.lead(wake, is_hurried) {
+        if let Err(why) = self.lead(archiver, is_hurried) {
             self.has_given_up = true;
             if self.node.is_empty() != Ok(true) {
                 log::error!(
@@ -63,7 +61,7 @@ impl Drain {
 
     fn lead(
         &self,
-        wake: &Sender<()>,
+        archiver: &Worker,
         is_hurried: &mut dyn FnMut() -> bool,
     ) -> Result<(), Undrained> {
         let (goal, began) = (self.node.progress().1, os::now());
@@ -81,7 +79,7 @@ impl Drain {
                     attempts += 1;
                     // Both threads now try again without their pauses.
                     self.status.with(|it| (it.error, it.has_backup_failed) = (None, false));
-                    wake.try_send(()).ok();
+                    archiver.wake();
                 }
             }
             let is_copying = needs_copy && self.status.with(|status| status.is_copying);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
 use super::cluster::{Peers, is_on_duty};
@@ -21,7 +21,7 @@ use super::status::SharedStatus;
 use super::store::{ArchiveError, Store};
 use super::writer::{WriteError, Writer};
 use crate::node::Handle;
-use crate::os;
+use crate::os::{self, Sleeper, Worker};
 use crate::places::{self, Place, Purpose};
 use crate::stop::Stop;
 
@@ -49,28 +49,23 @@ const PROOF_BYTES: u64 = 256 << 20;
 /// The running thread. Dropping this sends the last entries and ends it.
 pub(crate) struct Archiving {
     stop: Stop,
-    /// A message makes the thread send at once.
-    end: Option<Sender<()>>,
-    ended: Receiver<()>,
+    /// Waking it makes it send at once.
+    worker: Worker,
     drain: Drain,
 }
 
 impl Archiving {
     /// Waits until the archive can restore all writes so far, or `is_hurried` says yes.
     pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
-        if let Some(wake) = &self.end {
-            self.drain.wait(wake, is_hurried);
-        }
+        self.drain.wait(&self.worker, is_hurried);
     }
 }
 
 impl Drop for Archiving {
     fn drop(&mut self) {
-        drop(self.end.take());
-        self.ended.recv_timeout(LAST_SEND_MAX).ok();
+        self.worker.stop();
+        // A target that hangs must not keep the node from stopping. The worker then waits again.
         self.stop.set();
-        // A target that hangs must not keep the node from stopping.
-        self.ended.recv_timeout(LAST_SEND_MAX).ok();
     }
 }
 
@@ -134,16 +129,12 @@ pub(crate) fn start(
         proof: None,
         prove_at: os::now(),
     };
-    let ((end, is_ended), (running, ended)) = (bounded(1), bounded(0));
-    os::spawn("archive", move || {
-        archiver.run(&is_ended);
-        drop(running);
-    })?;
-    Ok(Some(Archiving { stop, end: Some(end), ended, drain }))
+    let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| archiver.run(sleeper))?;
+    Ok(Some(Archiving { stop, worker, drain }))
 }
 
 impl Archiver {
-    fn run(&mut self, end: &Receiver<()>) {
+    fn run(&mut self, sleeper: &Sleeper) {
         // A crash may have left it.
         fs::remove_dir_all(self.folder.join(PROOF_FOLDER)).ok();
         loop {
@@ -152,7 +143,7 @@ impl Archiver {
                 self.due.checked_duration_since(os::now()).unwrap_or(self.settings.every);
             let is_stopping = self.status.with(|status| status.is_stopping);
             let pause = if is_stopping { drain::POLL_EVERY } else { POLL_EVERY };
-            match end.recv_timeout(until_due.min(pause)) {
+            match sleeper.0.recv_timeout(until_due.min(pause)) {
                 Ok(()) => (self.due, self.retry_at) = (os::now(), os::now()),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,

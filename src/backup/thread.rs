@@ -1,17 +1,16 @@
 //! The `backup` thread: watches the clocks and leadership, and takes a backup when one is due.
 
 use std::io;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded, select};
+use crossbeam_channel::select;
 
 use super::board::Board;
 use super::catalogue::Catalogue;
 use super::run::{Outcome, Runner};
 use super::timetable::{Now, Timetable};
 use crate::archive::Archiving;
-use crate::os;
+use crate::os::{self, Sleeper, Worker};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
@@ -27,8 +26,8 @@ const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 /// The running thread; dropping this ends it.
 pub struct Thread {
     stop: Stop,
-    ended: Option<Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    worker: Worker,
+    /// It stops after the backups, so that it sees what they did last.
     archiving: Option<Archiving>,
 }
 
@@ -36,7 +35,7 @@ impl Thread {
     /// Cancels the running backup without waiting for it.
     pub fn begin_stop(&mut self) {
         self.stop.set();
-        drop(self.ended.take());
+        self.worker.begin_stop();
     }
 
     /// Prepares the stop. With an archive, it waits until that can restore all writes so far, or
@@ -52,19 +51,13 @@ impl Thread {
 impl Drop for Thread {
     fn drop(&mut self) {
         self.begin_stop();
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            log::error!("the backup thread had panicked");
-        }
     }
 }
 
 pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<Thread> {
-    let (ended, end) = bounded::<()>(0);
     let stop = runner.stop.clone();
-    let thread = os::spawn("backup", move || Timed::new(runner).run(&end))?;
-    Ok(Thread { stop, ended: Some(ended), thread: Some(thread), archiving })
+    let work = move |sleeper: &Sleeper| Timed::new(runner).run(sleeper);
+    Ok(Thread { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
 }
 
 /// A runner with its timetable.
@@ -88,12 +81,12 @@ impl Timed {
         Self { board, runner, table, began, is_leading: false, zero: zero(now), taken: None }
     }
 
-    fn run(&mut self, end: &Receiver<()>) {
+    fn run(&mut self, sleeper: &Sleeper) {
         let watch = self.board.watch();
         loop {
             let pause = self.tick();
             select! {
-                recv(end) -> _ => return,
+                recv(sleeper.0) -> _ => return,
                 recv(watch.asked) -> probe => {
                     if self.is_leading {
                         self.runner.check_newest();

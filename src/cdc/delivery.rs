@@ -4,14 +4,13 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, bounded};
 use serde_json::{Value, json};
 
 use super::config::Config;
 use super::peers::{self, Verdict};
 use crate::command::events;
 use crate::node::{Handle, Member};
-use crate::os::{self, lock};
+use crate::os::{self, Worker, lock};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::outbox::{Batch, Gap, Outbox, Position};
@@ -52,7 +51,7 @@ enum NoBatch {
 /// The running thread. Dropping it stops the thread.
 pub(crate) struct Thread {
     shared: Arc<Shared>,
-    ended: Receiver<()>,
+    _worker: Worker,
 }
 
 struct Shared {
@@ -106,12 +105,7 @@ impl Thread {
             source: String::new(),
             notice: None,
         };
-        let (running, ended) = bounded(0);
-        os::spawn("cdc", move || {
-            delivery.run();
-            drop(running);
-        })?;
-        Ok(Self { shared, ended })
+        Ok(Self { shared, _worker: Worker::spawn("cdc", STOP_MAX, |_| delivery.run())? })
     }
 
     /// Returns the source of `cdc` in `/status`.
@@ -139,7 +133,6 @@ impl Drop for Thread {
     fn drop(&mut self) {
         self.shared.stop.set();
         self.shared.outbox.wake();
-        self.ended.recv_timeout(STOP_MAX).ok();
     }
 }
 

@@ -2,17 +2,14 @@
 //!
 //! All output here goes to standard error. Progress is shown only if that is a terminal.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::screen;
-use crate::os;
+use crate::os::Worker;
 
 /// The redraw interval of a spinner.
 const TICK: Duration = Duration::from_millis(200);
@@ -70,40 +67,31 @@ impl Terminal {
     /// Shows a spinner with the elapsed time, under the same conditions as `progress`.
     pub(super) fn waiting(self, what: &'static str) -> Waiting {
         let progress = self.progress(what, None);
-        let Some(bar) = progress.0.clone() else { return Waiting(None, None) };
+        let Some(bar) = progress.0.clone() else { return Waiting { _drawing: None, bar: None } };
         let style = ProgressStyle::with_template("{msg} {spinner} {elapsed}");
         bar.set_style(style.expect("the template is right").tick_chars(SPINNER));
-        let (over, is_over) = mpsc::channel::<Infallible>();
-        let draw = move || {
-            while is_over.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+        let drawing = Worker::spawn("waiting", Duration::MAX, move |sleeper| {
+            while sleeper.sleep(TICK) {
                 progress.add(0);
             }
-        };
+        });
         // If the thread cannot start, continue without a spinner.
-        let drawing = os::spawn("waiting", draw).ok();
-        Waiting(drawing.map(|drawing| (over, drawing)), Some(bar))
+        Waiting { _drawing: drawing.ok(), bar: Some(bar) }
     }
 }
 
 /// A spinner that is cleared on drop.
 #[derive(Debug)]
-pub(super) struct Waiting(Option<(Sender<Infallible>, JoinHandle<()>)>, Option<ProgressBar>);
+pub(super) struct Waiting {
+    _drawing: Option<Worker>,
+    bar: Option<ProgressBar>,
+}
 
 impl Waiting {
     /// Replaces the text beside the spinner.
     pub(super) fn say(&self, text: String) {
-        if let Some(bar) = &self.1 {
+        if let Some(bar) = &self.bar {
             bar.set_message(text);
-        }
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        if let Some((over, drawing)) = self.0.take() {
-            drop(over);
-            // The spinner is best effort.
-            drawing.join().ok();
         }
     }
 }

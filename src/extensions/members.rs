@@ -7,11 +7,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use serde_json::{Value, json};
 
+use crate::db;
 use crate::node::Handle;
-use crate::{db, os};
+use crate::os::{self, Worker};
 
 /// The pause between comparisons doubles up to this. Extensions change only at a restart.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 pub(crate) struct Members {
     /// The extensions of each member that differs, by id.
     pub(crate) differing: Arc<Mutex<BTreeMap<String, Value>>>,
-    _running: Sender<()>,
+    _worker: Worker,
 }
 
 impl Members {
@@ -32,14 +32,13 @@ impl Members {
         node: Handle,
         info: impl Fn(&str) -> Option<Value> + Send + 'static,
     ) -> io::Result<Self> {
-        let (running, stopped) = bounded(0);
-        let members = Self { differing: Arc::default(), _running: running };
-        let (differing, mut pause) = (Arc::clone(&members.differing), PAUSE_MIN);
-        os::spawn("extensions", move || {
-            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        let differing = Arc::<Mutex<BTreeMap<_, _>>>::default();
+        let (shared, mut pause) = (Arc::clone(&differing), PAUSE_MIN);
+        let worker = Worker::spawn("extensions", Duration::ZERO, move |sleeper| {
+            while sleeper.sleep(pause) {
                 pause = PAUSE_MAX.min(pause * 2);
                 let found = compare(&node, &info);
-                let mut known = os::lock(&differing);
+                let mut known = os::lock(&shared);
                 for (id, names) in found.iter().filter(|(id, _)| !known.contains_key(*id)) {
                     log::warn!(
                         "node {id} has other extensions than this node, namely {names}: give all \
@@ -49,7 +48,7 @@ impl Members {
                 *known = found;
             }
         })?;
-        Ok(members)
+        Ok(Self { differing, _worker: worker })
     }
 }
 

@@ -4,17 +4,14 @@
 //! effect.
 
 use std::io;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 
 use super::handle::Handle;
 use super::requests::ProposeError;
 use super::settings::Settings;
 use crate::command::{Batch, Statement};
 use crate::db::outcome::StatementResult;
-use crate::os;
+use crate::os::Worker;
 use crate::stats::{self, Stat};
 
 /// How long a maintenance write waits while a fault, such as a full disk, stalls the writer.
@@ -30,32 +27,8 @@ struct Duty {
     spent: Stat,
 }
 
-/// The running thread; dropping this ends it.
-pub(super) struct Timetable {
-    stop: Option<Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Timetable {
-    /// Signals the thread to stop, without waiting for it.
-    pub(super) fn begin_stop(&mut self) {
-        drop(self.stop.take());
-    }
-}
-
-impl Drop for Timetable {
-    fn drop(&mut self) {
-        self.begin_stop();
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            log::error!("the maintenance thread had panicked");
-        }
-    }
-}
-
 /// Starts the thread if any interval is set.
-pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Timetable> {
+pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Option<Worker>> {
     let now = Instant::now();
     let duty = |sql, every, done, failed, spent| Duty {
         sql,
@@ -83,11 +56,10 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Timetabl
     ];
     duties.retain(|duty| !duty.every.is_zero());
     if duties.is_empty() {
-        return Ok(Timetable { stop: None, thread: None });
+        return Ok(None);
     }
-    let (stop, stopped) = bounded::<()>(0);
     let handle = handle.clone();
-    let thread = os::spawn("maintenance", move || {
+    let worker = Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
         loop {
             let now = Instant::now();
             for duty in duties.iter_mut().filter(|duty| duty.due <= now) {
@@ -95,14 +67,12 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Timetabl
                 perform(&handle, duty);
             }
             let next = duties.iter().map(|duty| duty.due).min().unwrap_or(now);
-            let wait = next.saturating_duration_since(Instant::now());
-            match stopped.recv_timeout(wait) {
-                Err(RecvTimeoutError::Timeout) => {}
-                Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
+            if !sleeper.sleep(next.saturating_duration_since(Instant::now())) {
+                return;
             }
         }
     })?;
-    Ok(Timetable { stop: Some(stop), thread: Some(thread) })
+    Ok(Some(worker))
 }
 
 fn perform(handle: &Handle, duty: &Duty) {

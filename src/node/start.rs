@@ -50,7 +50,7 @@ pub struct Node {
     /// Dropping this stops the `joining` and `clocks` threads.
     joining: Option<Sender<()>>,
     threads: Vec<JoinHandle<()>>,
-    maintenance: Option<maintenance::Timetable>,
+    maintenance: Option<os::Worker>,
     scrub: Option<JoinHandle<()>>,
     /// Whether to transfer leadership before stopping.
     steps_down: bool,
@@ -88,7 +88,7 @@ impl Node {
         if is_alone {
             await_lead(&node.handle);
         }
-        node.maintenance = Some(maintenance::start(&node.handle, settings).map_err(sentence)?);
+        node.maintenance = maintenance::start(&node.handle, settings).map_err(sentence)?;
         Ok(node)
     }
 

@@ -4,6 +4,7 @@
 //! knows nothing about nodes or requests.
 
 mod machine;
+mod worker;
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub(crate) use machine::Machine;
+pub(crate) use worker::{Sleeper, Worker};
 
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;

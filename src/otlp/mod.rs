@@ -19,11 +19,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use serde_json::{Value, json};
 
+use crate::duration;
+use crate::os::{self, Worker};
 use crate::stats::Sample;
-use crate::{duration, os};
 pub(crate) use collector::Collector;
 use collector::PushError;
 
@@ -32,9 +32,7 @@ const LAST_PUSH_MAX: Duration = Duration::from_secs(1);
 
 /// The running thread. Dropping this makes a last push.
 pub(crate) struct Pusher {
-    stop: Option<Sender<()>>,
-    /// Closed when the thread ends.
-    ended: Receiver<()>,
+    _worker: Worker,
     state: Arc<Mutex<State>>,
 }
 
@@ -49,7 +47,6 @@ impl Pusher {
         let mut settings = collector.settings();
         settings["interval"] = json!(duration::print(interval));
         let state = Arc::new(Mutex::new(State { settings, ..State::default() }));
-        let ((stop, stopped), (running, ended)) = (bounded::<()>(0), bounded::<()>(0));
         let (shared, started) = (Arc::clone(&state), os::wall_clock());
         let mut push = move || {
             let request = message::request(&node_id, started..os::wall_clock(), &samples());
@@ -63,28 +60,20 @@ impl Pusher {
                 Ok(_) | Err(_) => {}
             }
         };
-        os::spawn("otlp", move || {
+        let worker = Worker::spawn("otlp", LAST_PUSH_MAX, move |sleeper| {
             push();
-            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            while sleeper.sleep(interval) {
                 push();
             }
             push();
-            drop(running);
         })?;
-        Ok(Self { stop: Some(stop), ended, state })
+        Ok(Self { _worker: worker, state })
     }
 
     /// Returns the function that builds `otlp_metrics` of `/status`.
     pub(crate) fn status(&self) -> impl Fn() -> Value + Send + use<> {
         let state = Arc::clone(&self.state);
         move || os::lock(&state).to_json()
-    }
-}
-
-impl Drop for Pusher {
-    fn drop(&mut self) {
-        drop(self.stop.take());
-        self.ended.recv_timeout(LAST_PUSH_MAX).ok();
     }
 }
 

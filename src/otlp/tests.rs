@@ -4,6 +4,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener};
 use std::os::unix::net::UnixStream;
 
+use crossbeam_channel::{Receiver, bounded};
+
 use super::*;
 
 const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
@@ -91,9 +93,14 @@ fn failures_say_why() {
 #[test]
 fn the_start_and_the_stop_each_push() {
     let (collector, _) = collector(&[OK, OK]);
-    let pusher =
-        Pusher::start(collector, Duration::from_hours(1), String::new(), Vec::new).unwrap();
-    let (status, ended) = (pusher.status(), pusher.ended.clone());
+    // The channel closes when the thread ends, which may be later than the drop waits.
+    let (running, ended) = bounded::<()>(0);
+    let samples = move || {
+        let _held = &running;
+        Vec::new()
+    };
+    let pusher = Pusher::start(collector, Duration::from_hours(1), String::new(), samples).unwrap();
+    let status = pusher.status();
     drop(pusher);
     ended.recv().unwrap_err();
     assert_eq!((&status()["pushes"], &status()["protocol"]), (&json!(2), &json!("http")));

@@ -5,12 +5,9 @@
 
 use std::io;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
-
-use crate::os;
+use crate::os::Worker;
 
 /// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -28,8 +25,7 @@ pub(super) struct Watched {
 /// The watched files and the polling thread.
 pub(super) struct Files {
     all: Arc<Vec<Watched>>,
-    /// Dropping the sender ends the thread.
-    running: Option<(Sender<()>, JoinHandle<()>)>,
+    running: Option<Worker>,
 }
 
 impl Files {
@@ -48,22 +44,18 @@ impl Files {
 
     /// Ends the thread.
     pub(super) fn stop(self) {
-        let Some((running, thread)) = self.running else { return };
-        drop(running);
-        if thread.join().is_err() {
+        if let Some(Err(_)) = self.running.and_then(|mut worker| worker.stop()) {
             log::error!("the file watcher thread has panicked");
         }
     }
 }
 
-fn start(all: Arc<Vec<Watched>>) -> io::Result<(Sender<()>, JoinHandle<()>)> {
-    let (running, stop) = bounded::<()>(0);
-    let thread = os::spawn("files", move || {
-        while stop.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+fn start(all: Arc<Vec<Watched>>) -> io::Result<Worker> {
+    Worker::spawn("files", Duration::MAX, move |sleeper| {
+        while sleeper.sleep(LOOK_EVERY) {
             for one in all.iter() {
                 (one.look)();
             }
         }
-    })?;
-    Ok((running, thread))
+    })
 }

@@ -3,13 +3,13 @@
 //! Does nothing unless the environment names a notification socket.
 
 use std::io;
+use std::time::Duration;
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use sd_notify::NotifyState;
 
 use crate::config::Config;
 use crate::node::{Dead, Handle, Pulse};
-use crate::os;
+use crate::os::Worker;
 
 /// Health checks per watchdog timeout, so that three may be late on a busy machine.
 const LOOKS_PER_DEADLINE: u32 = 4;
@@ -19,7 +19,7 @@ const WAITS_PER_LOOK: u32 = 3;
 
 /// Owns the watchdog thread, which ends when this is dropped.
 pub(super) struct Supervisor {
-    _watchdog: Option<Sender<()>>,
+    _watchdog: Option<Worker>,
 }
 
 impl Supervisor {
@@ -31,12 +31,11 @@ impl Supervisor {
         let Some(deadline) = sd_notify::watchdog_enabled().filter(|time| !time.is_zero()) else {
             return Ok(Self { _watchdog: None });
         };
-        let (stop, stopped) = bounded::<()>(0);
         let mut pulse = Pulse::of(node);
-        os::spawn("watchdog", move || {
+        let watchdog = Worker::spawn("watchdog", Duration::ZERO, move |sleeper| {
             let every = deadline / LOOKS_PER_DEADLINE;
             let mut is_well = true;
-            while stopped.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
+            while sleeper.sleep(every) {
                 let felt = pulse.feel(every / WAITS_PER_LOOK);
                 match felt {
                     Ok(()) => tell(&[NotifyState::Watchdog]),
@@ -46,7 +45,7 @@ impl Supervisor {
                 is_well = felt.is_ok();
             }
         })?;
-        Ok(Self { _watchdog: Some(stop) })
+        Ok(Self { _watchdog: Some(watchdog) })
     }
 
     /// Reports shutdown. From then on only the supervisor's stop timeout applies.

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use signal_hook::consts::SIGTERM;
@@ -10,7 +9,7 @@ use signal_hook::consts::SIGTERM;
 use super::{Restore, remove};
 use crate::memory::Short;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
-use crate::os;
+use crate::os::{Sleeper, Worker};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
@@ -28,21 +27,21 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A restore in progress. Dropping it stops and joins its thread.
 pub struct Installing {
     stop: Stop,
-    thread: Option<JoinHandle<Option<String>>>,
+    worker: Worker<Option<String>>,
 }
 
 impl Installing {
     /// Stops the thread. Returns why it has stopped the node, if it has.
     pub(crate) fn end(mut self) -> Option<String> {
         self.stop.set();
-        self.thread.take()?.join().unwrap_or_else(|_| Some("its thread panicked".to_owned()))
+        self.worker.stop()?.unwrap_or_else(|_| Some("its thread panicked".to_owned()))
     }
 }
 
 impl Drop for Installing {
     fn drop(&mut self) {
         self.stop.set();
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+        if let Some(Err(_)) = self.worker.stop() {
             log::error!("the thread of the restore had panicked");
         }
     }
@@ -62,11 +61,11 @@ enum Attempt {
 
 pub(super) fn start(restore: Restore, node: Handle, stop: Stop) -> io::Result<Installing> {
     let seen = stop.clone();
-    let thread = os::spawn("restore", move || run(&restore, &node, &seen))?;
-    Ok(Installing { stop, thread: Some(thread) })
+    let work = move |sleeper: &Sleeper| run(&restore, &node, &seen, sleeper);
+    Ok(Installing { stop, worker: Worker::spawn("restore", Duration::MAX, work)? })
 }
 
-fn run(restore: &Restore, node: &Handle, stop: &Stop) -> Option<String> {
+fn run(restore: &Restore, node: &Handle, stop: &Stop, sleeper: &Sleeper) -> Option<String> {
     let (mut said, mut began) = (String::new(), Some(Instant::now()));
     while !stop.is_set() {
         match attempt(restore, node) {
@@ -86,7 +85,7 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop) -> Option<String> {
                     log::error!("auto-restore: {why}; it is tried again until it works");
                     said = why;
                 }
-                pause(RETRY_AFTER, stop);
+                sleeper.sleep(RETRY_AFTER);
             }
             Attempt::TooEarly => {
                 if node.has_leader()
@@ -99,7 +98,7 @@ fn run(restore: &Restore, node: &Handle, stop: &Stop) -> Option<String> {
                          leader has none, start this node without -auto-restore"
                     );
                 }
-                pause(POLL_EVERY, stop);
+                sleeper.sleep(POLL_EVERY);
             }
         }
     }
@@ -166,11 +165,4 @@ fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
         }
     }
     node.end_restoring();
-}
-
-fn pause(time: Duration, stop: &Stop) {
-    let until = Instant::now() + time;
-    while !stop.is_set() && Instant::now() < until {
-        std::thread::sleep(POLL_EVERY);
-    }
 }

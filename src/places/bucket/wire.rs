@@ -7,14 +7,14 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use ureq::{Agent, SendBody, http};
 
 use super::failure::Failure;
 use crate::fields::ConfigError;
+use crate::os::Worker;
 use crate::places::Purpose;
 use crate::stop::Stop;
-use crate::{os, outbound, proxy, tls};
+use crate::{outbound, proxy, tls};
 
 /// Timeout for resolving a host, and for connecting to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -180,21 +180,20 @@ impl Wire {
         Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
     }
 
-    /// Makes a shutdown abort this client's requests, until the returned sender is dropped.
-    pub(in crate::places) fn end_with_node(&self) -> Sender<()> {
-        let (sender, ended) = bounded(0);
+    /// Makes a shutdown abort this client's requests, until the returned worker is dropped.
+    pub(in crate::places) fn end_with_node(&self) -> Option<Worker> {
         let (agent, stop) = (self.agent.clone(), self.stop.clone());
-        let watch = move || {
-            while ended.recv_timeout(STOP_POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
+        let watch = Worker::spawn("backup end", Duration::ZERO, move |sleeper| {
+            while sleeper.sleep(STOP_POLL_EVERY) {
                 if stop.is_set() {
                     return agent.shutdown();
                 }
             }
-        };
-        if let Err(error) = os::spawn("backup end", watch) {
+        });
+        if let Err(error) = &watch {
             log::debug!("shutdown will have to wait for the object store: {error}");
         }
-        sender
+        watch.ok()
     }
 }
 

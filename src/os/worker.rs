@@ -1,0 +1,93 @@
+//! A background thread that ends with its handle.
+
+use std::io;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+
+/// The handle of a background thread. Dropping it stops the thread.
+#[derive(Debug)]
+pub(crate) struct Worker<T = ()> {
+    name: &'static str,
+    wait_max: Duration,
+    wake: Option<Sender<()>>,
+    ended: Receiver<()>,
+    thread: Option<JoinHandle<T>>,
+}
+
+/// The thread's side. The channel gets a message to wake up, and closes to stop.
+pub(crate) struct Sleeper(pub(crate) Receiver<()>);
+
+impl Sleeper {
+    /// Sleeps for `time` at most. Returns false at once if the thread must stop.
+    pub(crate) fn sleep(&self, time: Duration) -> bool {
+        self.0.recv_timeout(time) != Err(RecvTimeoutError::Disconnected)
+    }
+}
+
+impl<T: Send + 'static> Worker<T> {
+    /// Starts the thread. A stop waits `wait_max` for its end, and then leaves it behind.
+    pub(crate) fn spawn(
+        name: &'static str,
+        wait_max: Duration,
+        work: impl FnOnce(&Sleeper) -> T + Send + 'static,
+    ) -> io::Result<Self> {
+        let ((wake, woken), (running, ended)) = (bounded(1), bounded(0));
+        let thread = super::spawn(name, move || {
+            let _running = running;
+            work(&Sleeper(woken))
+        })?;
+        Ok(Self { name, wait_max, wake: Some(wake), ended, thread: Some(thread) })
+    }
+}
+
+impl<T> Worker<T> {
+    /// Ends the current or the next sleep early.
+    pub(crate) fn wake(&self) {
+        if let Some(wake) = &self.wake {
+            wake.try_send(()).ok();
+        }
+    }
+
+    /// Asks the thread to stop, without waiting for it.
+    pub(crate) fn begin_stop(&mut self) {
+        self.wake = None;
+    }
+
+    /// Stops the thread. Returns `None` if it is late, or if an earlier call got its result.
+    pub(crate) fn stop(&mut self) -> Option<thread::Result<T>> {
+        self.begin_stop();
+        let has_ended = self.ended.recv_timeout(self.wait_max) != Err(RecvTimeoutError::Timeout);
+        self.thread.take_if(|_| has_ended).map(JoinHandle::join)
+    }
+}
+
+impl<T> Drop for Worker<T> {
+    fn drop(&mut self) {
+        if let Some(Err(_)) = self.stop() {
+            log::error!("the {} thread had panicked", self.name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wake_ends_one_sleep_and_a_stop_ends_all() {
+        let work = |sleeper: &Sleeper| [(); 3].map(|()| sleeper.sleep(Duration::MAX));
+        let mut worker = Worker::spawn("test", Duration::MAX, work).unwrap();
+        worker.wake();
+        assert_eq!(worker.stop().unwrap().unwrap(), [true, false, false]);
+        assert!(worker.stop().is_none());
+    }
+
+    #[test]
+    fn a_thread_that_hangs_is_left_behind() {
+        let (_release, released) = bounded::<()>(0);
+        let mut worker = Worker::spawn("test", Duration::ZERO, move |_| released.recv()).unwrap();
+        assert!(worker.stop().is_none());
+    }
+}
