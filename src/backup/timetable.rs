@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::config::Due;
+use crate::os;
 
 /// Initial and maximum retry delay.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -121,7 +122,7 @@ impl Timetable {
 
     /// Schedules a retry with exponential backoff.
     pub(super) fn failed(&mut self, now: Now) {
-        let wait = RETRY_MIN.saturating_mul(1 << self.failures.min(16)).min(RETRY_MAX);
+        let wait = os::backoff(RETRY_MIN, RETRY_MAX, self.failures);
         self.failures = self.failures.saturating_add(1);
         self.retry = Some(now.steady.saturating_add(wait).min(self.next_steady));
     }

@@ -12,7 +12,7 @@ use super::endpoint::Endpoint;
 use crate::db::capture::Wanted;
 use crate::fields::{ConfigError, Fields, expand};
 use crate::node::Capture;
-use crate::{places, text, tls};
+use crate::{os, places, text, tls};
 
 /// Default size limit of the outbox on disk. It holds millions of small events.
 const QUEUE_BYTES: u64 = 512 << 20;
@@ -107,8 +107,8 @@ impl Retries {
 
     /// The pause after this many failures in a row, or `None` to give the batch up.
     pub(super) fn pause(&self, failures: u32) -> Option<Duration> {
-        let factor = if self.doubles { 2_u32.saturating_pow(failures - 1) } else { 1 };
-        let pause = self.pause_min.saturating_mul(factor).min(self.pause_max).max(self.pause_min);
+        let doublings = if self.doubles { failures - 1 } else { 0 };
+        let pause = os::backoff(self.pause_min, self.pause_max, doublings).max(self.pause_min);
         self.count_max.is_none_or(|max| u64::from(failures) <= max).then_some(pause)
     }
 }

@@ -33,10 +33,10 @@ impl Members {
         info: impl Fn(&str) -> Option<Value> + Send + 'static,
     ) -> io::Result<Self> {
         let differing = Arc::<Mutex<BTreeMap<_, _>>>::default();
-        let (shared, mut pause) = (Arc::clone(&differing), PAUSE_MIN);
+        let (shared, mut rounds) = (Arc::clone(&differing), 0);
         let worker = Worker::spawn("extensions", Duration::ZERO, move |sleeper| {
-            while sleeper.sleep(pause) {
-                pause = PAUSE_MAX.min(pause * 2);
+            while sleeper.sleep(os::backoff(PAUSE_MIN, PAUSE_MAX, rounds)) {
+                rounds += 1;
                 let found = compare(&node, &info);
                 let mut known = os::lock(&shared);
                 for (id, names) in found.iter().filter(|(id, _)| !known.contains_key(*id)) {

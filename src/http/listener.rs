@@ -149,27 +149,28 @@ struct Acceptor {
 
 impl Acceptor {
     fn run(mut self) {
-        let mut pause = ACCEPT_PAUSE;
+        let mut failures = 0;
         while self.wait_for_client() {
             match self.listener.accept() {
                 Ok((socket, peer)) => {
-                    pause = ACCEPT_PAUSE;
+                    failures = 0;
                     self.shared.tally.one(Count::Accepted);
                     self.welcome(socket, peer);
                 }
                 Err(error) if is_passing(error.kind()) => {}
                 Err(error) => {
                     self.shared.tally.one(Count::AcceptErrors);
-                    if pause == ACCEPT_PAUSE {
+                    if failures == 0 {
                         log::warn!("cannot accept connections: {error}");
                     }
                     if !self.shared.registry.make_room() {
                         self.refuse_with_spare();
                     }
-                    if self.is_stopped_within(pause) {
+                    if self.is_stopped_within(os::backoff(ACCEPT_PAUSE, ACCEPT_PAUSE_MAX, failures))
+                    {
                         return;
                     }
-                    pause = (pause * 2).min(ACCEPT_PAUSE_MAX);
+                    failures = failures.saturating_add(1);
                 }
             }
         }

@@ -95,6 +95,11 @@ pub fn patience(usual: Duration) -> Duration {
     usual
 }
 
+/// The pause that follows `earlier` pauses. It doubles from `first` up to `most`.
+pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(earlier)).min(most)
+}
+
 /// Bytes available to unprivileged users on the file system that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     #[cfg(test)]

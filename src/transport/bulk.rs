@@ -7,7 +7,7 @@
 //! older release refuses that and gets the entry in one request.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use sha2::{Digest as _, Sha256};
 
@@ -36,13 +36,13 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 pub(super) fn run(connection: Connection) {
     let pace = Pace::new(memory::scaled(APPEND_BYTES_MAX), memory::scaled(APPEND_BYTES_MAX));
     let (handing, sending, lost, lent) = (None, None, None, None);
-    Sender { connection, pause: BULK_PAUSE, handing, sending, pace, lost, lent }.run();
+    Sender { connection, failures: 0, handing, sending, pace, lost, lent }.run();
 }
 
 struct Sender {
     connection: Connection,
-    /// The next pause after a failure.
-    pause: Duration,
+    /// Failures in a row.
+    failures: u32,
     /// The body transfer in progress.
     handing: Option<Handing>,
     /// The snapshot transfer in progress. A new order resumes it, even in a later term, because a
@@ -79,7 +79,7 @@ impl Sender {
             None => Err(Trouble::Lost),
         };
         match &reply {
-            Ok(_) => self.pause = BULK_PAUSE,
+            Ok(_) => self.failures = 0,
             Err(_) => self.rest(),
         }
         let Connection { shared, peer, .. } = &self.connection;
@@ -184,11 +184,11 @@ impl Sender {
     /// Sends one piece of a queued body.
     fn hand_on(&mut self, sha256: &str) {
         match self.step(sha256) {
-            Step::Onwards => self.pause = BULK_PAUSE,
+            Step::Onwards => self.failures = 0,
             Step::Failed => self.rest(),
             Step::Impossible => self.connection.peer.withdraw_body(sha256),
             Step::Held => {
-                self.pause = BULK_PAUSE;
+                self.failures = 0;
                 let Connection { shared, peer, .. } = &self.connection;
                 let is_wanted = peer.is_body_wanted(sha256) && !peer.is_stopping();
                 peer.withdraw_body(sha256);
@@ -251,7 +251,7 @@ impl Sender {
         };
         match sending.step(&mut self.connection, order) {
             Progress::Onwards => {
-                self.pause = BULK_PAUSE;
+                self.failures = 0;
                 self.sending = Some(sending);
             }
             Progress::Stuck => {
@@ -265,7 +265,7 @@ impl Sender {
             }
             Progress::Sent(last, reply) => {
                 drop(sending);
-                self.pause = BULK_PAUSE;
+                self.failures = 0;
                 stats::add(Stat::TransportSnapshotsSent, 1);
                 self.state_ended(order, Ok((last, reply)));
             }
@@ -284,8 +284,10 @@ impl Sender {
     }
 
     fn rest(&mut self) {
-        self.connection.peer.pause(Lane::Bulk, self.pause);
-        self.pause = (self.pause * 2).min(BULK_PAUSE_MAX);
+        self.connection
+            .peer
+            .pause(Lane::Bulk, os::backoff(BULK_PAUSE, BULK_PAUSE_MAX, self.failures));
+        self.failures = self.failures.saturating_add(1);
     }
 }
 

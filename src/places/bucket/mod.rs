@@ -18,4 +18,4 @@ pub(super) use download::{Rest, download, read_whole};
 pub(super) use failure::{Failure, Kind, printable};
 pub(super) use keys::Keys;
 pub(crate) use wire::SILENCE_MAX;
-pub(super) use wire::{ATTEMPTS_MAX, Answer, JOIN_MAX, PAUSE, Request, Wire};
+pub(super) use wire::{ATTEMPTS_MAX, Answer, JOIN_MAX, Request, Wire};

@@ -11,7 +11,7 @@ use ureq::{Agent, SendBody, http};
 
 use super::failure::Failure;
 use crate::fields::ConfigError;
-use crate::os::Worker;
+use crate::os::{self, Worker};
 use crate::places::Purpose;
 use crate::stop::Stop;
 use crate::{outbound, proxy, tls};
@@ -32,7 +32,8 @@ const RATE_MIN: u64 = 16 << 10;
 pub(in crate::places) const ATTEMPTS_MAX: u32 = 5;
 
 /// Delay before the first retry. It doubles for each further retry.
-pub(in crate::places) const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Interval between checks for shutdown.
 const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
@@ -102,13 +103,12 @@ impl Wire {
         &self,
         mut attempt: impl FnMut() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let (began, mut pause) = (Instant::now(), PAUSE);
+        let began = Instant::now();
         for count in 1..=ATTEMPTS_MAX {
             match attempt() {
                 Err(failure) if failure.is_transient() && count < ATTEMPTS_MAX => {
                     log::debug!("{}; trying again", failure.text);
-                    self.pause(pause)?;
-                    pause *= 2;
+                    self.pause(count - 1)?;
                 }
                 Err(failure) => return Err(failure.after(count, began.elapsed())),
                 Ok(done) => return Ok(done),
@@ -117,14 +117,14 @@ impl Wire {
         unreachable!("the last attempt returns")
     }
 
-    /// Sleeps, or fails early on shutdown.
-    pub(in crate::places) fn pause(&self, time: Duration) -> Result<(), Failure> {
-        let until = Instant::now() + time;
+    /// Sleeps before a retry that follows `earlier` ones, or fails early on shutdown.
+    pub(in crate::places) fn pause(&self, earlier: u32) -> Result<(), Failure> {
+        let until = Instant::now() + os::backoff(PAUSE, PAUSE_MAX, earlier);
         while Instant::now() < until {
             if self.stop.is_set() {
                 return Err(Failure::of_ours("the node is stopping"));
             }
-            std::thread::sleep(STOP_POLL_EVERY.min(time));
+            std::thread::sleep(STOP_POLL_EVERY);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! before the next multipart upload, if the credentials allow it.
 
 use std::io::Read;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quick_xml::escape::escape;
 use rusty_s3::Method;
@@ -13,12 +13,7 @@ use super::client::{Call, Client};
 use super::failure;
 use super::parts::{PART_BYTES_MIN, part_bytes};
 use super::xml::Element;
-use crate::places::bucket::{
-    ATTEMPTS_MAX, Failure, JOIN_MAX, Kind, PAUSE, check_total, fill, reserve,
-};
-
-/// Maximum delay between attempts to complete a multipart upload.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+use crate::places::bucket::{ATTEMPTS_MAX, Failure, JOIN_MAX, Kind, check_total, fill, reserve};
 
 /// Describes the object to create.
 pub(super) struct Object<'a> {
@@ -146,7 +141,7 @@ impl Upload<'_> {
         let headers: Vec<(&str, &str)> = self.object.condition.into_iter().collect();
         let call = Call { query: &query, body: body.as_bytes(), patience: JOIN_MAX, ..call };
         let mut call = Call { headers: &headers, ..call };
-        let (began, mut pause, mut may_go_on) = (Instant::now(), PAUSE, false);
+        let (began, mut pauses, mut may_go_on) = (Instant::now(), 0, false);
         for count in 1.. {
             let Err(failure) = self.join_once(&call) else { return Ok(()) };
             if self.client.wire.is_stopping() {
@@ -171,8 +166,8 @@ impl Upload<'_> {
                 return Err(Failure { kind, ..failure }.after(count, began.elapsed()));
             }
             log::debug!("{}; trying again", failure.text);
-            self.client.wire.pause(pause).map_err(|stopping| Failure { kind, ..stopping })?;
-            pause = PAUSE_MAX.min(pause * 2);
+            self.client.wire.pause(pauses).map_err(|stopping| Failure { kind, ..stopping })?;
+            pauses += 1;
         }
         unreachable!("attempts end with their time")
     }
