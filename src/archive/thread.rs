@@ -100,40 +100,51 @@ pub(crate) fn start(
     peers: Arc<dyn Peers>,
 ) -> io::Result<Option<Archiving>> {
     let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
-    let (stop, purpose) = (Stop::default(), Purpose::Backup(folder.to_owned()));
-    let target = places::open(&settings.kind, settings.sub.clone(), purpose, &stop)
-        .map_err(io::Error::other)?;
-    let store =
-        Store::new(&settings.kind, settings.sub.clone(), &stop).map_err(io::Error::other)?;
-    let presence = Presence::new(&settings, &target.describe(), folder);
-    status.with(|status| presence.key().clone_into(&mut status.key));
     let drain = Drain {
         node: node.clone(),
         peers: Arc::clone(&peers),
         status: status.clone(),
         has_given_up: false,
     };
-    let mut archiver = Archiver {
-        store,
-        target,
-        presence,
-        settings,
-        node: node.clone(),
-        peers,
-        status: status.clone(),
-        folder: folder.to_owned(),
-        stop: stop.clone(),
-        writer: None,
-        due: os::now(),
-        retry_at: os::now(),
-        proof: None,
-        prove_at: os::now(),
-    };
+    let mut archiver = Archiver::new(settings, status, folder, node, peers)?;
+    let stop = archiver.stop.clone();
     let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| archiver.run(sleeper))?;
     Ok(Some(Archiving { stop, worker, drain }))
 }
 
 impl Archiver {
+    fn new(
+        settings: Settings,
+        status: &SharedStatus,
+        folder: &Path,
+        node: &Handle,
+        peers: Arc<dyn Peers>,
+    ) -> io::Result<Self> {
+        let (stop, purpose) = (Stop::default(), Purpose::Backup(folder.to_owned()));
+        let target = places::open(&settings.kind, settings.sub.clone(), purpose, &stop)
+            .map_err(io::Error::other)?;
+        let store =
+            Store::new(&settings.kind, settings.sub.clone(), &stop).map_err(io::Error::other)?;
+        let presence = Presence::new(&settings, &target.describe(), folder);
+        status.with(|status| presence.key().clone_into(&mut status.key));
+        Ok(Self {
+            store,
+            target,
+            presence,
+            settings,
+            node: node.clone(),
+            peers,
+            status: status.clone(),
+            folder: folder.to_owned(),
+            stop,
+            writer: None,
+            due: os::now(),
+            retry_at: os::now(),
+            proof: None,
+            prove_at: os::now(),
+        })
+    }
+
     fn run(&mut self, sleeper: &Sleeper) {
         // A crash may have left it.
         fs::remove_dir_all(self.folder.join(PROOF_FOLDER)).ok();
@@ -152,6 +163,20 @@ impl Archiver {
         if let Err(why) = self.send() {
             log::info!("the last entries are left to the next leader's archive: {why}");
         }
+        // Retention may have removed a copy since the last tick. The expired log is left to the
+        // next leader, because removing it can take long.
+        if is_on_duty(&self.node)
+            && let Err(why) = self.follow_catalogue()
+        {
+            log::info!("the last change of the copies is left to the next leader's archive: {why}");
+        }
+    }
+
+    fn follow_catalogue(&mut self) -> Result<(), WriteError> {
+        let Some(writer) = &mut self.writer else { return Ok(()) };
+        let copies = self.status.with(|status| status.copies_of(&writer.index().timeline));
+        let Some(copies) = copies else { return Ok(()) };
+        writer.follow_catalogue(&copies, self.status.with(|status| status.retired))
     }
 
     fn tick(&mut self) {
@@ -266,11 +291,12 @@ impl Archiver {
 
     /// Brings the index up to date with the copies and the proof, and removes the expired log.
     fn update_index(&mut self) -> Result<(), WriteError> {
+        if self.status.with(|status| status.copies.is_none()) {
+            return Ok(());
+        }
+        self.writer.as_mut().map_or(Ok(()), Writer::check_index_if_due)?;
+        self.follow_catalogue()?;
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        let copies = self.status.with(|status| status.copies_of(&writer.index().timeline));
-        let Some(copies) = copies else { return Ok(()) };
-        writer.check_index_if_due()?;
-        writer.follow_catalogue(&copies, self.status.with(|status| status.retired))?;
         if let Some((thread, pair)) = self.proof.take_if(|proof| proof.0.is_finished()) {
             let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
             let mut unproven = None;
@@ -326,4 +352,60 @@ fn prove(
     let proof = archive.prove(pair, &scratch);
     fs::remove_dir_all(&scratch).map_err(local)?;
     proof
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::archive::index::Index;
+    use crate::fields::Fields;
+    use crate::node::{Node, test_settings};
+
+    struct Alone;
+
+    impl Peers for Alone {
+        fn others(&self) -> Vec<String> {
+            Vec::new()
+        }
+
+        fn ask(&self, _: &str, _: &Value) -> Result<Value, String> {
+            Err("there is no other node".to_owned())
+        }
+    }
+
+    #[test]
+    fn a_stop_right_after_retention_leaves_no_removed_copy_in_the_index() {
+        let (data, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let node = Node::start(&test_settings(data.path())).unwrap();
+        let sub = Fields::new("in sub", json!({ "dir": place.path(), "name": "b" })).unwrap();
+        let (every, kind) = (Duration::ZERO, "file".to_owned());
+        let settings = Settings { every, proves: false, expires: true, min_free: 0, kind, sub };
+        let status = SharedStatus::new(Some(settings.clone()));
+        let mut archiver =
+            Archiver::new(settings, &status, data.path(), &node.handle(), Arc::new(Alone)).unwrap();
+        while !is_on_duty(&node.handle()) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        archiver.lead().unwrap();
+        let timeline = archiver.writer.as_ref().unwrap().index().timeline.clone();
+        let catalogue = |copies: &[Base]| {
+            let copies = copies.iter().map(|copy| (timeline.clone(), copy.clone()));
+            status.with(|status| status.copies = Some(copies.collect()));
+        };
+        let store = archiver.store.clone();
+        let stored = || store.index(&timeline).unwrap().unwrap().bases;
+        let copies = Index::parse("t", include_bytes!("index.golden.json")).unwrap().bases;
+        catalogue(&copies);
+        archiver.lead().unwrap();
+        assert_eq!(stored(), copies);
+
+        catalogue(&copies[1..]);
+        // No tick may see the change before the stop does.
+        archiver.retry_at = os::now() + Duration::from_hours(24);
+        drop(Worker::spawn("archive", Duration::MAX, move |it| archiver.run(it)).unwrap());
+        assert_eq!(stored(), copies[1..]);
+        node.stop();
+    }
 }

@@ -102,6 +102,8 @@ pub use cluster::membership::Member;
 pub use copying::IncomingCopy;
 pub use directory::StartError;
 pub use directory::forget::forget;
+#[cfg(test)]
+pub(crate) use directory::tests::settings as test_settings;
 pub use handle::Handle;
 pub(crate) use handle::backups::names_bytes;
 pub use handle::digest::Digest;

@@ -10,7 +10,7 @@ use crate::node::settings::{ClusterSettings, DiskLimits, Settings};
 use crate::raft::{EntryId, EntryKind, HardState};
 use crate::storage::Entry;
 
-pub(in crate::node) fn settings(directory: &Path) -> Settings {
+pub(crate) fn settings(directory: &Path) -> Settings {
     let never = Duration::MAX;
     Settings {
         directory: directory.to_owned(),
