@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
@@ -19,7 +19,7 @@ use crate::os;
 use crate::places::throttle::digest;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
-use crate::storage::durable;
+use crate::storage::durable::{self, Temporary};
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
@@ -78,30 +78,11 @@ impl Staged {
     }
 }
 
-/// A temporary file that is removed on drop.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    /// Removes any file that a crash left under this name.
-    fn new(folder: &Path, name: &str) -> io::Result<Self> {
-        let path = folder.join(format!("{name}.{}", durable::TEMPORARY));
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(durable::at(&path, &error))
-            }
-            Ok(()) | Err(_) => Ok(Self(path)),
-        }
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_file(&self.0)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            log::warn!("cannot remove a temporary backup file: {}: {error}", self.0.display());
-        }
-    }
+/// Names a temporary file, and removes any that a crash left under this name.
+fn temporary(folder: &Path, name: &str) -> io::Result<Temporary> {
+    let path = folder.join(format!("{name}.{}", durable::TEMPORARY));
+    durable::unlink(&path)?;
+    Ok(Temporary::with_warning(path, "cannot remove a temporary backup file"))
 }
 
 /// Prepares a snapshot for upload, with temporary files in `folder`. A failure leaves none behind.
@@ -135,9 +116,9 @@ pub(super) fn stage(
     }
     check_room(&snapshot, plan, folder)?;
     let scratch = copy(snapshot, plan, folder, stop)?;
-    let verified = if plan.verify { verify(&scratch.0, stop)? } else { None };
+    let verified = if plan.verify { verify(&scratch, stop)? } else { None };
     let (is_verified, tables) = (verified.is_some(), verified.unwrap_or_default());
-    let mut file = File::open(&scratch.0).map_err(|error| durable::at(&scratch.0, &error))?;
+    let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
     drop(scratch);
     let bytes = file.metadata()?.len();
     let sha256 = Some(digest(&mut file, stop)?);
@@ -146,18 +127,18 @@ pub(super) fn stage(
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
-fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Scratch> {
-    let scratch = Scratch::new(folder, "auto-backup")?;
-    copy::copy(&snapshot, &scratch.0, goes_on(stop))?;
+fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
+    let scratch = temporary(folder, "auto-backup")?;
+    copy::copy(&snapshot, &scratch, goes_on(stop))?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
-    count(&scratch.0)?;
+    count(&scratch)?;
     if !plan.vacuum {
         return Ok(scratch);
     }
-    let vacuumed = Scratch::new(folder, "auto-backup-vacuumed")?;
-    copy::vacuum_into(&scratch.0, &vacuumed.0, goes_on(stop))?;
-    count(&vacuumed.0)?;
+    let vacuumed = temporary(folder, "auto-backup-vacuumed")?;
+    copy::vacuum_into(&scratch, &vacuumed, goes_on(stop))?;
+    count(&vacuumed)?;
     Ok(vacuumed)
 }
 

@@ -65,11 +65,7 @@ pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Like [`durable::remove`], but tolerates a directory that cannot be synced.
 pub fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Ok(()) => sync_folder_of(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(at(path, &error)),
-    }
+    if durable::unlink(path)? { sync_folder_of(path) } else { Ok(()) }
 }
 
 /// Like [`durable::sync_folder_of`], but tolerates a directory that cannot be synced.

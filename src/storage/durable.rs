@@ -1,10 +1,11 @@
 //! Atomic, durable file operations. All files outside the log are published through them.
 //!
-//! Each function syncs its change, including the directory entry, before it returns. Errors include
-//! the path.
+//! Each public function syncs its change, including the directory entry, before it returns. Errors
+//! include the path.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use crate::stats::{self, Stat};
@@ -12,16 +13,56 @@ use crate::stats::{self, Stat};
 /// The extension of a file being written. At startup, such a file is left over from a crash.
 pub const TEMPORARY: &str = "tmp";
 
+/// The path of a file that is removed on drop, so that a failure does not leave the disk full.
+pub(crate) struct Temporary {
+    path: PathBuf,
+    is_kept: bool,
+    warning: Option<&'static str>,
+}
+
+impl Temporary {
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self { path, is_kept: false, warning: None }
+    }
+
+    /// Like [`Self::new`], but a failed removal is logged behind `warning`.
+    pub(crate) fn with_warning(path: PathBuf, warning: &'static str) -> Self {
+        Self { path, is_kept: false, warning: Some(warning) }
+    }
+
+    /// Removes nothing, because the file has got its final name.
+    pub(crate) fn keep(mut self) {
+        self.is_kept = true;
+    }
+}
+
+impl Deref for Temporary {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        if !self.is_kept
+            && let Err(error) = unlink(&self.path)
+            && let Some(warning) = self.warning
+        {
+            log::warn!("{warning}: {error}");
+        }
+    }
+}
+
 /// Replaces the contents of `path`. After a crash it holds either the old or the new bytes. An
 /// error leaves the old file in place, unless only the directory sync failed.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = temporary_path(path);
-    if let Err(error) = write_synced(&temporary, bytes) {
-        // Free the space of the partial file, because the disk may be full.
-        fs::remove_file(&temporary).ok();
-        return Err(at(&temporary, &error));
-    }
-    rename(&temporary, path)
+    let temporary = Temporary::new(temporary_path(path));
+    write_synced(&temporary, bytes).map_err(|error| at(&temporary, &error))?;
+    rename(&temporary, path)?;
+    temporary.keep();
+    Ok(())
 }
 
 fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -39,9 +80,14 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes a file and syncs its directory. Does nothing if the file does not exist.
 pub fn remove(path: &Path) -> io::Result<()> {
+    if unlink(path)? { sync_folder_of(path) } else { Ok(()) }
+}
+
+/// Removes a file without a sync. Returns whether it existed.
+pub(crate) fn unlink(path: &Path) -> io::Result<bool> {
     match fs::remove_file(path) {
-        Ok(()) => sync_folder_of(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(at(path, &error)),
     }
 }
@@ -127,6 +173,17 @@ mod tests {
         remove(&path).unwrap();
         assert_eq!(fs::read_dir(&inner).unwrap().count(), 0);
         assert!(create_folder(Path::new("/dev/null/x")).is_err());
+    }
+
+    #[test]
+    fn a_temporary_file_stays_only_if_it_is_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("part");
+        fs::write(&path, "").unwrap();
+        Temporary::new(path.clone()).keep();
+        assert!(path.exists());
+        drop(Temporary::new(path.clone()));
+        assert!(!path.exists());
     }
 
     #[test]

@@ -81,15 +81,9 @@ impl Reserve {
 
     /// Frees the space. It needs no sync, because `open` checks a file that a crash brings back.
     pub fn give_up(&mut self) -> io::Result<()> {
-        match fs::remove_file(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(durable::at(&self.path, &error))
-            }
-            Ok(()) | Err(_) => {
-                self.is_held = false;
-                Ok(())
-            }
-        }
+        durable::unlink(&self.path)?;
+        self.is_held = false;
+        Ok(())
     }
 }
 

@@ -8,6 +8,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
+use crate::storage::durable::Temporary;
+
 /// The file, in the home folder.
 const FILE_NAME: &str = ".quorlite_history";
 
@@ -78,14 +80,9 @@ impl History {
         let opened = options.write(true).create(true).truncate(true).mode(MODE).open(&aside);
         let lines = entries[surplus..].iter().map(|entry| escape(entry) + "\n");
         let mut file = opened?;
-        let written = file
-            .write_all(lines.collect::<String>().as_bytes())
-            .and_then(|()| fs::rename(&aside, &path));
-        if written.is_err() {
-            // Clean up, but report the write error.
-            fs::remove_file(&aside).ok();
-        }
-        written
+        let aside = Temporary::new(aside.into());
+        file.write_all(lines.collect::<String>().as_bytes())?;
+        fs::rename(&*aside, &path).map(|()| aside.keep())
     }
 }
 

@@ -4,16 +4,16 @@
 //! about a second per gigabyte and then releases the WAL. The copy is vacuumed into a second file,
 //! which is unlinked before it is sent. Files left by a crash end in `.tmp`.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::copy;
 use super::pages::{Journal, Pages};
 use super::snapshot::Snapshot;
 use crate::os;
 use crate::stats::{self, Stat};
-use crate::storage::durable;
+use crate::storage::durable::{self, Temporary};
 
 const COPY_BYTES: usize = 256 << 10;
 
@@ -23,9 +23,6 @@ pub struct Vacuumed {
     file: File,
     bytes: u64,
 }
-
-/// A file that is removed on drop.
-struct Scratch(PathBuf);
 
 /// Copies and vacuums `snapshot` in `folder`. `name` must be unique to this call. `goes_on` is
 /// polled every few milliseconds.
@@ -45,12 +42,14 @@ pub fn vacuum(
         let sentence = format!("no room to vacuum: {needed} bytes must be free, {free} are");
         return Err(io::Error::new(io::ErrorKind::StorageFull, sentence));
     }
-    let copy = Scratch(folder.join(format!("{name}-copy.{}", durable::TEMPORARY)));
-    let vacuumed = Scratch(folder.join(format!("{name}-vacuumed.{}", durable::TEMPORARY)));
-    write_pages(Pages::new(snapshot, Journal::Delete)?, &copy.0, &mut goes_on)?;
-    copy::vacuum_into(&copy.0, &vacuumed.0, goes_on)?;
+    let [copy, vacuumed] = ["copy", "vacuumed"].map(|step| {
+        let path = folder.join(format!("{name}-{step}.{}", durable::TEMPORARY));
+        Temporary::with_warning(path, "a temporary file stays until the next start")
+    });
+    write_pages(Pages::new(snapshot, Journal::Delete)?, &copy, &mut goes_on)?;
+    copy::vacuum_into(&copy, &vacuumed, goes_on)?;
     drop(copy);
-    let file = File::open(&vacuumed.0).map_err(|error| durable::at(&vacuumed.0, &error))?;
+    let file = File::open(&*vacuumed).map_err(|error| durable::at(&vacuumed, &error))?;
     let bytes = file.metadata()?.len();
     stats::add(Stat::WrittenBackups, bytes);
     Ok(Vacuumed { file, bytes })
@@ -90,18 +89,5 @@ fn write_pages(
         }
         file.write_all(&buffer[..count]).map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBackups, count as u64);
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_file(&self.0)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            log::warn!(
-                "a temporary file stays until the next start: {}: {error}",
-                self.0.display()
-            );
-        }
     }
 }

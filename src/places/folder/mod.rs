@@ -32,7 +32,8 @@ use crate::fields::{ConfigError, Fields};
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
-use crate::storage::{copies, durable};
+use crate::storage::copies;
+use crate::storage::durable::{self, Temporary};
 
 /// Name prefix of temporary files.
 const UNFINISHED: &str = ".upload-";
@@ -125,21 +126,19 @@ impl Folder {
     }
 
     /// Replaces a file atomically, through the temporary file `unfinished`.
-    fn replace(&self, unfinished: &Path, put: Put<'_>) -> Result<(), PlaceError> {
+    fn replace(&self, unfinished: PathBuf, put: Put<'_>) -> Result<(), PlaceError> {
         let Put { name, content, source, may_replace } = put;
-        let written = self.write(unfinished, source).map_err(PlaceError::from);
-        let replaced = written.and_then(|_lock| {
-            may_replace()?;
-            let Content::Copy(_, seen) = content else {
-                return Ok(copies::rename(unfinished, &self.path(name))?);
-            };
+        let unfinished = Temporary::new(unfinished);
+        let _lock = self.write(&unfinished, source)?;
+        may_replace()?;
+        if let Content::Copy(_, seen) = content {
             self.check_alone(name)?;
-            naming::rename_over(seen, unfinished, &self.path(name))
-        });
-        replaced.inspect_err(|_| {
-            // On a full disk, the temporary file would block other writes.
-            fs::remove_file(unfinished).ok();
-        })
+            naming::rename_over(seen, &unfinished, &self.path(name))?;
+        } else {
+            copies::rename(&unfinished, &self.path(name))?;
+        }
+        unfinished.keep();
+        Ok(())
     }
 
     fn write(&self, path: &Path, source: &mut dyn Read) -> io::Result<File> {
@@ -179,7 +178,7 @@ impl Folder {
             copies::sync_folder_of(folder)?;
         }
         // With this name, the next start removes the file if a crash leaves it.
-        self.replace(&self.path(&format!("{UNFINISHED}{}-{}", os::random_name(), self.name)), put)
+        self.replace(self.path(&format!("{UNFINISHED}{}-{}", os::random_name(), self.name)), put)
     }
 
     /// Only a restore follows links, because there the operator has named the file.
@@ -291,11 +290,11 @@ impl Place for Folder {
         match put.content {
             Content::Copy(copy, _) => {
                 self.check_alone(name)?;
-                self.replace(&self.unfinished(name), put)?;
+                self.replace(self.unfinished(name), put)?;
                 self.write_metadata(copy);
                 Ok(())
             }
-            Content::Catalogue => self.replace(&self.unfinished(name), put),
+            Content::Catalogue => self.replace(self.unfinished(name), put),
             Content::Log => self.put_log(put).map_err(|error| {
                 PlaceError::Temporary(format!("cannot store {}: {error}", self.locate(name)))
             }),
