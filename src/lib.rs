@@ -60,8 +60,8 @@
 //!
 //! Smaller modules: [`server`] (startup and shutdown), [`inspect`] (prints a log), [`stats`]
 //! (counters), [`proxy`] (HTTP proxies), [`duration`] (Go's durations), [`size`] (byte sizes),
-//! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (the HTTP client for
-//! other services), `hex`, `utc` (dates) and [`os`] (threads, clocks, randomness).
+//! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (what all HTTP clients
+//! share), `hex`, `utc` (dates) and [`os`] (threads, clocks, randomness).
 //!
 //! # Invariants
 //!

@@ -34,7 +34,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("discovery", &["auth", "config", "fields", "node", "os", "outbound", "proxy", "text", "tls"]),
     ("duration", &[]),
     ("fields", &["duration", "size"]),
-    ("outbound", &["proxy", "tls"]),
+    ("outbound", &["os", "proxy", "tls"]),
     ("db", &["command", "memory", "raft", "stats", "storage", "text", "os"]),
     ("stop", &[]),
     (
@@ -59,7 +59,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("http", &["os", "tls"]),
-    ("transport", &["command", "http", "memory", "os", "raft", "stats", "storage", "tls"]),
+    (
+        "transport",
+        &["command", "http", "memory", "os", "outbound", "raft", "stats", "storage", "tls"],
+    ),
     (
         "node",
         &["command", "db", "memory", "raft", "stats", "storage", "text", "tls", "transport", "os"],
@@ -68,7 +71,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "api",
         &[
             "archive", "auth", "backup", "command", "db", "duration", "http", "memory", "node",
-            "stats", "stop", "os", "text", "tls",
+            "stats", "stop", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -85,6 +88,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "manual",
             "memory",
             "os",
+            "outbound",
             "proxy",
             "size",
             "storage",

@@ -4,23 +4,21 @@
 //! retries a request or reuses a connection after a failure.
 
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::bounded;
-use ureq::config::{AutoHeaderValue, RedirectAuthHeaders};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, Error, Timeout};
 
 use super::call::MARK;
 use super::dial::Dial;
-use super::limits::{CONNECT_ENCRYPTED_MAX, CONNECT_MAX, PROBE_MAX, RATE_MIN, STACK_BYTES};
+use super::limits::{CONNECT_ENCRYPTED_MAX, CONNECT_MAX, PROBE_MAX, RATE_MIN};
 use super::own::{RECOVERY_HEADER, SECRET_HEADER};
 use super::rest::REST_HEADER;
 use crate::http;
-use crate::os;
+use crate::outbound;
 use crate::raft::Term;
 use crate::tls::{self, Caller, Layer};
 
@@ -95,17 +93,7 @@ impl Client {
         silence_max: Duration,
     ) -> Self {
         let connect_max = if tls.is_some() { CONNECT_ENCRYPTED_MAX } else { CONNECT_MAX };
-        let config = Agent::config_builder()
-            .http_status_as_error(false)
-            .proxy(None)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .redirect_auth_headers(RedirectAuthHeaders::Never)
-            .user_agent(AutoHeaderValue::None)
-            .accept(AutoHeaderValue::None)
-            .accept_encoding(AutoHeaderValue::None)
-            .max_idle_connections(1)
-            .max_idle_connections_per_host(1)
+        let config = outbound::node_config()
             .max_idle_age(Duration::from_secs(50))
             .max_response_header_size(16 << 10)
             .timeout_connect(Some(connect_max))
@@ -222,10 +210,7 @@ impl Client {
     }
 
     fn resolve(&self) -> Result<Vec<SocketAddr>, Failure> {
-        if let Ok(address) = self.address.parse() {
-            return Ok(vec![address]);
-        }
-        look_up(&self.address).map_err(|error| {
+        outbound::resolve(&self.address, CONNECT_MAX).map_err(|error| {
             Failure::Unreachable(format!("the name {} has no address: {error}", self.address))
         })
     }
@@ -243,19 +228,6 @@ fn first_listening(addresses: &[SocketAddr], wait_max: Duration) -> Result<Socke
         }
     }
     Err(failure)
-}
-
-/// Resolves a name on a separate thread, because the system resolver takes no timeout.
-fn look_up(address: &Arc<str>) -> io::Result<Vec<SocketAddr>> {
-    let (sender, receiver) = bounded(1);
-    let name = Arc::clone(address);
-    os::spawn_with_stack("look-up", STACK_BYTES, move || {
-        let found = name.to_socket_addrs().map(Iterator::collect::<Vec<_>>);
-        // The receiver is gone if the lookup timed out.
-        drop(sender.send(found));
-    })?;
-    let found = receiver.recv_timeout(CONNECT_MAX).unwrap_or(Err(ErrorKind::TimedOut.into()))?;
-    if found.is_empty() { Err(ErrorKind::NotFound.into()) } else { Ok(found) }
 }
 
 fn failure(error: &Error) -> Failure {

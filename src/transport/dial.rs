@@ -4,19 +4,19 @@
 //! With TCP keepalive and a user timeout, the kernel closes a connection that gets no ACKs.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags};
-use socket2::{SockRef, TcpKeepalive};
+use ureq::Error;
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, ShutdownHandle, Transport,
 };
-use ureq::{Error, Timeout};
 
 use super::limits::{CONNECT_MAX, KEEPALIVE_EVERY, UNACKNOWLEDGED_MAX};
+use crate::outbound;
 
 /// Most bytes that wait for the rest of their request. Beyond this, copying costs more than a
 /// second packet.
@@ -36,28 +36,16 @@ impl Connector for Dial {
     ) -> Result<Option<Socket>, Error> {
         // The URL holds an IP address, so there is only one.
         let address = details.addrs.first().ok_or(Error::HostNotFound)?;
-        let stream = open(address, details.timeout)?;
+        let time = details.timeout.not_zero().map_or(CONNECT_MAX, |time| *time);
+        let stream = outbound::dial(address, time, KEEPALIVE_EVERY)?;
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
         let sizes = (details.config.input_buffer_size(), details.config.output_buffer_size());
         let socket = Socket::new(stream, LazyBuffers::new(sizes.0, sizes.1));
         let stream = Arc::downgrade(&socket.stream);
         (details.register_shutdown)(stream as Weak<dyn ShutdownHandle>)?;
         Ok(Some(socket))
     }
-}
-
-fn open(address: &SocketAddr, timeout: NextTimeout) -> Result<TcpStream, Error> {
-    let time = timeout.not_zero().map_or(CONNECT_MAX, |time| *time);
-    let stream = TcpStream::connect_timeout(address, time).map_err(|error| match error.kind() {
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => Error::Timeout(Timeout::Connect),
-        _ => Error::Io(error),
-    })?;
-    stream.set_nodelay(true)?;
-    let socket = SockRef::from(&stream);
-    let probes = TcpKeepalive::new().with_time(KEEPALIVE_EVERY).with_interval(KEEPALIVE_EVERY);
-    socket.set_tcp_keepalive(&probes)?;
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
-    Ok(stream)
 }
 
 /// One connection.

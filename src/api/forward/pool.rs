@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ureq::Agent;
-use ureq::config::{AutoHeaderValue, Config};
 
 use super::wire::{Dial, NoResolver, Signals};
 use crate::memory;
 use crate::os;
+use crate::outbound;
 use crate::tls::Caller;
 
 /// Limit on idle connections. Each costs buffers here and a thread on the leader.
@@ -45,19 +45,10 @@ impl Link {
 
     fn with_buffers(buffer_bytes: usize, caller: Option<Arc<Caller>>) -> Self {
         let signals = Arc::new(Signals::default());
-        let config = Config::builder()
-            .proxy(None)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .http_status_as_error(false)
-            .user_agent(AutoHeaderValue::None)
-            .accept(AutoHeaderValue::None)
-            .accept_encoding(AutoHeaderValue::None)
+        let config = outbound::node_config()
             .max_response_header_size(HEAD_BYTES_MAX)
             .input_buffer_size(buffer_bytes)
             .output_buffer_size(buffer_bytes)
-            .max_idle_connections(1)
-            .max_idle_connections_per_host(1)
             .max_idle_age(KEPT_FOR)
             .build();
         let dial = Dial { signals: Arc::clone(&signals), caller };

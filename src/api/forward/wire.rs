@@ -10,16 +10,14 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::bounded;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::net::SendFlags;
-use socket2::{SockRef, TcpKeepalive};
 use ureq::config::Config;
 use ureq::http::Uri;
 use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
@@ -29,6 +27,7 @@ use ureq::unversioned::transport::{
 use ureq::{Error, Timeout};
 
 use crate::os;
+use crate::outbound;
 use crate::tls::{self, Caller, Session};
 
 /// Interval between cancellation checks while waiting.
@@ -114,51 +113,38 @@ impl Connector for Dial {
         let authority = details.uri.authority().ok_or(Error::HostNotFound)?;
         let time = details.timeout.not_zero().map_or(STALL_MAX, |time| *time);
         let deadline = Instant::now() + time;
-        let mut last = Error::HostNotFound;
-        for address in addresses(authority.as_str(), time)? {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(Error::Timeout(Timeout::Connect));
-            }
-            match TcpStream::connect_timeout(&address, left) {
-                Ok(stream) => {
-                    stream.set_nodelay(true)?;
-                    let probes = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
-                    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
-                    let sizes =
-                        (details.config.input_buffer_size(), details.config.output_buffer_size());
-                    let buffers = LazyBuffers::new(sizes.0, sizes.1);
-                    let signals = Arc::clone(&self.signals);
-                    let session = match &self.caller {
-                        Some(caller) => Some(Box::new(caller.session(authority.host())?)),
-                        None => None,
-                    };
-                    let mut line = Line { stream, session, buffers, signals };
-                    line.shake_hands(deadline).map_err(|error| tls::not_begun(&error))?;
-                    return Ok(Some(line));
-                }
-                Err(error) if error.kind() == ErrorKind::TimedOut => {
-                    last = Error::Timeout(Timeout::Connect);
-                }
-                Err(error) => last = Error::Io(error),
-            }
-        }
-        Err(last)
+        let stream = first_reached(authority.as_str(), deadline)?;
+        let config = details.config;
+        let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
+        let session = match &self.caller {
+            Some(caller) => Some(Box::new(caller.session(authority.host())?)),
+            None => None,
+        };
+        let mut line = Line { stream, session, buffers, signals: Arc::clone(&self.signals) };
+        line.shake_hands(deadline).map_err(|error| tls::not_begun(&error))?;
+        Ok(Some(line))
     }
 }
 
-/// Resolves `host:port`, IPv4 first. Uses a thread, because the system resolver has no timeout.
-fn addresses(authority: &str, time: Duration) -> Result<Vec<SocketAddr>, Error> {
-    if let Ok(address) = authority.parse() {
-        return Ok(vec![address]);
+/// Tries the addresses of `host:port`, IPv4 first.
+fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error> {
+    let left = || deadline.saturating_duration_since(Instant::now());
+    let mut addresses =
+        outbound::resolve(authority, left()).map_err(|error| match error.kind() {
+            ErrorKind::TimedOut => Error::Timeout(Timeout::Resolve),
+            // No thread could be started.
+            ErrorKind::WouldBlock => Error::Io(error),
+            _ => Error::HostNotFound,
+        })?;
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    let mut reached = Err(Error::HostNotFound);
+    for address in &addresses {
+        reached = reached.or_else(|_| match left() {
+            Duration::ZERO => Err(Error::Timeout(Timeout::Connect)),
+            left => outbound::dial(address, left, KEEPALIVE),
+        });
     }
-    let name = authority.to_owned();
-    let (sender, found) = bounded(1);
-    os::spawn("resolve", move || drop(sender.try_send(name.to_socket_addrs())))?;
-    let found = found.recv_timeout(time).map_err(|_| Error::Timeout(Timeout::Resolve))?;
-    let mut found: Vec<SocketAddr> = found.map_err(|_| Error::HostNotFound)?.collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    Ok(found)
+    reached
 }
 
 /// Leaves name resolution to [`Dial`], so that reused connections skip it.

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ureq::http::Uri;
 use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, TcpConnector};
+use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout, http};
 
 use super::answer::{Answer, TOO_MANY};
@@ -22,6 +22,7 @@ use super::wire::{Watch, Wire};
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt::Doubt;
 use crate::duration;
+use crate::outbound;
 use crate::proxy;
 use crate::tls;
 
@@ -124,24 +125,12 @@ struct Source<'a> {
 impl Client {
     /// Creates a client. Fails if a certificate is unusable.
     pub(in crate::client) fn new(settings: Settings) -> Result<Client, Failure> {
-        let config = Agent::config_builder()
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .user_agent(concat!("quorlite/", env!("CARGO_PKG_VERSION")))
-            .timeout_connect(Some(CONNECT_MAX))
-            .max_idle_age(IDLE_MAX)
-            .proxy(None)
-            .build();
+        let config =
+            outbound::config().timeout_connect(Some(CONNECT_MAX)).max_idle_age(IDLE_MAX).build();
         let wire = Arc::new(Wire::default());
         let layer = tls::Layer::new(&settings.trust())
             .map_err(|unusable| Failure::local(unusable.what, &unusable.why))?;
-        let chain =
-            ().chain(proxy::Forwarding)
-                .chain(ConnectProxyConnector::default())
-                .chain(TcpConnector::default())
-                .chain(layer)
-                .chain(Watch(Arc::clone(&wire)));
+        let chain = outbound::connector(layer).chain(Watch(Arc::clone(&wire)));
         let agent = Agent::with_parts(config, chain, DefaultResolver::default());
         let missed = vec![false; settings.nodes.len()];
         Ok(Client { settings, agent, wire, current: 0, missed, has_warned: false })
