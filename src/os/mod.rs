@@ -4,6 +4,7 @@
 //! knows nothing about nodes or requests.
 
 mod machine;
+mod worker;
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub(crate) use machine::Machine;
+pub(crate) use worker::{Sleeper, Worker};
 
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
@@ -91,6 +93,11 @@ pub fn patience(usual: Duration) -> Duration {
         return Duration::ZERO;
     }
     usual
+}
+
+/// The pause that follows `earlier` pauses. It doubles from `first` up to `most`.
+pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(earlier)).min(most)
 }
 
 /// Bytes available to unprivileged users on the file system that holds `path`.

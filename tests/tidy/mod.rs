@@ -32,7 +32,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("discovery", &["auth", "config", "fields", "node", "os", "outbound", "proxy", "text", "tls"]),
     ("duration", &[]),
     ("fields", &["duration", "size"]),
-    ("outbound", &["proxy", "tls"]),
+    ("outbound", &["os", "proxy", "tls"]),
     ("db", &["command", "memory", "raft", "stats", "storage", "text", "os"]),
     ("stop", &[]),
     (
@@ -57,7 +57,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("http", &["os", "tls"]),
-    ("transport", &["command", "http", "memory", "os", "raft", "stats", "storage", "tls"]),
+    (
+        "transport",
+        &["command", "http", "memory", "os", "outbound", "raft", "stats", "storage", "tls"],
+    ),
     (
         "node",
         &["command", "db", "memory", "raft", "stats", "storage", "text", "tls", "transport", "os"],
@@ -66,7 +69,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "api",
         &[
             "archive", "auth", "backup", "command", "db", "duration", "http", "memory", "node",
-            "stats", "stop", "os", "text", "tls",
+            "stats", "stop", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),
@@ -83,6 +86,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "manual",
             "memory",
             "os",
+            "outbound",
             "proxy",
             "size",
             "storage",

@@ -7,14 +7,14 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use ureq::{Agent, SendBody, http};
 
 use super::failure::Failure;
 use crate::fields::ConfigError;
+use crate::os::{self, Worker};
 use crate::places::Purpose;
 use crate::stop::Stop;
-use crate::{os, outbound, proxy, tls};
+use crate::{outbound, proxy, tls};
 
 /// Timeout for resolving a host, and for connecting to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -32,7 +32,8 @@ const RATE_MIN: u64 = 16 << 10;
 pub(in crate::places) const ATTEMPTS_MAX: u32 = 5;
 
 /// Delay before the first retry. It doubles for each further retry.
-pub(in crate::places) const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Interval between checks for shutdown.
 const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
@@ -102,13 +103,12 @@ impl Wire {
         &self,
         mut attempt: impl FnMut() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let (began, mut pause) = (Instant::now(), PAUSE);
+        let began = Instant::now();
         for count in 1..=ATTEMPTS_MAX {
             match attempt() {
                 Err(failure) if failure.is_transient() && count < ATTEMPTS_MAX => {
                     log::debug!("{}; trying again", failure.text);
-                    self.pause(pause)?;
-                    pause *= 2;
+                    self.pause(count - 1)?;
                 }
                 Err(failure) => return Err(failure.after(count, began.elapsed())),
                 Ok(done) => return Ok(done),
@@ -117,14 +117,14 @@ impl Wire {
         unreachable!("the last attempt returns")
     }
 
-    /// Sleeps, or fails early on shutdown.
-    pub(in crate::places) fn pause(&self, time: Duration) -> Result<(), Failure> {
-        let until = Instant::now() + time;
+    /// Sleeps before a retry that follows `earlier` ones, or fails early on shutdown.
+    pub(in crate::places) fn pause(&self, earlier: u32) -> Result<(), Failure> {
+        let until = Instant::now() + os::backoff(PAUSE, PAUSE_MAX, earlier);
         while Instant::now() < until {
             if self.stop.is_set() {
                 return Err(Failure::of_ours("the node is stopping"));
             }
-            std::thread::sleep(STOP_POLL_EVERY.min(time));
+            std::thread::sleep(STOP_POLL_EVERY);
         }
         Ok(())
     }
@@ -180,21 +180,20 @@ impl Wire {
         Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
     }
 
-    /// Makes a shutdown abort this client's requests, until the returned sender is dropped.
-    pub(in crate::places) fn end_with_node(&self) -> Sender<()> {
-        let (sender, ended) = bounded(0);
+    /// Makes a shutdown abort this client's requests, until the returned worker is dropped.
+    pub(in crate::places) fn end_with_node(&self) -> Option<Worker> {
         let (agent, stop) = (self.agent.clone(), self.stop.clone());
-        let watch = move || {
-            while ended.recv_timeout(STOP_POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
+        let watch = Worker::spawn("backup end", Duration::ZERO, move |sleeper| {
+            while sleeper.sleep(STOP_POLL_EVERY) {
                 if stop.is_set() {
                     return agent.shutdown();
                 }
             }
-        };
-        if let Err(error) = os::spawn("backup end", watch) {
+        });
+        if let Err(error) = &watch {
             log::debug!("shutdown will have to wait for the object store: {error}");
         }
-        sender
+        watch.ok()
     }
 }
 
