@@ -13,7 +13,9 @@ use super::cluster::membership::Membership;
 use super::joining::error::Setback;
 use super::proposals::{NewEntry, Proposal, Request};
 use super::requests::MemberError;
+use super::scrub::error::{Declined, RepairError, ScrubError};
 use super::status::PeerStatus;
+use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::db::scrub::Slice;
 use crate::db::snapshot::{Snapshot, Unpinned};
@@ -69,7 +71,7 @@ pub(super) enum Event {
     /// Send a member the body it requested.
     SendBody { to: NodeId, sha256: String },
     /// Send a member the database copy it requested.
-    SendCopy { to: NodeId, reply: Sender<Result<(), String>> },
+    SendCopy { to: NodeId, reply: Sender<Result<(), Declined>> },
     /// Stamp new entries with the current time, even if the log has later stamps.
     SetClockBack { reply: Sender<Result<(), MemberError>> },
     /// Transfer leadership to the named node, or to the most suitable voter.
@@ -101,9 +103,9 @@ pub(super) enum Order {
     /// Run a request and propose its changes.
     Run(Request),
     /// Open a read transaction between two batches.
-    Pin { connection: Unpinned, reply: Sender<Result<Pinned, String>> },
+    Pin { connection: Unpinned, reply: Sender<Result<Pinned, Fault>> },
     /// Open a short read transaction for a scrub.
-    PinSlice { connection: Unpinned, reply: Sender<Result<Slice, String>> },
+    PinSlice { connection: Unpinned, reply: Sender<Result<Slice, Fault>> },
     /// Open a read transaction at an exact entry, or at the deadline if that comes first.
     PinAt(PinAt),
     /// Stop applying until the leader's database has replaced the local one.
@@ -117,7 +119,7 @@ pub(super) enum Order {
     /// Remove a file that arrived and was not wanted.
     Discard(PathBuf),
     /// Make a checkpoint now, keeping `trailing` entries in the log.
-    Checkpoint { trailing: u64, reply: Sender<Result<bool, String>> },
+    Checkpoint { trailing: u64, reply: Sender<Result<bool, Fault>> },
     /// A liveness check.
     Pulse { reply: Sender<()> },
     /// Release the disk reserve if the next write may need it.
@@ -137,7 +139,7 @@ pub(super) struct PinAt {
     pub(super) index: Index,
     pub(super) until: Instant,
     pub(super) connection: Unpinned,
-    pub(super) reply: Sender<Result<Pinned, String>>,
+    pub(super) reply: Sender<Result<Pinned, Fault>>,
 }
 
 /// A copy of the leader's database that replaces the local database and log.
@@ -166,7 +168,7 @@ pub(super) struct Hold {
     /// Receives the entry at which applying stopped.
     pub(super) begun: Sender<EntryId>,
     /// Receives the new database's last entry, or an error.
-    pub(super) done: Sender<Result<EntryId, String>>,
+    pub(super) done: Sender<Result<EntryId, RepairError>>,
     /// The copy, while its entry is not known to be committed here.
     pub(super) copy: Option<Copy>,
 }
@@ -182,18 +184,18 @@ impl Hold {
 /// An input to the scrub thread.
 pub(super) enum Task {
     /// Check the whole database now.
-    Scrub(Option<TaskReply>),
+    Scrub(Option<TaskReply<ScrubError>>),
     /// Check whether the local data matches a majority.
     Compare,
     /// Request this body from the peers.
     FetchBody(String),
     /// Replace the database with the leader's.
-    Repair(Option<TaskReply>),
+    Repair(Option<TaskReply<RepairError>>),
     Stop,
 }
 
 /// Receives the result of a task.
-pub(super) type TaskReply = Sender<Result<(), String>>;
+pub(super) type TaskReply<E> = Sender<Result<(), E>>;
 
 /// The queues of the node's threads, and the board that they share.
 pub(super) struct Wires {

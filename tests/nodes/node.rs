@@ -12,6 +12,7 @@ use crossbeam_channel::{Receiver, bounded};
 use tempfile::TempDir;
 
 use super::network::{Copy, Flight, Said, Speaker, Wire, Wish, Wishes};
+use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::{self, Limits};
@@ -32,7 +33,7 @@ use crate::transport::{APPEND_BYTES_MAX, BodySource, gather};
 pub(super) const ELECTION: u64 = 1_000;
 
 /// A snapshot requested from the writer.
-type Pinning = Receiver<Result<Pinned, String>>;
+type Pinning = Receiver<Result<Pinned, Fault>>;
 
 /// A peer that is waiting for this node's response.
 pub(super) struct Asker {

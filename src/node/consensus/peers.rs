@@ -16,6 +16,7 @@ use crate::node::board::Needs;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::copying::Seen;
 use crate::node::messages::{Arrival, Copy, Install, Order};
+use crate::node::scrub::error::Declined;
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
 use crate::node::status::PeerStatus;
 use crate::os;
@@ -219,12 +220,12 @@ impl Consensus {
     }
 
     /// Sends the database to a member that requested it, regardless of its replication progress.
-    pub(super) fn send_copy(&self, to: &NodeId, reply: &Sender<Result<(), String>>) {
+    pub(super) fn send_copy(&self, to: &NodeId, reply: &Sender<Result<(), Declined>>) {
         let is_member = self.core.configuration().members().any(|id| id == to);
         let answer = if !self.core.is_established() {
-            Err("this node does not lead".to_owned())
+            Err(Declined::NotLeader)
         } else if !is_member {
-            Err(format!("{to} is not a member"))
+            Err(Declined::NotMember(to.clone()))
         } else {
             self.peers.links.snapshot(to, self.core.term(), self.memberships.index());
             Ok(())

@@ -98,7 +98,7 @@ impl Directory {
                 cut.offset
             );
         }
-        let skipped = skipped::read(&folder).map_err(StartError)?;
+        let skipped = skipped::read(&folder).map_err(sentence)?;
         let mut machine = open_machine(settings)?;
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);

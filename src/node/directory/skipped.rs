@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::command::Work;
 use crate::raft::Index;
@@ -26,16 +26,24 @@ pub(in crate::node) const NAME: &str = "skip.json";
 /// The error returned to a caller that waits for a skipped entry.
 pub(in crate::node) const SKIPPED: &str = "it was passed over by hand (raft/skip.json)";
 
+/// Why the node cannot tell which entries to skip.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum BadList {
+    #[error(transparent)]
+    Unreadable(io::Error),
+    #[error("{path}: expected an array of entry indexes, such as [21]: {error}")]
+    Malformed { path: PathBuf, error: serde_json::Error },
+}
+
 /// Reads the indexes to skip. A missing file means none.
-pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, String> {
+pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, BadList> {
     let path = log.join(NAME);
     let text = match std::fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
-        read => read.map_err(|error| durable::at(&path, &error).to_string())?,
+        read => read.map_err(|error| BadList::Unreadable(durable::at(&path, &error)))?,
     };
-    let entries: Vec<Index> = serde_json::from_slice(&text).map_err(|error| {
-        format!("{}: expected an array of entry indexes, such as [21]: {error}", path.display())
-    })?;
+    let entries: Vec<Index> = serde_json::from_slice(&text)
+        .map_err(|error| BadList::Malformed { path: path.clone(), error })?;
     log::warn!("entries {entries:?} are passed over, as {} says", path.display());
     Ok(entries.into_iter().collect())
 }
@@ -52,12 +60,12 @@ mod tests {
     #[test]
     fn only_numbers_are_taken() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(read(folder.path()), Ok(BTreeSet::new()));
+        assert_eq!(read(folder.path()).unwrap(), BTreeSet::new());
         std::fs::write(folder.path().join(NAME), "[21, 7]\n").unwrap();
-        assert_eq!(read(folder.path()), Ok(BTreeSet::from([7, 21])));
+        assert_eq!(read(folder.path()).unwrap(), BTreeSet::from([7, 21]));
         for wrong in ["", "21", "[\"21\"]", "[-1]", "{}"] {
             std::fs::write(folder.path().join(NAME), wrong).unwrap();
-            assert!(read(folder.path()).unwrap_err().contains("as [21]"), "{wrong}");
+            assert!(read(folder.path()).unwrap_err().to_string().contains("as [21]"), "{wrong}");
         }
     }
 }

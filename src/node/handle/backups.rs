@@ -12,7 +12,7 @@ use std::time::Instant;
 use crossbeam_channel::{Sender, bounded};
 
 use crate::db::dump::{self, Selection};
-use crate::db::fault::FaultKind;
+use crate::db::fault::{Fault, FaultKind};
 use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
 use crate::db::readers::Readers;
@@ -39,6 +39,25 @@ const UNCOMPARED: &str = "-uncompared";
 
 /// Ends the tag of a compressed backup. Its bytes may depend on the release and the processor.
 const PACKED: &str = "-gzip";
+
+/// Why no snapshot was pinned.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum PinError {
+    /// The database is too damaged to open.
+    #[error(transparent)]
+    Damaged(Fault),
+    /// Another attempt may succeed.
+    #[error(transparent)]
+    Fault(#[from] Fault),
+    #[error("the node is stopping")]
+    Stopping,
+}
+
+impl From<PinError> for BackupError {
+    fn from(error: PinError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
 
 pub(in crate::node) struct Backups {
     board: Arc<Board>,
@@ -151,8 +170,7 @@ impl Backups {
                 Order::PinAt(PinAt { index, until, connection, reply })
             }),
         };
-        let failed = |why| DigestError::Backup(BackupError::Failed(why));
-        Ok((pinned.map_err(failed)?, slot))
+        Ok((pinned.map_err(|error| DigestError::Backup(error.into()))?, slot))
     }
 
     /// Returns a backup's metadata without making the backup.
@@ -172,7 +190,7 @@ impl Backups {
     }
 
     /// Pins a snapshot for a copy that the caller makes.
-    pub(super) fn pin_content(&self, writer: &Sender<Order>) -> Result<Content, String> {
+    pub(super) fn pin_content(&self, writer: &Sender<Order>) -> Result<Content, PinError> {
         let Pinned { snapshot, standing } = pin(&self.readers, writer)?;
         let tag = self.content_tag(standing.changed, standing.changed_seed);
         Ok(Content { snapshot, tag })
@@ -221,7 +239,7 @@ impl Backups {
     }
 
     fn pin(&self, writer: &Sender<Order>) -> Result<Pinned, BackupError> {
-        pin(&self.readers, writer).map_err(BackupError::Failed)
+        Ok(pin(&self.readers, writer)?)
     }
 
     /// Returns the backup's length, if known in advance, and its stream.
@@ -283,7 +301,7 @@ pub(crate) fn names_bytes(tag: &str) -> bool {
 }
 
 /// Opens a connection and asks the writer to begin a read transaction on it.
-pub(super) fn pin(readers: &Readers, writer: &Sender<Order>) -> Result<Pinned, String> {
+pub(super) fn pin(readers: &Readers, writer: &Sender<Order>) -> Result<Pinned, PinError> {
     pin_by(readers, writer, |connection, reply| Order::Pin { connection, reply })
 }
 
@@ -291,42 +309,33 @@ pub(super) fn pin(readers: &Readers, writer: &Sender<Order>) -> Result<Pinned, S
 pub(in crate::node) fn pin_for_member(
     readers: &Readers,
     writer: &Sender<Order>,
-) -> Result<Pinned, String> {
+) -> Result<Pinned, PinError> {
     pin_by(readers, writer, |connection, reply| Order::Pin {
         connection: connection.for_member(),
         reply,
     })
 }
 
-/// Pins a snapshot to read a few pages. The outer error means the database is too damaged to open.
+/// Pins a snapshot to read a few pages.
 pub(in crate::node) fn pin_slice(
     readers: &Readers,
     writer: &Sender<Order>,
-) -> Result<Result<Slice, String>, String> {
-    match snapshot::connect(&readers.path()) {
-        Err(fault) if fault.kind == FaultKind::Damaged => Err(fault.to_string()),
-        Err(fault) => Ok(Err(fault.to_string())),
-        Ok(connection) => Ok(order_pin(writer, |reply| Order::PinSlice { connection, reply })),
-    }
+) -> Result<Slice, PinError> {
+    pin_by(readers, writer, |connection, reply| Order::PinSlice { connection, reply })
 }
 
 fn pin_by<T>(
     readers: &Readers,
     writer: &Sender<Order>,
-    order: impl FnOnce(Unpinned, Sender<Result<T, String>>) -> Order,
-) -> Result<T, String> {
-    let connection = snapshot::connect(&readers.path()).map_err(|fault| fault.to_string())?;
-    order_pin(writer, |reply| order(connection, reply))
-}
-
-fn order_pin<T>(
-    writer: &Sender<Order>,
-    order: impl FnOnce(Sender<Result<T, String>>) -> Order,
-) -> Result<T, String> {
+    order: impl FnOnce(Unpinned, Sender<Result<T, Fault>>) -> Order,
+) -> Result<T, PinError> {
+    let connection = snapshot::connect(&readers.path()).map_err(|fault| match fault.kind {
+        FaultKind::Damaged => PinError::Damaged(fault),
+        _ => PinError::Fault(fault),
+    })?;
     let (reply, pinned) = bounded(1);
-    let stopping = || "the node is stopping".to_owned();
-    writer.send(order(reply)).map_err(|_| stopping())?;
-    pinned.recv().map_err(|_| stopping())?
+    writer.send(order(connection, reply)).map_err(|_| PinError::Stopping)?;
+    Ok(pinned.recv().map_err(|_| PinError::Stopping)??)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]

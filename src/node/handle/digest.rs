@@ -54,11 +54,10 @@ impl Handle {
         &self,
         index: Index,
         wait_max: Duration,
-    ) -> Result<Digest, String> {
+    ) -> Result<Digest, DigestError> {
         let until = Some((index, Instant::now() + wait_max));
-        let pinned = self.inner.backups.pin_for_digest(&self.inner.orders, until);
-        let (pinned, _slot) = pinned.map_err(|error| error.to_string())?;
-        self.digest_of(pinned).map_err(|error| error.to_string())
+        let (pinned, _slot) = self.inner.backups.pin_for_digest(&self.inner.orders, until)?;
+        self.digest_of(pinned)
     }
 
     fn digest_of(&self, pinned: Pinned) -> Result<Digest, DigestError> {

@@ -38,7 +38,7 @@ use crate::db::connection::Pragmas;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Rows, StatementResult};
 use crate::db::pages::Journal;
-use crate::db::readers::{Gone, QueryOptions, Readers};
+use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
 use crate::raft::Index;
 use crate::storage::Reader;
 use crate::storage::outbox::Outbox;
@@ -93,16 +93,28 @@ pub(super) struct Inner {
     pub(super) tick: Duration,
 }
 
+/// Why internal queries have no rows.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AskError {
+    #[error("{0}")]
+    NotRun(ReadError),
+    /// SQLite's message.
+    #[error("{0}")]
+    Failed(String),
+    #[error("no rows")]
+    NoRows,
+}
+
 impl Inner {
-    /// Runs internal queries on one read connection. An error is SQLite's message.
-    pub(super) fn ask(&self, queries: &[Statement]) -> Result<Vec<Rows>, String> {
+    /// Runs internal queries on one read connection.
+    pub(super) fn ask(&self, queries: &[Statement]) -> Result<Vec<Rows>, AskError> {
         let nobody: Gone = Arc::new(|| false);
         let outcomes = self.readers.query(queries, &QueryOptions::default(), &nobody);
-        let outcomes = outcomes.map_err(|error| error.to_string())?.into_iter();
+        let outcomes = outcomes.map_err(AskError::NotRun)?.into_iter();
         let rows = outcomes.map(|outcome| match outcome.result {
             StatementResult::Rows(rows) => Ok(rows),
-            StatementResult::Failed(text) => Err(text),
-            StatementResult::Written { .. } => Err("no rows".to_owned()),
+            StatementResult::Failed(text) => Err(AskError::Failed(text)),
+            StatementResult::Written { .. } => Err(AskError::NoRows),
         });
         rows.collect()
     }
@@ -264,7 +276,7 @@ impl Handle {
         if let Some(damage) = self.damage() {
             return Err(damage);
         }
-        self.inner.backups.pin_content(&self.inner.orders)
+        self.inner.backups.pin_content(&self.inner.orders).map_err(|error| error.to_string())
     }
 
     /// The tag that a copy taken now would have.
@@ -351,7 +363,7 @@ impl Handle {
         let (reply, result) = bounded(1);
         let stopping = "the node is stopping";
         self.inner.orders.send(Order::Checkpoint { trailing, reply }).map_err(|_| stopping)?;
-        result.recv().map_err(|_| stopping)?
+        result.recv().map_err(|_| stopping)?.map_err(|fault| fault.to_string())
     }
 
     /// Returns the full status. This walks the data directory and runs queries, so frequent callers
@@ -371,7 +383,7 @@ impl Handle {
 
     /// Runs a trivial query to check that SQLite responds.
     pub fn probe_database(&self) -> Result<(), String> {
-        self.inner.ask(&[Statement::plain("SELECT 1")]).map(drop)
+        self.inner.ask(&[Statement::plain("SELECT 1")]).map(drop).map_err(|error| error.to_string())
     }
 
     /// Returns the members and the leader.

@@ -41,7 +41,8 @@ impl Handle {
 
     /// Whether the local database has an empty schema.
     pub fn is_empty(&self) -> Result<bool, String> {
-        let rows = self.inner.ask(&[Statement::plain(IS_EMPTY)])?;
+        let rows =
+            self.inner.ask(&[Statement::plain(IS_EMPTY)]).map_err(|error| error.to_string())?;
         let first = rows.first().and_then(|rows| rows.values.first());
         Ok(matches!(first, Some(Value::Integer(1))))
     }

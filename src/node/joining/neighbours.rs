@@ -58,13 +58,17 @@ impl Neighbours {
 
     /// Handles the call `name`. An error is a message for the calling node.
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
-        match name {
+        let answer = match name {
             "greet" => Ok(super::greeting::answer(question, &self.doorstep, self)),
             "digest" => self.digests.answer(&self.handle, question),
             "body" => scrub::answer_body(&self.handle, question),
             "state" => scrub::answer_repair(&self.handle, question),
-            _ => calls::answer(name, question, &self.doorstep, self).map_err(|why| why.to_string()),
-        }
+            _ => {
+                return calls::answer(name, question, &self.doorstep, self)
+                    .map_err(|why| why.to_string());
+            }
+        };
+        answer.map_err(|why| why.to_string())
     }
 
     pub(in crate::node) fn ask(

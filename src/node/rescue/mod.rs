@@ -111,7 +111,7 @@ fn apply_all(
     log: &Log,
     directory: &Path,
 ) -> Result<Option<String>, StartError> {
-    replay.skipped = skipped::read(&directory.join("raft")).map_err(StartError)?;
+    replay.skipped = skipped::read(&directory.join("raft")).map_err(sentence)?;
     let folder = directory.join("bodies");
     // `Bodies::open` would create a missing directory.
     let bodies = folder.is_dir().then(|| Bodies::open(&folder)).transpose().map_err(sentence)?;

@@ -13,10 +13,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::error::{Declined, NoDigest};
 use crate::db::dump::TEXT_VERSION;
 use crate::node::board::Board;
 use crate::node::handle::Handle;
 use crate::node::handle::digest::Digest;
+use crate::node::joining::error::Setback;
+use crate::node::requests::DigestError;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
 
@@ -34,9 +37,6 @@ const DIGEST_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Attempts to get digests at the same entry.
 const ATTEMPTS: u64 = 5;
-
-/// Why two nodes are not compared.
-const OTHER_RELEASE: &str = "the nodes run releases whose digests cannot be compared";
 
 /// How a node's database compares with those of the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,11 +91,11 @@ pub(in crate::node) struct Digests {
 struct Job {
     session: String,
     since: Instant,
-    result: Option<Result<Digest, String>>,
+    result: Option<Result<Digest, Arc<DigestError>>>,
 }
 
 /// Calls a peer, given its address, the call's name and the request.
-pub(in crate::node) type Ask<'a> = &'a dyn Fn(&str, &str, &Value) -> Result<Value, String>;
+pub(in crate::node) type Ask<'a> = &'a dyn Fn(&str, &str, &Value) -> Result<Value, Setback>;
 
 impl Digests {
     /// Handles a `digest` call: starts a job, or reports its state.
@@ -103,33 +103,33 @@ impl Digests {
         self: &Arc<Self>,
         handle: &Handle,
         question: &Value,
-    ) -> Result<Value, String> {
-        let session = question["session"].as_str().ok_or("the digest request has no session")?;
-        let index = question["index"].as_u64().ok_or("the digest request has no index")?;
+    ) -> Result<Value, Declined> {
+        let session = question["session"].as_str().ok_or(Declined::IncompleteDigest("session"))?;
+        let index = question["index"].as_u64().ok_or(Declined::IncompleteDigest("index"))?;
         if !is_comparable(question) {
-            return Err(OTHER_RELEASE.to_owned());
+            return Err(Declined::OtherRelease);
         }
         let mut slot = lock(&self.job);
         if let Some(job) = slot.as_ref().filter(|job| job.session == session) {
             return match &job.result {
                 None => Ok(pending()),
                 Some(Ok(digest)) => Ok(to_json(digest)),
-                Some(Err(why)) => Err(why.clone()),
+                Some(Err(why)) => Err(Declined::Digest(Arc::clone(why))),
             };
         }
         let is_busy = |job: &Job| job.result.is_none() && job.since.elapsed() < DIGEST_MAX;
         if slot.as_ref().is_some_and(is_busy) {
-            return Err("this node is computing another digest; try again later".to_owned());
+            return Err(Declined::Busy);
         }
         let (digests, handle, name) = (Arc::clone(self), handle.clone(), session.to_owned());
         os::spawn("digest", move || {
             os::lower_priority();
             let result = handle.digest_at(index, ENTRY_WAIT);
             if let Some(job) = lock(&digests.job).as_mut().filter(|job| job.session == name) {
-                job.result = Some(result);
+                job.result = Some(result.map_err(Arc::new));
             }
         })
-        .map_err(|error| error.to_string())?;
+        .map_err(Declined::NoThread)?;
         let session = session.to_owned();
         *slot = Some(Job { session, since: Instant::now(), result: None });
         Ok(pending())
@@ -173,7 +173,7 @@ fn compare_once(
     for (id, address) in others {
         match ask(address, "digest", &question) {
             Ok(answer) if is_comparable(&answer) => asked.push((id, address)),
-            Ok(_) => failures.push(format!("{id}: {OTHER_RELEASE}")),
+            Ok(_) => failures.push(format!("{id}: {}", NoDigest::OtherRelease)),
             Err(why) => failures.push(format!("{id}: {why}")),
         }
     }
@@ -213,20 +213,20 @@ fn fetch(
     address: &str,
     question: &Value,
     ask: Ask<'_>,
-) -> Result<(EntryId, String), String> {
+) -> Result<(EntryId, String), NoDigest> {
     let began = Instant::now();
     while began.elapsed() < DIGEST_MAX && !is_stopping(handle) {
         let answer = ask(address, "digest", question)?;
         // The peer may have restarted with another release.
         if !is_comparable(&answer) {
-            return Err(OTHER_RELEASE.to_owned());
+            return Err(NoDigest::OtherRelease);
         }
         if let Some(digest) = from_json(&answer) {
             return Ok(digest);
         }
         std::thread::sleep(ASK_EVERY);
     }
-    Err("it took too long".to_owned())
+    Err(NoDigest::TooSlow)
 }
 
 fn is_stopping(handle: &Handle) -> bool {

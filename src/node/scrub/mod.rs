@@ -13,11 +13,13 @@
 //! | `compare` | comparing digests across nodes |
 //! | `damage` | persisting known damage across restarts |
 //! | `doubts` | what a later scrub must show to lift the verdict |
+//! | `error` | why a scrub, a repair or a request of a peer fails |
 //! | `repair` | replacing a damaged database with the leader's |
 
 mod compare;
 mod damage;
 mod doubts;
+pub(super) mod error;
 mod repair;
 mod state;
 
@@ -30,8 +32,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use self::doubts::Doubts;
+use self::error::ScrubError;
 use self::state::State;
-use super::handle::{Handle, backups};
+use super::handle::Handle;
+use super::handle::backups::{self, PinError};
 use super::joining::neighbours::Neighbours;
 use super::messages::{Task, TaskReply};
 use super::settings::ScrubSettings;
@@ -70,18 +74,9 @@ pub(in crate::node) struct Scrub {
     pub(in crate::node) tasks: Receiver<Task>,
     pub(in crate::node) settings: ScrubSettings,
     /// Callers waiting for the running scrub.
-    waiting: Vec<TaskReply>,
+    waiting: Vec<TaskReply<ScrubError>>,
     /// Tasks that arrived during a scrub.
     later: VecDeque<Task>,
-}
-
-/// Why a scrub was not finished.
-enum Ended {
-    /// The node is stopping, or another task interrupted the scrub.
-    Told,
-    /// The database cannot be opened at all.
-    Damaged(String),
-    Failed(String),
 }
 
 /// Running totals of a scrub.
@@ -129,7 +124,8 @@ impl Scrub {
                     let result = self.repair();
                     self.show(|state| {
                         state.status.is_repairing = false;
-                        state.status.repair_failure = result.clone().err();
+                        state.status.repair_failure =
+                            result.as_ref().err().map(ToString::to_string);
                     });
                     if let Err(why) = &result {
                         log::error!("this node was not repaired: {why}");
@@ -161,21 +157,16 @@ impl Scrub {
 
     fn scrub_and_tell(&mut self) {
         let began = Instant::now();
-        let result = match self.scrub() {
-            Ok(tally) => {
-                let comparison = self.compare();
-                self.conclude(began, tally, comparison);
-                Ok(())
-            }
-            Err(Ended::Failed(why) | Ended::Damaged(why)) => {
-                log::warn!("the scrub of the database was not finished: {why}");
-                Err(why)
-            }
-            Err(Ended::Told) => Err("the node is stopping, or a repair runs first".to_owned()),
-        };
+        let result = self.scrub().map(|tally| {
+            let comparison = self.compare();
+            self.conclude(began, tally, comparison);
+        });
+        if let Err(why @ (ScrubError::Unreadable(_) | ScrubError::Damaged(_))) = &result {
+            log::warn!("the scrub of the database was not finished: {why}");
+        }
         self.show(|state| {
             state.status.running = None;
-            state.status.failure = result.clone().err();
+            state.status.failure = result.as_ref().err().map(ToString::to_string);
         });
         for reply in self.waiting.drain(..) {
             // The caller may have stopped waiting.
@@ -200,15 +191,16 @@ impl Scrub {
 
     pub(in crate::node) fn compare(&self) -> Comparison {
         let ask = |address: &str, name: &str, question: &serde_json::Value| {
-            self.neighbours.ask(address, name, question).map_err(|why| why.to_string())
+            self.neighbours.ask(address, name, question)
         };
         compare::compare(&self.handle, &ask)
     }
 
-    fn scrub(&mut self) -> Result<Tally, Ended> {
+    fn scrub(&mut self) -> Result<Tally, ScrubError> {
         let mut tally = Tally::default();
         match self.look(&mut tally) {
-            Err(Ended::Damaged(what)) => {
+            Err(ScrubError::Damaged(fault)) => {
+                let what = fault.to_string();
                 tally.findings.push(Finding { page: None, table: None, what });
             }
             looked => looked?,
@@ -216,7 +208,7 @@ impl Scrub {
         Ok(tally)
     }
 
-    fn look(&mut self, tally: &mut Tally) -> Result<(), Ended> {
+    fn look(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
         self.read_pages(tally)?;
         match self.with_slice(Slice::tables)? {
             Err(finding) => tally.findings.push(finding),
@@ -229,7 +221,7 @@ impl Scrub {
         Ok(())
     }
 
-    fn read_pages(&mut self, tally: &mut Tally) -> Result<(), Ended> {
+    fn read_pages(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
         let bytes_max = self
             .settings
             .rate
@@ -268,7 +260,7 @@ impl Scrub {
     }
 
     /// Rereads a bad page, because faulty memory or cables can cause transient errors.
-    fn confirm(&mut self, finding: Finding, tally: &mut Tally) -> Result<(), Ended> {
+    fn confirm(&mut self, finding: Finding, tally: &mut Tally) -> Result<(), ScrubError> {
         let Some(page) = finding.page else { return Ok(()) };
         let (again, expected) = self.with_slice(|slice| {
             let again = slice.read(page, 1)?;
@@ -288,7 +280,7 @@ impl Scrub {
         Ok(())
     }
 
-    fn check_table(&mut self, table: &str, tally: &mut Tally) -> Result<(), Ended> {
+    fn check_table(&mut self, table: &str, tally: &mut Tally) -> Result<(), ScrubError> {
         let board = Arc::clone(&self.handle.inner.board);
         let goes_on = move || !board.is_stopping();
         match self.with_slice(|slice| slice.check(table, goes_on.clone()))? {
@@ -311,24 +303,32 @@ impl Scrub {
     }
 
     /// Runs `work` in a short read transaction, and retries if that fails or is cancelled.
-    fn with_slice<T>(&mut self, work: impl Fn(&Slice) -> std::io::Result<T>) -> Result<T, Ended> {
-        let mut why = String::new();
-        for _ in 0..ATTEMPTS {
+    fn with_slice<T>(
+        &mut self,
+        work: impl Fn(&Slice) -> std::io::Result<T>,
+    ) -> Result<T, ScrubError> {
+        let mut attempt = 1;
+        loop {
             let inner = &self.handle.inner;
-            let slice =
-                backups::pin_slice(&inner.readers, &inner.orders).map_err(Ended::Damaged)?;
-            let done = slice.and_then(|slice| work(&slice).map_err(|error| error.to_string()));
-            match done {
+            let done = match backups::pin_slice(&inner.readers, &inner.orders) {
+                Ok(slice) => work(&slice),
+                Err(PinError::Damaged(fault)) => return Err(ScrubError::Damaged(fault)),
+                Err(error) => Err(std::io::Error::other(error)),
+            };
+            let error = match done {
                 Ok(done) => return Ok(done),
-                Err(error) => why = error,
-            }
+                Err(error) => error,
+            };
             self.wait(ATTEMPT_EVERY)?;
+            if attempt == ATTEMPTS {
+                return Err(ScrubError::Unreadable(Arc::new(error)));
+            }
+            attempt += 1;
         }
-        Err(Ended::Failed(why))
     }
 
     /// Sleeps long enough to keep within the rate limit.
-    fn rest(&mut self, bytes: u64, began: Instant) -> Result<(), Ended> {
+    fn rest(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
         let rate = self.settings.rate.map(|rate| rate.max(1));
         let time = rate.map_or(Duration::ZERO, |rate| {
             Duration::from_millis(bytes.saturating_mul(1000) / rate)
@@ -337,7 +337,7 @@ impl Scrub {
     }
 
     /// Sleeps while handling incoming tasks. Fails if the scrub must end.
-    fn wait(&mut self, time: Duration) -> Result<(), Ended> {
+    fn wait(&mut self, time: Duration) -> Result<(), ScrubError> {
         let until = Instant::now() + time;
         while !self.handle.inner.board.is_stopping() {
             match self.tasks.recv_deadline(until) {
@@ -346,13 +346,13 @@ impl Scrub {
                 Ok(Task::Compare) => self.compare_and_tell(),
                 Ok(task) => {
                     self.later.push_back(task);
-                    return Err(Ended::Told);
+                    return Err(ScrubError::Interrupted);
                 }
                 Err(RecvTimeoutError::Timeout) => return Ok(()),
-                Err(RecvTimeoutError::Disconnected) => return Err(Ended::Told),
+                Err(RecvTimeoutError::Disconnected) => return Err(ScrubError::Interrupted),
             }
         }
-        Err(Ended::Told)
+        Err(ScrubError::Interrupted)
     }
 
     fn conclude(&mut self, began: Instant, tally: Tally, comparison: Comparison) {

@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::error::{Declined, RepairError};
 use super::{Scrub, damage};
 use crate::node::board::Board;
 use crate::node::cluster::membership::Member;
@@ -31,38 +32,36 @@ const LEAD_MAX: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Handles a member's request for this node's database.
-pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value, String> {
+pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value, Declined> {
     let member = Member::deserialize(&question["member"]).ok();
-    let member = member.ok_or("the request has no valid member field")?;
-    let applied = question["applied"].as_u64().ok_or("the request has no applied index")?;
+    let member = member.ok_or(Declined::Incomplete("valid member field"))?;
+    let applied = question["applied"].as_u64().ok_or(Declined::Incomplete("applied index"))?;
     let inner = &handle.inner;
     if let Some(damage) = inner.board.damage() {
-        return Err(format!("the database of the leader is damaged too: {damage}"));
+        return Err(Declined::Damaged(damage));
     }
     let own = inner.board.writer.disk().applied.index;
     if own < applied {
-        return Err(format!("the leader has applied {own} entries so far, not {applied}"));
+        return Err(Declined::Behind { own, wanted: applied });
     }
     let to = member.node_id();
     let (reply, answer) = bounded(1);
-    let stopping = || "the node is stopping".to_owned();
-    inner.events.send(Event::SendCopy { to: to.clone(), reply }).map_err(|_| stopping())?;
-    answer.recv().map_err(|_| stopping())??;
+    inner.events.send(Event::SendCopy { to: to.clone(), reply }).map_err(|_| Declined::Stopping)?;
+    answer.recv().map_err(|_| Declined::Stopping)??;
     let peers = handle.peers();
     let sent = peers.iter().find(|peer| peer.link.id == to).and_then(|peer| peer.link.snapshot);
     Ok(json!({ "sent": sent.map_or(0, |(sent, _)| sent) }))
 }
 
 /// Handles a member's request for a body.
-pub(in crate::node) fn answer_body(handle: &Handle, question: &Value) -> Result<Value, String> {
+pub(in crate::node) fn answer_body(handle: &Handle, question: &Value) -> Result<Value, Declined> {
     let member = Member::deserialize(&question["member"]).ok();
-    let to = member.ok_or("the request has no valid member field")?.node_id();
-    let sha256 = question["sha256"].as_str().ok_or("the request has no sha256")?.to_owned();
+    let to = member.ok_or(Declined::Incomplete("valid member field"))?.node_id();
+    let sha256 = question["sha256"].as_str().ok_or(Declined::Incomplete("sha256"))?.to_owned();
     if !handle.inner.loads.holds(&sha256) {
-        return Err("this node does not hold it".to_owned());
+        return Err(Declined::NoBody);
     }
-    let stopping = |_| "the node is stopping".to_owned();
-    handle.inner.events.send(Event::SendBody { to, sha256 }).map_err(stopping)?;
+    handle.inner.events.send(Event::SendBody { to, sha256 }).map_err(|_| Declined::Stopping)?;
     Ok(json!({}))
 }
 
@@ -83,17 +82,15 @@ impl Scrub {
         }
     }
 
-    /// Replaces the database and compares the result with the peers. After an error the old
-    /// database remains, unless the message says otherwise.
-    pub(in crate::node) fn repair(&mut self) -> Result<(), String> {
+    /// Replaces the database and compares the result with the peers.
+    pub(in crate::node) fn repair(&mut self) -> Result<(), RepairError> {
         self.let_another_lead()?;
         let inner = &self.handle.inner;
-        let stopping = |_| "the node is stopping".to_owned();
         let (begun, held) = bounded(1);
         let (done, result) = bounded(1);
         let hold = Hold { begun, done, copy: None };
-        inner.orders.send(Order::Hold(hold)).map_err(stopping)?;
-        let stands_at = held.recv().map_err(|_| "the node is stopping".to_owned())?;
+        inner.orders.send(Order::Hold(hold)).map_err(|_| RepairError::Stopping)?;
+        let stands_at = held.recv().map_err(|_| RepairError::Stopping)?;
         log::warn!(
             "the database is to be exchanged for the leader's, from entry {} on",
             stands_at.index
@@ -107,22 +104,21 @@ impl Scrub {
         damage::clear(&self.directory);
         let comparison = self.compare();
         if let Some(finding) = self.verdict(&comparison) {
-            let what = finding.to_string();
-            inner.board.post_damage(Some(what.clone()));
-            return Err(format!("the database was exchanged, but {what}"));
+            inner.board.post_damage(Some(finding.to_string()));
+            return Err(RepairError::StillDiffers(finding));
         }
         log::warn!("the database was exchanged for the leader's as of entry {}", last.index);
         Ok(())
     }
 
-    fn let_another_lead(&self) -> Result<(), String> {
+    fn let_another_lead(&self) -> Result<(), RepairError> {
         let board = &self.handle.inner.board;
         let until = Instant::now() + LEAD_MAX;
-        let mut why = "no leader is known".to_owned();
+        let mut why = RepairError::NoLeader;
         while Instant::now() < until && !board.is_stopping() {
             if board.consensus.is_leading() {
                 if let Err(error) = self.handle.step_down(None) {
-                    why = format!("this node leads and no other can: {error}");
+                    why = RepairError::StillLeads(error);
                 }
             } else if board.consensus.has_leader() {
                 return Ok(());
@@ -136,11 +132,11 @@ impl Scrub {
     fn fetch(
         &self,
         stands_at: EntryId,
-        result: &Receiver<Result<EntryId, String>>,
-    ) -> Result<EntryId, String> {
+        result: &Receiver<Result<EntryId, RepairError>>,
+    ) -> Result<EntryId, RepairError> {
         let mut sent = 0;
         let mut moved = Instant::now();
-        let mut why = "no leader is known".to_owned();
+        let mut why = RepairError::NoLeader;
         while moved.elapsed() < PATIENCE {
             match self.ask_leader(stands_at) {
                 Ok(now) if now != sent => (sent, moved) = (now, Instant::now()),
@@ -153,20 +149,20 @@ impl Scrub {
                 None => {}
             }
         }
-        Err(format!("the leader's database did not arrive: {why}"))
+        Err(RepairError::NotArrived(Box::new(why)))
     }
 
     fn wait_for(
         &self,
-        result: &Receiver<Result<EntryId, String>>,
-    ) -> Option<Result<EntryId, String>> {
+        result: &Receiver<Result<EntryId, RepairError>>,
+    ) -> Option<Result<EntryId, RepairError>> {
         let until = Instant::now() + ASK_EVERY;
         while Instant::now() < until && !self.board().is_stopping() {
             match result.recv_timeout(LOOK_EVERY) {
                 Ok(outcome) => return Some(outcome),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Some(Err("the node is stopping".to_owned()));
+                    return Some(Err(RepairError::Stopping));
                 }
             }
         }
@@ -178,15 +174,12 @@ impl Scrub {
     }
 
     /// Requests the leader's database, and returns the bytes sent so far.
-    fn ask_leader(&self, stands_at: EntryId) -> Result<u64, String> {
+    fn ask_leader(&self, stands_at: EntryId) -> Result<u64, RepairError> {
         let cluster = self.handle.cluster();
-        let leader = cluster.leader().ok_or("no leader is known")?;
+        let leader = cluster.leader().ok_or(RepairError::NoLeader)?;
         let mut question = self.neighbours.introduction();
         question["applied"] = json!(stands_at.index);
-        let answer = self
-            .neighbours
-            .ask(&leader.raft_address, "state", &question)
-            .map_err(|why| why.to_string())?;
+        let answer = self.neighbours.ask(&leader.raft_address, "state", &question)?;
         Ok(answer["sent"].as_u64().unwrap_or(0))
     }
 }

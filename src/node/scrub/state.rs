@@ -99,7 +99,11 @@ impl Handle {
         lock(&self.inner.scrub.state).status.is_repairing = true;
     }
 
-    fn tell_scrub(&self, waits: bool, task: fn(Option<TaskReply>) -> Task) -> Result<(), String> {
+    fn tell_scrub<E: ToString>(
+        &self,
+        waits: bool,
+        task: fn(Option<TaskReply<E>>) -> Task,
+    ) -> Result<(), String> {
         let (reply, result) = bounded(1);
         let task = task(waits.then_some(reply));
         let busy = |_| "too many scrubs or repairs are queued; try again later".to_owned();
@@ -107,7 +111,7 @@ impl Handle {
         if !waits {
             return Ok(());
         }
-        result.recv().unwrap_or_else(|_| Err("the node is stopping".to_owned()))
+        result.recv().map_err(|_| "the node is stopping")?.map_err(|error| error.to_string())
     }
 
     /// Returns the status of scrubs and repairs.

@@ -7,6 +7,7 @@
 use super::Writer;
 use crate::node::bodies::discard;
 use crate::node::messages::Copy;
+use crate::node::scrub::error::RepairError;
 use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::stats::{self, Stat};
@@ -42,7 +43,7 @@ impl Writer {
     }
 
     /// Ends the hold, if any, and reports the result.
-    pub(super) fn end_hold(&mut self, result: Result<EntryId, String>) {
+    pub(super) fn end_hold(&mut self, result: Result<EntryId, RepairError>) {
         if let Some(hold) = self.hold.take() {
             // The caller may have stopped waiting.
             hold.done.try_send(result).ok();
@@ -56,10 +57,8 @@ impl Writer {
         let term = self.saver().log.term_at(last.index);
         if last.index < applied.index || term != Some(last.term) {
             discard(&file);
-            return self.end_hold(Err(format!(
-                "the leader's database stands at entry {}, this one at {}: ask again",
-                last.index, applied.index
-            )));
+            let outdated = RepairError::Outdated { copy: last.index, own: applied.index };
+            return self.end_hold(Err(outdated));
         }
         standing.begins_log = false;
         if let Err(fault) = self.save_outbox().and_then(|()| self.machine.install(&file, standing))
@@ -69,7 +68,7 @@ impl Writer {
                 os::die(&format!("{fault}; the next start goes on with one of the two databases"));
             }
             discard(&file);
-            return self.end_hold(Err(fault.to_string()));
+            return self.end_hold(Err(RepairError::NotInstalled(fault)));
         }
         discard(&file);
         let mut saver = self.saver();

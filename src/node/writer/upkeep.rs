@@ -145,8 +145,7 @@ impl Writer {
         match order {
             Order::Pin { connection, reply } => self.pin(connection, &reply),
             Order::PinSlice { connection, reply } => {
-                let slice = self.machine.pin_slice(connection);
-                drop(reply.try_send(slice.map_err(|error| error.to_string())));
+                drop(reply.try_send(self.machine.pin_slice(connection)));
             }
             Order::PinAt(pin) => {
                 self.pins_at.push(pin);
@@ -170,7 +169,7 @@ impl Writer {
                 } else {
                     Ok(false)
                 };
-                drop(reply.try_send(result.map_err(|fault| fault.to_string())));
+                drop(reply.try_send(result));
             }
             Order::OpenReserve { reply } => {
                 self.open_reserve();
@@ -189,11 +188,10 @@ impl Writer {
         }
     }
 
-    pub(super) fn pin(&mut self, connection: Unpinned, reply: &Sender<Result<Pinned, String>>) {
+    pub(super) fn pin(&mut self, connection: Unpinned, reply: &Sender<Result<Pinned, Fault>>) {
         let standing = self.machine.standing().clone();
         let pinned = self.machine.pin(connection);
-        let pinned = pinned.map(|snapshot| Pinned { snapshot, standing });
-        drop(reply.try_send(pinned.map_err(|error| error.to_string())));
+        drop(reply.try_send(pinned.map(|snapshot| Pinned { snapshot, standing })));
     }
 
     /// Runs the periodic checks of disk space, WAL size and checkpoint thresholds.

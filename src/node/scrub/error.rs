@@ -1,0 +1,92 @@
+//! Why a scrub, a repair or a peer's request for one of them has failed.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::db::fault::Fault;
+use crate::db::scrub::Finding;
+use crate::node::joining::error::Setback;
+use crate::node::requests::{DigestError, MemberError};
+use crate::raft::{Index, NodeId};
+
+/// Why two nodes are not compared.
+const OTHER_RELEASE: &str = "the nodes run releases whose digests cannot be compared";
+
+/// Why a scrub was not finished.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(in crate::node) enum ScrubError {
+    #[error("the node is stopping, or a repair runs first")]
+    Interrupted,
+    /// The database cannot be opened at all, which counts as a finding.
+    #[error(transparent)]
+    Damaged(Fault),
+    /// Every attempt has failed. A later scrub may succeed.
+    #[error(transparent)]
+    Unreadable(Arc<io::Error>),
+}
+
+/// Why a repair has failed. The old database remains, except after `StillDiffers`.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum RepairError {
+    #[error("the node is stopping")]
+    Stopping,
+    #[error("no leader is known")]
+    NoLeader,
+    #[error("this node leads and no other can: {0}")]
+    StillLeads(MemberError),
+    #[error(transparent)]
+    Call(#[from] Setback),
+    #[error("the leader's database did not arrive: {0}")]
+    NotArrived(Box<RepairError>),
+    #[error("the leader's database stands at entry {copy}, this one at {own}: ask again")]
+    Outdated { copy: Index, own: Index },
+    #[error(transparent)]
+    NotInstalled(Fault),
+    #[error("the database was exchanged, but {0}")]
+    StillDiffers(Finding),
+}
+
+/// Why this node gives a peer no database, body or digest.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum Declined {
+    // The request is wrong.
+    #[error("the request has no {0}")]
+    Incomplete(&'static str),
+    #[error("the digest request has no {0}")]
+    IncompleteDigest(&'static str),
+    #[error("{0} is not a member")]
+    NotMember(NodeId),
+
+    // The peer must ask another node.
+    #[error("this node does not lead")]
+    NotLeader,
+    #[error("the database of the leader is damaged too: {0}")]
+    Damaged(String),
+    #[error("this node does not hold it")]
+    NoBody,
+    #[error("{OTHER_RELEASE}")]
+    OtherRelease,
+    #[error("the node is stopping")]
+    Stopping,
+
+    // The peer may ask again later.
+    #[error("the leader has applied {own} entries so far, not {wanted}")]
+    Behind { own: Index, wanted: Index },
+    #[error("this node is computing another digest; try again later")]
+    Busy,
+    #[error(transparent)]
+    NoThread(io::Error),
+    #[error(transparent)]
+    Digest(Arc<DigestError>),
+}
+
+/// Why a peer is left out of a comparison.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoDigest {
+    #[error(transparent)]
+    Call(#[from] Setback),
+    #[error("{OTHER_RELEASE}")]
+    OtherRelease,
+    #[error("it took too long")]
+    TooSlow,
+}
