@@ -3,36 +3,47 @@
 //! The client calls this, so a query of a backup obeys the same rules and prints the same values as
 //! a query of a server.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
 use super::encode::results::{self, Endpoint, Envelope, Form};
 use super::encode::table::Table;
-use super::params::Params;
+use super::params::{BadParam, Params};
 use super::sql::statements::form;
 use crate::command::parse_statements;
 use crate::db::outcome::{Columns, Outcome, Receiver, Row, StatementResult};
-use crate::db::readers::{Gone, QueryOptions, Readers};
+use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
 
 /// Bytes that are gathered before they are written: what a pipe holds.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// Writes the response body for a query string and a request body. An error is a sentence.
+/// Why a query of a file has no whole response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueryFileError {
+    #[error(transparent)]
+    Param(#[from] BadParam),
+    #[error("{0}")]
+    Read(ReadError),
+    #[error(transparent)]
+    Output(#[from] io::Error),
+}
+
+/// Writes the response body for a query string and a request body.
 pub(crate) fn query_file(
     path: &Path,
     query: &str,
     body: &[u8],
     sink: &mut dyn Write,
-) -> Result<(), String> {
-    let params = Params::parse(query).map_err(|bad| bad.to_string())?;
+) -> Result<(), QueryFileError> {
+    let params = Params::parse(query)?;
     let form = form(Endpoint::Query, &params);
     let statements = match parse_statements(body) {
         Ok((statements, _)) => statements,
         Err(bad) => {
             let envelope = Envelope { error: Some(&bad.to_string()), ..Envelope::default() };
             let response = results::encode(&[], envelope, form);
-            return sink.write_all(&response).map_err(|error| error.to_string());
+            return Ok(sink.write_all(&response)?);
         }
     };
     let never: Gone = Arc::new(|| false);
@@ -41,10 +52,10 @@ pub(crate) fn query_file(
     let mut encoder = Encoder { form, sink, out, is_first: true, table: None };
     let readers = Readers::of_closed(path);
     let ran = readers.begin(&never).and_then(|read| read.run(&statements, &options, &mut encoder));
-    ran.map_err(|error| error.to_string())?;
+    ran.map_err(QueryFileError::Read)?;
     encoder.out.push(b']');
     results::push_envelope(&mut encoder.out, Envelope::default(), form);
-    encoder.sink.write_all(&encoder.out).map_err(|error| error.to_string())
+    Ok(encoder.sink.write_all(&encoder.out)?)
 }
 
 /// Encodes rows as they come, because buffered rows lose the bytes of text that is not UTF-8.

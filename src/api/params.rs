@@ -145,7 +145,7 @@ pub(super) struct Params {
 
 /// Why a query string is rejected. `Display` gives the response body.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BadParam {
+pub(crate) enum BadParam {
     #[error("invalid semicolon separator in query")]
     Semicolon,
     #[error("invalid URL escape {0:?}")]

@@ -67,7 +67,7 @@ impl Etcd {
     }
 
     /// Uses the last session, or else tries every endpoint. Both requests are safe to repeat.
-    fn call(&self, path: &str, body: &Value) -> Result<Value, String> {
+    fn call(&self, path: &str, body: &Value) -> Result<Value, RequestError> {
         let mut session = os::lock(&self.session);
         let mut first = 0;
         if let Some((place, token)) = session.take() {
@@ -87,10 +87,10 @@ impl Etcd {
             });
             match tried {
                 Ok(answer) => return Ok(answer),
-                Err(why) => failures.push(why.to_string()),
+                Err(why) => failures.push(why),
             }
         }
-        Err(failures.join("; "))
+        Err(RequestError::All(failures))
     }
 
     fn log_in(&self, endpoint: &Endpoint) -> Result<Option<String>, RequestError> {
@@ -125,7 +125,7 @@ impl Register for Etcd {
             "compare": [{ "key": key, "target": "MOD", "mod_revision": revision }],
             "success": [{ "request_put": { "key": key, "value": STANDARD.encode(value) } }],
         });
-        self.call("/v3/kv/txn", &body).map(drop)
+        Ok(self.call("/v3/kv/txn", &body).map(drop)?)
     }
 }
 

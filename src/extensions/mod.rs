@@ -32,9 +32,8 @@ pub(crate) enum LoadError {
     Lock(#[from] LockError),
     #[error(transparent)]
     Source(#[from] sources::BadSource),
-    /// The words of SQLite or of the system's loader.
-    #[error("{0}")]
-    Refused(String),
+    #[error(transparent)]
+    Refused(db::extensions::EnableError),
 }
 
 /// Loads the extensions at these paths. Call it before the node starts.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::peers::Health;
+use super::peers::{Health, Unreached};
 use crate::api::encode::json::indent;
 use crate::api::encode::reply;
 use crate::api::params::{Flag, Params};
@@ -94,7 +94,7 @@ pub(in crate::api) fn step_down(api: &Api, request: &mut Request<'_>, params: &P
     if is_json {
         match target_of(&body) {
             Ok(id) => target = id,
-            Err(why) => return reply::text(400, &why),
+            Err(why) => return reply::text(400, &why.to_string()),
         }
     }
     let target = Some(target.as_str()).filter(|id| !id.is_empty());
@@ -210,7 +210,7 @@ fn is_handed_over(api: &Api, term: u64, timeout: Duration) -> bool {
 /// Builds the JSON description of a member.
 fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Health>) -> Value {
     let leads = cluster.leader.as_ref() == Some(&member.id);
-    let unasked = Err("not asked".to_owned());
+    let unasked = Err(Unreached::NotAsked);
     let version = health.map_or(&unasked, |health| &health.version);
     let time = health.map_or(Duration::ZERO, |health| health.time);
     let mut fields = Map::new();
@@ -229,24 +229,30 @@ fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Healt
     fields.insert("time".to_owned(), json!(time.as_secs_f64()));
     fields.insert("time_s".to_owned(), json!(duration::print(time)));
     if let Err(why) = version {
-        fields.insert("error".to_owned(), json!(why));
+        fields.insert("error".to_owned(), json!(why.to_string()));
     }
     Value::Object(fields)
 }
 
+/// Why a body names no node.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::api) enum BadTarget {
+    #[error("invalid JSON: invalid character '{0}' looking for beginning of value")]
+    NotJson(char),
+    #[error("invalid JSON: {0}")]
+    Json(serde_json::Error),
+    #[error("invalid JSON: id is not a string")]
+    NotText,
+}
+
 /// The `id` of `{"id":"..."}`, empty when there is none.
-pub(in crate::api) fn target_of(body: &[u8]) -> Result<String, String> {
-    let fields: Map<String, Value> =
-        serde_json::from_slice(body).map_err(|error| match not_json(body) {
-            Some(first) => {
-                format!("invalid JSON: invalid character '{first}' looking for beginning of value")
-            }
-            None => format!("invalid JSON: {error}"),
-        })?;
+pub(in crate::api) fn target_of(body: &[u8]) -> Result<String, BadTarget> {
+    let fields: Map<String, Value> = serde_json::from_slice(body)
+        .map_err(|error| not_json(body).map_or(BadTarget::Json(error), BadTarget::NotJson))?;
     match fields.get("id") {
         None | Some(Value::Null) => Ok(String::new()),
         Some(Value::String(id)) => Ok(id.clone()),
-        Some(_) => Err("invalid JSON: id is not a string".to_owned()),
+        Some(_) => Err(BadTarget::NotText),
     }
 }
 
@@ -295,11 +301,11 @@ mod tests {
 
     #[test]
     fn a_target_may_be_left_out_but_not_misspelt() {
-        assert_eq!(target_of(br#"{"id":"n1"}"#).as_deref(), Ok("n1"));
-        assert_eq!(target_of(b"{}").as_deref(), Ok(""));
+        assert_eq!(target_of(br#"{"id":"n1"}"#).unwrap(), "n1");
+        assert_eq!(target_of(b"{}").unwrap(), "");
         let go = "invalid JSON: invalid character 'j' looking for beginning of value";
-        assert_eq!(target_of(b"junk").unwrap_err(), go);
-        assert!(target_of(b"{\"id\"").unwrap_err().starts_with("invalid JSON: "));
+        assert_eq!(target_of(b"junk").unwrap_err().to_string(), go);
+        assert!(target_of(b"{\"id\"").unwrap_err().to_string().starts_with("invalid JSON: "));
         assert!(target_of(br#"{"id":1}"#).is_err());
     }
 }

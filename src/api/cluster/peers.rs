@@ -46,10 +46,22 @@ impl Schemes {
     }
 }
 
+/// Why a member does not count as reachable.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::api) enum Unreached {
+    #[error("not asked")]
+    NotAsked,
+    /// The words of the forwarder.
+    #[error("{0}")]
+    NoAnswer(String),
+    #[error("node {0} answers there")]
+    OtherNode(String),
+}
+
 /// The result of probing a member.
 pub(in crate::api) struct Health {
     /// The member's version, or the reason it was unreachable.
-    pub(in crate::api) version: Result<String, String>,
+    pub(in crate::api) version: Result<String, Unreached>,
     /// Duration of the probe.
     pub(in crate::api) time: Duration,
     /// The member's commit and applied indexes. Older versions do not report them.
@@ -113,7 +125,7 @@ impl Api {
         } else {
             let forwarder = &self.remote.forwarder;
             let answer = forwarder.ask(&member.raft_address, "info", &json!({}), timeout);
-            answer.and_then(|info| {
+            answer.map_err(Unreached::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());
                 // A version that omits the field has no TLS support.
@@ -148,7 +160,7 @@ impl Api {
     }
 
     /// Checks that the leader is reachable. Returns `None` if there is no leader.
-    pub(in crate::api) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), String>> {
+    pub(in crate::api) fn reach_leader(&self, timeout: Duration) -> Option<Result<(), Unreached>> {
         let cluster = self.node.cluster();
         if cluster.leader.as_ref() == Some(&cluster.id) {
             return Some(Ok(()));
@@ -160,9 +172,9 @@ impl Api {
 }
 
 /// Returns the version in a probe response. Fails if a node other than `id` responded.
-fn version(info: &Value, id: &str) -> Result<String, String> {
+fn version(info: &Value, id: &str) -> Result<String, Unreached> {
     match info["member"]["id"].as_str() {
-        Some(other) if other != id => Err(format!("node {other} answers there")),
+        Some(other) if other != id => Err(Unreached::OtherNode(other.to_owned())),
         Some(_) | None => Ok(info["version"].as_str().unwrap_or_default().to_owned()),
     }
 }
@@ -175,7 +187,7 @@ mod tests {
     fn a_node_is_reached_when_it_is_the_one_that_answers() {
         let info = json!({ "member": { "id": "2" }, "version": "10" });
         assert_eq!(version(&info, "2").as_deref(), Ok("10"));
-        assert_eq!(version(&info, "3").unwrap_err(), "node 2 answers there");
+        assert_eq!(version(&info, "3").unwrap_err().to_string(), "node 2 answers there");
         assert_eq!(version(&json!({ "version": "10" }), "3").as_deref(), Ok("10"));
     }
 }

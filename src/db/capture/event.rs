@@ -17,8 +17,19 @@ pub(super) struct Table {
     pub(super) columns: Vec<(i32, String)>,
 }
 
+/// Why an event has no values.
+#[derive(Debug, thiserror::Error)]
+enum NoValues<'a> {
+    #[error("the columns cannot be read: {0}")]
+    Table(&'a rusqlite::Error),
+    #[error("column {name} cannot be read: {error}")]
+    Column { name: &'a str, error: rusqlite::Error },
+    #[error("the values have more than {EVENT_BYTES_MAX} bytes: read the row from the database")]
+    TooLarge,
+}
+
 /// Encodes a change. If its values cannot be reported, the field `error` says why.
-pub(super) fn encode(change: &Change<'_>, table: Result<&Table, String>) -> String {
+pub(super) fn encode(change: &Change<'_>, table: Result<&Table, &rusqlite::Error>) -> String {
     let (name, sides): (&str, &[Side]) = match change.operation {
         Operation::Insert => ("INSERT", &[Side::New]),
         Operation::Update => ("UPDATE", &[Side::Old, Side::New]),
@@ -32,29 +43,29 @@ pub(super) fn encode(change: &Change<'_>, table: Result<&Table, String>) -> Stri
         };
     }
     let head = event.len();
-    let pushed = table.and_then(|table| {
+    let pushed = table.map_err(NoValues::Table).and_then(|table| {
         sides.iter().try_for_each(|side| push_row(&mut event, change, table, *side))
     });
     if let Err(why) = pushed {
         event.truncate(head);
-        event += &format!(r#","error":{}"#, Value::from(why));
+        event += &format!(r#","error":{}"#, Value::from(why.to_string()));
     }
     event + "}"
 }
 
-fn push_row(
+fn push_row<'t>(
     event: &mut String,
     change: &Change<'_>,
-    table: &Table,
+    table: &'t Table,
     side: Side,
-) -> Result<(), String> {
+) -> Result<(), NoValues<'t>> {
     if table.columns.is_empty() {
         return Ok(());
     }
     event.push_str(if side == Side::Old { r#","before":{"# } else { r#","after":{"# });
     for (number, name) in &table.columns {
         let value = change.value(side, *number);
-        let value = value.map_err(|error| format!("column {name} cannot be read: {error}"))?;
+        let value = value.map_err(|error| NoValues::Column { name, error })?;
         check_size(event.len().saturating_add(json_bytes_min(value)))?;
         event.extend([name, ":", &json(value).to_string(), ","]);
     }
@@ -63,13 +74,8 @@ fn push_row(
     check_size(event.len())
 }
 
-fn check_size(bytes: usize) -> Result<(), String> {
-    if bytes <= EVENT_BYTES_MAX {
-        return Ok(());
-    }
-    Err(format!(
-        "the values have more than {EVENT_BYTES_MAX} bytes: read the row from the database"
-    ))
+fn check_size(bytes: usize) -> Result<(), NoValues<'static>> {
+    if bytes <= EVENT_BYTES_MAX { Ok(()) } else { Err(NoValues::TooLarge) }
 }
 
 /// A lower bound for the size of a value's JSON, so that a huge value is never encoded.

@@ -134,9 +134,7 @@ impl Observer for Recorder {
         if self.is_on.load(Ordering::Relaxed)
             && let Some(table) = self.table(change).transpose()
         {
-            let table =
-                table.as_deref().map_err(|why| format!("the columns cannot be read: {why}"));
-            lock(&self.journal).push(|| event::encode(change, table));
+            lock(&self.journal).push(|| event::encode(change, table.as_deref()));
         }
     }
 

@@ -161,7 +161,7 @@ impl Mark {
             return Err(MarkError::Damaged(format!("it has {length} bytes")));
         }
         let bytes = fs::read(&path).map_err(|error| MarkError::Read(durable::at(&path, &error)))?;
-        Self::from_text(&bytes).map_err(MarkError::Damaged)
+        Self::from_text(&bytes).map_err(|bad| MarkError::Damaged(bad.to_string()))
     }
 
     /// Atomically replaces a folder's mark. A crash or error leaves either the old or the new one.
@@ -200,26 +200,42 @@ impl Mark {
         format!("{line}\ncrc32c {sum:08x}\n")
     }
 
-    pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<Self, String> {
-        let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
-        let (line, rest) = text.split_once('\n').ok_or("it is cut short")?;
+    pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<Self, BadMark> {
+        let text = std::str::from_utf8(bytes).map_err(|_| BadMark::NotText)?;
+        let (line, rest) = text.split_once('\n').ok_or(BadMark::CutShort)?;
         let sum = crc32c::crc32c(line.as_bytes());
         if rest != format!("crc32c {sum:08x}\n") {
-            return Err("its checksum is wrong".to_owned());
+            return Err(BadMark::Checksum);
         }
-        let value: Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        let value: Value = serde_json::from_str(line)?;
         match value["version"].as_u64() {
             Some(VERSION) => {}
-            Some(later) => return Err(format!("version {later} needs a newer Quorlite")),
-            None => return Err("it has no version".to_owned()),
+            Some(later) => return Err(BadMark::Newer(later)),
+            None => return Err(BadMark::NoVersion),
         }
         let is_inside =
             |mark: &Self| mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name));
-        Self::deserialize(value)
-            .ok()
-            .filter(is_inside)
-            .ok_or_else(|| "a field is missing".to_owned())
+        Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)
     }
+}
+
+/// Why a text is not a mark. `Newer` asks for an upgrade, and the others mean damage.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::db) enum BadMark {
+    #[error("version {0} needs a newer Quorlite")]
+    Newer(u64),
+    #[error("it is not text")]
+    NotText,
+    #[error("it is cut short")]
+    CutShort,
+    #[error("its checksum is wrong")]
+    Checksum,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("it has no version")]
+    NoVersion,
+    #[error("a field is missing")]
+    MissingField,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -12,18 +12,30 @@ use super::{raw, regexp, series};
 /// The libraries, and a connection that keeps them loaded even if their files are removed.
 static LOADED: OnceLock<(Vec<PathBuf>, Mutex<Connection>)> = OnceLock::new();
 
+/// Why no extension was enabled.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EnableError {
+    #[error(transparent)]
+    Sqlite(#[from] rusqlite::Error),
+    #[error("{path}: {error}{}", hint(.error))]
+    Library { path: PathBuf, error: rusqlite::Error },
+    #[error("extensions are loaded already")]
+    Twice,
+}
+
+fn hint(error: &rusqlite::Error) -> &'static str {
+    let lacks_entry = error.to_string().contains("undefined symbol: sqlite3_");
+    if lacks_entry { "; an extension must keep its original file name" } else { "" }
+}
+
 /// Tries each library, then adds all to the connections that open from now on.
-pub(crate) fn enable(libraries: Vec<PathBuf>) -> Result<(), String> {
-    let keeper = Connection::open_in_memory().map_err(|error| error.to_string())?;
+pub(crate) fn enable(libraries: Vec<PathBuf>) -> Result<(), EnableError> {
+    let keeper = Connection::open_in_memory()?;
     for path in &libraries {
-        raw::load_extension(&keeper, path).map_err(|error| {
-            let lacks_entry = error.to_string().contains("undefined symbol: sqlite3_");
-            let hint =
-                if lacks_entry { "; an extension must keep its original file name" } else { "" };
-            format!("{}: {error}{hint}", path.display())
-        })?;
+        raw::load_extension(&keeper, path)
+            .map_err(|error| EnableError::Library { path: path.clone(), error })?;
     }
-    LOADED.set((libraries, keeper.into())).map_err(|_| "extensions are loaded already".to_owned())
+    LOADED.set((libraries, keeper.into())).map_err(|_| EnableError::Twice)
 }
 
 /// The sorted file names of the extensions.
