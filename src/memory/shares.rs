@@ -77,7 +77,8 @@ pub(crate) struct Shares {
     pub(crate) requests: Size,
     /// SQLite's heap, results, backups and password hashes.
     pub(crate) work: Size,
-    /// The largest block that fits. Its holder has all of `work.largest`, so there is only one.
+    /// The largest password hash or part of an upload that the budget allows. Such a buffer takes
+    /// all of `work.largest`, so only one can exist at a time.
     pub(crate) block_bytes_max: u64,
 }
 

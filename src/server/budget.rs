@@ -19,7 +19,8 @@ const CACHE_PAGES_MIN: usize = 32;
 /// The outbox's recent events, and a batch both as events and as a message.
 const CDC_BYTES: u64 = 2 * MIB;
 
-/// The archive's last file: as it was, with new entries, and packed; and the compressor.
+/// The archive adds entries by rewriting its last file. It then holds that file three times: the
+/// old content, the new content and the compressed result. The compressor needs memory too.
 const ARCHIVE_BYTES: u64 = 4 * MIB;
 
 /// Installs the budget. Fails if the node cannot keep the one that was asked for.
