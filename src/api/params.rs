@@ -207,7 +207,7 @@ impl Params {
                 Some(Name::Key(_)) | None => {}
             }
         }
-        params.settle()
+        params.resolve()
     }
 
     pub(super) fn asked_by(self, origin: Origin) -> Self {
@@ -263,7 +263,7 @@ impl Params {
     }
 
     /// Resolves parameters that depend on each other, since they can come in any order.
-    fn settle(mut self) -> Result<Self, BadParam> {
+    fn resolve(mut self) -> Result<Self, BadParam> {
         let strict = self.has(Flag::FreshnessStrict);
         if strict && self.freshness.is_none() {
             return Err(BadParam::StrictWithoutFreshness);

@@ -19,13 +19,13 @@ use crate::os;
 /// The folder in the data directory.
 const FOLDER: &str = "scratch";
 
-/// Bytes that stay free above the node's own minimum. A disk writes less between two looks.
+/// Bytes that stay free above the node's own minimum. A disk writes less between two checks.
 const MARGIN_BYTES: u64 = 64 << 20;
 
-/// How often the disk and the client are looked at during work.
+/// How often the disk and the client are checked during work.
 const WATCH_EVERY: Duration = Duration::from_millis(20);
 
-/// How often a kept state is looked at.
+/// How often a kept state is checked.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// A person has this long to write the next query.

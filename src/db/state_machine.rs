@@ -361,9 +361,9 @@ impl StateMachine {
             return Ok(());
         }
         let (marked, standing) = (&mut self.marked, &self.standing);
-        let paid = marked.mark_if_copied(os::lock(&self.base).connection(), standing);
-        self.owes_checkpoint = paid.is_err();
-        paid.map_err(|error| error.fault())
+        let marked = marked.mark_if_copied(os::lock(&self.base).connection(), standing);
+        self.owes_checkpoint = marked.is_err();
+        marked.map_err(|error| error.fault())
     }
 
     /// Asserts that `id` is exactly `place` entries after the last applied one.

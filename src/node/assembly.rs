@@ -68,13 +68,13 @@ pub(super) fn assemble<T>(
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
     let wires = Wires { events, orders, tasks, board: Arc::default() };
     let board = || Arc::clone(&wires.board);
-    wires.board.post_restoring(settings.restores);
+    wires.board.set_restoring(settings.restores);
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
     let backups = Backups::new(board(), Arc::clone(&readers), machine.pins(), settings);
     let writer_pragmas = machine.pragmas().map_err(sentence)?;
-    wires.board.post_start(machine.applied(), directory.log.last());
+    wires.board.set_start(machine.applied(), directory.log.last());
     let loads = Loads::new(Arc::clone(&claims), settings.directory.clone());
 
     let copies =
@@ -98,7 +98,7 @@ pub(super) fn assemble<T>(
     let Wires { events, orders, tasks, board } = wires;
     let identity = Identity { id: identity.id, directory: settings.directory.clone() };
     let scrub = ScrubHandle { tasks, state: Arc::default() };
-    post_damage(&board, &readers.path(), &settings.directory);
+    publish_known_damage(&board, &readers.path(), &settings.directory);
     let inner = Inner {
         events,
         orders,
@@ -134,11 +134,11 @@ fn own_of(identity: &IdentityFile, settings: &ClusterSettings, keeps_voters: boo
 }
 
 /// Publishes any damage that an earlier run recorded for this database file.
-fn post_damage(board: &Board, database: &Path, directory: &Path) {
+fn publish_known_damage(board: &Board, database: &Path, directory: &Path) {
     let name = database.file_name().unwrap_or_default().to_string_lossy();
     let damage = scrub::known_damage(directory, &name);
     if let Some(damage) = &damage {
         log::error!("the database is known to be damaged since before the start: {damage}");
     }
-    board.post_damage(damage);
+    board.set_damage(damage);
 }

@@ -82,9 +82,9 @@ impl Copying {
     }
 
     /// Forgets members that caught up, left or timed out. `last` is the last log index.
-    pub(super) fn review(&self, last: Index, look: impl Fn(&NodeId) -> Seen) {
+    pub(super) fn review(&self, last: Index, seen: impl Fn(&NodeId) -> Seen) {
         lock(&self.needs).retain(|id, need| {
-            match look(id) {
+            match seen(id) {
                 Seen::Gone => return false,
                 Seen::Holding(held) => {
                     if need.goal.is_some_and(|(goal, _)| held >= goal) {
@@ -102,7 +102,7 @@ impl Copying {
         });
     }
 
-    pub(super) fn post_incoming(&self, from: &NodeId, received: u64, bytes: u64) {
+    pub(super) fn set_incoming(&self, from: &NodeId, received: u64, bytes: u64) {
         let copy = IncomingCopy { from: id_of(from).to_owned(), received, bytes };
         *lock(&self.incoming) = Some((os::now(), copy));
     }
@@ -118,7 +118,7 @@ impl Copying {
         incoming.as_ref().map(|(_, copy)| copy.clone())
     }
 
-    pub(super) fn post_refusal(&self, why: &str) {
+    pub(super) fn set_refusal(&self, why: &str) {
         *lock(&self.refusal) = Some((os::now(), why.to_owned()));
     }
 

@@ -30,7 +30,7 @@ pub(super) enum Event {
     Place(Proposal),
     /// Send a read index to `reply`, or drop `reply` if this node does not lead.
     Read { reply: Sender<Index> },
-    /// The writer posted sync progress on the board that the core needs now.
+    /// The writer published sync progress on the board that the core needs now.
     Saved,
     /// The writer could not append the entries after `last`.
     AppendFailed { last: EntryId },

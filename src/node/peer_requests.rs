@@ -73,8 +73,8 @@ impl Inbox for Gate {
             let knows = view.membership.members.values().any(|one| one.node_id() == *sender);
             // A sender with a newer membership may belong to it. Body transfers carry no index.
             let is_behind = (1..view.membership_index).contains(&membership_index);
-            let is_settled = view.membership_index <= view.commit;
-            if !knows && is_behind && is_settled {
+            let is_committed = view.membership_index <= view.commit;
+            if !knows && is_behind && is_committed {
                 Known::Removed { index: view.membership_index }
             } else {
                 Known::Member
@@ -115,11 +115,11 @@ impl Inbox for Gate {
     }
 
     fn snapshot_coming(&self, from: &NodeId, received: u64, bytes: u64) {
-        self.board.copying().post_incoming(from, received, bytes);
+        self.board.copying().set_incoming(from, received, bytes);
     }
 
     fn transfer_refused(&self, why: &str) {
-        self.board.copying().post_refusal(why);
+        self.board.copying().set_refusal(why);
     }
 
     fn snapshot_received(

@@ -76,7 +76,7 @@ impl Request {
 
     /// Fails a request that had no effect.
     pub(super) fn refuse(self, board: &Board, error: ProposeError) {
-        board.settle(self.bytes);
+        board.remove_in_flight(self.bytes);
         // The caller may have stopped waiting.
         drop(self.reply.send(Err(error)));
     }
@@ -120,7 +120,7 @@ impl Runs {
 /// An entry to append, or one read back from the log.
 pub(super) struct NewEntry {
     pub(super) entry: Entry,
-    /// Proposed by this node, and counted as in flight until it is settled.
+    /// Proposed by this node, and counted as in flight until `end_in_flight`.
     pub(super) is_own: bool,
     /// Set on the leader while a caller waits for the outcome.
     pub(super) waiting: Option<Waiting>,
@@ -129,7 +129,7 @@ pub(super) struct NewEntry {
 impl NewEntry {
     /// Fails an entry that was not written locally. Peers may already have received it.
     pub(super) fn refuse(self, board: &Board, why: &str) {
-        self.settle(board);
+        self.end_in_flight(board);
         if let Some(waiting) = self.waiting {
             waiting.answer(Err(if board.consensus.needs().has_others {
                 let text = format!("{why}; other nodes may have written it, so it may be done yet");
@@ -142,7 +142,7 @@ impl NewEntry {
 
     /// Drops the entry and reports an unknown outcome.
     pub(super) fn give_up(mut self, board: &Board, why: &str) {
-        self.settle(board);
+        self.end_in_flight(board);
         self.stop_waiting(why);
     }
 
@@ -154,9 +154,9 @@ impl NewEntry {
     }
 
     /// Stops counting the entry as in flight.
-    pub(super) fn settle(&self, board: &Board) {
+    pub(super) fn end_in_flight(&self, board: &Board) {
         if self.is_own {
-            board.settle(self.entry.body.len() as u64);
+            board.remove_in_flight(self.entry.body.len() as u64);
         }
     }
 }

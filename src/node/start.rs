@@ -32,7 +32,7 @@ const CONSENSUS_STACK_BYTES: usize = 2 << 20;
 const READY_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Polling interval for leadership at startup, short compared with a sync.
-const LEAD_LOOK_EVERY: Duration = Duration::from_millis(1);
+const LEAD_POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// How long a statement may keep running once shutdown begins.
 const STATEMENT_PATIENCE: Duration = Duration::from_secs(3);
@@ -138,7 +138,7 @@ impl Node {
     /// final checkpoint speeds up the next start.
     pub fn stop(mut self) {
         drop(self.joining.take());
-        self.handle.inner.board.post_stopping();
+        self.handle.inner.board.set_stopping();
         if let Some(maintenance) = &mut self.maintenance {
             maintenance.begin_stop();
         }
@@ -268,7 +268,7 @@ fn await_lead(handle: &Handle) {
     let board = &handle.inner.board;
     let deadline = Instant::now() + READY_WAIT_MAX;
     while !board.consensus.is_leading() && Instant::now() < deadline {
-        std::thread::sleep(LEAD_LOOK_EVERY);
+        std::thread::sleep(LEAD_POLL_EVERY);
     }
     let left = deadline.saturating_duration_since(Instant::now());
     let is_ready = board.consensus.is_leading()

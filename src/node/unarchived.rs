@@ -84,7 +84,7 @@ impl Unarchived {
         lock(&self.0).saved.sort_by_key(|saved| saved.log.last().index);
     }
 
-    pub(super) fn post_archived(&self, index: Index) {
+    pub(super) fn set_archived(&self, index: Index) {
         lock(&self.0).archived = Some(index);
         self.give_up(index);
     }
@@ -136,7 +136,7 @@ impl Unarchived {
         logs.iter().filter_map(read).find(|entries| !entries.is_empty())
     }
 
-    pub(super) fn post_loaded(&self, snapshot: Snapshot) {
+    pub(super) fn set_loaded(&self, snapshot: Snapshot) {
         let loaded = &mut lock(&self.0).loaded;
         loaded.truncate(LOADED_MAX - 1);
         loaded.push_back((os::now(), snapshot));

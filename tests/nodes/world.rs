@@ -240,7 +240,7 @@ impl World {
         let board = &running.parts.handle.inner.board;
         if running.busy_until > now {
             if running.is_amid_statement {
-                running.parts.writer.look_in();
+                running.parts.writer.save_meanwhile();
             }
             return;
         }
@@ -248,7 +248,7 @@ impl World {
         if !was_busy && node.sync_time > 0 && running.parts.writer.has_orders() {
             running.busy_until = now + self.random.between(1, node.sync_time);
             running.is_amid_statement = false;
-            board.writer.post_syncing(true);
+            board.writer.set_syncing(true);
             return;
         }
         if !was_busy && self.random.below(1_000_000) < self.plan.statements {
@@ -257,7 +257,7 @@ impl World {
             self.count("long statements");
             return;
         }
-        board.writer.post_syncing(false);
+        board.writer.set_syncing(false);
         let is_killed = now < self.plan.length
             && self.random.below(1_000_000) < self.plan.kills * self.plan.torn / 100;
         let kill_after = is_killed.then(|| self.random.between(1, 12));

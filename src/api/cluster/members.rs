@@ -21,7 +21,7 @@ use crate::node::{Cluster, Member, MemberError};
 use crate::stats::{self, Stat};
 
 /// Polling interval while waiting for a leadership transfer.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Transfers that a caller with `wait` gets. On a slow machine the successor may be late, or lose
 /// its election. Each attempt holds up writes, so there are few.
@@ -203,7 +203,7 @@ fn is_handed_over(api: &Api, term: u64, timeout: Duration) -> bool {
         if began.elapsed() >= timeout {
             return false;
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_EVERY);
     }
 }
 

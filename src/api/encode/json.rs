@@ -22,7 +22,9 @@ pub(in crate::api) fn push_escaped(out: &mut Vec<u8>, text: &str) {
     let bytes = text.as_bytes();
     let mut copied = 0;
     let mut place = 0;
-    while let Some(found) = bytes[place..].iter().position(|byte| NEEDS_LOOK[usize::from(*byte)]) {
+    while let Some(found) =
+        bytes[place..].iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)])
+    {
         place += found;
         let byte = bytes[place];
         let is_separator = bytes[place..].starts_with(b"\xe2\x80\xa8")
@@ -58,7 +60,7 @@ pub(in crate::api) fn push_escaped(out: &mut Vec<u8>, text: &str) {
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
 /// Bytes that may need escaping. 0xe2 is the first byte of U+2028 and U+2029.
-const NEEDS_LOOK: [bool; 256] = {
+const MAY_NEED_ESCAPE: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
     while byte < 0x20 {

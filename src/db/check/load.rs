@@ -68,10 +68,10 @@ pub(crate) fn examine(
     path: &Path,
     goes_on: impl FnMut() -> bool + Send + 'static,
 ) -> Result<Verdict, LoadError> {
-    look(path, &Watch::new(goes_on))
+    verify(path, &Watch::new(goes_on))
 }
 
-fn look(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
+fn verify(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
     let verdict = soundness::check(path, watch)?;
     let foreign = find_table_of_pages(&watch.open(path)?)?;
     foreign.map_or(Ok(verdict), |table| Err(LoadError::OfPages(table)))
@@ -99,7 +99,7 @@ pub(crate) fn reindex(
     })?;
     drop(connection);
     let remains = |how| Err(LoadError::Damaged(format!("with new indexes still: {how}")));
-    look(path, &watch)?.index_damage.map_or(Ok(()), remains)
+    verify(path, &watch)?.index_damage.map_or(Ok(()), remains)
 }
 
 /// Checks that SQLite can open a database and parse its schema.

@@ -82,7 +82,7 @@ fn run(
         database_blocks_max: bytes_max.map_or(0, |bytes| (bytes / BLOCK_BYTES).max(1)),
     };
     // Replacing the connection afterwards would bring the WAL back.
-    match applier.apply_script_unsettled(stamp, source)?.result {
+    match applier.apply_script_without_cleanup(stamp, source)?.result {
         StatementResult::Failed(message) => Err(RehearsalError::Failed(message)),
         StatementResult::Written { .. } | StatementResult::Rows(_) => Ok(()),
     }

@@ -185,11 +185,11 @@ impl Slice {
 fn read_page<T>(
     connection: &Connection,
     page: u32,
-    look: impl FnOnce(&[u8]) -> T,
+    read: impl FnOnce(&[u8]) -> T,
 ) -> rusqlite::Result<T> {
     let mut statement =
         connection.prepare_cached("SELECT data FROM sqlite_dbpage WHERE pgno = ?1")?;
-    statement.query_row([page], |row| Ok(look(row.get_ref(0)?.as_blob()?)))
+    statement.query_row([page], |row| Ok(read(row.get_ref(0)?.as_blob()?)))
 }
 
 fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Finding>> {

@@ -17,7 +17,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const CHUNKS_WAITING: usize = 1;
 
 /// How often a blocked producer checks for cancellation.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The least chunk size, under a small memory budget.
 const CHUNK_BYTES_MIN: usize = 64 << 10;
@@ -143,7 +143,7 @@ impl Sink {
         let mut piece = Piece::Chunk(std::mem::replace(&mut self.chunk, empty));
         self.chunk.clear();
         loop {
-            match self.pieces.send_timeout(piece, LOOK_INTERVAL) {
+            match self.pieces.send_timeout(piece, POLL_EVERY) {
                 Ok(()) => return may_go_on(),
                 Err(SendTimeoutError::Timeout(back)) => piece = back,
                 Err(SendTimeoutError::Disconnected(_)) => {

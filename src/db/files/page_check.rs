@@ -18,14 +18,14 @@ pub(in crate::db) struct Witness {
     /// Frames of the WAL that the main file may lack.
     frames: u32,
     /// The sorted page numbers in those frames.
-    unsettled: OnceLock<Vec<u32>>,
+    in_wal: OnceLock<Vec<u32>>,
     sums: Sums,
 }
 
 impl Witness {
     pub(in crate::db) fn new(path: PathBuf, frames: u32, sums: Sums) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Self { path, name, frames, unsettled: OnceLock::new(), sums }
+        Self { path, name, frames, in_wal: OnceLock::new(), sums }
     }
 
     /// The path of the database file.
@@ -44,13 +44,13 @@ impl Witness {
 
     /// Whether the WAL has a version of the page. If not, the main file has the current one.
     pub(in crate::db) fn is_in_wal(&self, page: u32, page_bytes: u32) -> io::Result<bool> {
-        let unsettled = if let Some(unsettled) = self.unsettled.get() {
-            unsettled
+        let in_wal = if let Some(in_wal) = self.in_wal.get() {
+            in_wal
         } else {
             let found = wal::pages_in(&wal::path_of(&self.path), page_bytes, self.frames)?;
-            self.unsettled.get_or_init(|| found)
+            self.in_wal.get_or_init(|| found)
         };
-        Ok(unsettled.binary_search(&page).is_ok())
+        Ok(in_wal.binary_search(&page).is_ok())
     }
 
     /// Whether the page changed without a transaction writing it. Fails if the WAL is unreadable.

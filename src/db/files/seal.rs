@@ -51,7 +51,7 @@ impl Seal {
             let sum = page_sums::sum(&page);
             seal.change(number, empty, sum);
             see(number, sum);
-            meanwhile::look();
+            meanwhile::run();
         }
         Ok(Some(seal))
     }

@@ -33,7 +33,7 @@ const PERIOD: i32 = 2_000;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How often a waiting query looks for a stalled query to abort.
-const WAIT_LOOK_EVERY: Duration = Duration::from_millis(100);
+const WAIT_POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// How long a slow client may stall its query while others wait for a connection.
 const STILL_MAX: Duration = Duration::from_secs(1);
@@ -264,7 +264,7 @@ impl Shared {
             }
             pool.expel_stillest();
             let began = Instant::now();
-            let woken = self.returned.wait_timeout(pool, WAIT_LOOK_EVERY);
+            let woken = self.returned.wait_timeout(pool, WAIT_POLL_EVERY);
             pool = woken.unwrap_or_else(PoisonError::into_inner).0;
             waited += began.elapsed();
         }

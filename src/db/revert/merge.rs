@@ -50,7 +50,7 @@ impl Work<'_> {
         let (table, label) = (literal_of(self.table), shape.label(&new));
         // A row that stays in the table must stay in the index too, which may see no conflict.
         let can_skip = indexes.is_empty();
-        let settle = |why: &str, rows: &str, can_skip: bool| {
+        let on_conflict = |why: &str, rows: &str, can_skip: bool| {
             if merging.skip_rows && can_skip {
                 return format!(
                     "UPDATE {pairs} SET skips=1 WHERE made IN (SELECT made FROM {rows});"
@@ -63,11 +63,11 @@ impl Work<'_> {
             )
         };
         let deleted = format!("{rows} WHERE {is_deleted}");
-        writeln!(self.out, "{}", settle("'it has been deleted'", &deleted, true))?;
+        writeln!(self.out, "{}", on_conflict("'it has been deleted'", &deleted, true))?;
         let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
         if !merging.same_rows && !is_index {
             let doubtful = format!("{live} WHERE {}", self.may_be_new(made)?);
-            writeln!(self.out, "{}", settle(&literal_of(DOUBTFUL), &doubtful, can_skip))?;
+            writeln!(self.out, "{}", on_conflict(&literal_of(DOUBTFUL), &doubtful, can_skip))?;
         }
         let stays = |other: &[String], at: usize| same(&new[at..=at], &other[at..=at]);
         let places = || 0..shape.columns.len();
@@ -80,7 +80,11 @@ impl Work<'_> {
             let why = format!(
                 "'it has been changed again in'||{names}||'; --keep-columns keeps that change'"
             );
-            writeln!(self.out, "{}", settle(&why, &format!("{live} WHERE {names}<>''"), can_skip))?;
+            writeln!(
+                self.out,
+                "{}",
+                on_conflict(&why, &format!("{live} WHERE {names}<>''"), can_skip)
+            )?;
         }
         let merged = |at: usize| format!("iif({},{},{})", stays(&now, at), old[at], now[at]);
         let merged = places().map(merged).collect::<Vec<_>>().join(",");

@@ -57,10 +57,10 @@ pub(in crate::db) enum Concern {
 
 /// The verdict on an action that is not refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Leave {
-    Given,
+enum Permit {
+    Allow,
     /// SQLite ignores the action.
-    PassedOver,
+    Ignore,
 }
 
 /// The mutable state shared with the authorizer callback.
@@ -95,8 +95,8 @@ impl Guard {
         let asked = Arc::clone(&guard);
         connection.authorizer(Some(move |context: AuthContext<'_>| {
             match asked.judge(access, &context) {
-                Ok(Leave::Given) => Authorization::Allow,
-                Ok(Leave::PassedOver) => Authorization::Ignore,
+                Ok(Permit::Allow) => Authorization::Allow,
+                Ok(Permit::Ignore) => Authorization::Ignore,
                 Err(refusal) => {
                     asked.refusal.store(refusal as u8, Ordering::Relaxed);
                     Authorization::Deny
@@ -183,7 +183,7 @@ impl Guard {
     }
 
     /// Whether the request has done something that must be undone or finished when it ends.
-    pub(in crate::db) fn is_unsettled(&self) -> bool {
+    pub(in crate::db) fn needs_cleanup(&self) -> bool {
         self.has_session_state() || self.is_reshaped() || self.analyzed.load(Ordering::Relaxed)
     }
 
@@ -232,7 +232,7 @@ impl Guard {
         self.passed_over.swap(false, Ordering::Relaxed)
     }
 
-    fn lend(&self, access: Access) -> Result<(), Refusal> {
+    fn allow_temporary(&self, access: Access) -> Result<(), Refusal> {
         if access == Access::Read {
             return Err(Refusal::WriteInQuery);
         }
@@ -243,16 +243,16 @@ impl Guard {
         Ok(())
     }
 
-    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Leave, Refusal> {
+    fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Permit, Refusal> {
         match context.action {
-            _ if self.trusted.load(Ordering::Relaxed) => Ok(Leave::Given),
+            _ if self.trusted.load(Ordering::Relaxed) => Ok(Permit::Allow),
             _ if self.is_strict() && released::refuses(context) => Err(Refusal::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
                 self.judge_pragma(access, context, pragma_name, pragma_value)
             }
             _ => {
                 self.notice(context)?;
-                self.judge_other(access, context).map(|()| Leave::Given)
+                self.judge_other(access, context).map(|()| Permit::Allow)
             }
         }
     }
@@ -302,7 +302,7 @@ impl Guard {
         // count, because every ALTER TABLE updates that schema.
         let adds = matches!(context.action, A::Insert { .. } | A::Delete { .. });
         if adds && context.database_name == Some("temp") {
-            return self.lend(access);
+            return self.allow_temporary(access);
         }
         match context.action {
             A::Attach { filename: "" } if self.running.load(Ordering::Relaxed) => Ok(()),
@@ -314,7 +314,7 @@ impl Guard {
             | A::DropTempIndex { .. }
             | A::DropTempTable { .. }
             | A::DropTempTrigger { .. }
-            | A::DropTempView { .. } => self.lend(access),
+            | A::DropTempView { .. } => self.allow_temporary(access),
             A::Function { function_name } if is_in(FUNCTIONS_REFUSED, function_name) => {
                 Err(Refusal::Function)
             }
@@ -343,9 +343,9 @@ impl Guard {
         context: &AuthContext<'_>,
         name: &str,
         value: Option<&str>,
-    ) -> Result<Leave, Refusal> {
+    ) -> Result<Permit, Refusal> {
         // SQLite ignores a pragma that it does not know.
-        let Some((name, used)) = pragmas::find(name) else { return Ok(Leave::PassedOver) };
+        let Some((name, used)) = pragmas::find(name) else { return Ok(Permit::Ignore) };
         self.deferred.fetch_or(name == "defer_foreign_keys", Ordering::Relaxed);
         if CHECKS.contains(&name) {
             lock(&self.concern).get_or_insert(Concern::Check);
@@ -354,15 +354,15 @@ impl Guard {
             (Use::Never, ..) => Err(Refusal::Pragma),
             (Use::Act, Access::Read, _) => Err(Refusal::WriteInQuery),
             (Use::Ask, ..) | (_, _, None) | (Use::Set | Use::Keep | Use::Act, Access::Write, _) => {
-                Ok(Leave::Given)
+                Ok(Permit::Allow)
             }
-            (Use::PassOver, ..) => Ok(Leave::PassedOver),
+            (Use::PassOver, ..) => Ok(Permit::Ignore),
             (_, _, Some(mode)) if name == "locking_mode" && mode.eq_ignore_ascii_case("normal") => {
-                Ok(Leave::PassedOver)
+                Ok(Permit::Ignore)
             }
             (Use::Keep | Use::Layout, Access::Read, _) => {
                 self.passed_over.store(true, Ordering::Relaxed);
-                Ok(Leave::PassedOver)
+                Ok(Permit::Ignore)
             }
             (_, Access::Write, Some(value))
                 if name == "case_sensitive_like"
@@ -374,7 +374,7 @@ impl Guard {
             (Use::Lend, ..) => {
                 self.passed_over.store(true, Ordering::Relaxed);
                 self.note_session_state();
-                Ok(Leave::Given)
+                Ok(Permit::Allow)
             }
             (Use::Layout, Access::Write, Some(value)) => {
                 if context.database_name.is_none_or(|name| name.eq_ignore_ascii_case("main")) {
@@ -383,7 +383,7 @@ impl Guard {
                     self.reshaped.store(true, Ordering::Relaxed);
                 }
                 self.note_session_state();
-                Ok(Leave::Given)
+                Ok(Permit::Allow)
             }
             (Use::Set | Use::Show, Access::Read, _) => Err(Refusal::WriteInQuery),
             (Use::Show, ..) if name == "writable_schema" => Err(Refusal::WritableSchema),

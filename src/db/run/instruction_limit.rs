@@ -80,7 +80,7 @@ impl Meter {
     }
 
     fn tick(&self) -> bool {
-        meanwhile::look();
+        meanwhile::run();
         if crate::memory::is_refused() {
             return true;
         }

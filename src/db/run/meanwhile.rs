@@ -16,7 +16,7 @@ pub fn do_meanwhile(duty: impl FnMut() + 'static) {
 }
 
 /// Runs this thread's callback, if any.
-pub(crate) fn look() {
+pub(crate) fn run() {
     DUTY.with(|duty| {
         // The callback may re-enter this function.
         if let Ok(mut duty) = duty.try_borrow_mut()

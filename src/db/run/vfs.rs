@@ -253,7 +253,7 @@ unsafe extern "C" fn write(
     if let Some(code) = failure() {
         return code;
     }
-    meanwhile::look();
+    meanwhile::run();
     // SAFETY: only files that `open` gave these methods come here, with SQLite's own arguments.
     unsafe {
         let Methods { default, written, .. } = &*(*file).pMethods.cast::<Methods>();

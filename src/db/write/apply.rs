@@ -156,7 +156,7 @@ impl Applier {
         let left_open = !self.writer.connection.is_autocommit();
         let is_sweeping = self.is_sweeping();
         self.rollback()?;
-        self.settle()?;
+        self.clean_up()?;
         let mut outcomes = result?;
         if left_open {
             fail_last(&mut outcomes, LEFT_OPEN);
@@ -282,12 +282,12 @@ impl Applier {
     }
 
     /// Undoes changes to the connection's state after a script or a request that ran alone.
-    pub(super) fn settle(&mut self) -> Result<(), Fault> {
-        self.settle_within(memory::shares().schema_bytes_max())
+    pub(super) fn clean_up(&mut self) -> Result<(), Fault> {
+        self.clean_up_within(memory::shares().schema_bytes_max())
     }
 
-    /// Like `settle`, and fails if the schema has grown beyond this size.
-    pub(super) fn settle_within(&mut self, schema_bytes_max: u64) -> Result<(), Fault> {
+    /// Like `clean_up`, and fails if the schema has grown beyond this size.
+    pub(super) fn clean_up_within(&mut self, schema_bytes_max: u64) -> Result<(), Fault> {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
         let error = |error| Fault::of(&error);

@@ -174,7 +174,7 @@ impl Base {
                 self.read(number, &mut page)?;
                 without_counters(number, &mut page);
                 chain.add(number, &[], &page);
-                meanwhile::look();
+                meanwhile::run();
                 Ok(())
             })
         });

@@ -308,7 +308,7 @@ impl StateMachine {
             return self.advance(*id, Some(*stamp), false);
         }
         let step = Step { from: Chain(pages.from), to: Chain(pages.to) };
-        let is_other = |drafting: &mut Drafting| !os::lock(&drafting.draft).settle(step);
+        let is_other = |drafting: &mut Drafting| !os::lock(&drafting.draft).note_applied(step);
         self.drafting.take_if(is_other);
         self.standing.chain = Some(pages.to);
         self.standing.settings.foreign_keys = pages.foreign_keys;
@@ -394,7 +394,7 @@ impl StateMachine {
                 Fault::new(FaultKind::Damaged, message)
             }
         })?;
-        self.drafting = drafting.filter(|drafting| os::lock(&drafting.draft).settle(step));
+        self.drafting = drafting.filter(|drafting| os::lock(&drafting.draft).note_applied(step));
         Ok(())
     }
 

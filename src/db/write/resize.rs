@@ -62,7 +62,7 @@ fn write_file(entry: &mut PagesTask<'_>, path: &Path) -> Result<(), Unwritten> {
         changes.patch(&mut page)?;
         file.write_all_at(&page, u64::from(number - 1) * page_bytes).map_err(unwritable)?;
         stats::add(Stat::WrittenBodies, page_bytes);
-        meanwhile::look();
+        meanwhile::run();
     }
     if changes.chain() == Chain(entry.pages.to) { Ok(()) } else { Err(Unwritten::Differs) }
 }

@@ -34,13 +34,13 @@ impl Applier {
     /// A local fault, including a failure to read the script. The script is rolled back, unless
     /// only the cleanup after its commit failed.
     pub fn apply_script(&mut self, stamp: Stamp, sql: &mut dyn Read) -> Result<Outcome, Fault> {
-        let outcome = self.apply_script_unsettled(stamp, sql);
-        let settled = self.settle_within(crate::memory::shares().loaded_schema_bytes_max());
-        outcome.and_then(|outcome| settled.map(|()| outcome))
+        let outcome = self.apply_script_without_cleanup(stamp, sql);
+        let cleaned = self.clean_up_within(crate::memory::shares().loaded_schema_bytes_max());
+        outcome.and_then(|outcome| cleaned.map(|()| outcome))
     }
 
     /// Like `apply_script`, but leaves the connection unfit for another request.
-    pub(in crate::db) fn apply_script_unsettled(
+    pub(in crate::db) fn apply_script_without_cleanup(
         &mut self,
         stamp: Stamp,
         sql: &mut dyn Read,

@@ -72,7 +72,7 @@ impl Applier {
         self.counts.set(counts);
         // The attempt has changed nothing, so other connections have nothing to learn.
         self.writer.guard.take_analyzed();
-        self.settle()?;
+        self.clean_up()?;
         ended
     }
 
@@ -108,7 +108,7 @@ impl Applier {
                 Ok(_) | Err(_) => return Ok(None),
             }
         }
-        let shows = self.writer.counters.were_changes_asked() || self.writer.guard.is_unsettled();
+        let shows = self.writer.counters.were_changes_asked() || self.writer.guard.needs_cleanup();
         Ok((!shows).then_some(Applied { outcomes, foreign_keys: self.foreign_keys }))
     }
 }

@@ -33,7 +33,7 @@ pub(in crate::node) struct Needs {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct ConsensusPosts {
+pub(in crate::node) struct ConsensusBoard {
     raft: Mutex<RaftView>,
     /// This node is the leader and has committed an entry of its own term.
     is_leading: AtomicBool,
@@ -42,8 +42,12 @@ pub(in crate::node) struct ConsensusPosts {
     needs: Mutex<Needs>,
 }
 
-impl ConsensusPosts {
-    pub(in crate::node) fn post_raft(&self, is_leading: bool, change: impl FnOnce(&mut RaftView)) {
+impl ConsensusBoard {
+    pub(in crate::node) fn update_raft(
+        &self,
+        is_leading: bool,
+        change: impl FnOnce(&mut RaftView),
+    ) {
         change(&mut lock(&self.raft));
         self.is_leading.store(is_leading, Ordering::Release);
     }
@@ -52,9 +56,9 @@ impl ConsensusPosts {
         self.with_raft(RaftView::clone)
     }
 
-    /// Calls `look` under the lock, which avoids cloning the view.
-    pub(in crate::node) fn with_raft<T>(&self, look: impl FnOnce(&RaftView) -> T) -> T {
-        look(&lock(&self.raft))
+    /// Calls `read` under the lock, which avoids cloning the view.
+    pub(in crate::node) fn with_raft<T>(&self, read: impl FnOnce(&RaftView) -> T) -> T {
+        read(&lock(&self.raft))
     }
 
     pub(in crate::node) fn has_leader(&self) -> bool {
@@ -65,7 +69,7 @@ impl ConsensusPosts {
         self.is_leading.load(Ordering::Acquire)
     }
 
-    pub(in crate::node) fn post_leader_heard(&self) {
+    pub(in crate::node) fn note_leader_heard(&self) {
         self.leader_heard_at.store(elapsed(), Ordering::Release);
     }
 
@@ -78,7 +82,7 @@ impl ConsensusPosts {
         }
     }
 
-    pub(in crate::node) fn post_needs(&self, needs: Needs) {
+    pub(in crate::node) fn set_needs(&self, needs: Needs) {
         *lock(&self.needs) = needs;
     }
 

@@ -1,7 +1,7 @@
 //! The board: state that the consensus and writer threads publish to other threads.
 //!
-//! `consensus` and `writer` each hold what that one thread posts. This file has what several threads
-//! post, and the answers that need both parts.
+//! `consensus` and `writer` each hold what that one thread publishes. This file has what several
+//! threads publish, and the answers that need both parts.
 
 mod consensus;
 mod elapsed;
@@ -11,8 +11,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use self::consensus::ConsensusPosts;
-use self::writer::WriterPosts;
+use self::consensus::ConsensusBoard;
+use self::writer::WriterBoard;
 use super::clocks::{self, Reading};
 use super::copying::Copying;
 use super::requests::ReadError;
@@ -28,8 +28,8 @@ pub(super) use writer::NotApplied;
 
 #[derive(Debug, Default)]
 pub(super) struct Board {
-    pub(super) consensus: ConsensusPosts,
-    pub(super) writer: WriterPosts,
+    pub(super) consensus: ConsensusBoard,
+    pub(super) writer: WriterBoard,
     /// The commit index when this node last became the leader.
     inherited: AtomicU64,
     /// The first commit index learned after startup, plus 1; 0 until then.
@@ -55,7 +55,7 @@ pub(super) struct Board {
 }
 
 impl Board {
-    pub(super) fn post_inherited(&self, commit: Index) {
+    pub(super) fn set_inherited(&self, commit: Index) {
         self.inherited.store(commit, Ordering::Release);
     }
 
@@ -79,11 +79,11 @@ impl Board {
         self.bytes_in_flight.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn settle(&self, bytes: u64) {
+    pub(super) fn remove_in_flight(&self, bytes: u64) {
         self.bytes_in_flight.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn post_like_majority(&self, is_like: bool) {
+    pub(super) fn set_like_majority(&self, is_like: bool) {
         self.is_like_majority.store(is_like, Ordering::Relaxed);
     }
 
@@ -91,7 +91,7 @@ impl Board {
         self.is_like_majority.load(Ordering::Relaxed)
     }
 
-    pub(super) fn post_damage(&self, damage: Option<String>) {
+    pub(super) fn set_damage(&self, damage: Option<String>) {
         // Reads that have failed were of a file that is replaced or proven sound.
         lock(&self.read_faults).last.take_if(|_| damage.is_none());
         *lock(&self.damage) = damage;
@@ -101,7 +101,7 @@ impl Board {
         lock(&self.damage).clone()
     }
 
-    pub(super) fn post_clock(&self, clock: Reading) {
+    pub(super) fn set_clock_reading(&self, clock: Reading) {
         *lock(&self.clock) = Some(clock);
     }
 
@@ -131,7 +131,7 @@ impl Board {
     }
 
     fn trust_clock(&self, own: i64) -> i64 {
-        self.post_clock(Reading::of(own, &[], own));
+        self.set_clock_reading(Reading::of(own, &[], own));
         own
     }
 
@@ -153,7 +153,7 @@ impl Board {
     }
 
     /// Sets the commit index that this node must catch up to, unless one is already set.
-    pub(super) fn post_catch_up_to(&self, commit: Index) {
+    pub(super) fn set_catch_up_to(&self, commit: Index) {
         let first = self.catch_up_to.compare_exchange(
             0,
             commit.saturating_add(1),
@@ -190,7 +190,7 @@ impl Board {
         &self.copying
     }
 
-    pub(super) fn post_stopping(&self) {
+    pub(super) fn set_stopping(&self) {
         self.is_stopping.store(true, Ordering::Release);
         self.writer.wake_all();
     }
@@ -200,8 +200,8 @@ impl Board {
     }
 
     /// Records the last applied entry and the last log entry at startup.
-    pub(super) fn post_start(&self, applied: EntryId, last: EntryId) {
-        self.writer.post_disk(|disk| disk.applied = applied);
+    pub(super) fn set_start(&self, applied: EntryId, last: EntryId) {
+        self.writer.update_disk(|disk| disk.applied = applied);
         self.held_at_start.store(last.index, Ordering::Release);
     }
 
@@ -228,7 +228,7 @@ impl Board {
         last.saturating_sub(self.writer.applied())
     }
 
-    pub(super) fn post_restoring(&self, is_restoring: bool) {
+    pub(super) fn set_restoring(&self, is_restoring: bool) {
         self.is_restoring.store(is_restoring, Ordering::Release);
     }
 
@@ -253,12 +253,12 @@ mod tests {
         EntryId { term: 1, index }
     }
 
-    fn post(board: &Board, leader: Option<&str>, last: Index, applied: Index) {
-        board.consensus.post_raft(false, |view| {
+    fn publish(board: &Board, leader: Option<&str>, last: Index, applied: Index) {
+        board.consensus.update_raft(false, |view| {
             view.leader = leader.map(str::to_owned);
             view.last = at(last);
         });
-        board.writer.post_disk(|disk| disk.applied = at(applied));
+        board.writer.update_disk(|disk| disk.applied = at(applied));
         board.catch_up(applied);
     }
 
@@ -269,17 +269,17 @@ mod tests {
     #[test]
     fn a_node_is_behind_until_it_has_applied_the_log_it_started_with() {
         let board = Board::default();
-        board.post_start(at(5), at(30));
-        post(&board, None, 30, 5);
+        board.set_start(at(5), at(30));
+        publish(&board, None, 30, 5);
         assert_eq!(counts(&board), (25, 25), "nobody says what is committed");
-        board.post_catch_up_to(5);
-        post(&board, Some("1"), 31, 5);
+        board.set_catch_up_to(5);
+        publish(&board, Some("1"), 31, 5);
         assert_eq!(counts(&board), (25, 26), "a new leader does not know it yet");
-        post(&board, Some("1"), 31, 31);
+        publish(&board, Some("1"), 31, 31);
         assert_eq!(counts(&board), (0, 0));
-        post(&board, Some("1"), 40, 35);
+        publish(&board, Some("1"), 40, 35);
         assert_eq!(counts(&board), (0, 0), "as any follower amid writes");
-        post(&board, None, 40, 35);
+        publish(&board, None, 40, 35);
         assert_eq!(counts(&board), (0, 5), "the leader may have acknowledged them, and is gone");
     }
 
@@ -287,14 +287,14 @@ mod tests {
     fn a_node_that_has_applied_all_it_has_is_not_behind() {
         let board = Board::default();
         assert_eq!(counts(&board), (0, 0), "a new node");
-        board.post_start(at(30), at(30));
-        post(&board, None, 30, 30);
+        board.set_start(at(30), at(30));
+        publish(&board, None, 30, 30);
         assert_eq!(counts(&board), (0, 0), "no leader, and nothing left to apply");
 
         let board = Board::default();
-        board.post_start(at(5), at(30));
-        board.post_catch_up_to(8);
-        post(&board, Some("1"), 8, 8);
+        board.set_start(at(5), at(30));
+        board.set_catch_up_to(8);
+        publish(&board, Some("1"), 8, 8);
         assert_eq!(counts(&board), (0, 0), "what it held came to nothing in the leader's log");
     }
 }

@@ -35,7 +35,7 @@ pub(in crate::node) enum NotApplied {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct WriterPosts {
+pub(in crate::node) struct WriterBoard {
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
@@ -57,8 +57,8 @@ pub(in crate::node) struct WriterPosts {
     room: Mutex<DiskStatus>,
 }
 
-impl WriterPosts {
-    pub(in crate::node) fn post_disk(&self, change: impl FnOnce(&mut DiskView)) {
+impl WriterBoard {
+    pub(in crate::node) fn update_disk(&self, change: impl FnOnce(&mut DiskView)) {
         change(&mut lock(&self.disk));
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.moved.notify_all();
@@ -69,7 +69,7 @@ impl WriterPosts {
         lock(&self.disk).clone()
     }
 
-    pub(in crate::node) fn post_saved(&self, number: u64) {
+    pub(in crate::node) fn set_saved(&self, number: u64) {
         self.saved.store(number, Ordering::Release);
     }
 
@@ -77,7 +77,7 @@ impl WriterPosts {
         self.saved.load(Ordering::Acquire)
     }
 
-    pub(in crate::node) fn post_database_blocks_max(&self, blocks: u64) {
+    pub(in crate::node) fn set_database_blocks_max(&self, blocks: u64) {
         self.database_blocks_max.store(blocks, Ordering::Relaxed);
     }
 
@@ -85,7 +85,7 @@ impl WriterPosts {
         self.database_blocks_max.load(Ordering::Relaxed)
     }
 
-    pub(in crate::node) fn post_fault(&self, fault: Option<Fault>) {
+    pub(in crate::node) fn set_fault(&self, fault: Option<Fault>) {
         *lock(&self.fault) = fault;
     }
 
@@ -93,7 +93,7 @@ impl WriterPosts {
         lock(&self.fault).clone()
     }
 
-    pub(in crate::node) fn post_room(&self, room: DiskStatus) {
+    pub(in crate::node) fn set_room(&self, room: DiskStatus) {
         *lock(&self.room) = room;
     }
 
@@ -101,11 +101,11 @@ impl WriterPosts {
         *lock(&self.room)
     }
 
-    pub(in crate::node) fn post_syncing(&self, is_syncing: bool) {
+    pub(in crate::node) fn set_syncing(&self, is_syncing: bool) {
         self.syncing_since.store(if is_syncing { elapsed() } else { 0 }, Ordering::Release);
     }
 
-    pub(in crate::node) fn post_sync_time(&self, time: Duration) {
+    pub(in crate::node) fn set_sync_time(&self, time: Duration) {
         let milliseconds = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         self.sync_time.store(milliseconds, Ordering::Relaxed);
     }
@@ -122,7 +122,7 @@ impl WriterPosts {
         }
     }
 
-    pub(in crate::node) fn post_writer_thread(&self, id: u64) {
+    pub(in crate::node) fn set_writer_thread(&self, id: u64) {
         self.writer_thread.store(id, Ordering::Release);
     }
 

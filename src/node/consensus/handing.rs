@@ -23,7 +23,7 @@ pub(super) struct Handing {
     asked_at: Instant,
     holders: BTreeSet<NodeId>,
     /// When a majority first held it.
-    settled: Option<Instant>,
+    majority_at: Option<Instant>,
     reply: Sender<()>,
 }
 
@@ -31,9 +31,9 @@ impl Handing {
     /// Whether to stop waiting for slow members. They get as much extra time as the majority took,
     /// because sending them the whole database instead would take about that long.
     fn is_overdue(&self) -> bool {
-        self.settled.is_some_and(|settled| {
-            let took = settled.duration_since(self.since);
-            os::since(settled) >= took.max(STRAGGLERS_WAIT_MIN)
+        self.majority_at.is_some_and(|majority_at| {
+            let took = majority_at.duration_since(self.since);
+            os::since(majority_at) >= took.max(STRAGGLERS_WAIT_MIN)
         })
     }
 }
@@ -50,7 +50,7 @@ impl Consensus {
         }
         let holders = BTreeSet::from([own]);
         let now = os::now();
-        let handing = Handing { since: now, asked_at: now, holders, settled: None, reply };
+        let handing = Handing { since: now, asked_at: now, holders, majority_at: None, reply };
         self.peers.handing.insert(sha256, handing);
         self.answer_if_held();
     }
@@ -93,7 +93,7 @@ impl Consensus {
             if !configuration.is_majority(|id| handing.holders.contains(id)) {
                 return true;
             }
-            handing.settled.get_or_insert_with(os::now);
+            handing.majority_at.get_or_insert_with(os::now);
             let mut live = configuration.members().filter(|id| is_there(id));
             let is_over = live.all(|id| handing.holders.contains(id)) || handing.is_overdue();
             if is_over {

@@ -87,7 +87,7 @@ struct State {
     is_running: bool,
     /// This node has asked for the leader's database.
     awaits_copy: bool,
-    posted: Option<Posted>,
+    published: Option<Published>,
     ticks: Ticks,
 }
 
@@ -102,9 +102,9 @@ struct Ticks {
     quiet: u32,
 }
 
-/// The values last posted on the board.
+/// The values last published on the board.
 #[derive(Clone, PartialEq, Eq)]
-struct Posted {
+struct Published {
     term: Term,
     last: Index,
     commit: Index,
@@ -154,7 +154,7 @@ impl Consensus {
         self.core.tick();
         self.poll_introduction();
         self.introduce();
-        self.look_after_peers();
+        self.check_peers();
         self.changes.tick();
         self.go_on_with_changes();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
@@ -181,7 +181,7 @@ impl Consensus {
             Event::Copy { from, term, copy, reply } => {
                 self.receive_copy(&from, term, copy, reply);
                 // There is one slot for a copy, and the next event may bring another.
-                self.settle();
+                self.process_ready();
             }
             Event::AppendEnded { to } => self.core.not_delivered(&to),
             Event::CopyEnded { to, sent } => self.core.snapshot_ended(&to, sent),
@@ -211,14 +211,15 @@ impl Consensus {
     }
 
     /// Carries out the core's pending work and publishes the new state.
-    fn settle(&mut self) {
+    fn process_ready(&mut self) {
         self.carry_out_all();
         let is_leading = self.core.is_established();
-        let was_leading = self.state.posted.as_ref().is_some_and(|posted| posted.is_leading);
+        let was_leading =
+            self.state.published.as_ref().is_some_and(|published| published.is_leading);
         if is_leading && !was_leading {
-            self.board.post_inherited(self.core.commit());
-            // Post first, because the writer accepts requests only on a leader.
-            self.post(is_leading);
+            self.board.set_inherited(self.core.commit());
+            // Publish first, because the writer accepts requests only on a leader.
+            self.publish_state(is_leading);
             self.introduce();
             self.carry_out_all();
         }
@@ -228,7 +229,7 @@ impl Consensus {
             None => {}
         }
         self.finish_changes();
-        let seen = Posted {
+        let seen = Published {
             term: self.core.term(),
             last: self.core.last().index,
             commit: self.core.commit(),
@@ -237,10 +238,10 @@ impl Consensus {
             leader: self.core.leader().cloned(),
             membership: self.memberships.index(),
         };
-        if self.state.posted.as_ref() != Some(&seen) {
+        if self.state.published.as_ref() != Some(&seen) {
             self.announce(&seen, was_leading);
-            self.state.posted = Some(seen);
-            self.post(is_leading);
+            self.state.published = Some(seen);
+            self.publish_state(is_leading);
         }
     }
 
@@ -304,9 +305,9 @@ impl Consensus {
         drop(self.writer.send(order));
     }
 
-    fn announce(&mut self, seen: &Posted, was_leading: bool) {
-        if let Some(posted) = &self.state.posted
-            && posted.leader != seen.leader
+    fn announce(&mut self, seen: &Published, was_leading: bool) {
+        if let Some(published) = &self.state.published
+            && published.leader != seen.leader
             && seen.leader.is_some()
         {
             stats::add(Stat::LeaderChanges, 1);
@@ -324,21 +325,21 @@ impl Consensus {
         }
     }
 
-    /// Posts the role, the last entry and the membership on the board.
-    fn post(&self, is_leading: bool) {
+    /// Publishes the role, the last entry and the membership on the board.
+    fn publish_state(&self, is_leading: bool) {
         let role = match self.core.role() {
             Role::Follower { .. } => "Follower",
             Role::PreCandidate { .. } | Role::Candidate { .. } => "Candidate",
             Role::Leader { .. } => "Leader",
         };
         if is_leading {
-            self.board.post_catch_up_to(self.core.commit());
+            self.board.set_catch_up_to(self.core.commit());
         }
         let latest = self.memberships.latest();
         // Do not report this node as leader until it knows the commit index.
         let leader = self.core.leader().filter(|_| is_leading || !self.core.is_leader());
         let leader = leader.map(|node| id_of(node).to_owned());
-        self.board.consensus.post_raft(is_leading, |view| {
+        self.board.consensus.update_raft(is_leading, |view| {
             view.role = role;
             view.term = self.core.term();
             view.leader = leader;

@@ -65,7 +65,7 @@ pub(super) struct Peers {
     recent_bytes: usize,
     /// Reply channels of open requests, keyed by sender and by whether the request is an append.
     slots: BTreeMap<(NodeId, bool), Sender<Message>>,
-    /// Bodies of the entries received since the last `settle`.
+    /// Bodies of the entries received since the last `process_ready`.
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
     copy: Option<Copy>,
     pub(super) handing: BTreeMap<String, Handing>,
@@ -238,9 +238,9 @@ impl Consensus {
         if self.core.leader() != Some(from) {
             return;
         }
-        self.board.consensus.post_leader_heard();
+        self.board.consensus.note_leader_heard();
         if let Some(commit) = commit {
-            self.board.post_catch_up_to(commit);
+            self.board.set_catch_up_to(commit);
         }
     }
 
@@ -287,9 +287,9 @@ impl Consensus {
         self.peers.links.append(append, recent, self.memberships.index());
     }
 
-    pub(super) fn look_after_peers(&mut self) {
+    pub(super) fn check_peers(&mut self) {
         self.board.copying().review(self.core.last().index, |id| self.seen(id));
-        self.board.consensus.post_needs(self.needs());
+        self.board.consensus.set_needs(self.needs());
         self.answer_if_held();
         self.ask_holders_again();
         self.note_forgetful();

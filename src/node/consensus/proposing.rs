@@ -79,7 +79,7 @@ impl Consensus {
     /// Refuses entries accepted in the turn in which leadership was lost. No peer has seen them.
     pub(super) fn refuse_unnamed(&mut self) {
         for Placed { body, waiting, .. } in std::mem::take(&mut self.state.placed) {
-            self.board.settle(body.len() as u64);
+            self.board.remove_in_flight(body.len() as u64);
             if let Some(waiting) = waiting {
                 waiting.answer(Err(ProposeError::NotLeader));
             }
@@ -101,7 +101,7 @@ impl Consensus {
                 // reset makes the last clock comparison stale, so compare with the leader's time.
                 let time = outline.stamp.unix_milliseconds;
                 if clocks::is_set_back(self.clock, time) {
-                    self.board.post_clock(Reading::of(clocks::own(), &[time], time));
+                    self.board.set_clock_reading(Reading::of(clocks::own(), &[time], time));
                 }
                 self.clock = time;
             }
@@ -147,7 +147,7 @@ impl Consensus {
             .partition(|placed| placed.id.index <= last.index);
         self.state.placed = kept;
         for Placed { body, waiting, .. } in gone {
-            self.board.settle(body.len() as u64);
+            self.board.remove_in_flight(body.len() as u64);
             if let Some(waiting) = waiting {
                 let text = "the disk was full when this was to be written";
                 waiting.answer(Err(ProposeError::NoRoom(text.to_owned())));
@@ -333,7 +333,7 @@ mod tests {
     fn what_only_a_liar_can_say_is_dropped_and_does_not_end_the_process() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
-        consensus.settle();
+        consensus.process_ready();
         let (own, last) = (consensus.core.term(), consensus.core.last());
         assert_eq!((own, consensus.core.commit()), (2, 2));
         let forged = Head { term: own + 1, content: Content::Command };
@@ -351,7 +351,7 @@ mod tests {
             let from = "z/i".into();
             let arrival = Arrival { from, message, entries: Vec::new(), reply: None };
             consensus.step(Event::Message(arrival));
-            consensus.settle();
+            consensus.process_ready();
             assert!(consensus.core.is_leader() && consensus.core.last() == last, "unmoved");
         }
     }
@@ -360,7 +360,7 @@ mod tests {
     fn what_a_full_disk_takes_back_is_refused_and_no_longer_counted() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
-        consensus.settle();
+        consensus.process_ready();
         assert_eq!(consensus.core.last().index, 3, "it has introduced itself");
         // The failure arrives after a further proposal that the writer has not seen.
         let answer = propose(&mut consensus);
@@ -368,7 +368,7 @@ mod tests {
         consensus.step(Event::AppendFailed { last: EntryId { term: 2, index: 2 } });
         assert!(matches!(answer.try_recv(), Ok(Err(ProposeError::NoRoom(_)))), "nobody waits");
         let one = before / 2;
-        assert_eq!(consensus.board.bytes_in_flight(), one, "the rest is the writer's to settle");
+        assert_eq!(consensus.board.bytes_in_flight(), one, "the rest is the writer's to remove");
         // The changes from the command line are proposed again.
         consensus.introduce();
         assert_eq!(consensus.core.last().index, 3);
@@ -379,14 +379,14 @@ mod tests {
     fn the_leader_does_not_wait_for_an_append_whose_body_is_gone() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
-        consensus.settle();
+        consensus.process_ready();
         let (term, prev) = (consensus.core.term() + 1, consensus.core.last());
         let entries = vec![Head { term, content: Content::Command }];
         let payload = Payload::Append { prev, entries, commit: 2, round: 1 };
         let (reply, response) = unbounded();
         let (from, message, reply) = ("z/i".into(), Message { term, payload }, Some(reply));
         consensus.step(Event::Message(Arrival { from, message, entries: Vec::new(), reply }));
-        consensus.settle();
+        consensus.process_ready();
         consensus.step(Event::AppendFailed { last: prev });
         assert!(response.try_recv().unwrap_err().is_empty(), "a full disk delays the retry");
         consensus.step(Event::BodyMissed);
@@ -397,15 +397,15 @@ mod tests {
     fn a_corrected_clock_counts_before_the_next_comparison() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
-        consensus.settle();
+        consensus.process_ready();
         let (board, ahead) = (Arc::clone(&consensus.board), clocks::own() + 1_000_000_000);
-        board.post_clock(Reading::of(ahead, &[], 0));
+        board.set_clock_reading(Reading::of(ahead, &[], 0));
         assert!(board.now() < ahead, "a single node has only its own clock");
-        board.consensus.post_raft(true, |view| {
+        board.consensus.update_raft(true, |view| {
             view.membership.members.insert("b".to_owned(), consensus.own.clone());
         });
         assert!(board.now() < ahead, "a join does not bring the wrong time back");
-        board.post_clock(Reading::of(ahead, &[ahead], 0));
+        board.set_clock_reading(Reading::of(ahead, &[ahead], 0));
         assert!(consensus.stamp().unix_milliseconds >= ahead, "with peers, a jump is suspect");
         consensus.set_clock_back(&unbounded().0);
         assert!(consensus.stamp().unix_milliseconds < ahead, "the operator has confirmed it");
@@ -415,10 +415,10 @@ mod tests {
     fn weak_reads_wait_until_a_new_leader_has_applied_its_log() {
         let folder = tempfile::tempdir().unwrap();
         let (mut consensus, _orders) = leader(folder.path());
-        consensus.settle();
+        consensus.process_ready();
         assert!(consensus.board.consensus.is_leading());
         assert!(consensus.board.wait_inherited(Duration::ZERO).is_err());
-        consensus.board.writer.post_disk(|disk| disk.applied = EntryId { term: 2, index: 2 });
+        consensus.board.writer.update_disk(|disk| disk.applied = EntryId { term: 2, index: 2 });
         assert_eq!(consensus.board.wait_inherited(Duration::ZERO), Ok(()));
     }
 }

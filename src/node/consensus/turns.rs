@@ -40,7 +40,7 @@ impl Turns {
     ) {
         let consensus = Consensus::new(directory, settings, wires, events, Peers::new(own, links));
         // Callers may ask for the members before the thread has started.
-        consensus.post(false);
+        consensus.publish_state(false);
         *os::lock(&self.0) = Some(consensus);
     }
 
@@ -61,7 +61,7 @@ impl Turns {
             if consensus.take_events() {
                 consensus.step(Event::Propose(proposal));
             }
-            consensus.settle();
+            consensus.process_ready();
         });
     }
 
@@ -107,7 +107,7 @@ impl EventSender {
         {
             let work = AssertUnwindSafe(|| {
                 consensus.step(event);
-                consensus.settle();
+                consensus.process_ready();
             });
             // A connection's thread would survive a panic, and leave the state half changed.
             return catch_unwind(work).unwrap_or_else(|_| os::die("the consensus code panicked"));
@@ -122,7 +122,7 @@ impl Consensus {
     fn turn(&mut self) -> Option<Instant> {
         self.keep_time();
         let goes_on = self.take_events();
-        self.settle();
+        self.process_ready();
         goes_on.then(|| self.plan_sleep())
     }
 
@@ -155,7 +155,7 @@ impl Turns {
                 consensus.on_tick();
             }
             consensus.take_events();
-            consensus.settle();
+            consensus.process_ready();
         });
     }
 

@@ -105,12 +105,12 @@ impl Directory {
         }
         join_log_and_database(&mut log, &mut machine)?;
         let folder = directory.join("bodies");
-        let mut content = look_through(&log)?;
+        let mut content = scan_log(&log)?;
         let bodies = Bodies::open(&folder).map_err(sentence)?;
         let gone = content.last_without_body(&bodies, machine.applied().index);
         if let Some((index, term)) = gone.and_then(|index| Some((index, log.term_at(index)?))) {
             log.compact(EntryId { term, index }).map_err(sentence)?;
-            content = look_through(&log)?;
+            content = scan_log(&log)?;
         }
         content.memberships.splice(..0, membership_of_mark(&log, &machine)?);
         let last = content.memberships.last().map(|(_, membership)| membership);
@@ -329,7 +329,7 @@ fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<()
     Ok(())
 }
 
-fn look_through(log: &Log) -> Result<LogContent, StartError> {
+fn scan_log(log: &Log) -> Result<LogContent, StartError> {
     let mut content = LogContent::default();
     let mut next = log.start().index + 1;
     while next <= log.last().index {

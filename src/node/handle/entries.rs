@@ -45,7 +45,7 @@ impl Handle {
 
     /// Asks the node to keep the entries after `archived`, as far as its disk allows.
     pub fn keep_log_after(&self, archived: Index) {
-        self.inner.board.unarchived().post_archived(archived);
+        self.inner.board.unarchived().set_archived(archived);
     }
 
     /// Takes over the entries that a load had cut off the log before the start, or drops them.

@@ -101,7 +101,7 @@ mod tests {
         let (go_on, held_up) = bounded::<()>(0);
         let board = Arc::clone(&pulse.board);
         let writer = os::spawn("writer", move || {
-            board.writer.post_writer_thread(os::thread_id());
+            board.writer.set_writer_thread(os::thread_id());
             held_up.recv().ok();
             order_queue.iter().for_each(drop);
         });

@@ -51,7 +51,7 @@ static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 /// How many times a lone caller polls for its result before blocking. Polling is faster than being
 /// woken. The caller yields the CPU between polls.
-const LOOKS_ALONE: u32 = 200;
+const POLLS_ALONE: u32 = 200;
 
 /// Counts a caller in `WAITING` until dropped.
 struct Waiting {
@@ -211,7 +211,7 @@ impl Handle {
         let waiting = Waiting::begin();
         // A round trip to other nodes takes too long to poll for, and their links need the core.
         if waiting.is_alone && !self.inner.board.consensus.needs().has_others {
-            for _ in 0..LOOKS_ALONE {
+            for _ in 0..POLLS_ALONE {
                 if let Ok(result) = answer.try_recv() {
                     return result;
                 }
@@ -406,7 +406,7 @@ impl Handle {
     /// Returns the commit index and the applied index. Cheap.
     pub fn progress(&self) -> (Index, Index) {
         let applied = self.inner.board.writer.disk().applied.index;
-        // The posted commit index can lag behind the applied index.
+        // The published commit index can lag behind the applied index.
         (self.inner.board.consensus.with_raft(|view| view.commit).max(applied), applied)
     }
 

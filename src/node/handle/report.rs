@@ -41,7 +41,7 @@ impl Status {
             membership_index: raft.membership_index,
             last: raft.last,
             log_start: disk.log_start,
-            // The posted commit index can lag behind the applied index.
+            // The published commit index can lag behind the applied index.
             commit_index: raft.commit.max(disk.applied.index),
             cluster: Cluster::of(inner, raft),
             applied: disk.applied,

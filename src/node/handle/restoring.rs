@@ -49,7 +49,7 @@ impl Handle {
 
     /// Allows writes again.
     pub fn end_restoring(&self) {
-        self.inner.board.post_restoring(false);
+        self.inner.board.set_restoring(false);
     }
 
     /// Whether writes are refused because a restore is pending.

@@ -157,7 +157,7 @@ impl Neighbours {
                     log::error!("{fault}: correct the clock; this node avoids leading until then");
                 }
                 is_told = fault.is_some();
-                self.handle.inner.board.post_clock(reading);
+                self.handle.inner.board.set_clock_reading(reading);
                 let is_complete = is_compared && answers.len() == peers.len();
                 last = is_complete.then(|| (reading, peers.into_keys().collect()));
             }

@@ -174,7 +174,7 @@ impl Scrub {
         }
     }
 
-    /// Compares with the peers, and posts either a match with the majority or the damage.
+    /// Compares with the peers, and publishes either a match with the majority or the damage.
     fn compare_and_tell(&self) {
         let comparison = self.compare();
         let cluster = self.handle.cluster();
@@ -183,7 +183,7 @@ impl Scrub {
         match self.verdict(&comparison) {
             Some(finding) => self.found(&[finding], Doubts { differs: true, ..Doubts::default() }),
             None if comparison.has_majority(&voters) => {
-                self.handle.inner.board.post_like_majority(true);
+                self.handle.inner.board.set_like_majority(true);
             }
             None => {}
         }
@@ -198,17 +198,17 @@ impl Scrub {
 
     fn scrub(&mut self) -> Result<Tally, ScrubError> {
         let mut tally = Tally::default();
-        match self.look(&mut tally) {
+        match self.check_all(&mut tally) {
             Err(ScrubError::Damaged(fault)) => {
                 let what = fault.to_string();
                 tally.findings.push(Finding { page: None, table: None, what });
             }
-            looked => looked?,
+            checked => checked?,
         }
         Ok(tally)
     }
 
-    fn look(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
+    fn check_all(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
         self.read_pages(tally)?;
         match self.with_slice(Slice::tables)? {
             Err(finding) => tally.findings.push(finding),
@@ -419,7 +419,7 @@ impl Scrub {
         if is_disproved && board.writer.fault().is_none() && board.damage().as_deref() == Some(what)
         {
             damage::clear(&self.directory);
-            board.post_damage(None);
+            board.set_damage(None);
             log::warn!("the scrub shows that the damage is gone ({what}); check the hardware");
         } else if let Some(sentence) = self.handle.damage() {
             log::error!("the scrub found nothing new, but does not disprove that {sentence}");
@@ -443,7 +443,7 @@ impl Scrub {
         let mut doubts =
             known.map(|known| damage::doubts(&self.directory, &name, &known)).unwrap_or_default();
         doubts.add(new);
-        self.handle.inner.board.post_damage(Some(what.clone()));
+        self.handle.inner.board.set_damage(Some(what.clone()));
         let path = self.handle.inner.readers.path();
         if let Err(error) = damage::write(&self.directory, &name, &what, &doubts) {
             log::error!("cannot record the damage, so a restart will forget it: {error}");

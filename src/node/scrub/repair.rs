@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const LEAD_MAX: Duration = Duration::from_secs(30);
 
 /// Polling interval while waiting for a new leader or for the copy.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Handles a member's request for this node's database.
 pub(in crate::node) fn answer(handle: &Handle, question: &Value) -> Result<Value, Declined> {
@@ -100,11 +100,11 @@ impl Scrub {
         drop(inner.events.send(Event::AwaitCopy { is_awaited: false }));
         drop(inner.orders.send(Order::GoOn));
         let last = outcome?;
-        inner.board.post_damage(None);
+        inner.board.set_damage(None);
         damage::clear(&self.directory);
         let comparison = self.compare();
         if let Some(finding) = self.verdict(&comparison) {
-            inner.board.post_damage(Some(finding.to_string()));
+            inner.board.set_damage(Some(finding.to_string()));
             return Err(RepairError::StillDiffers(finding));
         }
         log::warn!("the database was exchanged for the leader's as of entry {}", last.index);
@@ -123,7 +123,7 @@ impl Scrub {
             } else if board.consensus.has_leader() {
                 return Ok(());
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_EVERY);
         }
         Err(why)
     }
@@ -158,7 +158,7 @@ impl Scrub {
     ) -> Option<Result<EntryId, RepairError>> {
         let until = Instant::now() + ASK_EVERY;
         while Instant::now() < until && !self.board().is_stopping() {
-            match result.recv_timeout(LOOK_EVERY) {
+            match result.recv_timeout(POLL_EVERY) {
                 Ok(outcome) => return Some(outcome),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {

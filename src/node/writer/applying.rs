@@ -236,7 +236,7 @@ impl Writer {
         let next: Index = self.machine.applied().index + 1;
         let what = format!("its pages are not those that entry {next} was made from");
         if self.board.damage().is_none() {
-            self.board.post_damage(Some(what.clone()));
+            self.board.set_damage(Some(what.clone()));
         }
         self.upkeep.ask_for_repair();
         Fault::damaged(&what)
@@ -304,7 +304,7 @@ impl Writer {
         // Do this before responding, so that the client can load the same file again at once.
         self.after_load(id);
         // Any known damage was in the old file.
-        self.board.post_damage(None);
+        self.board.set_damage(None);
         Ok(Vec::new())
     }
 
@@ -313,7 +313,7 @@ impl Writer {
         let Done { outcomes, stamp, void } = done;
         let applied = self.machine.applied();
         let standing = self.machine.standing();
-        self.board.writer.post_disk(|disk| {
+        self.board.writer.update_disk(|disk| {
             disk.applied = applied;
             disk.foreign_keys = standing.settings.foreign_keys;
             disk.changed = standing.changed;
@@ -343,7 +343,7 @@ impl Writer {
 
     /// Responds to the caller of an applied entry.
     pub(super) fn answer(&self, new: NewEntry, outcomes: Vec<Outcome>) {
-        new.settle(&self.board);
+        new.end_in_flight(&self.board);
         if let Some(waiting) = new.waiting {
             waiting.answer(Ok(Answer { index: new.entry.id.index, outcomes }));
         }
@@ -363,7 +363,7 @@ impl Writer {
             log::error!("entry {next} cannot be applied: {fault}; trying again until it can");
         }
         self.retry_at = Some(os::now() + RETRY_AFTER);
-        self.board.writer.post_fault(Some(fault.clone()));
+        self.board.writer.set_fault(Some(fault.clone()));
         if fault.kind == FaultKind::DiskFull {
             // The draft may occupy as much disk space as the entry needs.
             self.machine.drop_draft();
@@ -385,7 +385,7 @@ impl Writer {
         self.troubles = 0;
         if self.retry_at.take().is_some() {
             log::info!("applying resumes at entry {}", self.machine.applied().index);
-            self.board.writer.post_fault(None);
+            self.board.writer.set_fault(None);
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::node::status::PeerStatus;
 use crate::os;
 
 /// How often to check whether a majority holds the body.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// How often to check the peers' progress.
 const ASK_EVERY: Duration = Duration::from_secs(1);

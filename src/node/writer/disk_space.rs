@@ -97,7 +97,7 @@ impl DiskSpace {
     }
 
     /// Measures free space. If that fails, space counts as unlimited.
-    fn look(&mut self, pending_bytes: u64, spare_bytes: impl FnOnce() -> u64) {
+    fn measure(&mut self, pending_bytes: u64, spare_bytes: impl FnOnce() -> u64) {
         let free_bytes = os::free_bytes(&self.folder).unwrap_or(u64::MAX);
         self.status.free_bytes = free_bytes.saturating_sub(pending_bytes);
         self.admitted_bytes = 0;
@@ -141,9 +141,9 @@ impl DiskSpace {
 
 impl Writer {
     /// Measures free space, then frees more or recreates the reserve as needed.
-    pub(super) fn look_at_room(&mut self) {
+    pub(super) fn check_room(&mut self) {
         let was_short = self.room.status.is_short;
-        self.look();
+        self.measure_room();
         let DiskStatus { free_bytes, free_bytes_min, is_short, .. } = self.room.status;
         if is_short && !was_short {
             log::error!(
@@ -159,7 +159,7 @@ impl Writer {
         } else {
             self.room.keep_reserve();
         }
-        self.post_room();
+        self.publish_room();
     }
 
     /// Releases the reserve and frees space after a full-disk error. Returns whether to log it.
@@ -170,7 +170,7 @@ impl Writer {
             self.room.tried_at = None;
         }
         self.relieve();
-        self.look_at_room();
+        self.check_room();
         is_news
     }
 
@@ -187,17 +187,17 @@ impl Writer {
             let unseen_bytes = self.saver().unseen_bytes;
             self.room.has_said &= self.room.status.is_short || unseen_bytes == 0;
             if self.room.is_stale(unseen_bytes) {
-                self.look_at_room();
+                self.check_room();
             }
         }
     }
 
     /// Releases the reserve if the next write might not fit otherwise.
     pub(super) fn open_reserve(&mut self) {
-        self.look_at_room();
+        self.check_room();
         if self.room.status.free_bytes < self.room.status.free_bytes_min / 2 {
             self.room.give_up_reserve();
-            self.look_at_room();
+            self.check_room();
         }
     }
 
@@ -245,7 +245,7 @@ impl Writer {
         let has_gained = self.measure() >= before.saturating_add(GAIN_BYTES_MIN)
             || (std::mem::replace(allowance, Allowance::Usual) == Allowance::Reserve
                 && self.room.give_up_reserve());
-        self.look_at_room();
+        self.check_room();
         has_gained
     }
 
@@ -280,14 +280,14 @@ impl Writer {
             Ok(false) => {}
             Err(fault) => log::warn!("no room could be made: {fault}; trying again"),
         }
-        self.look();
+        self.measure_room();
     }
 
-    fn look(&mut self) {
+    fn measure_room(&mut self) {
         self.saver().unseen_bytes = 0;
         let machine = &mut self.machine;
         let pending_bytes = machine.pending_bytes().unwrap_or(0);
-        self.room.look(pending_bytes, || machine.spare_bytes().unwrap_or(0));
+        self.room.measure(pending_bytes, || machine.spare_bytes().unwrap_or(0));
     }
 
     /// Makes one attempt to free space. Returns false if a reader still needs the WAL.
@@ -309,10 +309,10 @@ impl Writer {
         }
     }
 
-    /// Posts the disk status and the resulting database size limit.
-    pub(super) fn post_room(&mut self) {
-        self.board.writer.post_room(self.room.status);
-        self.post_database_bytes_max();
+    /// Publishes the disk status and the resulting database size limit.
+    pub(super) fn publish_room(&mut self) {
+        self.board.writer.set_room(self.room.status);
+        self.publish_database_bytes_max();
     }
 }
 

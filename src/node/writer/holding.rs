@@ -77,7 +77,7 @@ impl Writer {
         }
         drop(saver);
         self.retry_at = None;
-        self.board.writer.post_fault(None);
+        self.board.writer.set_fault(None);
         stats::add(Stat::NumRestores, 1);
         log::info!("the database was exchanged for the leader's as of entry {}", last.index);
         self.after_exchange(last);

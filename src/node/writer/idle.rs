@@ -14,14 +14,14 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The size that the WAL and the log may each keep. It is the default of `-raft-snap-wal-size`.
 pub(super) const SMALL_BYTES: u64 = 4 << 20;
 
-pub(super) struct Settling {
+pub(super) struct Idle {
     pause: Duration,
     /// The applied index at `since`.
     applied: Index,
     since: Instant,
 }
 
-impl Settling {
+impl Idle {
     /// `interval` is how often checkpoints are considered.
     pub(super) fn new(interval: Duration) -> Self {
         Self { pause: interval.max(PAUSE_MIN), applied: 0, since: os::now() }
@@ -30,15 +30,15 @@ impl Settling {
 
 impl Writer {
     /// Gives back disk space after each pause, because readers and members release it over time.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn shrink_if_idle(&mut self) {
         let applied = self.machine.applied().index;
-        if applied != self.settling.applied {
-            (self.settling.applied, self.settling.since) = (applied, os::now());
+        if applied != self.idle.applied {
+            (self.idle.applied, self.idle.since) = (applied, os::now());
         }
-        if os::since(self.settling.since) < self.settling.pause {
+        if os::since(self.idle.since) < self.idle.pause {
             return;
         }
-        self.settling.since = os::now();
+        self.idle.since = os::now();
         let log_bytes = self.saver().bytes();
         let is_large = log_bytes.max(self.machine.wal_file_bytes()) > SMALL_BYTES;
         // A backup keeps the WAL in use, and each attempt would read all of it.

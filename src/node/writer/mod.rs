@@ -16,13 +16,13 @@ mod applying;
 mod detaching;
 mod disk_space;
 mod holding;
+mod idle;
 mod named_bodies;
 mod pace;
 mod pending;
 mod publishing;
 mod running;
 mod saving;
-mod settling;
 mod superseding;
 mod tail;
 mod upkeep;
@@ -40,8 +40,8 @@ use crossbeam_channel::Receiver;
 
 use self::detaching::Detaching;
 use self::disk_space::DiskSpace;
+use self::idle::Idle;
 use self::saving::Saver;
-use self::settling::Settling;
 use self::upkeep::{Policy, Upkeep};
 use super::board::Board;
 use super::bodies::discard;
@@ -61,7 +61,7 @@ pub(super) struct Writer {
     board: Arc<Board>,
     upkeep: Upkeep,
     room: DiskSpace,
-    settling: Settling,
+    idle: Idle,
     /// I/O errors since the last success.
     troubles: u32,
     /// When to retry an entry that failed to apply.
@@ -76,7 +76,7 @@ pub(super) struct Writer {
     /// Cloned into each in-flight entry made here, so the reference count counts them.
     under_way: Arc<()>,
     /// How many requests to run one by one because their batch hit a fault.
-    careful: usize,
+    one_by_one: usize,
     /// The last stamp that the writer issued.
     stamped: Stamp,
     /// Time was set back, and no applied entry reflects that yet.
@@ -112,7 +112,7 @@ impl Writer {
             board: Arc::clone(&wires.board),
             upkeep: Upkeep::new(policy(settings), applied, wires.tasks.clone()),
             room: DiskSpace::new(&settings.directory, reserve, settings.disk),
-            settling: Settling::new(settings.checkpoint_interval),
+            idle: Idle::new(settings.checkpoint_interval),
             troubles: 0,
             machine,
             retry_at: None,
@@ -125,7 +125,7 @@ impl Writer {
             is_set_back: false,
             consensus,
             detaching: None,
-            careful: 0,
+            one_by_one: 0,
             outbox,
             lacks_events: false,
             announces_loads: directory.announces_loads,
@@ -135,11 +135,11 @@ impl Writer {
 
     /// Runs until told to stop.
     pub(super) fn run(mut self) {
-        self.board.writer.post_writer_thread(os::thread_id());
+        self.board.writer.set_writer_thread(os::thread_id());
         let saver = Arc::clone(&self.saver);
         do_meanwhile(move || {
             if let Ok(mut saver) = saver.try_lock() {
-                saver.look_in();
+                saver.save_meanwhile();
             }
         });
         self.begin();
@@ -147,10 +147,10 @@ impl Writer {
         self.end();
     }
 
-    /// Posts the initial state before the first turn.
+    /// Publishes the initial state before the first turn.
     pub(super) fn begin(&mut self) {
-        self.post();
-        self.look_at_room();
+        self.publish_state();
+        self.check_room();
     }
 
     /// Makes a checkpoint and saves the page checksums after the last turn.
@@ -186,7 +186,7 @@ impl Writer {
     /// Returns how long the writer may sleep before housekeeping or a retry is due.
     fn idle_max(&self) -> Duration {
         if self.detaching.is_some() {
-            return detaching::LOOK_EVERY;
+            return detaching::POLL_EVERY;
         }
         let upkeep = self.upkeep.idle_max();
         let until = |at: Instant| at.saturating_duration_since(os::now());
@@ -244,8 +244,8 @@ impl Writer {
         self.machine.applied().index
     }
 
-    pub(super) fn look_in(&self) {
-        self.saver().look_in();
+    pub(super) fn save_meanwhile(&self) {
+        self.saver().save_meanwhile();
     }
 
     pub(super) fn has_orders(&self) -> bool {

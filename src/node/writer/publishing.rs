@@ -29,7 +29,7 @@ impl Writer {
             let index = entry.id.index;
             let moment = (index, command.stamp.unix_milliseconds);
             let push = |part, group| {
-                meanwhile::look();
+                meanwhile::run();
                 outbox.push(Position { index, part }, group)
             };
             if let Work::Pages(pages) = &command.work {

@@ -75,7 +75,7 @@ impl Writer {
             self.machine.drop_draft();
             // Time may be set back while another node leads.
             (self.stamped.unix_milliseconds, self.is_set_back) = (0, false);
-            self.board.post_like_majority(false);
+            self.board.set_like_majority(false);
             let requests = std::mem::take(&mut self.saver().requests);
             for request in requests {
                 request.refuse(&self.board, ProposeError::NotLeader);
@@ -124,7 +124,7 @@ impl Writer {
             recorded += Asked::bytes(request.payload.len(), batch.statements.len());
             recorded <= memory::scaled(RECORDS_BYTES_MAX)
         };
-        let count_max = if self.careful > 0 { 1 } else { REQUESTS_PER_ENTRY };
+        let count_max = if self.one_by_one > 0 { 1 } else { REQUESTS_PER_ENTRY };
         let count = saver.requests.iter().take(count_max).take_while(is_batch).count();
         saver.requests.drain(..count.max(1)).collect()
     }
@@ -162,7 +162,7 @@ impl Writer {
     fn place_as_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
         for Request { job, payload, reply, bytes, .. } in requests {
-            self.board.settle(bytes);
+            self.board.remove_in_flight(bytes);
             let (work, staged) = match job {
                 Job::Batch(batch) => (Work::Batch(batch), None),
                 Job::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
@@ -210,7 +210,7 @@ impl Writer {
             Err(fault) => {
                 // Run them one by one to find the request that caused the fault.
                 let is_one = requests.len() == 1;
-                self.careful = if is_one { self.careful } else { requests.len() };
+                self.one_by_one = if is_one { self.one_by_one } else { requests.len() };
                 self.put_back(requests);
                 if is_one {
                     self.refuse_first(&fault);
@@ -218,7 +218,7 @@ impl Writer {
                 return false;
             }
         };
-        self.careful = self.careful.saturating_sub(1);
+        self.one_by_one = self.one_by_one.saturating_sub(1);
         let first = before.as_ref().map_or(0, |before| before.applied.len());
         let rest = requests.split_off(first + drafted.applied.len());
         let is_cut_short = !rest.is_empty();
@@ -236,14 +236,13 @@ impl Writer {
             }
         };
         if let Some((before, changes)) = before {
-            self.place(made(requests.drain(..first).collect(), before, Ok(&changes)), None);
+            let requests = requests.drain(..first).collect();
+            self.place(build_entry(requests, before, &Kept::Here(changes)), None);
         }
+        let made = build_entry(requests, drafted, &kept);
         match kept {
-            Kept::Here(changes) => self.place(made(requests, drafted, Ok(&changes)), None),
-            Kept::InBody(staged) => {
-                let made = made(requests, drafted, Err(staged.sha256()));
-                self.detach(made, staged);
-            }
+            Kept::Here(_) => self.place(made, None),
+            Kept::InBody(staged) => self.detach(made, staged),
         }
         is_cut_short
     }
@@ -288,7 +287,7 @@ impl Writer {
         // Nobody has seen these changes yet, so the state of an earlier time must not have them.
         command.stamp.unix_milliseconds = self.stamp().unix_milliseconds;
         for Ran { request, .. } in &ran {
-            self.board.settle(request.bytes);
+            self.board.remove_in_flight(request.bytes);
         }
         let results = ran.iter().flat_map(|ran| &ran.outcomes).map(Outcome::bytes).sum();
         let (_memory, _under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
@@ -344,8 +343,8 @@ fn changes_in_entry_max() -> u64 {
     memory::scaled(CHANGES_IN_ENTRY_MAX).max(CHANGES_IN_ENTRY_MIN) as u64
 }
 
-/// Builds the entry for a batch. `changes` is the changes (`Ok`) or their body's hash (`Err`).
-fn made(requests: Vec<Request>, drafted: Drafted, changes: Result<&[u8], &str>) -> Made {
+/// Builds the entry for a batch.
+fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
     let Drafted { applied, checksums, has_changes, event_bytes, .. } = drafted;
     let returns_rows = |request: &Request| match &request.job {
         Job::Batch(batch) => batch.returns_rows,
@@ -359,7 +358,10 @@ fn made(requests: Vec<Request>, drafted: Drafted, changes: Result<&[u8], &str>) 
         returns_rows: requests.iter().any(returns_rows),
         has_changes,
         event_bytes,
-        changes,
+        changes: match kept {
+            Kept::Here(changes) => Ok(changes),
+            Kept::InBody(staged) => Err(staged.sha256()),
+        },
         requests: &asked,
     };
     let body = entry.encode();

@@ -33,7 +33,7 @@ const REPLAY_BYTES: usize = 4 << 20;
 
 /// Interval between log writes during a statement. A shorter one would cause needless syncs, and a
 /// longer one would delay elections.
-const LOOK_IN_AFTER: Duration = Duration::from_millis(50);
+const SAVE_MEANWHILE_AFTER: Duration = Duration::from_millis(50);
 
 /// Owns the log and the writer's queues.
 pub(super) struct Saver {
@@ -59,7 +59,7 @@ pub(super) struct Saver {
     /// or the core and the disk would disagree about the log.
     installed: Option<(Append, Vec<(Index, String)>)>,
     /// When `save` last ran.
-    looked_in_at: Instant,
+    saved_at: Instant,
     /// No more orders will arrive.
     is_over: bool,
     shortage: Shortage,
@@ -114,7 +114,7 @@ impl Saver {
             has_new_requests: false,
             failures: 0,
             installed: None,
-            looked_in_at: os::now(),
+            saved_at: os::now(),
             is_over: false,
             shortage: Shortage::default(),
             pace: Pace::default(),
@@ -180,8 +180,8 @@ impl Saver {
     }
 
     /// Saves new entries while a statement runs. Called by SQLite.
-    pub(super) fn look_in(&mut self) {
-        if os::since(self.looked_in_at) >= LOOK_IN_AFTER {
+    pub(super) fn save_meanwhile(&mut self) {
+        if os::since(self.saved_at) >= SAVE_MEANWHILE_AFTER {
             self.take_orders();
             self.save(false);
         }
@@ -236,7 +236,7 @@ impl Saver {
             self.gather(append, bodies, &mut batch);
         }
         self.finish(batch);
-        self.looked_in_at = os::now();
+        self.saved_at = os::now();
         install
     }
 
@@ -335,21 +335,21 @@ impl Saver {
         }
     }
 
-    /// Syncs the log and posts the progress and duration on the board.
+    /// Syncs the log and publishes the progress and duration on the board.
     fn timed_sync(&mut self) -> Result<(), LogError> {
         let (board, pace) = (&self.board, &mut self.pace);
         let mut began = os::now();
-        board.writer.post_syncing(true);
+        board.writer.set_syncing(true);
         let mut on_step = || {
             let now = os::now();
             pace.note(now.saturating_duration_since(began), now);
             began = now;
-            board.writer.post_syncing(true);
+            board.writer.set_syncing(true);
         };
         let synced = self.log.sync_by_steps(&mut on_step);
         on_step();
-        board.writer.post_syncing(false);
-        board.writer.post_sync_time(pace.longest());
+        board.writer.set_syncing(false);
+        board.writer.set_sync_time(pace.longest());
         synced
     }
 
@@ -366,7 +366,7 @@ impl Saver {
                 self.bodies.name(batch.bodies);
                 self.pending.push(batch.entries);
                 self.commit = batch.commit;
-                self.board.writer.post_saved(batch.number);
+                self.board.writer.set_saved(batch.number);
                 if batch.matters || batch.follows_install {
                     self.tell(Event::Saved);
                 }

@@ -28,8 +28,8 @@ impl Writer {
         log::warn!("the load in entry {} has replaced the database that was stuck", id.index);
         self.note_skipped_events();
         self.after_load(id);
-        self.board.post_damage(None);
-        self.board.writer.post_fault(None);
+        self.board.set_damage(None);
+        self.board.writer.set_fault(None);
         self.board.catch_up(id.index);
         loop {
             let Some(new) = self.saver().pending.pop_up_to(id.index) else { return Ok(true) };

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Writer;
-use super::settling::SMALL_BYTES;
+use super::idle::SMALL_BYTES;
 use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::snapshot::{self, Unpinned};
@@ -19,7 +19,7 @@ use crate::raft::{EntryId, Index};
 use crate::stats::{self, Stat};
 
 /// Interval between size checks: cheap, yet a fast writer cannot overshoot the limits by much.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Longest sleep of an idle writer.
 const IDLE_MAX: Duration = Duration::from_secs(1);
@@ -82,8 +82,8 @@ pub(super) struct Upkeep {
     log_bytes: u64,
     /// Time spent applying entries since the last checkpoint.
     applying: Duration,
-    looked_at: Instant,
-    policy_looked_at: Instant,
+    checked_at: Instant,
+    policy_checked_at: Instant,
     tried_at: Option<Instant>,
     /// When a repair was last requested.
     repaired_at: Option<Instant>,
@@ -104,8 +104,8 @@ impl Upkeep {
             checkpoint,
             log_bytes: 0,
             applying: Duration::ZERO,
-            looked_at: now,
-            policy_looked_at: now,
+            checked_at: now,
+            policy_checked_at: now,
             tried_at: None,
             repaired_at: None,
             compared_at: None,
@@ -135,7 +135,7 @@ impl Upkeep {
     }
 
     pub(super) fn idle_max(&self) -> Duration {
-        IDLE_MAX.min(self.policy.interval.max(LOOK_EVERY))
+        IDLE_MAX.min(self.policy.interval.max(CHECK_EVERY))
     }
 }
 
@@ -196,10 +196,10 @@ impl Writer {
 
     /// Runs the periodic checks of disk space, WAL size and checkpoint thresholds.
     pub(super) fn keep_up(&mut self) {
-        if os::since(self.upkeep.looked_at) < LOOK_EVERY {
+        if os::since(self.upkeep.checked_at) < CHECK_EVERY {
             return;
         }
-        self.upkeep.looked_at = os::now();
+        self.upkeep.checked_at = os::now();
         self.pin_due();
         self.return_memory();
         self.board.unarchived().expire(self.board.consensus.is_leading());
@@ -208,7 +208,7 @@ impl Writer {
             // Let a scrub locate the damage. One that is already running is enough.
             self.upkeep.tasks.try_send(Task::Scrub(None)).ok();
         }
-        self.look_at_room();
+        self.check_room();
         if self.board.writer.room().is_short {
             // Writes matter more than an archive without a gap.
             self.board.unarchived().give_up(Index::MAX);
@@ -230,9 +230,9 @@ impl Writer {
             }
         }
         self.end_costly_readers();
-        self.settle();
+        self.shrink_if_idle();
         let log_bytes = self.saver().bytes();
-        self.board.writer.post_disk(|disk| disk.log_bytes = log_bytes);
+        self.board.writer.update_disk(|disk| disk.log_bytes = log_bytes);
     }
 
     /// Cancels backups and reads that keep a large WAL from being copied.
@@ -247,11 +247,11 @@ impl Writer {
         }
     }
 
-    /// Posts the database size that the disk allows, rounded down to blocks.
-    pub(super) fn post_database_bytes_max(&mut self) {
+    /// Publishes the database size that the disk allows, rounded down to blocks.
+    pub(super) fn publish_database_bytes_max(&mut self) {
         let bytes_max = self.machine.bytes_max(self.room.free_bytes_min());
         let blocks = bytes_max.map_or(0, |bytes| bytes / BLOCK_BYTES);
-        self.board.writer.post_database_blocks_max(blocks.min(BLOCKS_MAX));
+        self.board.writer.set_database_blocks_max(blocks.min(BLOCKS_MAX));
     }
 
     /// Returns memory that a burst left in the allocator to the OS, which matters on small
@@ -286,10 +286,10 @@ impl Writer {
         {
             return true;
         }
-        if os::since(upkeep.policy_looked_at) < upkeep.policy.interval {
+        if os::since(upkeep.policy_checked_at) < upkeep.policy.interval {
             return false;
         }
-        upkeep.policy_looked_at = os::now();
+        upkeep.policy_checked_at = os::now();
         let policy = upkeep.policy;
         entries >= policy.entries_max
             || (policy.wal_bytes_max > 0 && to_copy >= policy.wal_bytes_max)
@@ -349,7 +349,7 @@ impl Writer {
     pub(super) fn note_log_size(&mut self) {
         let log_bytes = self.saver().bytes();
         self.upkeep.log_bytes = log_bytes;
-        self.post();
+        self.publish_state();
     }
 
     /// Compacts the log up to a load. The mark is at that entry, so earlier ones are not needed.
@@ -362,7 +362,7 @@ impl Writer {
         if unarchived.archived().is_some() && self.board.consensus.is_leading() {
             let connection = snapshot::connect(&self.machine.readers().path());
             match connection.and_then(|connection| self.machine.pin(connection)) {
-                Ok(snapshot) => unarchived.post_loaded(snapshot),
+                Ok(snapshot) => unarchived.set_loaded(snapshot),
                 Err(fault) => log::warn!("cannot pin the loaded database for a backup: {fault}"),
             }
         }
@@ -373,7 +373,7 @@ impl Writer {
     pub(super) fn after_install(&mut self, last: EntryId) {
         self.note_skipped_events();
         self.board.copying().end_incoming();
-        self.board.post_damage(None);
+        self.board.set_damage(None);
         self.upkeep.checkpoint = last;
         self.note_log_size();
         self.board.catch_up(last.index);
@@ -383,9 +383,9 @@ impl Writer {
     pub(super) fn after_exchange(&mut self, last: EntryId) {
         self.note_skipped_events();
         self.board.copying().end_incoming();
-        self.board.post_damage(None);
+        self.board.set_damage(None);
         self.upkeep.checkpoint = last;
-        self.post();
+        self.publish_state();
         self.board.catch_up(last.index);
     }
 
@@ -400,15 +400,15 @@ impl Writer {
         }
     }
 
-    /// Posts the state of the database and the log on the board.
-    pub(super) fn post(&self) {
+    /// Publishes the state of the database and the log on the board.
+    pub(super) fn publish_state(&self) {
         let applied = self.machine.applied();
         let standing = self.machine.standing().clone();
         let (log_start, log_bytes) = {
             let saver = self.saver();
             (saver.log.start(), saver.bytes())
         };
-        self.board.writer.post_disk(|disk| {
+        self.board.writer.update_disk(|disk| {
             disk.applied = applied;
             disk.changed = standing.changed;
             disk.changed_seed = standing.changed_seed;

@@ -141,7 +141,7 @@ unsafe extern "C" fn write(
     length: c_int,
     at: ffi::sqlite3_int64,
 ) -> c_int {
-    meanwhile::look();
+    meanwhile::run();
     #[cfg(test)]
     if let Some(code) = crate::db::run::vfs::failure() {
         return code;

@@ -25,7 +25,7 @@ pub(in crate::db) use file::{FILE_BYTES, Files, open};
 pub(in crate::db) use scratch::Scratch;
 
 /// Already applied pages kept in the overlay, because later requests often change them again.
-const SETTLED_MAX: usize = 256;
+const APPLIED_VERSIONS_MAX: usize = 256;
 
 /// The memory that a changed page takes in the overlay's maps.
 const VERSION_BYTES: usize = 104;
@@ -104,9 +104,9 @@ pub(in crate::db) struct Draft {
     slots: u64,
     /// Applied pages are evicted when `versions` grows beyond this.
     versions_max: usize,
-    /// Number of the current batch. `settled` is the number of the first unapplied batch.
+    /// Number of the current batch. `first_unapplied` is the number of the first unapplied batch.
     batch: u64,
-    settled: u64,
+    first_unapplied: u64,
     chain: Chain,
     /// A random value that distinguishes this draft's steps from those of other drafts.
     mark: u64,
@@ -146,9 +146,9 @@ impl Draft {
             bytes: Scratch::new(folder),
             free: Vec::new(),
             slots: 0,
-            versions_max: SETTLED_MAX,
+            versions_max: APPLIED_VERSIONS_MAX,
             batch: 0,
-            settled: 0,
+            first_unapplied: 0,
             chain,
             mark: os::random_u64(),
         })
@@ -250,22 +250,22 @@ impl Draft {
 
     /// Records that the database has applied `step`. Returns false if that is not the oldest
     /// pending step, in which case the draft must be dropped.
-    pub(super) fn settle(&mut self, step: Step) -> bool {
+    pub(super) fn note_applied(&mut self, step: Step) -> bool {
         let Some(taken) = self.ahead.pop_front_if(|taken| taken.step == step) else { return false };
         self.base_pages = taken.pages;
-        self.settled += 1;
+        self.first_unapplied += 1;
         // A rollback leaves few versions in a large file, so the file's size counts too.
         if self.is_shed || self.versions.len() > self.versions_max || self.bytes.is_spilled() {
-            let settled = self.settled;
+            let first_unapplied = self.first_unapplied;
             let free = &mut self.free;
             self.versions.retain(|_, version| {
-                let is_needed = version.batch >= settled;
+                let is_needed = version.batch >= first_unapplied;
                 if !is_needed {
                     free.push(version.slot);
                 }
                 is_needed
             });
-            self.versions_max = SETTLED_MAX + 2 * self.versions.len();
+            self.versions_max = APPLIED_VERSIONS_MAX + 2 * self.versions.len();
             if self.versions.is_empty() && self.written_bytes() == 0 {
                 self.shed();
             }

@@ -122,7 +122,7 @@ fn run(seed: u64) {
                 .count;
             for (_, step) in ahead.drain(..count) {
                 assert_eq!(step.from, chain, "seed {seed} batch {batch}");
-                assert!(draft.lock().unwrap().settle(step));
+                assert!(draft.lock().unwrap().note_applied(step));
                 chain = step.to;
             }
         }
