@@ -28,6 +28,7 @@
 //! | `diff/` | the differences between two files, and their SQL |
 //! | `revert/` | the SQL that takes back one entry |
 //! | `check/` | the check of uploads and backups; the scrub |
+//! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!
 //! # Invariants
 //!
@@ -47,6 +48,7 @@ pub mod diff;
 mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod legacy;
 mod query;
 pub(crate) mod revert;
 mod run;

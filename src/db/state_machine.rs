@@ -3,7 +3,6 @@
 //! It coordinates SQL execution with the mark, which records the durable state. It must never apply
 //! an entry while that could invalidate the mark on disk.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,8 +22,6 @@ use super::query::readers::Readers;
 use super::run::connection::{self, Pragmas};
 use super::run::fault::{Fault, FaultKind};
 use super::run::instruction_limit::Interrupter;
-use super::run::outcome::Outcome;
-use super::write::apply::{Applied, Task};
 use super::write::base::Base;
 use super::write::changes::Chain;
 use super::write::drafting::Drafting;
@@ -102,56 +99,6 @@ impl StateMachine {
             owes_checkpoint,
             freeable_bytes: 0,
         })
-    }
-
-    /// Runs and commits SQL entries in order, up to the first one that hits a fault.
-    ///
-    /// # Errors
-    /// A local fault before any entry was committed. Nothing has changed.
-    ///
-    /// # Panics
-    /// If the entries do not directly follow the last applied one, because a gap would lose data.
-    pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
-        for (task, place) in tasks.iter().zip(1..) {
-            self.expect(task.id, place);
-        }
-        self.retry_checkpoint()?;
-        let applied = self.drafting_for_replay()?.applier().apply(tasks);
-        // Dropping the draft discards a partly executed request.
-        let applied = applied.inspect_err(|_| self.drop_draft())?;
-        if applied.len() < tasks.len() {
-            // The draft may hold a part of the entry that failed, so rerun the others without it.
-            self.drop_draft();
-            return self.apply(&tasks[..applied.len()]);
-        }
-        self.write_draft()?;
-        // Update the standing now, because a checkpoint or backup may come next.
-        let last = applied.len().checked_sub(1).and_then(|at| tasks.get(at));
-        if let (Some(task), Some(last)) = (last, applied.last()) {
-            self.standing.settings.foreign_keys = last.foreign_keys;
-            self.standing.chain = None;
-            self.readers.set_foreign_keys(last.foreign_keys);
-            self.advance(task.id, Some(task.stamp), true);
-        }
-        Ok(applied)
-    }
-
-    /// Runs the SQL script in a file atomically.
-    ///
-    /// # Panics
-    /// As for [`Self::apply`].
-    pub fn run_script(&mut self, id: EntryId, stamp: Stamp, path: &Path) -> Result<Outcome, Fault> {
-        self.expect(id, 1);
-        self.retry_checkpoint()?;
-        let unreadable =
-            |error| Fault::new(FaultKind::InputOutput, durable::at(path, &error).to_string());
-        let mut file = File::open(path).map_err(unreadable)?;
-        let outcome = self.drafting_for_replay()?.applier().apply_script(stamp, &mut file);
-        let outcome = outcome.inspect_err(|_| self.drop_draft())?;
-        self.write_draft()?;
-        self.standing.chain = None;
-        self.advance(id, Some(stamp), true);
-        Ok(outcome)
     }
 
     /// Whether the schema is empty.
@@ -420,6 +367,7 @@ mod tests {
     use super::*;
     use crate::command::{Batch, Parameters, Statement};
     use crate::db::run::vfs;
+    use crate::db::write::apply::Task;
 
     fn options(folder: &Path) -> Options {
         let backup_limits =

@@ -58,7 +58,7 @@ pub struct Standing {
     pub membership: String,
     /// The settings as of `applied`.
     pub settings: Settings,
-    /// The running checksum of replicated page changes. `None` while every node runs the SQL.
+    /// The running checksum of replicated page changes. `None` while the log holds SQL.
     pub chain: Option<u64>,
     /// Set when the database came from a leader. If the local log lacks `applied`, it must restart
     /// after that entry. Cleared once the log has reached it.
@@ -120,6 +120,11 @@ pub enum MarkError {
 }
 
 impl Standing {
+    /// Whether page replication has yet to begin, so that the nodes' pages may differ.
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.chain.is_none()
+    }
+
     /// Serializes the standing, to send with a database copy to another node.
     pub fn encode(&self) -> Vec<u8> {
         let mut value = json!(self);

@@ -13,8 +13,8 @@ use rusqlite::{Connection, Result};
 
 use super::pragmas::{self, Use};
 use super::refusal::Refusal;
-use super::released;
 use super::schema::{self, Schema};
+use crate::db::legacy::rules;
 use crate::db::sql::part;
 use crate::os::lock;
 
@@ -24,8 +24,8 @@ pub(in crate::db) enum Dialect {
     /// Those of plain SQLite.
     #[default]
     Plain,
-    /// Those of [`released`], for log entries that hold SQL.
-    Released,
+    /// The [`rules`] of release 0.1.0, for log entries that hold SQL.
+    Legacy,
 }
 
 /// The kind of connection being guarded.
@@ -106,9 +106,9 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Whether the rules of [`released`] apply.
-    pub(in crate::db) fn is_strict(&self) -> bool {
-        self.dialect == Dialect::Released
+    /// Whether the [`rules`] of release 0.1.0 apply.
+    pub(in crate::db) fn is_legacy(&self) -> bool {
+        self.dialect == Dialect::Legacy
     }
 
     /// Sets whether everything is allowed, for the server's own statements.
@@ -236,7 +236,7 @@ impl Guard {
         if access == Access::Read {
             return Err(Refusal::WriteInQuery);
         }
-        if self.is_strict() {
+        if self.is_legacy() {
             return Err(Refusal::NotUpgraded);
         }
         self.note_session_state();
@@ -246,7 +246,7 @@ impl Guard {
     fn judge(&self, access: Access, context: &AuthContext<'_>) -> Result<Permit, Refusal> {
         match context.action {
             _ if self.trusted.load(Ordering::Relaxed) => Ok(Permit::Allow),
-            _ if self.is_strict() && released::refuses(context) => Err(Refusal::NotUpgraded),
+            _ if self.is_legacy() && rules::refuses(context) => Err(Refusal::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
                 self.judge_pragma(access, context, pragma_name, pragma_value)
             }
@@ -288,7 +288,7 @@ impl Guard {
             self.analyzed.store(true, Ordering::Relaxed);
         } else if lock(&self.schema).has_shadow(changed) {
             // A trigger can be compiled while a statement runs, when a concern comes too late.
-            if context.accessor.is_some() && !self.is_strict() {
+            if context.accessor.is_some() && !self.is_legacy() {
                 return Err(Refusal::ShadowInTrigger);
             }
             *lock(&self.concern) = Some(Concern::Shadow(changed.to_owned()));

@@ -20,7 +20,8 @@ use super::fault::{Fault, FaultKind};
 use super::instruction_limit::{Interrupter, Meter};
 use super::random::{self, Generator};
 use super::vfs::Clock;
-use super::{extensions, raw, released, search};
+use super::{extensions, raw, search};
+use crate::db::legacy::rules;
 use crate::db::sql::splitter::DUMPED_BYTES_MAX;
 use crate::db::write::draft;
 use crate::memory;
@@ -214,7 +215,7 @@ pub(in crate::db) fn open_draft(
     let writer = configure(connection, clock, settings, interrupter, dialect);
     let writer = match dialect {
         Dialect::Plain => writer,
-        Dialect::Released => writer.and_then(with_seeded_random),
+        Dialect::Legacy => writer.and_then(with_seeded_random),
     };
     writer.map_err(|error| Fault::of(&error))
 }
@@ -267,8 +268,8 @@ fn configure(
     ))?;
     connection.set_prepared_statement_cache_capacity(WRITER_STATEMENTS);
     let counters = Counters::install(&connection)?;
-    if dialect == Dialect::Released {
-        released::refuse_total_changes(&connection)?;
+    if dialect == Dialect::Legacy {
+        rules::refuse_total_changes(&connection)?;
     }
     let meter = Meter::install(&mut connection, interrupter)?;
     let guard = Guard::install(&mut connection, Access::Write, dialect)?;
@@ -318,8 +319,8 @@ fn prepare(connection: &Connection, dialect: Dialect) -> Result<()> {
     }
     connection.execute_batch("PRAGMA cell_size_check=ON")?;
     let bytes_max = VALUE_BYTES_MAX.unsigned_abs() as usize;
-    if dialect == Dialect::Released {
-        released::configure(connection)?;
+    if dialect == Dialect::Legacy {
+        rules::configure(connection)?;
         return search::install(connection, bytes_max, true);
     }
     let is_recursive = RECURSIVE_TRIGGERS.load(Ordering::Relaxed);

@@ -219,7 +219,7 @@ impl Run<'_> {
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
         if self.guard.is_grouped()
-            && !self.guard.is_strict()
+            && !self.guard.is_legacy()
             && let Some(on) = part::foreign_keys(sql)
         {
             // SQLite ignores this pragma in a transaction, so deletes could cascade unexpectedly.
@@ -288,7 +288,7 @@ impl Run<'_> {
             }
         }
         drop(cursor);
-        if !counts && !reads && self.guard.is_strict() {
+        if !counts && !reads && self.guard.is_legacy() {
             // Entries of format 1 do not see the internal inserts of VACUUM and ANALYZE.
             raw::set_last_insert_rowid(self.connection, row_id_before);
         }

@@ -17,7 +17,6 @@ mod random;
 pub(super) mod raw;
 pub(super) mod refusal;
 mod regexp;
-mod released;
 pub(super) mod rows;
 pub(super) mod schema;
 pub(super) mod schema_size;

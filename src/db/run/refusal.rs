@@ -1,6 +1,6 @@
 //! Why the guard refuses a statement, and what the client is told.
 
-use super::released;
+use crate::db::legacy::rules;
 
 /// Why a statement is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Refusal {
                 "not authorized: COMMIT and ROLLBACK are not available here"
             }
             Self::WriteInQuery => "attempt to change database via query operation",
-            Self::NotUpgraded => released::REFUSAL,
+            Self::NotUpgraded => rules::REFUSAL,
             Self::ShadowInTrigger => {
                 "not authorized: a trigger may not modify a shadow table of a virtual table"
             }

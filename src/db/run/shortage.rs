@@ -27,7 +27,7 @@ impl Run<'_> {
     /// Explains an error with this primary code, if the budget has caused it.
     pub(super) fn beyond_budget(&self, code: i32, error: &Error) -> Option<Stop> {
         let bytes_max = written_bytes_max();
-        let is_limited = self.access == Access::Write && !self.guard.is_strict();
+        let is_limited = self.access == Access::Write && !self.guard.is_legacy();
         if code == ffi::SQLITE_TOOBIG && is_limited && bytes_max < VALUE_BYTES_MAX {
             return Some(Stop::Failed(format!(
                 "{}: this node writes values and rows of up to {bytes_max} bytes, raise \

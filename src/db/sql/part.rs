@@ -65,25 +65,6 @@ pub(in crate::db) enum Part {
 }
 
 impl Part {
-    /// Classifies as release 0.1.0 did. A script in the log must keep its meaning.
-    pub(in crate::db) fn as_released(sql: &str) -> Self {
-        let words: Vec<_> = scan::words(sql, 2).into_iter().map(str::to_ascii_lowercase).collect();
-        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            ["begin", ..] => Self::Begin,
-            ["commit" | "end", ..] => Self::Commit,
-            ["pragma", "encoding"] => Self::PassedOver,
-            ["pragma", "foreign_keys"] => {
-                let value = sql.rsplit(['=', '(']).next().unwrap_or_default();
-                match value.trim_matches([' ', ';', ')', '\'', '"']).to_ascii_lowercase().as_str() {
-                    "off" | "0" | "no" | "false" => Self::ForeignKeys(false),
-                    "on" | "1" | "yes" | "true" => Self::ForeignKeys(true),
-                    _ => Self::Work,
-                }
-            }
-            _ => Self::Work,
-        }
-    }
-
     pub(in crate::db) fn of(sql: &str) -> Self {
         let words = scan::words(sql, 4);
         let word = |place: usize, text: &str| {

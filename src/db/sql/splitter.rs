@@ -226,7 +226,7 @@ pub struct Statements<'r> {
     /// The line of the first word of the last statement returned.
     line: u64,
     /// Passes shell commands, NULs and carriage returns on to SQLite, as release 0.1.0 did.
-    pub(in crate::db) is_verbatim: bool,
+    pub(in crate::db) is_legacy: bool,
     /// Bytes charged to the memory budget for the last statement.
     charged: usize,
 }
@@ -242,7 +242,7 @@ impl<'r> Statements<'r> {
             at: 0,
             line_next: 1,
             line: 1,
-            is_verbatim: false,
+            is_legacy: false,
             charged: 0,
         }
     }
@@ -278,7 +278,7 @@ impl<'r> Statements<'r> {
             self.charged += length;
             text.extend_from_slice(&rest[..length]);
             self.at += length;
-            let bytes_max = if self.is_verbatim { STATEMENT_BYTES_MAX } else { DUMPED_BYTES_MAX };
+            let bytes_max = if self.is_legacy { STATEMENT_BYTES_MAX } else { DUMPED_BYTES_MAX };
             if text.len() > bytes_max {
                 return Err(invalid("a statement of the script is too long"));
             }
@@ -298,7 +298,7 @@ impl<'r> Statements<'r> {
             self.line = self.line_next + count_lines(valid);
             invalid("the script is not UTF-8")
         })?;
-        if self.is_verbatim {
+        if self.is_legacy {
             return Ok(scan::first_word(&text).map(|_| text));
         }
         if let Some(at) = text.find('\0') {

@@ -297,7 +297,7 @@ impl Applier {
         }
         self.foreign_keys =
             connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
-        if self.writer.guard.take_analyzed() && !self.writer.guard.is_strict() {
+        if self.writer.guard.take_analyzed() && !self.writer.guard.is_legacy() {
             self.raise_schema_version().map_err(error)?;
         }
         let is_reshaped = self.writer.guard.is_reshaped();
@@ -328,7 +328,7 @@ impl Applier {
     fn load_new_schema(&mut self) -> rusqlite::Result<()> {
         let Writer { connection, guard, .. } = &self.writer;
         let version = Some(guard.trusting(|| schema::version(connection))?);
-        if std::mem::replace(&mut self.schema_version, version) != version && !guard.is_strict() {
+        if std::mem::replace(&mut self.schema_version, version) != version && !guard.is_legacy() {
             guard.forget_schema(connection)?;
         }
         guard.follow_schema(connection)

@@ -49,14 +49,14 @@ const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 const HELD_MAX: usize = 1024;
 
 /// A step and its encoded page changes.
-pub(super) struct Changed<'a> {
-    pub(super) changes: &'a mut dyn BufRead,
-    pub(super) step: Step,
+pub(in crate::db) struct Changed<'a> {
+    pub(in crate::db) changes: &'a mut dyn BufRead,
+    pub(in crate::db) step: Step,
 }
 
 /// Why changes were not written. The database is unchanged.
 #[derive(Debug)]
-pub(super) enum Unwritten {
+pub(in crate::db) enum Unwritten {
     /// The local pages differ from the ones that the changes were computed from.
     Differs,
     /// A failure local to this node.
@@ -165,7 +165,7 @@ impl Base {
     }
 
     /// The checksum of all pages.
-    pub(super) fn sum(&self) -> rusqlite::Result<Chain> {
+    pub(in crate::db) fn sum(&self) -> rusqlite::Result<Chain> {
         let mut chain = Chain::default();
         let mut page = vec![0; self.page_bytes];
         self.run("BEGIN")?;

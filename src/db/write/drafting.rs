@@ -17,7 +17,7 @@ use super::place::Place;
 use crate::command::{Pages, Stamp};
 use crate::db::capture::{Recorder, Wanted};
 use crate::db::run::connection::{WriterSettings, writer_bytes};
-use crate::db::run::fault::{Fault, FaultKind};
+use crate::db::run::fault::Fault;
 use crate::db::state_machine::StateMachine;
 use crate::memory::{self, Job, Short};
 use crate::os;
@@ -32,12 +32,12 @@ const BYTES_AT_ONCE: usize = 1 << 20;
 /// A draft and its connection. The connection is dropped first.
 pub(in crate::db) struct Drafting {
     applier: Applier,
-    draft: Arc<Mutex<Draft>>,
+    pub(in crate::db) draft: Arc<Mutex<Draft>>,
 }
 
 /// Which of the draft's changes go into an entry.
 #[derive(Clone, Copy)]
-enum Part {
+pub(in crate::db) enum Part {
     /// Those before the last request.
     Kept,
     All,
@@ -150,7 +150,7 @@ impl StateMachine {
         tasks: &[Task<'_>],
         sets_apart: bool,
     ) -> Result<(Option<Drafted>, Drafted), Fault> {
-        self.drafting.take_if(|drafting| drafting.is_strict() || drafting.is_shed());
+        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
         let (mut applied, mut runs_alone) = (Vec::new(), vec![false; tasks.len()]);
         while applied.len() < tasks.len() {
             let next = applied.len()..tasks.len().min(applied.len() + TASKS_AT_ONCE);
@@ -178,7 +178,7 @@ impl StateMachine {
     }
 
     fn draft_file(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
-        self.drafting.take_if(|drafting| drafting.is_strict() || drafting.is_shed());
+        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
         let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
         let outcome = self.drafting()?.applier.apply_script(stamp, &mut file);
         let outcome = outcome.inspect_err(|_| self.drafting = None)?;
@@ -293,7 +293,7 @@ impl StateMachine {
 
     /// Writes steps and returns how many. SQLite does not always notice another connection's change
     /// of the schema, so the readers get new connections after one.
-    fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<usize, Unwritten> {
+    pub(in crate::db) fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<usize, Unwritten> {
         let written = os::lock(&self.base).write(steps, &|bytes| self.check_growth(bytes))?;
         if written.has_new_schema {
             self.readers.switch(&self.marked.database());
@@ -316,42 +316,6 @@ impl StateMachine {
         self.advance(*id, Some(*stamp), pages.has_changes);
     }
 
-    /// Computes the checksum of all pages, which nodes compare before page replication starts.
-    pub fn sum_pages(&mut self) -> Result<u64, Fault> {
-        os::lock(&self.base).sum().map(|chain| chain.0).map_err(|error| Fault::of(&error))
-    }
-
-    /// Starts page replication if the database matches the leader's. An error changes nothing.
-    ///
-    /// # Panics
-    /// As for [`Self::apply`].
-    pub fn begin_pages(
-        &mut self,
-        id: EntryId,
-        stamp: Stamp,
-        (changed, sum): (u64, u64),
-    ) -> Result<Written, Fault> {
-        self.expect(id, 1);
-        let written = if self.standing.changed.index != changed || self.standing.chain.is_some() {
-            Written::Void
-        } else if self.sum_pages()? == sum {
-            self.standing.chain = Some(Chain::begun_by(id).0);
-            Written::Done
-        } else {
-            return Ok(Written::Differs);
-        };
-        self.advance(id, Some(stamp), false);
-        Ok(written)
-    }
-
-    /// Returns a draft with no pending batches, for running the SQL of a log entry under the
-    /// rules of the release that wrote such entries.
-    pub(in crate::db) fn drafting_for_replay(&mut self) -> Result<&mut Drafting, Fault> {
-        self.drafting
-            .take_if(|drafting| !drafting.is_strict() || !os::lock(&drafting.draft).is_level());
-        self.drafting_at(|files, _| Place::Replay(files))
-    }
-
     /// Returns the draft, creating one from the current database if needed.
     pub(super) fn drafting(&mut self) -> Result<&mut Drafting, Fault> {
         self.drafting_at(|files, wanted| {
@@ -360,7 +324,7 @@ impl StateMachine {
         })
     }
 
-    fn drafting_at(
+    pub(in crate::db) fn drafting_at(
         &mut self,
         place: fn(draft::Files, Option<Wanted>) -> Place,
     ) -> Result<&mut Drafting, Fault> {
@@ -380,25 +344,10 @@ impl StateMachine {
         Ok(self.drafting.insert(drafting))
     }
 
-    /// Writes the draft's changes straight to the database, after running a SQL log entry.
-    pub(in crate::db) fn write_draft(&mut self) -> Result<(), Fault> {
-        let (changes, step, _) = self.take_changes(Part::All)?;
-        let changed = Changed { changes: &mut changes.reader(), step };
-        let written = self.write_steps(&mut [changed]);
-        // If the write failed, the draft is dropped.
-        let drafting = self.drafting.take();
-        written.map_err(|unwritten| match unwritten {
-            Unwritten::Fault(fault) => fault,
-            Unwritten::Differs => {
-                let message = "a page changed unexpectedly during a write".to_owned();
-                Fault::new(FaultKind::Damaged, message)
-            }
-        })?;
-        self.drafting = drafting.filter(|drafting| os::lock(&drafting.draft).note_applied(step));
-        Ok(())
-    }
-
-    fn take_changes(&mut self, part: Part) -> Result<(Scratch, Step, bool), Fault> {
+    pub(in crate::db) fn take_changes(
+        &mut self,
+        part: Part,
+    ) -> Result<(Scratch, Step, bool), Fault> {
         let mut changes = Scratch::new(self.marked.folder());
         let taken = match part {
             Part::Kept => os::lock(&self.drafting()?.draft).take_kept(&mut changes),
@@ -427,8 +376,8 @@ impl Drafting {
         os::lock(&self.draft).is_shed()
     }
 
-    fn is_strict(&self) -> bool {
-        self.applier.writer().guard.is_strict()
+    pub(in crate::db) fn is_legacy(&self) -> bool {
+        self.applier.writer().guard.is_legacy()
     }
 
     pub(in crate::db) fn applier(&mut self) -> &mut Applier {

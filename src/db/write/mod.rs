@@ -5,7 +5,7 @@ pub(super) mod base;
 pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;
-mod place;
+pub(super) mod place;
 mod resize;
 mod script;
 mod sharing;

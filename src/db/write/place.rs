@@ -11,12 +11,12 @@ use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::Interrupter;
 
 /// The storage that an applier writes to.
-pub(super) enum Place {
+pub(in crate::db) enum Place {
     File(PathBuf),
     /// The leader's draft, with a recorder if changes are captured.
     Draft(draft::Files, Option<Arc<Recorder>>),
     /// A draft for SQL from the log. All nodes must run it alike, so it has no extensions.
-    Replay(draft::Files),
+    Legacy(draft::Files),
 }
 
 impl Place {
@@ -27,9 +27,9 @@ impl Place {
     ) -> Result<Writer, Fault> {
         let mut writer = match self {
             Self::File(path) => connection::open_writer(path, settings, interrupter)?,
-            Self::Draft(files, _) | Self::Replay(files) => {
-                let is_replay = matches!(self, Self::Replay(_));
-                let dialect = if is_replay { Dialect::Released } else { Dialect::Plain };
+            Self::Draft(files, _) | Self::Legacy(files) => {
+                let is_legacy = matches!(self, Self::Legacy(_));
+                let dialect = if is_legacy { Dialect::Legacy } else { Dialect::Plain };
                 connection::open_draft(files.clone(), settings, interrupter, dialect)?
             }
         };
@@ -44,7 +44,7 @@ impl Place {
     pub(super) fn recorder(&self) -> Option<&Recorder> {
         match self {
             Self::Draft(_, recorder) => recorder.as_deref(),
-            Self::File(_) | Self::Replay(_) => None,
+            Self::File(_) | Self::Legacy(_) => None,
         }
     }
 }

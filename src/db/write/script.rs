@@ -13,6 +13,7 @@ use rusqlite::config::DbConfig;
 use super::apply::Applier;
 use crate::command::{Stamp, Statement};
 use crate::db::copies::dump::{Loosened, Module};
+use crate::db::legacy::rules;
 use crate::db::run::authorizer;
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
@@ -50,7 +51,7 @@ impl Applier {
         self.defend(false)?;
         let result = self.script(stamp, sql);
         let restored = self.rollback().and_then(|()| {
-            self.defend(self.writer().guard.is_strict())?;
+            self.defend(self.writer().guard.is_legacy())?;
             self.enforce_foreign_keys(foreign_keys)
         });
         restored?;
@@ -72,22 +73,22 @@ impl Applier {
     fn script(&mut self, stamp: Stamp, source: &mut dyn Read) -> Result<StatementResult, Stop> {
         self.start(stamp);
         self.limit_growth(stamp).map_err(Stop::Fault)?;
-        let is_strict = self.writer().guard.is_strict();
+        let is_legacy = self.writer().guard.is_legacy();
         let mut statements = Statements::new(source);
-        statements.is_verbatim = is_strict;
+        statements.is_legacy = is_legacy;
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut has_added, mut loosened) = (false, Loosened::default());
         while let Some(sql) = next(&mut statements)? {
             number += 1;
-            match if is_strict { Part::as_released(&sql) } else { Part::of(&sql) } {
+            match if is_legacy { rules::part_of(&sql) } else { Part::of(&sql) } {
                 Part::Begin => is_open = true,
                 Part::Commit => is_open = false,
-                Part::PassedOver if !begun && !is_strict && sets_layout(&sql) => {
+                Part::PassedOver if !begun && !is_legacy && sets_layout(&sql) => {
                     self.lay_out(sql, stamp)?;
                 }
                 Part::PassedOver => {}
-                Part::ForeignKeys(_) if is_strict && begun => {}
+                Part::ForeignKeys(_) if is_legacy && begun => {}
                 Part::ForeignKeys(on) => self.enforce_foreign_keys(on).map_err(Stop::Fault)?,
                 part => {
                     if !begun {

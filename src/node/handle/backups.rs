@@ -144,7 +144,7 @@ impl Backups {
     ) -> Result<Option<Backup>, BackupError> {
         let slot = self.slot(BUFFER_BYTES)?;
         let Pinned { snapshot, standing } = self.pin(writer)?;
-        if standing.chain.is_none() {
+        if standing.is_legacy() {
             return Ok(None);
         }
         let format = match journal {
@@ -288,7 +288,7 @@ impl Backups {
 
     fn tag_of(&self, standing: &Standing, form: &str, compress: bool) -> String {
         let packed = if compress { PACKED } else { "" };
-        let uncompared = if standing.chain.is_none() { UNCOMPARED } else { "" };
+        let uncompared = if standing.is_legacy() { UNCOMPARED } else { "" };
         let content = self.content_tag(standing.changed, standing.changed_seed);
         // SQLite's version is in the header, and it decides how a vacuum or a dump comes out.
         format!("{content}-{form}.{}{packed}{uncompared}", connection::sqlite_version())

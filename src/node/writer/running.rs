@@ -82,7 +82,7 @@ impl Writer {
             }
             return;
         }
-        if self.machine.standing().chain.is_none() {
+        if self.machine.standing().is_legacy() {
             return self.begin_pages();
         }
         // Requests that an entry had no place for need not wait for it, so they share its sync.

@@ -114,7 +114,7 @@ pub(in crate::db) struct Draft {
 
 /// The chain checksums before and after one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Step {
+pub(in crate::db) struct Step {
     pub(super) from: Chain,
     pub(super) to: Chain,
 }
@@ -250,7 +250,7 @@ impl Draft {
 
     /// Records that the database has applied `step`. Returns false if that is not the oldest
     /// pending step, in which case the draft must be dropped.
-    pub(super) fn note_applied(&mut self, step: Step) -> bool {
+    pub(in crate::db) fn note_applied(&mut self, step: Step) -> bool {
         let Some(taken) = self.ahead.pop_front_if(|taken| taken.step == step) else { return false };
         self.base_pages = taken.pages;
         self.first_unapplied += 1;
@@ -307,7 +307,7 @@ impl Draft {
     }
 
     /// Whether all finished batches have been applied to the database.
-    pub(super) fn is_level(&self) -> bool {
+    pub(in crate::db) fn is_level(&self) -> bool {
         self.ahead.is_empty()
     }
 

@@ -9,9 +9,12 @@ use rusqlite::hooks::{AuthAction, AuthContext};
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, Error, Result};
 
+use crate::db::sql::part::Part;
+use crate::db::sql::scan;
+
 /// The error for SQL that is allowed only once the cluster replicates pages.
-pub(super) const REFUSAL: &str = "not authorized until all nodes are upgraded: temporary objects, \
-    connection settings, and values that differ between nodes";
+pub(in crate::db) const REFUSAL: &str = "not authorized until all nodes are upgraded: temporary \
+    objects, connection settings, and values that differ between nodes";
 
 const FUNCTION_ARGUMENTS_MAX: i32 = 127;
 
@@ -42,7 +45,7 @@ const PRAGMAS_READ: &str = "auto_vacuum automatic_index busy_timeout cache_size 
     writable_schema";
 
 /// Gives a connection the settings of the release.
-pub(super) fn configure(connection: &Connection) -> Result<()> {
+pub(in crate::db) fn configure(connection: &Connection) -> Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
     // Plans must not depend on the values bound, nor on what this node has cached.
@@ -52,7 +55,7 @@ pub(super) fn configure(connection: &Connection) -> Result<()> {
 }
 
 /// Whether the release refused an action that is allowed today.
-pub(super) fn refuses(context: &AuthContext<'_>) -> bool {
+pub(in crate::db) fn refuses(context: &AuthContext<'_>) -> bool {
     match context.action {
         AuthAction::Pragma { pragma_name, pragma_value } => {
             let is_in = |names: &str| {
@@ -74,9 +77,28 @@ pub(super) fn refuses(context: &AuthContext<'_>) -> bool {
 }
 
 /// Makes `total_changes()` fail when it is called. It counts from the start of the node.
-pub(super) fn refuse_total_changes(connection: &Connection) -> Result<()> {
+pub(in crate::db) fn refuse_total_changes(connection: &Connection) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     connection.create_scalar_function("total_changes", 0, flags, |_| -> Result<i64> {
         Err(Error::UserFunctionError(REFUSAL.into()))
     })
+}
+
+/// Classifies a statement of a script as the release did.
+pub(in crate::db) fn part_of(sql: &str) -> Part {
+    let words: Vec<_> = scan::words(sql, 2).into_iter().map(str::to_ascii_lowercase).collect();
+    match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["begin", ..] => Part::Begin,
+        ["commit" | "end", ..] => Part::Commit,
+        ["pragma", "encoding"] => Part::PassedOver,
+        ["pragma", "foreign_keys"] => {
+            let value = sql.rsplit(['=', '(']).next().unwrap_or_default();
+            match value.trim_matches([' ', ';', ')', '\'', '"']).to_ascii_lowercase().as_str() {
+                "off" | "0" | "no" | "false" => Part::ForeignKeys(false),
+                "on" | "1" | "yes" | "true" => Part::ForeignKeys(true),
+                _ => Part::Work,
+            }
+        }
+        _ => Part::Work,
+    }
 }

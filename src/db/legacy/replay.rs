@@ -1,0 +1,126 @@
+//! Applies log entries that hold SQL, and the entry that starts page replication.
+//!
+//! The SQL runs in a draft, whose changes go straight to the database. Nodes that ran the same SQL
+//! have equal rows but may have different pages, so each such entry ends the chain of checksums.
+
+use std::fs::File;
+use std::path::Path;
+
+use crate::command::Stamp;
+use crate::db::run::fault::{Fault, FaultKind};
+use crate::db::run::outcome::Outcome;
+use crate::db::state_machine::StateMachine;
+use crate::db::write::apply::{Applied, Task};
+use crate::db::write::base::{Changed, Unwritten};
+use crate::db::write::changes::Chain;
+use crate::db::write::drafting::{Drafting, Part, Written};
+use crate::db::write::place::Place;
+use crate::os;
+use crate::raft::EntryId;
+use crate::storage::durable;
+
+impl StateMachine {
+    /// Runs and commits SQL entries in order, up to the first one that hits a fault.
+    ///
+    /// # Errors
+    /// A local fault before any entry was committed. Nothing has changed.
+    ///
+    /// # Panics
+    /// If the entries do not directly follow the last applied one, because a gap would lose data.
+    pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
+        for (task, place) in tasks.iter().zip(1..) {
+            self.expect(task.id, place);
+        }
+        self.retry_checkpoint()?;
+        let applied = self.drafting_for_replay()?.applier().apply(tasks);
+        // Dropping the draft discards a partly executed request.
+        let applied = applied.inspect_err(|_| self.drop_draft())?;
+        if applied.len() < tasks.len() {
+            // The draft may hold a part of the entry that failed, so rerun the others without it.
+            self.drop_draft();
+            return self.apply(&tasks[..applied.len()]);
+        }
+        self.write_draft()?;
+        // Update the standing now, because a checkpoint or backup may come next.
+        let last = applied.len().checked_sub(1).and_then(|at| tasks.get(at));
+        if let (Some(task), Some(last)) = (last, applied.last()) {
+            self.standing.settings.foreign_keys = last.foreign_keys;
+            self.standing.chain = None;
+            self.readers.set_foreign_keys(last.foreign_keys);
+            self.advance(task.id, Some(task.stamp), true);
+        }
+        Ok(applied)
+    }
+
+    /// Runs the SQL script in a file atomically.
+    ///
+    /// # Panics
+    /// As for [`Self::apply`].
+    pub fn run_script(&mut self, id: EntryId, stamp: Stamp, path: &Path) -> Result<Outcome, Fault> {
+        self.expect(id, 1);
+        self.retry_checkpoint()?;
+        let unreadable =
+            |error| Fault::new(FaultKind::InputOutput, durable::at(path, &error).to_string());
+        let mut file = File::open(path).map_err(unreadable)?;
+        let outcome = self.drafting_for_replay()?.applier().apply_script(stamp, &mut file);
+        let outcome = outcome.inspect_err(|_| self.drop_draft())?;
+        self.write_draft()?;
+        self.standing.chain = None;
+        self.advance(id, Some(stamp), true);
+        Ok(outcome)
+    }
+
+    /// Computes the checksum of all pages, which nodes compare before page replication starts.
+    pub fn sum_pages(&mut self) -> Result<u64, Fault> {
+        os::lock(&self.base).sum().map(|chain| chain.0).map_err(|error| Fault::of(&error))
+    }
+
+    /// Starts page replication if the database matches the leader's. An error changes nothing.
+    ///
+    /// # Panics
+    /// As for [`Self::apply`].
+    pub fn begin_pages(
+        &mut self,
+        id: EntryId,
+        stamp: Stamp,
+        (changed, sum): (u64, u64),
+    ) -> Result<Written, Fault> {
+        self.expect(id, 1);
+        let written = if self.standing.changed.index != changed || !self.standing.is_legacy() {
+            Written::Void
+        } else if self.sum_pages()? == sum {
+            self.standing.chain = Some(Chain::begun_by(id).0);
+            Written::Done
+        } else {
+            return Ok(Written::Differs);
+        };
+        self.advance(id, Some(stamp), false);
+        Ok(written)
+    }
+
+    /// Returns a draft with no pending batches, for running the SQL of a log entry under the
+    /// rules of the release that wrote such entries.
+    fn drafting_for_replay(&mut self) -> Result<&mut Drafting, Fault> {
+        self.drafting
+            .take_if(|drafting| !drafting.is_legacy() || !os::lock(&drafting.draft).is_level());
+        self.drafting_at(|files, _| Place::Legacy(files))
+    }
+
+    /// Writes the draft's changes straight to the database, after running a SQL log entry.
+    pub(in crate::db) fn write_draft(&mut self) -> Result<(), Fault> {
+        let (changes, step, _) = self.take_changes(Part::All)?;
+        let changed = Changed { changes: &mut changes.reader(), step };
+        let written = self.write_steps(&mut [changed]);
+        // If the write failed, the draft is dropped.
+        let drafting = self.drafting.take();
+        written.map_err(|unwritten| match unwritten {
+            Unwritten::Fault(fault) => fault,
+            Unwritten::Differs => {
+                let message = "a page changed unexpectedly during a write".to_owned();
+                Fault::new(FaultKind::Damaged, message)
+            }
+        })?;
+        self.drafting = drafting.filter(|drafting| os::lock(&drafting.draft).note_applied(step));
+        Ok(())
+    }
+}
