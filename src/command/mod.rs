@@ -86,7 +86,7 @@ impl Statement {
     }
 }
 
-/// The time, random seed and size limit that the leader fixes to make an entry deterministic.
+/// The time, random seed and size limit that the leader fixes for a request or an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     /// Milliseconds since 1970; never less than in an earlier entry.
@@ -94,8 +94,8 @@ pub struct Stamp {
     /// Seed of `random()` and `randomblob()`.
     pub seed: u64,
     /// Maximum database size after the entry, in blocks of [`BLOCK_BYTES`]; 0 means no limit. The
-    /// leader estimates it from its disk space. A runaway statement then fails identically on all
-    /// nodes, instead of filling their disks again after every restart.
+    /// leader estimates it from its disk space. A runaway statement then fails instead of filling
+    /// the disk. In an entry that holds SQL, it fails alike on all nodes.
     pub database_blocks_max: u64,
 }
 

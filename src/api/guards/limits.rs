@@ -49,8 +49,8 @@ pub(in crate::api) fn instructions(time: Duration) -> u64 {
         .max(1)
 }
 
-/// SQLite VM instructions per microsecond of a write's `db_timeout`. All nodes must abort at the
-/// same point, so writes are limited by work instead of time. Current machines run 20 to 100
+/// SQLite VM instructions per microsecond of a write's `db_timeout`. Writes are limited by work,
+/// because all nodes must abort a legacy entry at the same point. Current machines run 20 to 100
 /// instructions per microsecond, so the limit is approximate.
 const INSTRUCTIONS_PER_MICROSECOND: u64 = 50;
 

@@ -1,7 +1,8 @@
 //! Separates statement errors from faults, which are failures local to this node.
 //!
-//! An error that every node would produce is an outcome, and is returned to the client. A fault
-//! (full disk, I/O error, out of memory) must never become one, or the nodes could diverge.
+//! An error that the statement itself causes is an outcome, and is returned to the client. A fault
+//! (full disk, I/O error, out of memory) must never become one. The leader would commit the rest of
+//! the request, and nodes that replay a legacy entry would diverge.
 
 use std::cell::Cell;
 use std::error::Error as StdError;
@@ -121,7 +122,7 @@ impl Fault {
 /// The classification of an error from user SQL.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Verdict {
-    /// Every node would produce this error.
+    /// The statement itself has caused this error.
     Outcome(String),
     /// The error is local to this node.
     Fault(Fault),

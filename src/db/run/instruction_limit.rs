@@ -1,7 +1,7 @@
 //! Limits a write's duration in SQLite VM instructions rather than seconds.
 //!
-//! Every node runs the SQL in entries of release 0.1.0. Instruction counts are the same on every
-//! node, so such a statement fails everywhere or nowhere.
+//! The leader alone runs a write today. Instructions are still needed for the entries of `legacy`,
+//! which every node runs: such a statement must fail everywhere or nowhere.
 //! Shutdown also interrupts statements, but that is a fault and never an outcome.
 
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Interrupter {
 /// Why a statement was ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Ended {
-    /// It exceeded its instruction limit, as it would on every node.
+    /// It exceeded its instruction limit. That is an outcome and no fault.
     Exceeded,
     /// Shutdown or another local cause interrupted it.
     Stopped,
