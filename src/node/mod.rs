@@ -43,6 +43,7 @@
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
 //! | `copying` | database transfers and the log entries they need |
 //! | `clocks`, `maintenance` | detecting clock skew; scheduled VACUUM and PRAGMA optimize |
+//! | `legacy` | logging SQL for members of release 0.1.0, and the switch to pages |
 //! | `flaw` | bugs that tests inject |
 //!
 //! # The path of a write
@@ -54,7 +55,7 @@
 //! committed once a majority that includes the leader holds it. Every node's writer then writes the
 //! pages to its database, and the leader's writer responds to the callers.
 //!
-//! While any member runs a release without page support, the log holds SQL that every node runs.
+//! While a member runs release 0.1.0, the writer logs the SQL instead of running it (`legacy`).
 //!
 //! # Invariants
 //!
@@ -79,6 +80,7 @@ mod flaw;
 pub(crate) mod fuzz;
 mod handle;
 mod joining;
+mod legacy;
 mod loads;
 mod maintenance;
 mod messages;

@@ -45,7 +45,7 @@ impl Api {
         if submission.statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
             return self.disallowed(form(Endpoint::Execute, params));
         }
-        if let Some(refusal) = self.refuse_for_first_releases(&submission.statements) {
+        if let Some(refusal) = self.refuse_if_legacy(&submission.statements) {
             return refusal;
         }
         let has_leader =

@@ -154,7 +154,7 @@ impl Api {
         if statements.is_empty() {
             return self.results(Answer { index: 0, outcomes: Vec::new() }, held, params, call);
         }
-        if let Some(refusal) = self.refuse_for_first_releases(&statements) {
+        if let Some(refusal) = self.refuse_if_legacy(&statements) {
             return refusal;
         }
         let limits = &self.settings.limits;
@@ -287,12 +287,9 @@ impl Api {
     }
 
     /// Rejects statements that a member running release 0.1.0 could not decode.
-    pub(in crate::api) fn refuse_for_first_releases(
-        &self,
-        statements: &[Statement],
-    ) -> Option<Reply> {
-        let is_readable = statements.iter().all(Statement::is_for_first_releases)
-            || self.node.cluster().members.values().all(|member| member.writes_pages);
+    pub(in crate::api) fn refuse_if_legacy(&self, statements: &[Statement]) -> Option<Reply> {
+        let is_readable =
+            statements.iter().all(Statement::is_for_first_releases) || !self.node.is_legacy();
         let sentence = "parameters must be either positional or a single object of named values \
             until all nodes of the cluster are upgraded";
         (!is_readable).then(|| reply::text(400, sentence))

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use self::consensus::ConsensusBoard;
 use self::writer::WriterBoard;
-use super::clocks::{self, Reading};
+use super::clocks::{self, Reading, SEED_STEP};
 use super::copying::Copying;
 use super::requests::ReadError;
 use super::status::ReadFaults;
 use super::unarchived::Unarchived;
+use crate::command::Stamp;
 use crate::db::fault::FaultKind;
 use crate::db::readers::ReadError as QueryError;
 use crate::os::{self, lock};
@@ -116,6 +117,15 @@ impl Board {
         // The current members decide, because peers may have joined since the last comparison.
         let is_alone = || self.consensus.with_raft(|view| view.membership.members.len() <= 1);
         if corrected != own && is_alone() { self.trust_clock(own) } else { corrected }
+    }
+
+    /// Issues the stamp after one with this seed. Its time is never before `earliest`.
+    pub(super) fn next_stamp(&self, earliest: i64, seed: u64) -> Stamp {
+        Stamp {
+            unix_milliseconds: self.now().max(earliest),
+            seed: seed.wrapping_add(SEED_STEP),
+            database_blocks_max: self.writer.database_blocks_max(),
+        }
     }
 
     /// Like `now`, after an operator has said that the clocks are right. A step back since the last

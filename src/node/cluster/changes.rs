@@ -148,7 +148,7 @@ fn join(
     is_heard: &impl Fn(&Member) -> bool,
 ) -> Result<Change, Refused> {
     check_sense(member)?;
-    if membership.write_pages() && !member.writes_pages {
+    if !membership.is_legacy() && !member.writes_pages {
         return Err(Refused(format!(
             "node {} runs an older release, which cannot read the log of this cluster: upgrade it first",
             member.id

@@ -73,9 +73,9 @@ impl Membership {
         Configuration::new(ids(true), ids(false))
     }
 
-    /// Whether writes are replicated as changed pages, which all members must support.
-    pub(in crate::node) fn write_pages(&self) -> bool {
-        self.members.values().all(|member| member.writes_pages)
+    /// Whether a member runs release 0.1.0, which cannot apply changed pages.
+    pub(in crate::node) fn is_legacy(&self) -> bool {
+        self.members.values().any(|member| !member.writes_pages)
     }
 
     pub(in crate::node) fn voters(&self) -> usize {

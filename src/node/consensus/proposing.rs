@@ -1,7 +1,7 @@
 //! Proposes client writes and the leader's own entries.
 //!
-//! Each entry is stamped with the leader's time and a seed. An entry that holds SQL needs both to
-//! apply identically on any node.
+//! An entry carries the leader's time and a seed. The archive finds states by the time, and content
+//! tags hold the seed. Changed pages keep the stamp that the writer gave them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use oneshot::TryRecvError;
 
 use super::Consensus;
 use crate::command::{Batch, Command, Parameters, Stamp, Statement, Work, restamp};
-use crate::node::clocks::{self, Reading, SEED_STEP};
+use crate::node::clocks::{self, Reading};
 use crate::node::cluster::membership::Member;
 use crate::node::messages::Order;
 use crate::node::proposals::{NewEntry, Proposal, Reply, Request, Waiting};
@@ -35,7 +35,7 @@ impl Consensus {
             return proposal.refuse(error);
         }
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
-        if is_run && self.memberships.latest().write_pages() {
+        if is_run && !self.memberships.latest().is_legacy() {
             return self.have_run(proposal);
         }
         self.propose_as_is(proposal);
@@ -200,10 +200,9 @@ impl Consensus {
 
     /// The time and the seed for the next entry.
     fn stamp(&mut self) -> Stamp {
-        self.clock = self.clock.max(self.board.now());
-        self.seed = self.seed.wrapping_add(SEED_STEP);
-        let database_blocks_max = self.board.writer.database_blocks_max();
-        Stamp { unix_milliseconds: self.clock, seed: self.seed, database_blocks_max }
+        let stamp = self.board.next_stamp(self.clock, self.seed);
+        (self.clock, self.seed) = (stamp.unix_milliseconds, stamp.seed);
+        stamp
     }
 }
 

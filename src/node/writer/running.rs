@@ -14,14 +14,14 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::Writer;
-use crate::command::{Asked, Command, PagesEntry, Stamp, Work};
+use crate::command::{Asked, Command, PagesEntry, Stamp};
 use crate::db::apply::{Applied, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::memory;
-use crate::node::clocks::SEED_STEP;
-use crate::node::loads::{Replaces, Staged};
+use crate::node::legacy::{self, Route};
+use crate::node::loads::Staged;
 use crate::node::messages::Event;
 use crate::node::proposals::{Job, Made, Proposal, Ran, Reply, Request, Runs};
 use crate::node::requests::{Allowance, ProposeError};
@@ -82,9 +82,23 @@ impl Writer {
             }
             return;
         }
-        if self.machine.standing().is_legacy() {
-            return self.begin_pages();
+        let has_requests = !self.saver().requests.is_empty();
+        match legacy::route(&self.board, self.machine.standing(), has_requests, self.is_free()) {
+            Route::Run => self.run_queued(),
+            Route::LogSql => self.log_sql(),
+            Route::LogSqlAndCompare => {
+                self.upkeep.ask_for_comparison();
+                self.log_sql();
+            }
+            Route::BeginPages => match legacy::begin_entry(&mut self.machine) {
+                Ok(made) => self.place(made, None),
+                Err(fault) => self.refuse_first(&fault),
+            },
+            Route::Wait => {}
         }
+    }
+
+    fn run_queued(&mut self) {
         // Requests that an entry had no place for need not wait for it, so they share its sync.
         let mut is_cut_short = false;
         while self.can_run(is_cut_short) {
@@ -129,48 +143,10 @@ impl Writer {
         saver.requests.drain(..count.max(1)).collect()
     }
 
-    /// Proposes the switch to page replication, which needs identical pages on all nodes. Nodes
-    /// that differ get this node's database, so it must first match a majority: a node of
-    /// release 0.1.0 may lack rows without knowing it. Until then, requests are replicated as SQL.
-    fn begin_pages(&mut self) {
-        let changed = self.machine.standing().changed.index;
-        let is_due = changed > 0 || !self.saver().requests.is_empty();
-        if !is_due || !self.is_free() {
-            return;
-        }
-        let (members, write_pages) = self
-            .board
-            .consensus
-            .with_raft(|view| (view.membership.members.len(), view.membership.write_pages()));
-        if !write_pages {
-            return self.place_as_sql();
-        }
-        if members > 1 && changed > 0 && !self.board.is_like_majority() {
-            self.upkeep.ask_for_comparison();
-            return self.place_as_sql();
-        }
-        let pages = match self.machine.sum_pages() {
-            Ok(pages) => pages,
-            Err(fault) => return self.refuse_first(&fault),
-        };
-        let command = Command { stamp: Stamp::default(), work: Work::Begin { changed, pages } };
-        let body = command.encode(&[]);
-        self.place(Made { command, body, ran: Vec::new() }, None);
-    }
-
-    /// Proposes the queued requests as SQL for every node to run.
-    fn place_as_sql(&self) {
+    fn log_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
-        for Request { job, payload, reply, bytes, .. } in requests {
-            self.board.remove_in_flight(bytes);
-            let (work, staged) = match job {
-                Job::Batch(batch) => (Work::Batch(batch), None),
-                Job::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
-            };
-            let command = Command { stamp: Stamp::default(), work };
-            let body = command.encode(&payload);
-            let (reply, allowance) = (Reply::One(reply), Allowance::Reserve);
-            let proposal = Proposal { command, body, reply, staged, allowance };
+        for request in requests {
+            let proposal = legacy::sql_entry(request, &self.board);
             self.saver().tell(Event::Place(proposal));
         }
     }
@@ -180,11 +156,7 @@ impl Writer {
         let (known, last) = (self.machine.standing().clock, self.stamped.unix_milliseconds);
         self.is_set_back &= known > last;
         let before = if self.is_set_back { last } else { known.max(last) };
-        self.stamped = Stamp {
-            unix_milliseconds: self.board.now().max(before),
-            seed: self.stamped.seed.wrapping_add(SEED_STEP),
-            database_blocks_max: self.board.writer.database_blocks_max(),
-        };
+        self.stamped = self.board.next_stamp(before, self.stamped.seed);
         self.stamped
     }
 
