@@ -40,15 +40,16 @@ pub(super) fn route(
     has_requests: bool,
     is_free: bool,
 ) -> Route {
+    // This comes first, because a loaded file starts a chain of pages in any cluster.
+    if is_legacy(board) {
+        return Route::LogSql;
+    }
     if !standing.is_legacy() {
         return Route::Run;
     }
     let has_data = standing.changed.index > 0;
     if !(is_free && (has_data || has_requests)) {
         return Route::Wait;
-    }
-    if is_legacy(board) {
-        return Route::LogSql;
     }
     let has_peers = board.consensus.with_raft(|view| view.membership.members.len() > 1);
     if has_peers && has_data && !board.is_like_majority() {
@@ -76,4 +77,76 @@ pub(super) fn begin_entry(machine: &mut StateMachine) -> Result<Made, Fault> {
     let command = Command { stamp: Stamp::default(), work: Work::Begin { changed, pages } };
     let body = command.encode(&[]);
     Ok(Made { command, body, ran: Vec::new() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::command::{Batch, parse_statements};
+    use crate::db::outcome::StatementResult;
+    use crate::node::directory::Directory;
+    use crate::node::directory::tests::settings;
+    use crate::node::{Accept, Handle, Member, Node, Settings};
+    use crate::raft::{EntryId, EntryKind};
+    use crate::storage::Entry;
+
+    const WAIT: Duration = Duration::from_secs(30);
+
+    /// Starts a sole voter whose replica runs release 0.1.0 and is down.
+    fn beside_old_replica(folder: &std::path::Path) -> Node {
+        let settings = Settings { checkpoint_entries: 1000, ..settings(folder) };
+        let mut directory = Directory::open(&settings).unwrap();
+        let own = settings.own_member(&directory.identity);
+        directory.bootstrap(own.clone()).unwrap();
+        let mut members = directory.membership().unwrap().1.clone();
+        let (id, raft_address) = ("old".to_owned(), "127.0.0.1:0".to_owned());
+        let old = Member { id, raft_address, is_voter: false, writes_pages: false, ..own };
+        members.members.insert(old.id.clone(), old);
+        let (id, body) = (EntryId { term: 1, index: 2 }, members.encode().into_bytes().into());
+        directory.log.append(&Entry { id, kind: EntryKind::Membership, body });
+        directory.log.sync().unwrap();
+        drop(directory);
+        Node::start(&settings).unwrap()
+    }
+
+    fn logged(handle: &Handle, index: u64) -> Work {
+        Command::decode(&handle.applied_entries(index, 1).unwrap()[0].body).unwrap().work
+    }
+
+    /// Runs a statement that must succeed, and returns what the log holds for it.
+    fn write(handle: &Handle, sql: &str) -> Work {
+        let payload = serde_json::json!([sql]).to_string();
+        let (statements, _) = parse_statements(payload.as_bytes()).unwrap();
+        let batch = Batch { statements, ..Batch::default() };
+        let answer = handle.execute(batch, payload.as_bytes(), WAIT).unwrap();
+        assert!(matches!(answer.outcomes[0].result, StatementResult::Written { .. }), "{answer:?}");
+        logged(handle, answer.index)
+    }
+
+    #[test]
+    fn the_log_holds_sql_until_the_old_member_is_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let node = beside_old_replica(folder.path());
+        let handle = node.handle();
+        assert!(matches!(write(&handle, "CREATE TABLE t(a)"), Work::Batch(_)));
+
+        let script = handle.load(&mut &b"INSERT INTO t VALUES(1);"[..], Accept::FileOrText, WAIT);
+        assert!(matches!(logged(&handle, script.unwrap().index), Work::Script { .. }));
+
+        let mut file = Vec::new();
+        let mut backup = handle.backup(&crate::node::Format::Binary, false).unwrap();
+        std::io::copy(&mut backup.source, &mut file).unwrap();
+        drop(backup);
+        handle.load(&mut &file[..], Accept::File, WAIT).unwrap();
+        assert!(
+            matches!(write(&handle, "INSERT INTO t VALUES(2)"), Work::Batch(_)),
+            "after a load"
+        );
+
+        handle.remove("old").unwrap();
+        assert!(matches!(write(&handle, "INSERT INTO t VALUES(3)"), Work::Pages(_)));
+        node.stop();
+    }
 }

@@ -34,8 +34,7 @@ impl Consensus {
         {
             return proposal.refuse(error);
         }
-        let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
-        if is_run && !self.memberships.latest().is_legacy() {
+        if matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. }) {
             return self.have_run(proposal);
         }
         self.propose_as_is(proposal);
@@ -61,7 +60,7 @@ impl Consensus {
         }
     }
 
-    /// Sends a request to the writer, which runs it and proposes the changes.
+    /// Sends a request to the writer, which proposes its entry.
     fn have_run(&mut self, proposal: Proposal) {
         if let Err(refusal) = self.core.check_leads() {
             return proposal.refuse(refused(refusal));
@@ -249,6 +248,7 @@ mod tests {
     use crate::node::consensus::changing::Changes;
     use crate::node::consensus::memberships::Memberships;
     use crate::node::consensus::peers::Peers;
+    use crate::node::legacy;
     use crate::node::messages::{Arrival, Event, Order};
     use crate::node::peer_requests::{Copies, Gate};
     use crate::raft::{Content, Core, HardState, Head, Message, Payload, Start};
@@ -328,6 +328,15 @@ mod tests {
         answer
     }
 
+    /// Does what the writer of a legacy cluster does with the requests that it was sent.
+    fn log_sql(consensus: &mut Consensus, orders: &Receiver<Order>) {
+        for order in orders.try_iter() {
+            if let Order::Run(request) = order {
+                consensus.step(Event::Place(legacy::sql_entry(request, &consensus.board)));
+            }
+        }
+    }
+
     #[test]
     fn what_only_a_liar_can_say_is_dropped_and_does_not_end_the_process() {
         let folder = tempfile::tempdir().unwrap();
@@ -358,20 +367,26 @@ mod tests {
     #[test]
     fn what_a_full_disk_takes_back_is_refused_and_no_longer_counted() {
         let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, _orders) = leader(folder.path());
+        let (mut consensus, orders) = leader(folder.path());
+        consensus.process_ready();
+        log_sql(&mut consensus, &orders);
         consensus.process_ready();
         assert_eq!(consensus.core.last().index, 3, "it has introduced itself");
+        let unsaved: Vec<Order> = orders.try_iter().collect();
         // The failure arrives after a further proposal that the writer has not seen.
         let answer = propose(&mut consensus);
+        log_sql(&mut consensus, &orders);
         let before = consensus.board.bytes_in_flight();
         consensus.step(Event::AppendFailed { last: EntryId { term: 2, index: 2 } });
         assert!(matches!(answer.try_recv(), Ok(Err(ProposeError::NoRoom(_)))), "nobody waits");
         let one = before / 2;
         assert_eq!(consensus.board.bytes_in_flight(), one, "the rest is the writer's to remove");
-        // The changes from the command line are proposed again.
+        // The changes from the command line are proposed again once the writer has failed them.
+        drop(unsaved);
+        consensus.poll_introduction();
         consensus.introduce();
+        log_sql(&mut consensus, &orders);
         assert_eq!(consensus.core.last().index, 3);
-        assert_eq!(consensus.state.introduced_at, Some(3));
     }
 
     #[test]

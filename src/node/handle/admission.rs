@@ -5,16 +5,15 @@ use std::sync::Arc;
 use super::Inner;
 use crate::command::{Batch, Work, parse_statements};
 use crate::memory::{self, Short};
-use crate::node::legacy;
 use crate::node::messages::{Event, Order};
 use crate::node::proposals::{Proposal, Request};
 use crate::node::requests::{Answer, ProposeError};
 
 impl Inner {
-    /// Sends a write to the writer if it has to run first, otherwise to the consensus thread.
+    /// Sends SQL to the writer of a leader, and anything else to the consensus thread.
     pub(in crate::node) fn submit(&self, proposal: Proposal) -> Result<(), ProposeError> {
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
-        if is_run && self.board.consensus.is_leading() && !legacy::is_legacy(&self.board) {
+        if is_run && self.board.consensus.is_leading() {
             self.board.admit(&proposal)?;
             let request = Request::new(proposal, None, &Arc::clone(&self.board));
             return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
