@@ -6,6 +6,7 @@
 //! release 0.1.0 may lack rows without knowing it. `db::legacy` applies these entries.
 
 use super::board::Board;
+use super::handle::Handle;
 use super::loads::Replaces;
 use super::proposals::{Job, Made, Proposal, Reply, Request};
 use super::requests::Allowance;
@@ -28,8 +29,14 @@ pub(super) enum Route {
     Wait,
 }
 
-/// Whether a member runs release 0.1.0.
-pub(super) fn is_legacy(board: &Board) -> bool {
+impl Handle {
+    /// Whether a member runs release 0.1.0, so that the log must hold SQL that it can read. Cheap.
+    pub(crate) fn is_legacy(&self) -> bool {
+        is_legacy(&self.inner.board)
+    }
+}
+
+fn is_legacy(board: &Board) -> bool {
     board.consensus.with_raft(|view| view.membership.is_legacy())
 }
 
@@ -88,7 +95,7 @@ mod tests {
     use crate::db::outcome::StatementResult;
     use crate::node::directory::Directory;
     use crate::node::directory::tests::settings;
-    use crate::node::{Accept, Handle, Member, Node, Settings};
+    use crate::node::{Accept, Member, Node, Settings};
     use crate::raft::{EntryId, EntryKind};
     use crate::storage::Entry;
 

@@ -24,7 +24,6 @@ use self::report::Identity;
 use super::board::{Board, NotApplied};
 use super::cluster::changes::ChangeRequest;
 use super::copying::IncomingCopy;
-use super::legacy;
 use super::loads::{HAND_OVER_STILL_MAX, Loads, Replaces, Staged};
 use super::messages::{Event, Order};
 use super::proposals::{Proposal, Reply};
@@ -414,11 +413,6 @@ impl Handle {
     /// Whether this node is the leader and may serve reads and writes. Cheap.
     pub fn is_leader(&self) -> bool {
         self.inner.board.consensus.is_leading()
-    }
-
-    /// Whether a member runs release 0.1.0, so that the log must hold SQL that it can read. Cheap.
-    pub(crate) fn is_legacy(&self) -> bool {
-        legacy::is_legacy(&self.inner.board)
     }
 
     /// Whether a leader is known: this node or another.
