@@ -16,6 +16,7 @@ use crate::node::board::Needs;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::copying::Seen;
 use crate::node::messages::{Arrival, Copy, Install, Order};
+use crate::node::scrub::error::Declined;
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
 use crate::node::status::PeerStatus;
 use crate::os;
@@ -64,7 +65,7 @@ pub(super) struct Peers {
     recent_bytes: usize,
     /// Reply channels of open requests, keyed by sender and by whether the request is an append.
     slots: BTreeMap<(NodeId, bool), Sender<Message>>,
-    /// Bodies of the entries received since the last `settle`.
+    /// Bodies of the entries received since the last `process_ready`.
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
     copy: Option<Copy>,
     pub(super) handing: BTreeMap<String, Handing>,
@@ -219,12 +220,12 @@ impl Consensus {
     }
 
     /// Sends the database to a member that requested it, regardless of its replication progress.
-    pub(super) fn send_copy(&self, to: &NodeId, reply: &Sender<Result<(), String>>) {
+    pub(super) fn send_copy(&self, to: &NodeId, reply: &Sender<Result<(), Declined>>) {
         let is_member = self.core.configuration().members().any(|id| id == to);
         let answer = if !self.core.is_established() {
-            Err("this node does not lead".to_owned())
+            Err(Declined::NotLeader)
         } else if !is_member {
-            Err(format!("{to} is not a member"))
+            Err(Declined::NotMember(to.clone()))
         } else {
             self.peers.links.snapshot(to, self.core.term(), self.memberships.index());
             Ok(())
@@ -237,9 +238,9 @@ impl Consensus {
         if self.core.leader() != Some(from) {
             return;
         }
-        self.board.consensus.post_leader_heard();
+        self.board.consensus.note_leader_heard();
         if let Some(commit) = commit {
-            self.board.post_catch_up_to(commit);
+            self.board.set_catch_up_to(commit);
         }
     }
 
@@ -286,9 +287,9 @@ impl Consensus {
         self.peers.links.append(append, recent, self.memberships.index());
     }
 
-    pub(super) fn look_after_peers(&mut self) {
+    pub(super) fn check_peers(&mut self) {
         self.board.copying().review(self.core.last().index, |id| self.seen(id));
-        self.board.consensus.post_needs(self.needs());
+        self.board.consensus.set_needs(self.needs());
         self.answer_if_held();
         self.ask_holders_again();
         self.note_forgetful();

@@ -58,13 +58,17 @@ impl Neighbours {
 
     /// Handles the call `name`. An error is a message for the calling node.
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
-        match name {
+        let answer = match name {
             "greet" => Ok(super::greeting::answer(question, &self.doorstep, self)),
             "digest" => self.digests.answer(&self.handle, question),
             "body" => scrub::answer_body(&self.handle, question),
             "state" => scrub::answer_repair(&self.handle, question),
-            _ => calls::answer(name, question, &self.doorstep, self).map_err(|why| why.to_string()),
-        }
+            _ => {
+                return calls::answer(name, question, &self.doorstep, self)
+                    .map_err(|why| why.to_string());
+            }
+        };
+        answer.map_err(|why| why.to_string())
     }
 
     pub(in crate::node) fn ask(
@@ -153,7 +157,7 @@ impl Neighbours {
                     log::error!("{fault}: correct the clock; this node avoids leading until then");
                 }
                 is_told = fault.is_some();
-                self.handle.inner.board.post_clock(reading);
+                self.handle.inner.board.set_clock_reading(reading);
                 let is_complete = is_compared && answers.len() == peers.len();
                 last = is_complete.then(|| (reading, peers.into_keys().collect()));
             }

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::Writer;
-use crate::command::{Asked, Command, PagesEntry, Stamp, Work};
+use crate::command::{Asked, Command, PagesEntry, Stamp};
 use crate::db::apply::{Applied, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::memory;
-use crate::node::clocks::SEED_STEP;
-use crate::node::loads::{Replaces, Staged};
+use crate::node::legacy::{self, Route};
+use crate::node::loads::Staged;
 use crate::node::messages::Event;
 use crate::node::proposals::{Job, Made, Proposal, Ran, Reply, Request, Runs};
 use crate::node::requests::{Allowance, ProposeError};
@@ -75,16 +75,30 @@ impl Writer {
             self.machine.drop_draft();
             // Time may be set back while another node leads.
             (self.stamped.unix_milliseconds, self.is_set_back) = (0, false);
-            self.board.post_like_majority(false);
+            self.board.set_like_majority(false);
             let requests = std::mem::take(&mut self.saver().requests);
             for request in requests {
                 request.refuse(&self.board, ProposeError::NotLeader);
             }
             return;
         }
-        if self.machine.standing().chain.is_none() {
-            return self.begin_pages();
+        let has_requests = !self.saver().requests.is_empty();
+        match legacy::route(&self.board, self.machine.standing(), has_requests, self.is_free()) {
+            Route::Run => self.run_queued(),
+            Route::LogSql => self.log_sql(),
+            Route::LogSqlAndCompare => {
+                self.upkeep.ask_for_comparison();
+                self.log_sql();
+            }
+            Route::BeginPages => match legacy::begin_entry(&mut self.machine) {
+                Ok(made) => self.place(made, None),
+                Err(fault) => self.refuse_first(&fault),
+            },
+            Route::Wait => {}
         }
+    }
+
+    fn run_queued(&mut self) {
         // Requests that an entry had no place for need not wait for it, so they share its sync.
         let mut is_cut_short = false;
         while self.can_run(is_cut_short) {
@@ -124,53 +138,15 @@ impl Writer {
             recorded += Asked::bytes(request.payload.len(), batch.statements.len());
             recorded <= memory::scaled(RECORDS_BYTES_MAX)
         };
-        let count_max = if self.careful > 0 { 1 } else { REQUESTS_PER_ENTRY };
+        let count_max = if self.one_by_one > 0 { 1 } else { REQUESTS_PER_ENTRY };
         let count = saver.requests.iter().take(count_max).take_while(is_batch).count();
         saver.requests.drain(..count.max(1)).collect()
     }
 
-    /// Proposes the switch to page replication, which needs identical pages on all nodes. Nodes
-    /// that differ get this node's database, so it must first match a majority: a node of
-    /// release 0.1.0 may lack rows without knowing it. Until then, requests are replicated as SQL.
-    fn begin_pages(&mut self) {
-        let changed = self.machine.standing().changed.index;
-        let is_due = changed > 0 || !self.saver().requests.is_empty();
-        if !is_due || !self.is_free() {
-            return;
-        }
-        let (members, write_pages) = self
-            .board
-            .consensus
-            .with_raft(|view| (view.membership.members.len(), view.membership.write_pages()));
-        if !write_pages {
-            return self.place_as_sql();
-        }
-        if members > 1 && changed > 0 && !self.board.is_like_majority() {
-            self.upkeep.ask_for_comparison();
-            return self.place_as_sql();
-        }
-        let pages = match self.machine.sum_pages() {
-            Ok(pages) => pages,
-            Err(fault) => return self.refuse_first(&fault),
-        };
-        let command = Command { stamp: Stamp::default(), work: Work::Begin { changed, pages } };
-        let body = command.encode(&[]);
-        self.place(Made { command, body, ran: Vec::new() }, None);
-    }
-
-    /// Proposes the queued requests as SQL for every node to run.
-    fn place_as_sql(&self) {
+    fn log_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
-        for Request { job, payload, reply, bytes, .. } in requests {
-            self.board.settle(bytes);
-            let (work, staged) = match job {
-                Job::Batch(batch) => (Work::Batch(batch), None),
-                Job::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
-            };
-            let command = Command { stamp: Stamp::default(), work };
-            let body = command.encode(&payload);
-            let (reply, allowance) = (Reply::One(reply), Allowance::Reserve);
-            let proposal = Proposal { command, body, reply, staged, allowance };
+        for request in requests {
+            let proposal = legacy::sql_entry(request, &self.board);
             self.saver().tell(Event::Place(proposal));
         }
     }
@@ -180,11 +156,7 @@ impl Writer {
         let (known, last) = (self.machine.standing().clock, self.stamped.unix_milliseconds);
         self.is_set_back &= known > last;
         let before = if self.is_set_back { last } else { known.max(last) };
-        self.stamped = Stamp {
-            unix_milliseconds: self.board.now().max(before),
-            seed: self.stamped.seed.wrapping_add(SEED_STEP),
-            database_blocks_max: self.board.writer.database_blocks_max(),
-        };
+        self.stamped = self.board.next_stamp(before, self.stamped.seed);
         self.stamped
     }
 
@@ -210,7 +182,7 @@ impl Writer {
             Err(fault) => {
                 // Run them one by one to find the request that caused the fault.
                 let is_one = requests.len() == 1;
-                self.careful = if is_one { self.careful } else { requests.len() };
+                self.one_by_one = if is_one { self.one_by_one } else { requests.len() };
                 self.put_back(requests);
                 if is_one {
                     self.refuse_first(&fault);
@@ -218,7 +190,7 @@ impl Writer {
                 return false;
             }
         };
-        self.careful = self.careful.saturating_sub(1);
+        self.one_by_one = self.one_by_one.saturating_sub(1);
         let first = before.as_ref().map_or(0, |before| before.applied.len());
         let rest = requests.split_off(first + drafted.applied.len());
         let is_cut_short = !rest.is_empty();
@@ -236,14 +208,13 @@ impl Writer {
             }
         };
         if let Some((before, changes)) = before {
-            self.place(made(requests.drain(..first).collect(), before, Ok(&changes)), None);
+            let requests = requests.drain(..first).collect();
+            self.place(build_entry(requests, before, &Kept::Here(changes)), None);
         }
+        let made = build_entry(requests, drafted, &kept);
         match kept {
-            Kept::Here(changes) => self.place(made(requests, drafted, Ok(&changes)), None),
-            Kept::InBody(staged) => {
-                let made = made(requests, drafted, Err(staged.sha256()));
-                self.detach(made, staged);
-            }
+            Kept::Here(_) => self.place(made, None),
+            Kept::InBody(staged) => self.detach(made, staged),
         }
         is_cut_short
     }
@@ -288,7 +259,7 @@ impl Writer {
         // Nobody has seen these changes yet, so the state of an earlier time must not have them.
         command.stamp.unix_milliseconds = self.stamp().unix_milliseconds;
         for Ran { request, .. } in &ran {
-            self.board.settle(request.bytes);
+            self.board.remove_in_flight(request.bytes);
         }
         let results = ran.iter().flat_map(|ran| &ran.outcomes).map(Outcome::bytes).sum();
         let (_memory, _under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
@@ -344,8 +315,8 @@ fn changes_in_entry_max() -> u64 {
     memory::scaled(CHANGES_IN_ENTRY_MAX).max(CHANGES_IN_ENTRY_MIN) as u64
 }
 
-/// Builds the entry for a batch. `changes` is the changes (`Ok`) or their body's hash (`Err`).
-fn made(requests: Vec<Request>, drafted: Drafted, changes: Result<&[u8], &str>) -> Made {
+/// Builds the entry for a batch.
+fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
     let Drafted { applied, checksums, has_changes, event_bytes, .. } = drafted;
     let returns_rows = |request: &Request| match &request.job {
         Job::Batch(batch) => batch.returns_rows,
@@ -359,7 +330,10 @@ fn made(requests: Vec<Request>, drafted: Drafted, changes: Result<&[u8], &str>) 
         returns_rows: requests.iter().any(returns_rows),
         has_changes,
         event_bytes,
-        changes,
+        changes: match kept {
+            Kept::Here(changes) => Ok(changes),
+            Kept::InBody(staged) => Err(staged.sha256()),
+        },
         requests: &asked,
     };
     let body = entry.encode();
