@@ -78,9 +78,10 @@ fn an_idle_cluster_writes_nothing() {
         (std::mem::replace(&mut before, now.clone()) == now).then_some(())
     });
     std::thread::sleep(IDLE);
-    assert_eq!(look(), before, "an idle cluster has written");
+    let is_more = |(now, then): (&Writes, &Writes)| now.has_grown_since(then);
+    let idle = look();
+    assert!(!idle.iter().zip(&before).any(is_more), "it has written: {before:?}, {idle:?}");
     cluster.node(2).execute(&["INSERT INTO t VALUES(2)"]);
-    let is_more = |(now, then): (&Writes, &Writes)| now != then;
     eventually("a write is written by all", Duration::from_secs(60), || {
         look().iter().zip(&before).all(is_more).then_some(())
     });

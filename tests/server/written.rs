@@ -61,16 +61,17 @@ fn assert_idle(folder: &tempfile::TempDir, flags: &[&str]) {
         (std::mem::replace(&mut before, now.clone()) == now).then_some(())
     });
     std::thread::sleep(IDLE);
-    assert_eq!(look(&server), before, "an idle node has written");
+    let idle = look(&server);
+    assert!(!idle.has_grown_since(&before), "an idle node has written: {before:?}, {idle:?}");
     // Reads and probes do not write either.
     for target in ["/readyz", "/status", "/metrics", "/db/query?level=none&q=SELECT%20a%20FROM%20t"]
     {
         server.get(target);
     }
     let after = look(&server);
-    assert_eq!(after, before, "a read or a probe has written");
+    assert!(!after.has_grown_since(&idle), "a read or a probe has written: {idle:?}, {after:?}");
     server.execute(&["INSERT INTO t VALUES(2)"]);
-    assert!(look(&server).dirtied > before.dirtied, "writes are seen at all");
+    assert!(look(&server).dirtied > after.dirtied, "writes are seen at all");
 }
 
 fn written(server: &Server) -> Value {

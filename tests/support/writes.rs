@@ -5,6 +5,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+/// The first read of a file sets its access time, and the reader is charged for the inode's page.
+const ACCESS_TIME_BYTES: u64 = 4 * 4096;
+
 /// A file's length, mtime and ctime (in nanoseconds).
 type File = (u64, i128, i128);
 
@@ -32,6 +35,11 @@ impl Writes {
         let mut files = BTreeMap::new();
         look(directory, &mut files);
         Self { dirtied: number(pid, "write_bytes:"), files }
+    }
+
+    /// Whether the process has written anything since `before`.
+    pub(crate) fn has_grown_since(&self, before: &Self) -> bool {
+        self.files != before.files || self.dirtied > before.dirtied + ACCESS_TIME_BYTES
     }
 }
 
