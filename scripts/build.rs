@@ -36,8 +36,8 @@ const SQLITE_OPTIONS: &[&str] = &[
     "USE_URI",
 ];
 
-/// Saves 200 kB in the profile `small`.
-const PACK_RELOCATIONS: &str = "-Wl,-z,pack-relative-relocs";
+/// For the profile `small`. They pack the relocations, and merge functions with the same code.
+const LINKER_OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
 fn main() {
     println!("cargo::rerun-if-changed=scripts/build.rs");
@@ -48,8 +48,11 @@ fn main() {
     // The tests build an extension.
     println!("cargo::rustc-env=SQLITE_HEADERS={}", variable("DEP_SQLITE3_INCLUDE"));
     let is_native = variable("HOST") == variable("TARGET");
-    if variable("OPT_LEVEL") == "s" && is_native && can_pack_relocations().unwrap_or(false) {
-        println!("cargo::rustc-link-arg-bins={PACK_RELOCATIONS}");
+    if variable("OPT_LEVEL") == "z" && is_native {
+        for option in LINKER_OPTIONS.iter().filter(|option| can_link_with(option).unwrap_or(false))
+        {
+            println!("cargo::rustc-link-arg-bins={option}");
+        }
     }
 }
 
@@ -123,16 +126,16 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Only glibc 2.36 and newer can load such a program, and old linkers lack the option. So this
-/// links and runs an empty program with it.
-fn can_pack_relocations() -> io::Result<bool> {
+/// Links and runs an empty program. Some linkers lack an option, and only glibc 2.36 and newer can
+/// load packed relocations.
+fn can_link_with(option: &str) -> io::Result<bool> {
     let program = Path::new(&variable("OUT_DIR")).join("probe");
     let source = program.with_extension("rs");
     fs::write(&source, "fn main() {}")?;
     let mut rustc = Command::new(variable("RUSTC"));
     rustc.args(variable("CARGO_ENCODED_RUSTFLAGS").split_terminator('\x1f'));
     rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
-    rustc.arg(format!("-Clink-arg={PACK_RELOCATIONS}")).arg(source).arg("-o").arg(&program);
+    rustc.arg(format!("-Clink-arg={option}")).arg(source).arg("-o").arg(&program);
     Ok(rustc.output()?.status.success() && Command::new(program).output()?.status.success())
 }
 

@@ -176,6 +176,7 @@ const DEPENDENCIES: &[&str] = &[
     "encoding_rs",
     "flate2",
     "httparse",
+    "idna_adapter",
     "if-addrs",
     "indicatif",
     "jiff",
