@@ -11,11 +11,12 @@ use crate::{api, auth, backup, command, db, http, node, raft, storage, transport
 pub type Target = fn(&[u8]);
 
 /// All targets by name. Each has a corpus folder of the same name.
-pub const TARGETS: [(&str, Target); 16] = [
+pub const TARGETS: [(&str, Target); 17] = [
     ("catalogue", backup::fuzz::catalogue),
     ("configuration", backup::fuzz::configuration),
     ("entry", command::fuzz::entry),
     ("frame", transport::fuzz::frame),
+    ("hrana", api::fuzz::hrana),
     ("http", http::fuzz::connection),
     ("log", storage::fuzz::log),
     ("mark", db::fuzz::mark),

@@ -4,7 +4,7 @@ use super::encode::reply;
 use super::guards::{foreign, hosts};
 use super::params::{Origin, Params};
 use super::routes::{Match, Permission, Route};
-use super::{Api, RQLITE_VERSION, VERSION, routes};
+use super::{Api, RQLITE_VERSION, VERSION, hrana, routes};
 use crate::auth::{Credentials, Needed, Verdict};
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
@@ -53,6 +53,9 @@ impl Api {
             return reply::text(403, foreign::REFUSAL);
         }
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
+            Match::Route(route) if route.permission == Permission::ByStatement => {
+                (hrana::routes::in_json(self.answer_route(route, request, origin)), None)
+            }
             Match::Route(route) => (self.answer_route(route, request, origin), route.content_type),
             Match::WrongMethod(other) => {
                 let refusal = self.refusal(request, other.permission);

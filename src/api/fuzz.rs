@@ -4,9 +4,12 @@ use super::Limits;
 use super::body::{Submission, parse_json, parse_text};
 use super::cluster::members::{only_id, target_of};
 use super::encode::json::{indent, push_string};
+use super::hrana::Baton;
+use super::hrana::parse::{self, Endpoint, Request};
 use super::params::Params;
 use super::queue::inside;
 use crate::command::{Batch, Command, Stamp, Statement, Work, parse_statements};
+use crate::db::session::Step;
 use crate::duration::Span;
 use crate::text::is_utf16;
 
@@ -66,4 +69,24 @@ fn survives_the_log(submission: &Submission) {
     let command = Command { stamp: Stamp::default(), work };
     let entry = command.encode(&submission.payload);
     assert_eq!(Command::decode(&entry), Ok(command), "the entry says something else");
+}
+
+/// A body of Hrana, and a baton.
+pub(crate) fn hrana(data: &[u8]) {
+    for endpoint in [Endpoint::Pipeline, Endpoint::Cursor, Endpoint::Execute, Endpoint::Batch] {
+        let Ok(pipeline) = parse::parse(data, endpoint) else { continue };
+        for request in pipeline.requests {
+            let Request::Batch(steps) = request else { continue };
+            for (place, (condition, _)) in steps.into_iter().enumerate() {
+                let step = Step { condition, ..Step::new(Statement::plain("SELECT 1")) };
+                let is_due = |later| step.is_due(&[vec![true; place], vec![later]].concat(), true);
+                assert_eq!(is_due(false), is_due(true), "a condition looks at its own step");
+            }
+        }
+    }
+    let text = String::from_utf8_lossy(data);
+    Step::describing(&text).is_described_apart();
+    if let Some(baton) = Baton::decode(&text, "owner") {
+        assert!(Baton::decode(&baton.encode("owner"), "owner").is_some(), "a baton as written");
+    }
 }

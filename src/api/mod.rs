@@ -11,6 +11,7 @@
 //! | `params`, `body` | request parsing |
 //! | `guards/` | limits, the memory budget, CSRF and DNS rebinding |
 //! | `sql/`, `queue/` | `/db/execute`, `/db/query`, `/db/request`, `/db/sql`, `/db/history` |
+//! | `hrana/` | libSQL's protocol, with sessions: `/v2/pipeline` and the routes beside it |
 //! | `copies/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo` |
 //! | `archive/` | `/db/archive` and the routes below it |
 //! | `cluster/` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
@@ -34,6 +35,7 @@ pub mod forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod guards;
+mod hrana;
 mod monitoring;
 mod offline;
 mod params;
@@ -143,6 +145,7 @@ pub struct Api {
     queue: Queue,
     memory: Memory,
     once: once::Once,
+    spent: hrana::Spent,
     scratch: Arc<scratch::Scratch>,
     started: Instant,
     started_wall: Duration,
@@ -168,6 +171,7 @@ pub fn start(
     let handle = node.clone();
     let api = Api {
         once: once::Once::default(),
+        spent: hrana::Spent::default(),
         scratch: scratch::Scratch::new(node.folder(), move || handle.disk().free_bytes_min),
         node,
         listener,

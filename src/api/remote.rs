@@ -2,6 +2,8 @@
 //!
 //! Every endpoint that needs the leader calls this first. The transport is in `forward`.
 
+use std::time::Duration;
+
 use super::Api;
 use super::encode::errors::Failure;
 use super::encode::reply;
@@ -13,11 +15,17 @@ use super::params::{Flag, Origin, Params};
 use crate::http::{Method, Reply, Request};
 use crate::stats::{self, Stat};
 
+/// How long the leader may take for a session's request, such as a migration. The wait also ends
+/// when the client goes or the leader changes.
+const SESSION_WAIT_MAX: Duration = Duration::from_hours(1);
+
 /// The kind of request being forwarded.
 #[derive(Clone, Copy)]
 pub(super) enum Task {
     /// SQL statements. Errors go in the response's top-level `error`.
     Data(Form),
+    /// The statements of a session. Its clients cannot name a timeout.
+    Session,
     /// A cluster management request.
     Small,
     /// A database upload.
@@ -63,7 +71,7 @@ impl Api {
             Carried::Unread => Upload::Stream(stream),
         };
         let terms = Terms {
-            timeout: params.timeout,
+            timeout: if matches!(task, Task::Session) { SESSION_WAIT_MAX } else { params.timeout },
             retries: params.retries,
             is_transfer: matches!(task, Task::Transfer | Task::Backup),
             watch: Some(self.remote.watch(client)),
@@ -111,7 +119,7 @@ impl Api {
                 };
                 match task {
                     Task::Data(form) => self.fail_results(lost, request, params, form),
-                    Task::Small | Task::Transfer | Task::Backup => self.fail(lost, request, params),
+                    _ => self.fail(lost, request, params),
                 }
             }
         }
@@ -143,6 +151,7 @@ fn unauthorised(request: &Request<'_>, task: Task) -> Reply {
         Task::Data(Form { endpoint: Endpoint::Execute, .. }) => "Execute",
         Task::Data(Form { endpoint: Endpoint::Query, .. }) => "query",
         Task::Data(Form { endpoint: Endpoint::Request, .. }) => "Request",
+        Task::Session => "session",
         Task::Transfer => "load",
         Task::Backup => "backup",
         Task::Small if request.method == Method::Delete => "remove",

@@ -9,6 +9,7 @@ use super::archive::{changes, past, revert};
 use super::cluster::{members, scrub};
 use super::copies::{backup, delta, digest, inspect, load, undo};
 use super::encode::reply::{self, JSON, PLAIN};
+use super::hrana::routes as hrana;
 use super::monitoring::{health, metrics, status};
 use super::params::Params;
 use super::sql::{analyze, history, statements};
@@ -24,6 +25,8 @@ pub(super) enum Permission {
     Execute,
     Query,
     QueryAndExecute,
+    /// Each statement needs `query` or `execute`, which the route checks itself.
+    ByStatement,
     Backup,
     BackupAndQuery,
     BackupAndLoad,
@@ -40,7 +43,7 @@ impl Permission {
     /// Returns the user permissions, all of which are required.
     pub(super) const fn needed(self) -> &'static [auth::Permission] {
         match self {
-            Self::None => &[],
+            Self::None | Self::ByStatement => &[],
             Self::Execute => &[auth::Permission::Execute],
             Self::Query => &[auth::Permission::Query],
             Self::QueryAndExecute => &[auth::Permission::Query, auth::Permission::Execute],
@@ -58,6 +61,9 @@ impl Permission {
     }
 
     pub(super) fn names(self) -> Vec<&'static str> {
+        if self == Self::ByStatement {
+            return vec!["query or execute"];
+        }
         self.needed().iter().map(|one| one.name()).collect()
     }
 }
@@ -103,7 +109,9 @@ pub(super) struct Route {
 impl Route {
     /// Whether it reads or writes the database. The others are for monitoring and administration.
     pub(super) fn uses_database(&self) -> bool {
-        self.path.text().starts_with("/db/") || self.path == Exact("/boot")
+        self.path.text().starts_with("/db/")
+            || matches!(self.path, Exact("/boot" | "/dump"))
+            || self.permission == Permission::ByStatement
     }
 
     /// Whether it checks a file or a script, or loads one.
@@ -137,6 +145,11 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Prefix("/db/query"), Permission::Query, statements::query, Some(Stat::Queries), Some(JSON)),
     route(Post, Prefix("/db/query"), Permission::Query, statements::query, Some(Stat::Queries), Some(JSON)),
     route(Post, Prefix("/db/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
+    route(Post, Exact("/v2/pipeline"), Permission::ByStatement, hrana::pipeline, None, None),
+    route(Post, Exact("/v3/pipeline"), Permission::ByStatement, hrana::pipeline, None, None),
+    route(Post, Exact("/v3/cursor"), Permission::ByStatement, hrana::cursor, None, None),
+    route(Post, Exact("/v1/execute"), Permission::ByStatement, hrana::execute, None, None),
+    route(Post, Exact("/v1/batch"), Permission::ByStatement, hrana::batch, None, None),
     route(Get, Prefix("/db/sql"), Permission::Query, analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Post, Prefix("/db/sql"), Permission::Query, analyze::sql, Some(Stat::Analyses), Some(JSON)),
     route(Get, Prefix("/db/backup"), Permission::Backup, backup::backup, Some(Stat::Backups), None),
@@ -175,6 +188,11 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Prefix("/debug/pprof"), Permission::Status, no_profiles, None, None),
     route(Get, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
     route(Head, Prefix("/console"), Permission::Ui, console::console, Some(Stat::Ui), Some(JSON)),
+    route(Get, Exact("/dump"), Permission::Backup, hrana::dump, Some(Stat::Backups), None),
+    route(Get, Exact("/health"), Permission::Ready, hrana::health, None, None),
+    route(Get, Exact("/version"), Permission::Status, hrana::version, None, None),
+    route(Get, Exact("/v2"), Permission::None, hrana::probe, None, None),
+    route(Get, Exact("/v3"), Permission::None, hrana::probe, None, None),
     route(Get, Exact("/"), Permission::None, to_console, None, Some("text/html; charset=utf-8")),
 ];
 
@@ -183,6 +201,11 @@ const FORWARDED: &[Path] = &[
     Prefix("/db/execute"),
     Prefix("/db/query"),
     Prefix("/db/request"),
+    Exact("/v2/pipeline"),
+    Exact("/v3/pipeline"),
+    Exact("/v3/cursor"),
+    Exact("/v1/execute"),
+    Exact("/v1/batch"),
     Prefix("/db/backup"),
     Exact("/db/delta"),
     Exact("/db/checksums"),
@@ -291,7 +314,7 @@ mod tests {
             assert!(same.into_iter().all(|other| other.permission == route.permission));
         }
         let open = ROUTES.iter().filter(|route| route.permission == Permission::None);
-        assert_eq!(open.map(|route| route.path.text()).collect::<Vec<_>>(), ["/"]);
+        assert_eq!(open.map(|route| route.path.text()).collect::<Vec<_>>(), ["/v2", "/v3", "/"]);
     }
 
     #[test]

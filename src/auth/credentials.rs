@@ -1,7 +1,7 @@
-//! Parses the `Authorization` header (HTTP Basic authentication, RFC 7617).
+//! Parses the `Authorization` header: Basic (RFC 7617) or Bearer (RFC 6750).
 //!
 //! Name and password are bytes, because clients may send invalid UTF-8. Such a name matches no
-//! user. The name ends at the first colon.
+//! user. The name ends at the first colon. A bearer token is a password without a name.
 
 use std::fmt;
 
@@ -31,15 +31,36 @@ impl Credentials {
         if values.next().is_some() {
             return Self::Malformed;
         }
-        let Some((scheme, token)) = value.trim().split_once(' ') else { return Self::Malformed };
-        if !scheme.eq_ignore_ascii_case("basic") {
-            return Self::Malformed;
+        let (scheme, token) = value.trim().split_once(' ').unwrap_or((value.trim(), ""));
+        match (scheme.to_ascii_lowercase().as_str(), token.trim_start()) {
+            // libSQL's Rust client sends this when it has no token.
+            ("bearer", "") => Self::None,
+            ("bearer", token) => Self::Basic { name: Vec::new(), password: token.into() },
+            ("basic", token) => Self::decode(token.as_bytes()),
+            _ => Self::Malformed,
         }
-        let Ok(bytes) = STANDARD.decode(token.trim_start()) else { return Self::Malformed };
-        let Some(colon) = bytes.iter().position(|byte| *byte == b':') else {
-            return Self::Malformed;
-        };
+    }
+
+    fn decode(base64: &[u8]) -> Self {
+        STANDARD.decode(base64).map_or(Self::Malformed, |bytes| Self::split(&bytes))
+    }
+
+    fn split(bytes: &[u8]) -> Self {
+        let Some(colon) = memchr::memchr(b':', bytes) else { return Self::Malformed };
         Self::Basic { name: bytes[..colon].to_vec(), password: bytes[colon + 1..].to_vec() }
+    }
+
+    /// The bearer token, if that is what the request has.
+    pub(super) fn token(&self) -> Option<&[u8]> {
+        match self {
+            Self::Basic { name, password } if name.is_empty() => Some(password),
+            _ => None,
+        }
+    }
+
+    /// Reads a token that is `user:password`, or the base64 of that.
+    pub(super) fn in_token(token: &[u8]) -> Self {
+        if token.contains(&b':') { Self::split(token) } else { Self::decode(token) }
     }
 
     /// Builds an `Authorization` header value.
@@ -78,10 +99,16 @@ mod tests {
         assert_eq!(read(&["Basic OmE6Yg=="]), basic(b"", b"a:b"), "the first colon counts");
         assert_eq!(read(&["Basic /zr+"]), basic(b"\xff", b"\xfe"));
         assert_eq!(read(&[&Credentials::header("a", "b:c")]), basic(b"a", b"b:c"));
-        for wrong in ["", "Basic", "Basic ", "Bearer QTpi", "Basic QTpi!", "Basic QTp", "BasicQTpi"]
+        for wrong in ["", "Basic", "Basic ", "Digest QTpi", "Basic QTpi!", "Basic QTp", "BasicQTpi"]
         {
             assert_eq!(read(&[wrong]), Credentials::Malformed, "{wrong}");
         }
+        assert_eq!(read(&["Bearer "]), Credentials::None);
+        assert_eq!(read(&["bearer QTpi"]).token(), Some(&b"QTpi"[..]));
+        assert_eq!(
+            [&b"QTpi"[..], b"A:b"].map(Credentials::in_token),
+            [basic(b"A", b"b"), basic(b"A", b"b")]
+        );
         assert_eq!(read(&["Basic bm9jb2xvbg=="]), Credentials::Malformed, "no colon");
         assert_eq!(read(&["Basic QTpi", "Basic QTpi"]), Credentials::Malformed, "two of them");
         assert_eq!(format!("{aladdin:?}"), "Basic(..)");

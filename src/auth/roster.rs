@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
+use sha2::{Digest as _, Sha256};
 
 use super::password::{BadPassword, Scheme, Stored};
 use super::permission::{Permission, Permissions};
@@ -34,6 +35,8 @@ pub(super) struct User {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     users: BTreeMap<String, User>,
+    /// The user of each bearer token, by the token's SHA-256.
+    tokens: BTreeMap<[u8; 32], String>,
     /// Permissions granted without a password.
     pub(super) everybody: Permissions,
     /// The password checked for unknown users, so that rejecting them takes equally long.
@@ -65,7 +68,7 @@ pub(super) enum BadEntry {
     NoObject,
     #[error("it is not JSON")]
     NotJson,
-    #[error("there is no field {0:?}: the fields are username, password and perms")]
+    #[error("there is no field {0:?}: the fields are username, password, perms and tokens")]
     UnknownField(String),
     #[error("it has the field {0:?} twice")]
     SameField(String),
@@ -79,6 +82,10 @@ pub(super) enum BadEntry {
     SameUser,
     #[error("its password cannot be used: {0}")]
     Password(#[from] BadPassword),
+    #[error("its tokens are not an array of SHA-256 hashes, each of 64 hex digits")]
+    NoTokens,
+    #[error("a token must belong to one user with a name")]
+    SharedToken,
     #[error("its perms are not an array of names")]
     NoPermissions,
     #[error(
@@ -147,6 +154,11 @@ impl Roster {
 
     fn add(&mut self, entry: Entry) -> Result<(), BadEntry> {
         let permissions = entry.permissions;
+        for hash in entry.tokens {
+            if self.tokens.insert(hash, entry.name.clone()).is_some() || entry.name == EVERYBODY {
+                return Err(BadEntry::SharedToken);
+            }
+        }
         if entry.name == EVERYBODY {
             self.everybody = permissions;
             return Ok(());
@@ -186,6 +198,11 @@ impl Roster {
         self.users.get_key_value(name).map(|(name, user)| (name.as_str(), user))
     }
 
+    /// Looks up the user of a bearer token. The time that this takes tells only about its hash.
+    pub(super) fn owner_of(&self, token: &[u8]) -> Option<(&str, &User)> {
+        self.find(self.tokens.get(Sha256::digest(token).as_slice())?.as_bytes())
+    }
+
     pub(super) fn decoy(&self) -> Option<&Stored> {
         self.decoy.as_ref()
     }
@@ -210,6 +227,7 @@ impl Roster {
 struct Entry {
     name: String,
     password: Option<String>,
+    tokens: Vec<[u8; 32]>,
     permissions: Permissions,
 }
 
@@ -219,12 +237,13 @@ impl Entry {
             return Err(BadEntry::NoObject);
         }
         let Fields(fields) = serde_json::from_str(raw.get()).map_err(|_| BadEntry::NotJson)?;
-        let (mut name, mut password, mut permissions) = (None, None, None);
+        let (mut name, mut password, mut permissions, mut tokens) = (None, None, None, None);
         for (field, value) in fields {
             let is_first = match field.to_ascii_lowercase().as_str() {
                 "username" => name.replace(text(value, "username")?).is_none(),
                 "password" => password.replace(text(value, "password")?).is_none(),
                 "perms" => permissions.replace(names(value)?).is_none(),
+                "tokens" => tokens.replace(hashes(value)?).is_none(),
                 _ => return Err(BadEntry::UnknownField(field)),
             };
             if !is_first {
@@ -242,7 +261,7 @@ impl Entry {
             };
             allowed.insert(one);
         }
-        Ok(Self { name, password, permissions: allowed })
+        Ok(Self { name, password, tokens: tokens.unwrap_or_default(), permissions: allowed })
     }
 }
 
@@ -263,6 +282,13 @@ fn names(value: Value) -> Result<Vec<String>, BadEntry> {
             Err(BadEntry::NoPermissions)
         }
     }
+}
+
+fn hashes(value: Value) -> Result<Vec<[u8; 32]>, BadEntry> {
+    let hashes = names(value).ok().and_then(|texts| {
+        texts.iter().map(|text| crate::hex::sha256(&text.to_ascii_lowercase())).collect()
+    });
+    hashes.ok_or(BadEntry::NoTokens)
 }
 
 /// An object's fields in order, including duplicates.

@@ -115,6 +115,22 @@ impl Users {
         self.check_user(&generation, caller, address, Needed::All(&[]))
     }
 
+    /// The user that the credentials name. This does not verify them.
+    pub(crate) fn name_of(&self, caller: &Credentials) -> Option<String> {
+        let generation = Arc::clone(&os::lock(&self.now));
+        let by_name = |caller: &Credentials| match caller {
+            Credentials::Basic { name, .. } => generation.roster.find(name),
+            Credentials::None | Credentials::Malformed => None,
+        };
+        let found = match caller.token() {
+            Some(token) => {
+                generation.roster.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
+            }
+            None => by_name(caller),
+        };
+        found.map(|(name, _)| name.to_owned())
+    }
+
     fn check_user(
         &self,
         generation: &Generation,
@@ -123,7 +139,12 @@ impl Users {
         needed: Needed<'_>,
     ) -> Verdict {
         let everybody = generation.roster.everybody;
-        let (name, password) = match caller {
+        if let Some((_, user)) = caller.token().and_then(|it| generation.roster.owner_of(it)) {
+            let is_allowed = user.permissions.and(everybody).cover(needed);
+            return if is_allowed { Verdict::Allowed } else { Verdict::Refused };
+        }
+        let in_token = caller.token().map(Credentials::in_token);
+        let (name, password) = match in_token.as_ref().unwrap_or(caller) {
             Credentials::None => return Verdict::Refused,
             Credentials::Malformed => return self.refuse(address),
             Credentials::Basic { name, password } => (name, password),

@@ -65,6 +65,9 @@ pub struct Asked {
 }
 
 impl Asked {
+    /// The most that an entry records of a request's JSON.
+    pub(crate) const JSON_BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
     /// The recorded part of a request holds no more statements than this.
     pub(crate) const OUTCOMES_MAX: usize = REQUEST_BYTES_MAX / 4;
 

@@ -2,6 +2,7 @@
 //! programs that build one.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use super::Failure;
 use super::arguments::Arguments;
@@ -15,6 +16,10 @@ pub(crate) struct Extras {
     pub(crate) memory_bytes_max: Option<u64>,
     /// Whether `-http-max-conns` was given, and so does not follow from the budget.
     pub(crate) names_connections: bool,
+    /// The three `-tx-` flags. `None` means no limit.
+    pub(crate) idle_max: Option<Duration>,
+    pub(crate) blocking_idle_max: Option<Duration>,
+    pub(crate) blocking_max: Option<Duration>,
 }
 
 impl Extras {
@@ -25,6 +30,9 @@ impl Extras {
             recursive_triggers: values.switch("recursive-triggers"),
             memory_bytes_max: Some(values.count("memory-max")).filter(|bytes| *bytes > 0),
             names_connections: named.contains(&"http-max-conns"),
+            idle_max: values.span("tx-idle-timeout").if_positive(),
+            blocking_idle_max: values.span("tx-blocking-idle-timeout").if_positive(),
+            blocking_max: values.span("tx-blocking-timeout").if_positive(),
         })
     }
 }

@@ -277,6 +277,23 @@ pub(super) const TOPICS: &[Topic] = &[
                 "Approximate time limit for a write statement, counted in SQLite instructions; \
                  0: the built-in limit of some minutes",
             ),
+            Flag(
+                "tx-idle-timeout",
+                Span("10m"),
+                "Time that an open transaction or a temporary table outlives its last request; \
+                 0: no limit",
+            ),
+            Flag(
+                "tx-blocking-idle-timeout",
+                Span("5s"),
+                "Time that a transaction may be idle while another write waits; 0: no limit",
+            ),
+            Flag(
+                "tx-blocking-timeout",
+                Span("20s"),
+                "Time that other writes wait for one transaction, after which it may only end; \
+                 0: no limit",
+            ),
             Flag("db-max-result", Bytes(0), "Maximum result size of a read statement; 0: no limit"),
         ],
     },

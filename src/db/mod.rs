@@ -21,6 +21,7 @@
 //! | `sql/` | SQL as text: tokens, kinds of statements, where they end |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
 //! | `write/` | requests and scripts in the draft; changed pages into the database |
+//! | `session/` | the steps of a session, their results, and its state between requests |
 //! | `capture/` | the changed rows as events, for change data capture |
 //! | `query/` | the pool of read connections |
 //! | `files/` | mark, WAL, page checksums, checkpoints, recovery |
@@ -52,6 +53,7 @@ mod legacy;
 mod query;
 pub(crate) mod revert;
 mod run;
+pub(crate) mod session;
 mod sizes;
 mod sql;
 pub mod state_machine;
@@ -61,7 +63,9 @@ pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
+pub(crate) use query::view;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
-pub(crate) use run::{extensions, heap};
+pub(crate) use run::{extensions, heap, stepping};
 pub use sql::{incomplete, lexer, part, scan, splitter};
+pub(crate) use write::calls;
 pub use write::{apply, drafting};

@@ -66,7 +66,7 @@ pub(super) fn assemble<T>(
     // `Board::admit` limits the writes in this queue, and each other caller waits for its reply.
     let (orders, order_queue) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
-    let wires = Wires { events, orders, tasks, board: Arc::default() };
+    let wires = Wires { events, orders, tasks, board: Arc::default(), sessions: Arc::default() };
     let board = || Arc::clone(&wires.board);
     wires.board.set_restoring(settings.restores);
 
@@ -95,7 +95,7 @@ pub(super) fn assemble<T>(
     let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
 
     let doorstep = Doorstep::new(settings.own_member(&identity), identity.clone());
-    let Wires { events, orders, tasks, board } = wires;
+    let Wires { events, orders, tasks, board, sessions } = wires;
     let identity = Identity { id: identity.id, directory: settings.directory.clone() };
     let scrub = ScrubHandle { tasks, state: Arc::default() };
     publish_known_damage(&board, &readers.path(), &settings.directory);
@@ -104,6 +104,7 @@ pub(super) fn assemble<T>(
         orders,
         board,
         readers,
+        sessions,
         backups,
         loads,
         log,

@@ -7,6 +7,16 @@ pub(super) enum Flaw {
     AnswersForVoid,
     /// A body that has become the database is reused when the same file is loaded again.
     UsedFileStaysBody,
+    /// A transaction writes although the database has changed since it read.
+    WritesOnStaleRead,
+    /// A transaction shows its client data of entries that are not committed.
+    ShowsUncommitted,
+    /// A COMMIT is answered when it has run in the draft.
+    CommitAnsweredEarly,
+    /// The statements after the loss of a transaction commit one by one.
+    LostSlipsIntoAutocommit,
+    /// A COMMIT with an unknown outcome is reported as rolled back.
+    UnknownCountsAsLost,
 }
 
 /// Always false outside unit tests.

@@ -9,11 +9,14 @@ use super::board::Board;
 use super::handle::Handle;
 use super::loads::Replaces;
 use super::proposals::{Job, Made, Proposal, Reply, Request};
-use super::requests::Allowance;
+use super::requests::{Allowance, ProposeError};
 use crate::command::{Command, Stamp, Work};
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
 use crate::db::state_machine::StateMachine;
+
+const NO_SESSIONS: &str = "a session cannot write until all nodes of the cluster are upgraded from \
+                           release 0.1.0; /db/execute works meanwhile";
 
 /// What the leader's writer does with the queued requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,17 +68,27 @@ pub(super) fn route(
     Route::BeginPages
 }
 
-/// Turns a request into an entry that holds its SQL.
-pub(super) fn sql_entry(request: Request, board: &Board) -> Proposal {
+/// Turns a request into an entry that holds its SQL. Refuses a session's call.
+pub(super) fn sql_entry(request: Request, board: &Board) -> Option<Proposal> {
     let Request { job, payload, reply, bytes, .. } = request;
     board.remove_in_flight(bytes);
     let (work, staged) = match job {
         Job::Batch(batch) => (Work::Batch(batch), None),
         Job::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
+        Job::Call(_) => {
+            drop(reply.send(Err(ProposeError::Refused(NO_SESSIONS.to_owned()))));
+            return None;
+        }
     };
     let command = Command { stamp: Stamp::default(), work };
     let body = command.encode(&payload);
-    Proposal { command, body, reply: Reply::One(reply), staged, allowance: Allowance::Reserve }
+    Some(Proposal {
+        command,
+        body,
+        reply: Reply::One(reply),
+        staged,
+        allowance: Allowance::Reserve,
+    })
 }
 
 /// Builds the entry that starts page replication.

@@ -14,6 +14,7 @@ use super::joining::error::Setback;
 use super::proposals::{NewEntry, Proposal, Request};
 use super::requests::MemberError;
 use super::scrub::error::{Declined, RepairError, ScrubError};
+use super::sessions::table::Sessions;
 use super::status::PeerStatus;
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
@@ -197,10 +198,11 @@ pub(super) enum Task {
 /// Receives the result of a task.
 pub(super) type TaskReply<E> = Sender<Result<(), E>>;
 
-/// The queues of the node's threads, and the board that they share.
+/// The queues of the node's threads, and the state that they share.
 pub(super) struct Wires {
     pub(super) events: Sender<Event>,
     pub(super) orders: Sender<Order>,
     pub(super) tasks: Sender<Task>,
     pub(super) board: Arc<Board>,
+    pub(super) sessions: Arc<Sessions>,
 }

@@ -32,6 +32,7 @@
 //! | `handle/` | the interface for callers: writes, reads, backups, digests, status, liveness |
 //! | `consensus/` | the consensus thread and its private state |
 //! | `writer/` | the writer thread and its private state |
+//! | `sessions/` | transactions and other state that span requests |
 //! | `cluster/` | the membership, the rules for changing it, identity and `peers.json` |
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
 //! | `scrub/` | finding and repairing corruption |
@@ -90,6 +91,7 @@ mod replay;
 mod requests;
 mod rescue;
 mod scrub;
+mod sessions;
 mod settings;
 mod start;
 mod status;
@@ -122,6 +124,11 @@ pub use requests::{
 };
 pub use rescue::{Rescued, rescue};
 pub use scrub::{Comparison, ScrubReport, ScrubStatus};
+pub(crate) use sessions::errand::{LOST, Sender};
+pub(crate) use sessions::running::{SessionError, Visit};
+pub(crate) use sessions::session::Session;
+pub(crate) use sessions::table::SessionKey;
+pub(crate) use sessions::tenure::SessionLimits;
 pub use settings::{Capture, ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
 pub use start::Node;
 pub use status::{

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use super::board::Board;
 use super::loads::Staged;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
-use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Work};
+use super::sessions::errand::Errand;
+use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Work, split_user};
 use crate::db::outcome::Outcome;
 use crate::memory::{self, Held};
 use crate::stats::{self, Stat};
@@ -39,6 +40,8 @@ pub(super) enum Job {
     Batch(Batch),
     /// An uploaded SQL script of any size.
     Script(Arc<Staged>),
+    /// Steps of a session.
+    Call(Arc<Errand>),
 }
 
 /// A client's request that the leader is to run.
@@ -74,6 +77,30 @@ impl Request {
         Self { given, stamp, job, payload, reply, bytes, allowance }
     }
 
+    pub(super) fn of_errand(errand: Arc<Errand>, reply: AnswerSender) -> Self {
+        let (job, stamp, allowance) = (Job::Call(errand), Stamp::default(), Allowance::Usual);
+        Self { given: None, stamp, job, payload: Vec::new(), reply, bytes: 0, allowance }
+    }
+
+    pub(super) fn errand(&self) -> Option<&Errand> {
+        if let Job::Call(errand) = &self.job { Some(errand) } else { None }
+    }
+
+    /// Whether it belongs to a transaction that is open in the draft, or was.
+    pub(super) fn continues(&self) -> bool {
+        self.errand().is_some_and(|errand| errand.call.continues)
+    }
+
+    pub(super) fn user(&self) -> Option<String> {
+        let recorded = || split_user(&self.payload).1.map(|it| String::from_utf8_lossy(it).into());
+        self.errand().map_or_else(recorded, |errand| errand.ticket.sender.user.clone())
+    }
+
+    /// Answers a session's call that has committed nothing.
+    pub(super) fn answer_without_entry(self) {
+        drop(self.reply.send(Ok(Answer { index: 0, outcomes: Vec::new() })));
+    }
+
     /// Fails a request that had no effect.
     pub(super) fn refuse(self, board: &Board, error: ProposeError) {
         board.remove_in_flight(self.bytes);
@@ -86,6 +113,14 @@ impl Request {
 pub(super) struct Ran {
     pub(super) request: Request,
     pub(super) outcomes: Vec<Outcome>,
+}
+
+impl Ran {
+    /// The memory of its results.
+    pub(super) fn bytes(&self) -> u64 {
+        let of_batch = || self.outcomes.iter().map(Outcome::bytes).sum();
+        self.request.errand().map_or_else(of_batch, Errand::result_bytes)
+    }
 }
 
 /// An entry ready to be proposed, with the requests that produced it.
@@ -199,15 +234,19 @@ pub(super) const BYTES_IN_FLIGHT_MAX: u64 = 512 << 20;
 
 impl Board {
     pub(super) fn admit(&self, proposal: &Proposal) -> Result<(), ProposeError> {
-        let bytes = self.bytes_in_flight() + proposal.body.len() as u64;
+        self.admit_bytes(proposal.body.len() as u64, proposal.allowance)
+    }
+
+    pub(super) fn admit_bytes(&self, own: u64, allowance: Allowance) -> Result<(), ProposeError> {
+        let bytes = self.bytes_in_flight() + own;
         // Writes whose callers have given up hold no part of the budget any more.
         let bytes_max = BYTES_IN_FLIGHT_MAX.min(memory::shares().requests.bytes());
-        if bytes > bytes_max && bytes > proposal.body.len() as u64 || bytes > BYTES_IN_FLIGHT_MAX {
+        if bytes > bytes_max && bytes > own || bytes > BYTES_IN_FLIGHT_MAX {
             return Err(ProposeError::Refused(format!(
                 "more than {bytes_max} bytes of writes wait for the disk; try again later"
             )));
         }
-        if proposal.allowance == Allowance::Usual
+        if allowance == Allowance::Usual
             && self.consensus.is_leading()
             && let Some(why) = self.writer.room().refusal(bytes)
         {

@@ -33,7 +33,7 @@ use crate::config::extras::Extras;
 use crate::db;
 use crate::extensions;
 use crate::http;
-use crate::node::Node;
+use crate::node::{Node, SessionLimits};
 use crate::os;
 use crate::tls::Doorkeeper;
 use crate::transport;
@@ -98,6 +98,8 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     let settings = settings::node(config, &parts, restore.is_some());
     let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
     let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
+    let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
+    node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
     let api_settings = settings::api(config, &parts);
     let (api, queue) =
         api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;

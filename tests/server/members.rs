@@ -97,7 +97,7 @@ fn the_next_leader_may_be_named_in_a_body_of_any_type() {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let ask = |body: &[u8]| server.client().request("POST", "/leader", &form, body).unwrap().text();
     let as_json = server.post("/leader", &json!({"id": "nobody"})).text();
-    assert!(as_json.contains("nobody"), "{as_json}");
+    assert!(as_json.contains("node not found"), "{as_json}");
     assert_eq!(ask(br#"{"id": "nobody"}"#), as_json);
     assert_eq!(ask(b"a=b"), ask(b""));
 }

@@ -36,6 +36,12 @@ impl Failure {
     }
 }
 
+impl From<Short> for Failure {
+    fn from(short: Short) -> Self {
+        Self::not_done(short.to_string())
+    }
+}
+
 impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
         match error {

@@ -55,6 +55,7 @@ fn tree(api: &Api) -> Value {
     put("node", node(api));
     put("os", operating_system());
     put("runtime", runtime());
+    put("sessions", sessions(api));
     put("store", store(api, &status));
     if let Some(backups) = &api.settings.backups {
         put("auto_backups", backups.status());
@@ -67,6 +68,28 @@ fn tree(api: &Api) -> Value {
         put("last_backup_time", json!(moment(Duration::from_millis(last_backup))));
     }
     Value::Object(tree)
+}
+
+fn sessions(api: &Api) -> Value {
+    let status = api.node.sessions();
+    let limit = |limit: Option<Duration>| duration::print(limit.unwrap_or_default());
+    let writer = status.holding.map(|holding| {
+        json!({
+            "user": holding.sender.user,
+            "address": holding.sender.address.to_string(),
+            "since": moment(holding.since),
+            "waiting": holding.waiting,
+            "waiting_users": holding.waiters,
+        })
+    });
+    json!({
+        "kept": status.kept,
+        "kept_bytes": status.bytes,
+        "writer": writer,
+        "idle_timeout": limit(status.limits.idle_max),
+        "blocking_idle_timeout": limit(status.limits.blocking_idle_max),
+        "blocking_timeout": limit(status.limits.blocking_max),
+    })
 }
 
 fn cluster(api: &Api, status: &Status) -> Value {

@@ -187,10 +187,8 @@ impl Api {
     fn writing_user(&self, request: &Request<'_>) -> Option<Vec<u8>> {
         let (users, needed) = (self.settings.users.as_ref()?, Needed::All(&[Permission::Execute]));
         let anybody = users.check(&Credentials::None, request.peer.ip(), needed);
-        match (anybody, Credentials::read(request.headers_named("Authorization"))) {
-            (Verdict::Refused, Credentials::Basic { name, .. }) => Some(name),
-            _ => None,
-        }
+        let name = || users.name_of(&Credentials::read(request.headers_named("Authorization")));
+        (anybody == Verdict::Refused).then(name).flatten().map(String::into_bytes)
     }
 
     fn read(

@@ -2,4 +2,5 @@
 
 pub mod readers;
 mod reading;
+pub(crate) mod view;
 mod watch;

@@ -13,6 +13,7 @@ use super::reading::Reader;
 use super::watch::Watch;
 use crate::command::Statement;
 use crate::db::check::load::immutable_uri;
+use crate::db::run::counters::Counters;
 use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::Outcome;
@@ -221,12 +222,12 @@ impl Readers {
         (pool.lent, pool.idle.len())
     }
 
-    fn lend(&self, beyond: usize) -> Result<Lent, ReadError> {
+    pub(super) fn lend(&self, beyond: usize) -> Result<Lent, ReadError> {
         let shared = &self.shared;
         let mut pool = shared.wait_for_turn(beyond)?;
         pool.lent += 1;
         let (reader, used_before) = (pool.idle.pop(), memory::used());
-        let mut lent = Lent { shared: Arc::clone(shared), reader, used_before };
+        let mut lent = Lent { shared: Arc::clone(shared), reader, used_before, is_counted: true };
         if let Some(reader) = &mut lent.reader {
             drop(pool);
             let bytes = usize::try_from(reader.bytes).unwrap_or(usize::MAX);
@@ -275,16 +276,17 @@ impl Shared {
             let watch = Arc::new(Watch::new(self.epoch, Arc::clone(&self.stopped)));
             let watched = Arc::clone(&watch);
             connection.progress_handler(PERIOD, Some(move || watched.must_end()))?;
-            Ok(Reader { connection, guard, watch, generation, foreign_keys: false, bytes: 0 })
+            let (counters, foreign_keys) = (Counters::install(&connection)?, false);
+            Ok(Reader { connection, guard, watch, counters, generation, foreign_keys, bytes: 0 })
         });
         let fault = |error| memory::shortage().map_or_else(|| Fault::of(&error), Fault::short_of);
         opened.map_err(|error| ReadError::Fault(fault(error)))
     }
 
-    fn take_back(&self, reader: Option<Reader>) {
+    fn take_back(&self, reader: Option<Reader>, is_counted: bool) {
         let reader = reader.filter(Reader::tidy);
         let mut pool = lock(&self.pool);
-        pool.lent -= 1;
+        pool.lent -= usize::from(is_counted);
         let mut surplus = None;
         if let Some(reader) = reader {
             let bytes = pool.idle.iter().fold(reader.bytes, |sum, idle| sum + idle.bytes);
@@ -327,21 +329,41 @@ pub(super) struct Lent {
     reader: Option<Reader>,
     /// What this thread's job used without the connection.
     used_before: u64,
+    /// Whether it counts against the pool's limit.
+    is_counted: bool,
 }
 
 impl Lent {
     pub(super) fn reader(&self) -> &Reader {
         self.reader.as_ref().expect("filled before it is lent")
     }
-}
 
-impl Drop for Lent {
-    fn drop(&mut self) {
+    pub(super) fn reader_mut(&mut self) -> &mut Reader {
+        self.reader.as_mut().expect("filled before it is lent")
+    }
+
+    /// Takes it out of this job and the pool's limit. The table of sessions limits such connections.
+    pub(super) fn set_aside(&mut self) {
+        self.measure();
+        self.used_before = u64::MAX;
+        if std::mem::take(&mut self.is_counted) {
+            lock(&self.shared.pool).lent -= 1;
+            self.shared.returned.notify_one();
+        }
+    }
+
+    fn measure(&mut self) {
         if let Some(reader) = &mut self.reader
             && memory::used() > self.used_before
         {
             reader.bytes = memory::used() - self.used_before;
         }
-        self.shared.take_back(self.reader.take());
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        self.measure();
+        self.shared.take_back(self.reader.take(), self.is_counted);
     }
 }

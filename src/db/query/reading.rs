@@ -15,9 +15,11 @@ use super::readers::{Gone, Lent, QueryOptions, ReadError};
 use super::watch::Watch;
 use crate::command::Statement;
 use crate::db::run::authorizer::{Access, Guard};
-use crate::db::run::execute::{RowsOf, Run, Stop};
+use crate::db::run::counters::Counters;
+use crate::db::run::execute::{Counts, RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
+use crate::db::run::raw;
 use crate::db::run::rows::{Enough, Fetched, Sink};
 use crate::{memory, os};
 
@@ -35,6 +37,7 @@ pub(super) struct Reader {
     pub(super) connection: Connection,
     pub(super) guard: Arc<Guard>,
     pub(super) watch: Arc<Watch>,
+    pub(super) counters: Arc<Counters>,
     /// The pool generation in which it was opened.
     pub(super) generation: u64,
     pub(super) foreign_keys: bool,
@@ -138,6 +141,23 @@ impl Reader {
         Ok(())
     }
 
+    pub(super) fn run<'r>(&'r self, counts: &'r Cell<Counts>) -> Run<'r> {
+        Run {
+            recorder: None,
+            connection: &self.connection,
+            guard: &self.guard,
+            access: Access::Read,
+            rows: RowsOf::All,
+            is_enclosed: false,
+            qualify_columns: false,
+            is_exact: false,
+            keep_compiled: true,
+            may_write_shadows: false,
+            counts,
+            before_each: &|| (),
+        }
+    }
+
     /// Runs one SQL text, separating statement errors from errors that abort the set.
     fn result<R>(
         &self,
@@ -146,17 +166,9 @@ impl Reader {
     ) -> Result<StatementResult<R>, ReadError> {
         let counts = Cell::default();
         let run = Run {
-            recorder: None,
-            connection: &self.connection,
-            guard: &self.guard,
-            access: Access::Read,
-            rows: RowsOf::All,
-            is_enclosed: false,
             qualify_columns: options.qualify_columns,
-            keep_compiled: true,
-            may_write_shadows: false,
-            counts: &counts,
             before_each: &|| self.watch.limit(options.timeout),
+            ..self.run(&counts)
         };
         match text(&run) {
             Ok(result) => Ok(result),
@@ -182,6 +194,7 @@ impl Reader {
     /// Resets the connection for reuse. Returns false if it must be closed.
     pub(super) fn tidy(&self) -> bool {
         self.watch.rest();
+        raw::set_last_insert_rowid(&self.connection, 0);
         // A refusal may have left the schema half read.
         !self.guard.has_session_state()
             && memory::shortage().is_none()
@@ -216,8 +229,7 @@ impl Sink for Paced<'_> {
             return Ok(());
         }
         if self.bytes_max != 0 {
-            // Estimate the JSON overhead at 8 bytes per value.
-            self.bytes += (row.payload_bytes() + row.columns() * size_of::<u64>()) as u64;
+            self.bytes += row.encoded_bytes();
             if self.bytes > self.bytes_max {
                 return Err(Enough::TooLarge(self.bytes_max));
             }

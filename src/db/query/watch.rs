@@ -61,6 +61,11 @@ impl Watch {
         self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
     }
 
+    /// Changes the client of a transaction, which has none between two requests.
+    pub(super) fn serve(&self, gone: Option<&Gone>) {
+        *lock(&self.gone) = gone.map(Arc::clone);
+    }
+
     /// Marks the connection as idle.
     pub(super) fn rest(&self) {
         self.busy_since.store(0, Ordering::Relaxed);

@@ -5,7 +5,7 @@
 //! module must never inspect SQL text. Parsing is left to SQLite.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
@@ -44,6 +44,9 @@ const FUNCTIONS_REFUSED: &[&str] = &["load_extension", "fts3_tokenizer"];
 const CHECKS: &[&str] =
     &["integrity_check", "quick_check", "pragma_integrity_check", "pragma_quick_check"];
 
+/// The pragmas that a session keeps take a number or a short word.
+const PRAGMA_VALUE_MAX: usize = 20;
+
 /// Something about a compiled statement that must be dealt with before it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::db) enum Concern {
@@ -81,7 +84,15 @@ pub(in crate::db) struct Guard {
     session_state: AtomicBool,
     deferred: AtomicBool,
     passed_over: AtomicBool,
+    /// Whether a query has set a pragma that only a write can set.
+    ignored: AtomicBool,
+    /// Whether a read connection may begin and end transactions.
+    controls: AtomicBool,
+    /// The pragmas that a session keeps, as they were set since the last call of `take_pragmas`.
+    pragmas: Mutex<Vec<(String, String)>>,
     refusal: AtomicU8,
+    /// The extended result code of the last error.
+    code: AtomicI32,
 }
 
 impl Guard {
@@ -131,6 +142,31 @@ impl Guard {
 
     pub(super) fn is_grouped(&self) -> bool {
         self.grouped.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether a session's read connection may begin and end transactions.
+    pub(in crate::db) fn control(&self, controls: bool) {
+        self.controls.store(controls, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_code(&self, code: i32) {
+        self.code.store(code, Ordering::Relaxed);
+    }
+
+    pub(super) fn code(&self) -> i32 {
+        self.code.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::db) fn take_code(&self) -> i32 {
+        self.code.swap(0, Ordering::Relaxed)
+    }
+
+    pub(in crate::db) fn take_ignored(&self) -> bool {
+        self.ignored.swap(false, Ordering::Relaxed)
+    }
+
+    pub(in crate::db) fn take_pragmas(&self) -> Vec<(String, String)> {
+        std::mem::take(&mut lock(&self.pragmas))
     }
 
     /// Sets whether a statement is running rather than compiling. This tells VACUUM's internal
@@ -248,12 +284,24 @@ impl Guard {
             _ if self.trusted.load(Ordering::Relaxed) => Ok(Permit::Allow),
             _ if self.is_legacy() && rules::refuses(context) => Err(Refusal::NotUpgraded),
             AuthAction::Pragma { pragma_name, pragma_value } => {
-                self.judge_pragma(access, context, pragma_name, pragma_value)
+                let permit = self.judge_pragma(access, context, pragma_name, pragma_value)?;
+                if let Some(value) = pragma_value.filter(|_| permit == Permit::Allow) {
+                    self.note_pragma(pragma_name, value);
+                }
+                Ok(permit)
             }
             _ => {
                 self.notice(context)?;
                 self.judge_other(access, context).map(|()| Permit::Allow)
             }
+        }
+    }
+
+    fn note_pragma(&self, name: &str, value: &str) {
+        if pragmas::is_of_session(name) {
+            let (mut noted, name) = (lock(&self.pragmas), name.to_ascii_lowercase());
+            noted.retain(|(other, _)| *other != name);
+            noted.push((name, value.chars().take(PRAGMA_VALUE_MAX).collect()));
         }
     }
 
@@ -318,6 +366,11 @@ impl Guard {
             A::Function { function_name } if is_in(FUNCTIONS_REFUSED, function_name) => {
                 Err(Refusal::Function)
             }
+            A::Transaction { .. } | A::Savepoint { .. }
+                if self.controls.load(Ordering::Relaxed) =>
+            {
+                Ok(())
+            }
             A::Transaction { operation } => self.judge_transaction(access, operation),
             A::Savepoint { .. } if access == Access::Read => Err(Refusal::WriteInQuery),
             A::Insert { table_name }
@@ -362,6 +415,7 @@ impl Guard {
             }
             (Use::Keep | Use::Layout, Access::Read, _) => {
                 self.passed_over.store(true, Ordering::Relaxed);
+                self.ignored.store(true, Ordering::Relaxed);
                 Ok(Permit::Ignore)
             }
             (_, Access::Write, Some(value))

@@ -1,13 +1,14 @@
-//! `changes()` and `total_changes()` for writes. They count as if each request had a connection of
+//! `changes()` and `total_changes()`. They count as if each request or session had a connection of
 //! its own.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, Result};
 
 use super::raw;
+use crate::os::lock;
 
 /// The state shared between the overridden SQL functions and the applier.
 #[derive(Default)]
@@ -17,23 +18,39 @@ pub(in crate::db) struct Counters {
     changes_kept: AtomicU64,
     /// The connection's total when the request began.
     total_before: AtomicU64,
+    carried: Mutex<Option<Carried>>,
+}
+
+/// A session's counts before its running statement.
+#[derive(Clone, Copy)]
+pub(super) struct Carried {
+    pub(super) changes: u64,
+    pub(super) total_changes: u64,
+    /// The connection's total at that time.
+    pub(super) total_before: u64,
 }
 
 impl Counters {
     /// Overrides the built-in functions.
-    pub(super) fn install(connection: &Connection) -> Result<Arc<Self>> {
+    pub(in crate::db) fn install(connection: &Connection) -> Result<Arc<Self>> {
         let counters = Arc::new(Self::default());
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
         let source = Arc::clone(&counters);
         connection.create_scalar_function("changes", 0, flags, move |context| {
             source.changes_asked.store(true, Ordering::Relaxed);
             let kept = source.changes_kept.load(Ordering::Relaxed);
-            let (count, _) = raw::changes(context)?;
+            let (count, total) = raw::changes(context)?;
+            if let Some(carried) = lock(&source.carried).filter(|it| it.total_before == total) {
+                return Ok(carried.changes.cast_signed());
+            }
             Ok(if count == 0 { kept } else { count }.cast_signed())
         })?;
         let source = Arc::clone(&counters);
         connection.create_scalar_function("total_changes", 0, flags, move |context| {
             let (_, total) = raw::changes(context)?;
+            if let Some(Carried { total_changes, total_before, .. }) = *lock(&source.carried) {
+                return Ok(total_changes.saturating_add(total - total_before).cast_signed());
+            }
             Ok(total.saturating_sub(source.total_before.load(Ordering::Relaxed)).cast_signed())
         })?;
         Ok(counters)
@@ -44,6 +61,10 @@ impl Counters {
         self.total_before.store(connection.total_changes(), Ordering::Relaxed);
         self.changes_asked.store(false, Ordering::Relaxed);
         self.forget_changes();
+    }
+
+    pub(super) fn carry(&self, carried: Option<Carried>) {
+        *lock(&self.carried) = carried;
     }
 
     /// The rows that the request has changed, with those of triggers and cascades.

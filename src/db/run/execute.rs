@@ -6,17 +6,17 @@
 use std::cell::Cell;
 
 use rusqlite::config::DbConfig;
-use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Error, StatementStatus, ffi};
 
 use super::authorizer::{Access, Concern, Guard};
+use super::bind::{Unbound, Values, check_names};
 use super::connection::Writer;
-use super::fault::{self, Fault, Verdict};
+use super::fault::{self, Fault, FaultKind, Verdict};
 use super::outcome::{Columns, StatementResult};
 use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
 use super::{compile, raw};
-use crate::command::{Parameters, Statement, Value};
+use crate::command::Statement;
 use crate::db::capture::Recorder;
 use crate::db::sql::splitter::Splitter;
 use crate::db::sql::{part, scan};
@@ -43,6 +43,18 @@ pub(in crate::db) enum Stop {
     Fault(Fault),
 }
 
+impl Stop {
+    /// Converts the end of the server's own statement. Whatever its result code, it is a local fault.
+    pub(in crate::db) fn into_fault(self) -> Fault {
+        match self {
+            Self::Fault(fault) => fault,
+            Self::Interrupted => Fault::stopped("interrupted"),
+            Self::Lost => unreachable!("only a transaction of ours can be lost"),
+            Self::Failed(message) => Fault::new(FaultKind::Unavailable, message),
+        }
+    }
+}
+
 /// The counts reported for a statement. As in rqlite, a statement that changes nothing reports the
 /// connection's previous counts. These values are not visible to SQL.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,7 +63,17 @@ pub(in crate::db) struct Counts {
     rows_affected: u64,
 }
 
+impl Counts {
+    /// Stays until a statement counts its rows.
+    pub(super) const NONE: Self = Self { last_insert_id: 0, rows_affected: u64::MAX };
+
+    pub(super) fn rows_affected(self) -> Option<u64> {
+        Some(self.rows_affected).filter(|rows| *rows != Self::NONE.rows_affected)
+    }
+}
+
 /// The settings for running SQL on one connection.
+#[derive(Clone, Copy)]
 pub(in crate::db) struct Run<'c> {
     pub(in crate::db) connection: &'c Connection,
     pub(in crate::db) guard: &'c Guard,
@@ -61,6 +83,8 @@ pub(in crate::db) struct Run<'c> {
     pub(in crate::db) is_enclosed: bool,
     /// Whether columns are named `table.column`.
     pub(in crate::db) qualify_columns: bool,
+    /// Whether values must match the parameters, and declared types keep their case.
+    pub(in crate::db) is_exact: bool,
     /// Whether to cache statements. Must be false if the guard's verdict can change between uses.
     pub(in crate::db) keep_compiled: bool,
     /// Whether statements may change the shadow tables of virtual tables, as dumps do.
@@ -91,8 +115,10 @@ impl Run<'_> {
         if sql.as_bytes().contains(&0) {
             return Err(Stop::Failed("the SQL text holds a NUL character".to_owned()));
         }
-        check_names(&statement.parameters)?;
-        let mut values = Values { parameters: &statement.parameters, taken: 0 };
+        if !self.is_exact {
+            check_names(&statement.parameters).map_err(|unbound| self.unbound(unbound))?;
+        }
+        let mut values = Values::of(&statement.parameters);
         if scan::is_blank(sql) {
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         }
@@ -211,10 +237,9 @@ impl Run<'_> {
         if self.access == Access::Read && !reads_only(compiled, sql) {
             return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
         }
-        values.bind(compiled).map_err(|unbound| match unbound {
-            Unbound::TooFew(message) => Stop::Failed(message),
-            Unbound::Refused(error) => self.stop(&error),
-        })?;
+        let bound =
+            if self.is_exact { values.bind_exactly(compiled) } else { values.bind(compiled) };
+        bound.map_err(|unbound| self.unbound(unbound))?;
         // The progress handler counts from this counter. Reset it so that a cached statement
         // behaves like a fresh one.
         compiled.reset_status(StatementStatus::VmStep);
@@ -304,6 +329,7 @@ impl Run<'_> {
                     (false, false) if self.is_enclosed => return Err(Stop::Lost),
                     (false, false) => Rest::Open,
                 };
+                self.guard.note_code(ffi::SQLITE_TOOBIG);
                 return Err(Stop::Failed(too_large(bytes_max, rest)));
             }
             Some(Enough::Unwanted) => return Err(Stop::Interrupted),
@@ -332,11 +358,14 @@ impl Run<'_> {
     }
 
     /// Returns column names and types. Call after the first step, which detects schema changes.
-    fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
+    pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
         let mut columns = Columns::default();
         for column in compiled.columns() {
             columns.names.push(column.name().to_owned());
-            columns.declared.push(column.decl_type().unwrap_or_default().to_lowercase());
+            let declared = column.decl_type().unwrap_or_default();
+            let declared =
+                if self.is_exact { declared.to_owned() } else { declared.to_lowercase() };
+            columns.declared.push(declared);
         }
         if self.qualify_columns {
             for (name, column) in columns.names.iter_mut().zip(compiled.columns_with_metadata()) {
@@ -348,7 +377,18 @@ impl Run<'_> {
         columns
     }
 
-    fn stop(&self, error: &Error) -> Stop {
+    fn unbound(&self, unbound: Unbound) -> Stop {
+        match unbound {
+            Unbound::Mismatch(message) => {
+                self.guard.note_code(ffi::SQLITE_RANGE);
+                Stop::Failed(message)
+            }
+            Unbound::Refused(error) => self.stop(&error),
+        }
+    }
+
+    pub(super) fn stop(&self, error: &Error) -> Stop {
+        self.guard.note_code(error.sqlite_error().map_or(0, |error| error.extended_code));
         let refusal = self.guard.take_refusal();
         match error.sqlite_error().map(|error| error.extended_code & 0xff) {
             Some(code) if let Some(stop) = self.beyond_budget(code, error) => return stop,
@@ -384,107 +424,4 @@ fn is_unparsed(error: &Error) -> bool {
 /// read-only, but the guard has already rejected those that write.
 pub(in crate::db) fn reads_only(compiled: &rusqlite::Statement<'_>, sql: &str) -> bool {
     compiled.readonly() || compiled.is_explain() != 0 || scan::is_pragma(sql)
-}
-
-/// The parameters of one SQL text. Its statements consume positional values in order. Named values
-/// are available to all of them.
-struct Values<'a> {
-    parameters: &'a Parameters,
-    taken: usize,
-}
-
-/// Why values could not be bound.
-enum Unbound {
-    TooFew(String),
-    /// SQLite rejected a value, for example as too long.
-    Refused(Error),
-}
-
-impl From<Error> for Unbound {
-    fn from(error: Error) -> Self {
-        Self::Refused(error)
-    }
-}
-
-impl Values<'_> {
-    fn bind(&mut self, compiled: &mut rusqlite::Statement<'_>) -> Result<(), Unbound> {
-        let wanted = compiled.parameter_count();
-        match self.parameters {
-            Parameters::Positional(values) => {
-                let given = values.len() - self.taken;
-                if given < wanted {
-                    return Err(Unbound::TooFew(too_few(wanted, given)));
-                }
-                let values = &values[self.taken..self.taken + wanted];
-                self.taken += wanted;
-                for (position, value) in values.iter().enumerate() {
-                    compiled.raw_bind_parameter(position + 1, Bound(value))?;
-                }
-            }
-            Parameters::Named(names) => self.bind_by_name(compiled, names, &[])?,
-            Parameters::Mixed { names, values } => self.bind_by_name(compiled, names, values)?,
-        }
-        Ok(())
-    }
-
-    /// Binds named values, and fills the remaining parameters with positional values in order.
-    fn bind_by_name(
-        &mut self,
-        compiled: &mut rusqlite::Statement<'_>,
-        names: &[(String, Value)],
-        values: &[Value],
-    ) -> Result<(), Unbound> {
-        let wanted = compiled.parameter_count();
-        let given = names.len() + values.len() - self.taken;
-        let mut found = 0;
-        for position in 1..=wanted {
-            let named = compiled
-                .parameter_name(position)
-                .and_then(|name| names.iter().find(|(key, _)| name[1..] == **key));
-            let value = named.map(|(_, value)| value).or_else(|| {
-                let next = values.get(self.taken)?;
-                self.taken += 1;
-                Some(next)
-            });
-            if let Some(value) = value {
-                compiled.raw_bind_parameter(position, Bound(value))?;
-                found += 1;
-            }
-        }
-        // If enough values were given, unmatched parameters stay NULL.
-        if found < wanted && given < wanted {
-            return Err(Unbound::TooFew(too_few(wanted, given)));
-        }
-        Ok(())
-    }
-}
-
-fn too_few(wanted: usize, given: usize) -> String {
-    format!("not enough args to execute query: want {wanted} got {given}")
-}
-
-fn check_names(parameters: &Parameters) -> Result<(), Stop> {
-    let (Parameters::Named(names) | Parameters::Mixed { names, .. }) = parameters else {
-        return Ok(());
-    };
-    for (name, _) in names {
-        if name.chars().next().is_some_and(|first| !first.is_alphabetic()) {
-            return Err(Stop::Failed(format!("name {name:?} does not begin with a letter")));
-        }
-    }
-    Ok(())
-}
-
-struct Bound<'a>(&'a Value);
-
-impl ToSql for Bound<'_> {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(ToSqlOutput::Borrowed(match self.0 {
-            Value::Null => ValueRef::Null,
-            Value::Integer(integer) => ValueRef::Integer(*integer),
-            Value::Real(real) => ValueRef::Real(*real),
-            Value::Text(text) => ValueRef::Text(text.as_bytes()),
-            Value::Blob(bytes) => ValueRef::Blob(bytes),
-        }))
-    }
 }

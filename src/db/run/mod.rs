@@ -1,10 +1,11 @@
 //! Runs SQL on one connection: authorizer, functions, limits, results and errors.
 
 pub(super) mod authorizer;
+mod bind;
 mod codes;
 pub(super) mod compile;
 pub mod connection;
-mod counters;
+pub(super) mod counters;
 pub(super) mod execute;
 pub(crate) mod extensions;
 pub mod fault;
@@ -23,4 +24,5 @@ pub(super) mod schema_size;
 mod search;
 mod series;
 mod shortage;
+pub(crate) mod stepping;
 pub(super) mod vfs;

@@ -98,6 +98,11 @@ pub(super) fn find(name: &str) -> Option<(&'static str, Use)> {
     PRAGMAS.iter().copied().find(|(pragma, _)| name.eq_ignore_ascii_case(pragma))
 }
 
+/// Whether a session keeps the value of this pragma. It keeps `foreign_keys` apart.
+pub(super) fn is_of_session(name: &str) -> bool {
+    find(name).is_some_and(|(name, used)| used == Use::Lend || name == "defer_foreign_keys")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

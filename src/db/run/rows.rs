@@ -92,6 +92,11 @@ impl<'r, 's> Fetched<'r, 's> {
         self.payload_bytes
     }
 
+    /// About the bytes of its JSON, with 8 for the overhead of each value.
+    pub(in crate::db) fn encoded_bytes(&self) -> u64 {
+        (self.payload_bytes + self.columns * size_of::<u64>()) as u64
+    }
+
     #[inline]
     fn value(&self, column: usize) -> ValueRef<'_> {
         self.kept.get(column).copied().unwrap_or_else(|| self.row.get_ref_unwrap(column))

@@ -74,7 +74,7 @@ pub fn disallowed_pragma(sql: &str) -> bool {
 
 /// Whether text follows a semicolon. If not, the first tokens decide. Reading all tokens of each
 /// statement would take a fifth of the time of a bulk insert.
-fn may_be_several(sql: &str) -> bool {
+pub(in crate::db) fn may_be_several(sql: &str) -> bool {
     memchr::memchr(b';', sql.as_bytes()).is_some_and(|at| at + 1 < sql.len())
 }
 

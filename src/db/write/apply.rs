@@ -8,6 +8,7 @@ use std::time::Instant;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
+use super::calls::Served;
 use super::place::Place;
 use super::size_limit::Growth;
 use crate::command::{Batch, Stamp, Statement};
@@ -52,7 +53,7 @@ pub struct Applied {
     pub foreign_keys: bool,
 }
 
-/// Requests that have run, and that end with a commit.
+/// Requests that have run, and that end with a commit. A session's call may leave it empty.
 pub(super) struct Committed {
     pub(super) applied: Vec<Applied>,
     /// Whether it is one request, which has changed the schema or many rows.
@@ -64,7 +65,11 @@ pub struct Applier {
     pub(super) writer: Writer,
     pub(super) place: Place,
     interrupter: Interrupter,
+    /// The cluster's setting.
     pub(super) foreign_keys: bool,
+    /// A session's setting, if the connection still has that one.
+    pub(super) lent_foreign_keys: Option<bool>,
+    pub(super) served: Served,
     /// Bytes of the rows that the request's statements have returned so far.
     held_bytes: Cell<u64>,
     /// Whether one of them has updated or deleted many rows.
@@ -100,6 +105,8 @@ impl Applier {
             place,
             interrupter,
             foreign_keys,
+            lent_foreign_keys: None,
+            served: Served::default(),
             held_bytes: Cell::new(0),
             has_swept: Cell::new(false),
             counts: Cell::default(),
@@ -151,7 +158,7 @@ impl Applier {
         } else {
             let statements = task.batch.statements.iter();
             let outcomes = statements.map(|statement| self.outcome(task.batch, statement, None));
-            outcomes.collect::<Result<Vec<Outcome>, Stop>>().map_err(unanswered)
+            outcomes.collect::<Result<Vec<Outcome>, Stop>>().map_err(Stop::into_fault)
         };
         let left_open = !self.writer.connection.is_autocommit();
         let is_sweeping = self.is_sweeping();
@@ -187,7 +194,7 @@ impl Applier {
         self.writer.guard.group(false);
         self.enforce_foreign_keys(foreign_keys)?;
         let outcomes: Result<Vec<Outcome>, Stop> = outcomes.into_iter().collect();
-        let mut outcomes = outcomes.map_err(unanswered)?;
+        let mut outcomes = outcomes.map_err(Stop::into_fault)?;
         if outcomes.last().is_some_and(has_failed) {
             self.rollback()?;
         } else if let Err(error) = self.commit() {
@@ -208,7 +215,7 @@ impl Applier {
         shared: Option<u64>,
     ) -> Result<Outcome, Stop> {
         let (started, is_enclosed) = (Instant::now(), shared.is_some());
-        let (connection, total) = (&self.writer.connection, self.writer.connection.total_changes());
+        let total = self.writer.connection.total_changes();
         let rows = if batch.returns_rows { RowsOf::All } else { RowsOf::Returning };
         let run = Run {
             qualify_columns: batch.qualify_columns,
@@ -227,18 +234,24 @@ impl Applier {
             Err(Stop::Interrupted) => self.interrupted(batch, statement)?,
             Err(stop @ (Stop::Lost | Stop::Fault(_))) => return Err(stop),
         };
-        let rows = connection.changes().min(connection.total_changes() - total);
-        if rows >= SWEEPING_ROWS_AT_ONCE && !scan::is_insert(&statement.sql) {
-            self.has_swept.set(true);
-        }
+        self.note_rows(&statement.sql, total);
         let outcome = Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) };
         memory::keep(outcome.bytes()).map_err(|short| Stop::Fault(Fault::short_of(short)))?;
         Ok(outcome)
     }
 
+    /// Notes whether a statement was sweeping. `total` is the connection's count of rows before it.
+    pub(super) fn note_rows(&self, sql: &str, total: u64) {
+        let connection = &self.writer.connection;
+        let rows = connection.changes().min(connection.total_changes() - total);
+        if rows >= SWEEPING_ROWS_AT_ONCE && !scan::is_insert(sql) {
+            self.has_swept.set(true);
+        }
+    }
+
     fn interrupted(&self, batch: &Batch, statement: &Statement) -> Result<StatementResult, Stop> {
         match self.writer.meter.take_ended() {
-            Ended::Stopped => Err(Stop::Fault(unanswered(Stop::Interrupted))),
+            Ended::Stopped => Err(Stop::Fault(Stop::Interrupted.into_fault())),
             Ended::Exceeded => {
                 let reads = batch.returns_rows && scan::is_query(&statement.sql);
                 let message = if reads { "query timeout" } else { "execute timeout" };
@@ -255,6 +268,7 @@ impl Applier {
             rows,
             is_enclosed,
             qualify_columns: false,
+            is_exact: false,
             keep_compiled: false,
             may_write_shadows: false,
             counts: &self.counts,
@@ -295,8 +309,11 @@ impl Applier {
             // Run this only when needed, because it makes SQLite recompile all statements.
             connection.execute_batch("PRAGMA defer_foreign_keys=OFF").map_err(error)?;
         }
-        self.foreign_keys =
-            connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
+        self.writer.guard.take_pragmas();
+        if self.lent_foreign_keys.is_none() {
+            self.foreign_keys =
+                connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).map_err(error)?;
+        }
         if self.writer.guard.take_analyzed() && !self.writer.guard.is_legacy() {
             self.raise_schema_version().map_err(error)?;
         }
@@ -305,7 +322,7 @@ impl Applier {
             let settings = WriterSettings { foreign_keys: self.foreign_keys };
             let writer = self.place.open(settings, self.interrupter.clone())?;
             writer.guard.inherit(&self.writer.guard);
-            self.writer = writer;
+            (self.writer, self.lent_foreign_keys) = (writer, None);
             self.learn_page_size()?;
         } else if self.writer.guard.take_reshaped() {
             self.load_new_schema().map_err(error)?;
@@ -356,6 +373,21 @@ impl Applier {
         self.foreign_keys
     }
 
+    /// Gives the connection a session's setting, or with `None` the cluster's. It stays until another
+    /// is needed, because each change makes SQLite compile all statements again.
+    pub(super) fn lend_foreign_keys(&mut self, lent: Option<bool>) -> Result<(), Fault> {
+        let now = std::mem::replace(&mut self.lent_foreign_keys, lent);
+        let wanted = lent.unwrap_or(self.foreign_keys);
+        if now.unwrap_or(self.foreign_keys) == wanted {
+            return Ok(());
+        }
+        self.enforce_foreign_keys(wanted)
+    }
+
+    pub(super) fn is_in_transaction(&self) -> bool {
+        !self.writer.connection.is_autocommit()
+    }
+
     /// Turns foreign key enforcement on or off, even inside a transaction.
     pub(super) fn enforce_foreign_keys(&self, on: bool) -> Result<(), Fault> {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
@@ -398,15 +430,4 @@ fn fail_last(outcomes: &mut [Outcome], message: &str) {
         StatementResult::Failed(why) => format!("{why} ({message})"),
         _ => message.to_owned(),
     });
-}
-
-/// Converts a `Stop` that is not a statement outcome into a fault.
-fn unanswered(stop: Stop) -> Fault {
-    match stop {
-        Stop::Fault(fault) => fault,
-        Stop::Interrupted => Fault::new(FaultKind::Stopped, "interrupted".to_owned()),
-        Stop::Lost => unreachable!("only a transaction of ours can be lost"),
-        // A failed internal statement is a local fault, whatever its result code.
-        Stop::Failed(message) => Fault::new(FaultKind::Unavailable, message),
-    }
 }

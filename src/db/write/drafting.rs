@@ -9,8 +9,9 @@ use std::io::BufRead;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::apply::{Applied, Applier, Task};
+use super::apply::{Applied, Applier, Committed, Task};
 use super::base::{Changed, Unwritten};
+use super::calls::{Call, Called};
 use super::changes::Chain;
 use super::draft::{self, Draft, Scratch, Step};
 use super::place::Place;
@@ -113,20 +114,55 @@ impl StateMachine {
 
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
-        self.draft_entries(tasks, false).map(|(_, last)| last)
+        self.draft_entries(tasks, false).map(|mut parts| parts.remove(0))
     }
 
     /// Like `draft`. With `sets_apart`, a request that changes the schema or many rows gets an entry
-    /// of its own, so that it can be taken back alone. It is the last to run, and the requests
-    /// before it are returned first.
+    /// of its own, so that it can be taken back alone. It is the last to run, so there are one or
+    /// two entries.
     pub(crate) fn draft_entries(
         &mut self,
         tasks: &[Task<'_>],
         sets_apart: bool,
-    ) -> Result<(Option<Drafted>, Drafted), Fault> {
-        self.within_budget(Job::of_writer(writer_bytes(), tasks.len()), |machine| {
-            machine.draft_tasks(tasks, sets_apart)
+    ) -> Result<Vec<Drafted>, Fault> {
+        let mut runs_alone = vec![false; tasks.len()];
+        self.draft_each(tasks.len(), sets_apart, &mut |applier, first| {
+            let next = first..tasks.len().min(first + TASKS_AT_ONCE);
+            applier.apply_next(&tasks[next.clone()], &mut runs_alone[next])
         })
+    }
+
+    /// Like `draft_entries`, for the calls of sessions. The last call that has run may be in no
+    /// entry: its transaction is still open, or it has rolled back what earlier calls did.
+    pub(crate) fn draft_calls(
+        &mut self,
+        calls: &[(Stamp, &Call)],
+    ) -> Result<(Vec<Drafted>, Vec<Called>), Fault> {
+        let mut all = Vec::with_capacity(calls.len());
+        let draft = self.drafting.as_ref().map(|drafting| os::lock(&drafting.draft));
+        let mut owed = draft.map_or(0, |draft| draft.written_memory());
+        let parts = self.draft_each(calls.len(), true, &mut |applier, place| {
+            // The earlier calls of a transaction had jobs of their own.
+            memory::charge(std::mem::take(&mut owed)).map_err(Fault::short_of)?;
+            let (committed, called) = applier.call(calls[place].1, calls[place].0)?;
+            all.push(called);
+            Ok(committed)
+        })?;
+        // A rollback leaves its data in free pages, which must not reach the next entry.
+        self.drafting.take_if(|drafting| {
+            !drafting.applier.is_in_transaction() && os::lock(&drafting.draft).written_bytes() > 0
+        });
+        Ok((parts, all))
+    }
+
+    /// Whether a session's transaction is open in the draft.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.drafting.as_ref().is_some_and(|drafting| drafting.applier.is_in_transaction())
+    }
+
+    /// Whether the draft builds on no entry that is still to be applied.
+    pub(crate) fn is_level(&self) -> bool {
+        self.drafting.as_ref().is_none_or(|drafting| os::lock(&drafting.draft).is_level())
     }
 
     /// Charges the work for some requests to the memory budget. A request that could have fitted
@@ -145,30 +181,35 @@ impl StateMachine {
         }
     }
 
-    fn draft_tasks(
+    /// Runs up to `count` requests. `run` runs the one at the given place, and maybe some more.
+    fn draft_each(
         &mut self,
-        tasks: &[Task<'_>],
+        count: usize,
         sets_apart: bool,
-    ) -> Result<(Option<Drafted>, Drafted), Fault> {
+        run: &mut dyn FnMut(&mut Applier, usize) -> Result<Committed, Fault>,
+    ) -> Result<Vec<Drafted>, Fault> {
         self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
-        let (mut applied, mut runs_alone) = (Vec::new(), vec![false; tasks.len()]);
-        while applied.len() < tasks.len() {
-            let next = applied.len()..tasks.len().min(applied.len() + TASKS_AT_ONCE);
-            let drafting = self.drafting()?;
-            let committed =
-                drafting.applier.apply_next(&tasks[next.clone()], &mut runs_alone[next]);
-            // The failed request's partial changes cannot be separated from the rest.
-            let committed = committed.inspect_err(|_| self.drafting = None)?;
-            if sets_apart && committed.is_sweeping {
-                let before = (!applied.is_empty()).then(|| self.drafted(applied, Part::Kept));
-                return Ok((before.transpose()?, self.drafted(committed.applied, Part::All)?));
+        self.within_budget(Job::of_writer(writer_bytes(), count), |machine| {
+            let (mut applied, mut parts) = (Vec::new(), Vec::new());
+            while applied.len() < count {
+                let committed = run(&mut machine.drafting()?.applier, applied.len());
+                // The failed request's partial changes cannot be separated from the rest.
+                let committed = committed.inspect_err(|_| machine.drafting = None)?;
+                if committed.applied.is_empty() || (sets_apart && committed.is_sweeping) {
+                    for (applied, part) in [(applied, Part::Kept), (committed.applied, Part::All)] {
+                        if !applied.is_empty() {
+                            parts.push(machine.drafted(applied, part)?);
+                        }
+                    }
+                    return Ok(parts);
+                }
+                applied.extend(committed.applied);
+                if machine.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64 {
+                    break;
+                }
             }
-            applied.extend(committed.applied);
-            if self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64 {
-                break;
-            }
-        }
-        Ok((None, self.drafted(applied, Part::All)?))
+            Ok(vec![machine.drafted(applied, Part::All)?])
+        })
     }
 
     /// Runs a SQL script of any size atomically in the draft.
@@ -214,7 +255,8 @@ impl StateMachine {
 
     /// Frees the draft's disk space. Nothing can run on top of its changes until they are applied.
     pub(crate) fn shed_draft(&mut self) {
-        self.drafting.as_ref().inspect(|drafting| os::lock(&drafting.draft).shed());
+        let idle = self.drafting.as_ref().filter(|_| !self.is_in_transaction());
+        idle.inspect(|drafting| os::lock(&drafting.draft).shed());
     }
 
     /// Whether requests can run on top of changes that are not applied yet.
@@ -505,12 +547,15 @@ mod tests {
                     machine.on_base(|c| c.query_row(sql, [], |row| row.get::<_, String>(0)));
                 (drafted.applied.len(), found.unwrap())
             };
-            let (before, own) = machine.draft_entries(&tasks, true).unwrap();
-            assert_eq!(apply(&mut machine, &before.unwrap()), (2, "7 15".to_owned()), "{sql}");
-            assert_eq!(apply(&mut machine, &own).0, 1, "{sql}");
-            let (before, after) = machine.draft_entries(&tasks[3..], true).unwrap();
-            assert!(before.is_none(), "{sql}");
-            assert_eq!(apply(&mut machine, &after), (2, expected.to_owned()), "{sql}");
+            let [before, own] = &machine.draft_entries(&tasks, true).unwrap()[..] else {
+                panic!("{sql}")
+            };
+            assert_eq!(apply(&mut machine, before), (2, "7 15".to_owned()), "{sql}");
+            assert_eq!(apply(&mut machine, own).0, 1, "{sql}");
+            let [after] = &machine.draft_entries(&tasks[3..], true).unwrap()[..] else {
+                panic!("{sql}")
+            };
+            assert_eq!(apply(&mut machine, after), (2, expected.to_owned()), "{sql}");
         }
     }
 }

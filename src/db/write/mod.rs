@@ -2,6 +2,7 @@
 
 pub mod apply;
 pub(super) mod base;
+pub(crate) mod calls;
 pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;

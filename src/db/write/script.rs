@@ -48,6 +48,7 @@ impl Applier {
     ) -> Result<Outcome, Fault> {
         let started = Instant::now();
         let foreign_keys = self.foreign_keys();
+        self.lend_foreign_keys(None)?;
         self.defend(false)?;
         let result = self.script(stamp, sql);
         let restored = self.rollback().and_then(|()| {

@@ -30,6 +30,7 @@ impl Applier {
         tasks: &[Task<'_>],
         runs_alone: &mut [bool],
     ) -> Result<Committed, Fault> {
+        self.lend_foreign_keys(None)?;
         loop {
             let shares =
                 |(task, is_alone): &(&Task<'_>, &bool)| !**is_alone && self.can_share(task.batch);

@@ -25,7 +25,7 @@ use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
 
 pub(super) use consensus::{Needs, RaftView};
-pub(super) use writer::NotApplied;
+pub(super) use writer::{Holding, NotApplied};
 
 #[derive(Debug, Default)]
 pub(super) struct Board {

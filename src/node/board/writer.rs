@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::elapsed::elapsed;
 use crate::db::fault::Fault;
+use crate::node::sessions::errand::Sender;
 use crate::node::status::DiskStatus;
 use crate::os::{self, lock};
 use crate::raft::{EntryId, Index};
@@ -34,8 +35,20 @@ pub(in crate::node) enum NotApplied {
     Stopping,
 }
 
+/// The transaction that has the right to write.
+#[derive(Clone, Debug)]
+pub(crate) struct Holding {
+    pub(crate) sender: Sender,
+    /// The time since 1970 at which it got that right.
+    pub(crate) since: Duration,
+    /// The number of writes that wait, and the users of the first ones.
+    pub(crate) waiting: usize,
+    pub(crate) waiters: Vec<Option<String>>,
+}
+
 #[derive(Debug, Default)]
 pub(in crate::node) struct WriterBoard {
+    holding: Mutex<Option<Holding>>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
     moved: Condvar,
@@ -67,6 +80,14 @@ impl WriterBoard {
 
     pub(in crate::node) fn disk(&self) -> DiskView {
         lock(&self.disk).clone()
+    }
+
+    pub(in crate::node) fn update_holding(&self, change: impl FnOnce(&mut Option<Holding>)) {
+        change(&mut lock(&self.holding));
+    }
+
+    pub(in crate::node) fn holding(&self) -> Option<Holding> {
+        lock(&self.holding).clone()
     }
 
     pub(in crate::node) fn set_saved(&self, number: u64) {

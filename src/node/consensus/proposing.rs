@@ -332,7 +332,7 @@ mod tests {
     fn log_sql(consensus: &mut Consensus, orders: &Receiver<Order>) {
         for order in orders.try_iter() {
             if let Order::Run(request) = order {
-                consensus.step(Event::Place(legacy::sql_entry(request, &consensus.board)));
+                consensus.step(Event::Place(legacy::sql_entry(request, &consensus.board).unwrap()));
             }
         }
     }

@@ -1,13 +1,40 @@
-//! Admits a write only if there is enough memory and disk space.
+//! Admits a write only if the node is ready, and there is enough memory and disk space.
 
 use std::sync::Arc;
 
-use super::Inner;
+use super::{Handle, Inner};
 use crate::command::{Batch, Work, parse_statements};
+use crate::db::fault::{Fault, FaultKind};
 use crate::memory::{self, Short};
 use crate::node::messages::{Event, Order};
 use crate::node::proposals::{Proposal, Request};
 use crate::node::requests::{Answer, ProposeError};
+
+impl Handle {
+    /// Refuses writes until the initial restore is done.
+    pub(super) fn check_ready(&self) -> Result<(), ProposeError> {
+        if !self.inner.board.is_restoring() {
+            return Ok(());
+        }
+        if !self.inner.board.consensus.is_leading() {
+            return Err(ProposeError::NotLeader);
+        }
+        let text = "this node restores its first database; try again when /readyz says that it is \
+                     ready";
+        Err(ProposeError::NotReady(text.to_owned()))
+    }
+
+    /// Refuses a write while entries cannot be applied. One that `replaces` the file mends damage.
+    pub(super) fn check_fault(&self, replaces: bool) -> Result<(), ProposeError> {
+        let prevents = |fault: &Fault| !(replaces && fault.kind == FaultKind::Damaged);
+        let Some(fault) = self.inner.board.writer.fault().filter(prevents) else { return Ok(()) };
+        let text = format!("this node cannot write now: {fault}");
+        Err(match fault.kind {
+            FaultKind::DiskFull => ProposeError::NoRoom(text),
+            _ => ProposeError::Refused(text),
+        })
+    }
+}
 
 impl Inner {
     /// Sends SQL to the writer of a leader, and anything else to the consensus thread.
@@ -34,8 +61,7 @@ pub(super) fn with_memory(
         other => other.clone(),
     };
     let first = submit(work);
-    if !matches!(&first, Err(ProposeError::Refused(why)) if Short::named_in(why) == Some(Short::Now))
-    {
+    if !is_short_now(&first) {
         return first;
     }
     if let Work::Batch(batch) = &mut again {
@@ -43,4 +69,9 @@ pub(super) fn with_memory(
         batch.statements = statements;
     }
     memory::lend_to_writer(|| submit(again)).unwrap_or(first)
+}
+
+/// Whether the write has failed for lack of memory that others held.
+pub(super) fn is_short_now(answer: &Result<Answer, ProposeError>) -> bool {
+    matches!(answer, Err(ProposeError::Refused(why)) if Short::named_in(why) == Some(Short::Now))
 }

@@ -11,6 +11,7 @@ pub(super) mod liveness;
 pub(super) mod reads;
 pub(super) mod report;
 pub(super) mod restoring;
+mod sessions;
 
 use std::io::Read;
 use std::sync::Arc;
@@ -32,10 +33,10 @@ use super::requests::{
     LoadError, MemberError, ProposeError,
 };
 use super::scrub::ScrubHandle;
+use super::sessions::table::Sessions;
 use super::status::{Cluster, DiskStatus, PeerStatus, Status};
 use crate::command::{Batch, Command, Stamp, Statement, Work};
 use crate::db::connection::Pragmas;
-use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Rows, StatementResult};
 use crate::db::pages::Journal;
 use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
@@ -81,6 +82,7 @@ pub(super) struct Inner {
     pub(super) orders: Sender<Order>,
     pub(super) board: Arc<Board>,
     pub(super) readers: Arc<Readers>,
+    pub(super) sessions: Arc<Sessions>,
     pub(super) backups: Backups,
     pub(super) loads: Loads,
     pub(super) log: Reader,
@@ -153,19 +155,6 @@ impl Handle {
         self.propose_with(Work::Batch(batch), payload, wait_max, (Allowance::Reserve, None))
     }
 
-    /// Refuses writes until the initial restore is done.
-    fn check_ready(&self) -> Result<(), ProposeError> {
-        if !self.inner.board.is_restoring() {
-            return Ok(());
-        }
-        if !self.inner.board.consensus.is_leading() {
-            return Err(ProposeError::NotLeader);
-        }
-        let text = "this node restores its first database; try again when /readyz says that it is \
-                     ready";
-        Err(ProposeError::NotReady(text.to_owned()))
-    }
-
     /// Proposes `work` and waits for its outcome.
     pub(super) fn propose(
         &self,
@@ -189,14 +178,7 @@ impl Handle {
     ) -> Result<Answer, ProposeError> {
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
-        let prevents = |fault: &Fault| !(replaces && fault.kind == FaultKind::Damaged);
-        if let Some(fault) = self.inner.board.writer.fault().filter(prevents) {
-            let text = format!("this node cannot write now: {fault}");
-            return Err(match fault.kind {
-                FaultKind::DiskFull => ProposeError::NoRoom(text),
-                _ => ProposeError::Refused(text),
-            });
-        }
+        self.check_fault(replaces)?;
         admission::with_memory(work, payload, |work| {
             let command = Command { stamp: Stamp::default(), work };
             let body = command.encode(payload);

@@ -54,15 +54,8 @@ impl Handle {
                 Some(freshness) if !board.consensus.is_leading() => self.check_freshness(freshness),
                 Some(_) | None => Ok(0),
             },
-            Level::Weak if board.consensus.is_leading() && board.is_caught_up() => {
-                board.wait_inherited(query.wait_max).map_err(not_applied)?;
-                Ok(0)
-            }
-            Level::Weak => Err(ReadError::NotLeader),
-            Level::Linearizable => {
-                let index = self.read_index(query.wait_max)?;
-                board.wait_applied(index, query.wait_max).map_err(not_applied)?;
-                Ok(0)
+            Level::Weak | Level::Linearizable => {
+                self.await_leader(query.level, query.wait_max).map(|()| 0)
             }
             Level::Strong => {
                 let payload = describe(query.statements);
@@ -79,6 +72,18 @@ impl Handle {
         }
     }
 
+    /// Waits until this leader may read at level weak, or else at level linearizable.
+    pub(super) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
+        let board = &self.inner.board;
+        if level != Level::Weak {
+            return board.wait_applied(self.read_index(wait_max)?, wait_max).map_err(not_applied);
+        }
+        if !(board.consensus.is_leading() && board.is_caught_up()) {
+            return Err(ReadError::NotLeader);
+        }
+        board.wait_inherited(wait_max).map_err(not_applied)
+    }
+
     /// Opens the database that the last committed load replaced, if this leader keeps it.
     pub fn previous(&self, wait_max: Duration) -> Result<Option<Previous>, ReadError> {
         let database = self.loaded_file(wait_max)?;
@@ -90,8 +95,7 @@ impl Handle {
     /// Returns the path of this leader's database. Its name changes with every load.
     pub(crate) fn loaded_file(&self, wait_max: Duration) -> Result<PathBuf, ReadError> {
         // A new leader may not have applied the last load yet.
-        let index = self.read_index(wait_max)?;
-        self.inner.board.wait_applied(index, wait_max).map_err(not_applied)?;
+        self.await_leader(Level::Linearizable, wait_max)?;
         Ok(self.inner.readers.path())
     }
 

@@ -9,7 +9,8 @@
 //! 1. gather: take the queued orders (`saving`);
 //! 2. save: append to the log, sync once, notify the consensus thread (`saving`);
 //! 3. apply: write committed entries to the database and respond to callers (`applying`);
-//! 4. run: on a leader, run client requests and propose their changes (`running`);
+//! 4. run: on a leader, run client requests and propose their changes (`running`,
+//!    `transactions`);
 //! 5. attend: pin snapshots and make due checkpoints (`upkeep`).
 
 mod applying;
@@ -25,6 +26,7 @@ mod running;
 mod saving;
 mod superseding;
 mod tail;
+mod transactions;
 mod upkeep;
 
 use std::collections::BTreeSet;
@@ -42,11 +44,13 @@ use self::detaching::Detaching;
 use self::disk_space::DiskSpace;
 use self::idle::Idle;
 use self::saving::Saver;
+use self::transactions::Holder;
 use self::upkeep::{Policy, Upkeep};
 use super::board::Board;
 use super::bodies::discard;
 use super::consensus::Turns;
 use super::messages::{Hold, Install, Order, PinAt, Wires};
+use super::sessions::table::Sessions;
 use crate::command::Stamp;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
@@ -84,6 +88,9 @@ pub(super) struct Writer {
     consensus: Turns,
     /// An entry whose changes are being sent to the peers ahead of it.
     detaching: Option<Detaching>,
+    /// Set while a transaction is open in the draft.
+    holder: Option<Holder>,
+    sessions: Arc<Sessions>,
     /// Set with change data capture.
     outbox: Option<Arc<Outbox>>,
     /// Whether the outbox has been told that the latest changes came without events.
@@ -125,6 +132,8 @@ impl Writer {
             is_set_back: false,
             consensus,
             detaching: None,
+            holder: None,
+            sessions: Arc::clone(&wires.sessions),
             one_by_one: 0,
             outbox,
             lacks_events: false,
@@ -187,6 +196,9 @@ impl Writer {
     fn idle_max(&self) -> Duration {
         if self.detaching.is_some() {
             return detaching::POLL_EVERY;
+        }
+        if self.is_holder_awaited() {
+            return transactions::POLL_EVERY;
         }
         let upkeep = self.upkeep.idle_max();
         let until = |at: Instant| at.saturating_duration_since(os::now());

@@ -20,11 +20,13 @@ use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::memory;
+use crate::node::flaw::{Flaw, planted};
 use crate::node::legacy::{self, Route};
 use crate::node::loads::Staged;
 use crate::node::messages::Event;
 use crate::node::proposals::{Job, Made, Proposal, Ran, Reply, Request, Runs};
 use crate::node::requests::{Allowance, ProposeError};
+use crate::node::sessions::errand::Errand;
 use crate::os;
 use crate::raft::EntryId;
 
@@ -76,10 +78,15 @@ impl Writer {
             // Time may be set back while another node leads.
             (self.stamped.unix_milliseconds, self.is_set_back) = (0, false);
             self.board.set_like_majority(false);
-            let requests = std::mem::take(&mut self.saver().requests);
+            self.watch_holder();
+            let mut requests = std::mem::take(&mut self.saver().requests);
+            requests.append(&mut self.saver().continuing);
             for request in requests {
                 request.refuse(&self.board, ProposeError::NotLeader);
             }
+            return;
+        }
+        if self.serve_holder() || self.detaching.is_some() {
             return;
         }
         let has_requests = !self.saver().requests.is_empty();
@@ -92,7 +99,10 @@ impl Writer {
             }
             Route::BeginPages => match legacy::begin_entry(&mut self.machine) {
                 Ok(made) => self.place(made, None),
-                Err(fault) => self.refuse_first(&fault),
+                Err(fault) => {
+                    let requests = std::mem::take(&mut self.saver().requests);
+                    self.refuse_first(requests.into(), &fault);
+                }
             },
             Route::Wait => {}
         }
@@ -102,18 +112,39 @@ impl Writer {
         // Requests that an entry had no place for need not wait for it, so they share its sync.
         let mut is_cut_short = false;
         while self.can_run(is_cut_short) {
-            let requests = self.next_requests();
-            is_cut_short = self.run_together(requests);
-            if self.detaching.is_some() {
+            let (mut requests, has_other_kind) = self.next_requests();
+            let Some(first) = self.refuse_if_stale(requests.remove(0)) else {
+                self.put_back(requests);
+                continue;
+            };
+            requests.insert(0, first);
+            is_cut_short = self.run_together(requests) || has_other_kind;
+            if self.detaching.is_some() || self.serve_holder() {
                 return;
             }
         }
     }
 
-    fn can_run(&self, is_cut_short: bool) -> bool {
-        let is_idle = Arc::strong_count(&self.under_way) == 1;
-        let waiting = self.saver().requests.len();
-        waiting >= if is_idle || is_cut_short { 1 } else { REQUESTS_AHEAD_MIN } && self.is_free()
+    fn can_run(&mut self, is_cut_short: bool) -> bool {
+        let saver = self.saver();
+        let (waiting, first) =
+            (saver.requests.len(), saver.requests.front().and_then(Request::errand));
+        // The client of a new transaction thinks while the last entry is synced.
+        let is_urgent = is_cut_short || first.is_some_and(Errand::opens);
+        let has_read = first.is_some_and(|errand| errand.read_at.is_some());
+        drop(saver);
+        if has_read {
+            // What it has read is compared with the database, so nothing may be in flight.
+            self.drop_draft_if_orphaned();
+            return self.is_idle() && self.is_free();
+        }
+        waiting >= if self.is_idle() || is_urgent { 1 } else { REQUESTS_AHEAD_MIN }
+            && self.is_free()
+    }
+
+    /// Whether no entry made here is in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.under_way) == 1
     }
 
     /// Whether the writer may run a request now.
@@ -129,24 +160,33 @@ impl Writer {
         is_ready && self.retry_at.is_none() && self.hold.is_none()
     }
 
-    /// Takes the next requests that can share an entry. A script runs alone.
-    fn next_requests(&self) -> Vec<Request> {
+    /// Takes the next requests that can share an entry: batches, or calls of sessions. A script runs
+    /// alone. Also returns whether a request of another kind follows.
+    fn next_requests(&self) -> (Vec<Request>, bool) {
         let mut saver = self.saver();
+        let are_calls = saver.requests[0].errand().is_some();
         let mut recorded = 0;
-        let is_batch = |request: &&Request| {
-            let Job::Batch(batch) = &request.job else { return false };
-            recorded += Asked::bytes(request.payload.len(), batch.statements.len());
+        let shares = |(place, request): &(usize, &Request)| {
+            recorded += match &request.job {
+                Job::Batch(batch) if !are_calls => {
+                    Asked::bytes(request.payload.len(), batch.statements.len())
+                }
+                Job::Call(errand) if are_calls && (*place == 0 || errand.read_at.is_none()) => {
+                    errand.call.recorded_bytes()
+                }
+                _ => return false,
+            };
             recorded <= memory::scaled(RECORDS_BYTES_MAX)
         };
         let count_max = if self.one_by_one > 0 { 1 } else { REQUESTS_PER_ENTRY };
-        let count = saver.requests.iter().take(count_max).take_while(is_batch).count();
-        saver.requests.drain(..count.max(1)).collect()
+        let count = saver.requests.iter().enumerate().take(count_max).take_while(shares).count();
+        let requests = saver.requests.drain(..count.max(1)).collect();
+        (requests, saver.requests.front().is_some_and(|it| it.errand().is_some() != are_calls))
     }
 
     fn log_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
-        for request in requests {
-            let proposal = legacy::sql_entry(request, &self.board);
+        for proposal in requests.into_iter().filter_map(|it| legacy::sql_entry(it, &self.board)) {
             self.saver().tell(Event::Place(proposal));
         }
     }
@@ -161,7 +201,7 @@ impl Writer {
     }
 
     /// Runs requests and proposes their entry. Returns whether it had no place for some of them.
-    fn run_together(&mut self, mut requests: Vec<Request>) -> bool {
+    pub(super) fn run_together(&mut self, mut requests: Vec<Request>) -> bool {
         for request in &mut requests {
             match request.given {
                 Some(given) => {
@@ -172,55 +212,67 @@ impl Writer {
             }
         }
         let began = os::now();
-        let drafted = self.draft(&requests).and_then(|(before, drafted)| {
-            let admitted = self.admit(before.as_ref(), &drafted);
-            admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (before, drafted))
+        let drafted = self.draft(&requests).and_then(|(parts, count)| {
+            let admitted = self.admit(&parts);
+            admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (parts, count))
         });
         self.upkeep.note_applying(os::since(began));
-        let (before, drafted) = match drafted {
+        let (parts, count) = match drafted {
             Ok(drafted) => drafted,
-            Err(fault) => {
+            Err(fault) if requests.len() == 1 => {
+                self.refuse_first(requests, &fault);
+                return false;
+            }
+            Err(_) => {
                 // Run them one by one to find the request that caused the fault.
-                let is_one = requests.len() == 1;
-                self.one_by_one = if is_one { self.one_by_one } else { requests.len() };
+                self.one_by_one = requests.len();
                 self.put_back(requests);
-                if is_one {
-                    self.refuse_first(&fault);
-                }
                 return false;
             }
         };
         self.one_by_one = self.one_by_one.saturating_sub(1);
-        let first = before.as_ref().map_or(0, |before| before.applied.len());
-        let rest = requests.split_off(first + drafted.applied.len());
-        let is_cut_short = !rest.is_empty();
-        self.put_back(rest);
+        let is_cut_short = count < requests.len();
+        self.put_back(requests.split_off(count));
+        let logged: usize = parts.iter().map(|part| part.applied.len()).sum();
+        if let Some(unlogged) = requests.pop_if(|_| logged < count) {
+            self.note_unlogged(unlogged);
+        }
+        self.propose_parts(requests, parts);
+        is_cut_short
+    }
+
+    /// Proposes an entry for each part of a draft.
+    fn propose_parts(&mut self, mut requests: Vec<Request>, mut parts: Vec<Drafted>) {
+        let Some(drafted) = parts.pop() else { return };
         // Only one entry at a time can wait for its body, so the first holds its changes itself.
-        let before = before.map(|before| before.all_changes().map(|changes| (before, changes)));
+        let before =
+            parts.pop().map(|before| before.all_changes().map(|changes| (before, changes)));
         let (before, kept) = match (before.transpose(), self.keep(&drafted)) {
             (Ok(before), Ok(kept)) => (before, kept),
             (Err(error), _) | (_, Err(error)) => {
                 self.machine.drop_draft();
                 drop(drafted);
-                self.put_back(requests);
-                self.refuse_first(&Fault::unwritable(&error));
-                return false;
+                return self.refuse_first(requests, &Fault::unwritable(&error));
             }
         };
         if let Some((before, changes)) = before {
-            let requests = requests.drain(..first).collect();
+            let requests = requests.drain(..before.applied.len()).collect();
             self.place(build_entry(requests, before, &Kept::Here(changes)), None);
         }
-        let made = build_entry(requests, drafted, &kept);
+        let mut made = build_entry(requests, drafted, &kept);
+        if planted(Flaw::CommitAnsweredEarly) {
+            let commits = made.ran.extract_if(.., |ran| ran.request.continues());
+            commits.for_each(|ran| ran.request.answer_without_entry());
+        }
         match kept {
             Kept::Here(_) => self.place(made, None),
             Kept::InBody(staged) => self.detach(made, staged),
         }
-        is_cut_short
     }
 
     /// Checks that the disk has room for the entries of a draft.
-    fn admit(&mut self, before: Option<&Drafted>, drafted: &Drafted) -> Result<(), Fault> {
+    fn admit(&mut self, parts: &[Drafted]) -> Result<(), Fault> {
+        let [before @ .., drafted] = parts else { return Ok(()) };
         let bytes_of = |part: &Drafted| part.bytes().map_err(|error| Fault::unreadable(&error));
         let bytes = bytes_of(drafted)?;
         if self.machine.draft_bytes()
@@ -229,7 +281,7 @@ impl Writer {
             self.machine.shed_draft();
         }
         let body_bytes = if bytes > changes_in_entry_max() { bytes } else { 0 };
-        self.check_room_for(drafted, bytes + before.map_or(Ok(0), bytes_of)?, body_bytes)
+        self.check_room_for(drafted, bytes + before.first().map_or(Ok(0), bytes_of)?, body_bytes)
     }
 
     fn keep(&self, drafted: &Drafted) -> io::Result<Kept> {
@@ -240,17 +292,31 @@ impl Writer {
         drafted.all_changes().map(Kept::Here)
     }
 
-    fn draft(&mut self, requests: &[Request]) -> Result<(Option<Drafted>, Drafted), Fault> {
-        if let [Request { stamp, job: Job::Script(staged), .. }] = requests {
-            return self.machine.draft_script(*stamp, staged.path()).map(|only| (None, only));
-        }
-        let mut tasks = Vec::with_capacity(requests.len());
+    /// Runs the first requests in the draft. Returns their entries, and how many have run.
+    fn draft(&mut self, requests: &[Request]) -> Result<(Vec<Drafted>, usize), Fault> {
+        let (mut tasks, mut calls) = (Vec::new(), Vec::new());
         for Request { stamp, job, .. } in requests {
-            if let Job::Batch(batch) = job {
-                tasks.push(Task { id: EntryId::default(), stamp: *stamp, batch });
+            match job {
+                Job::Batch(batch) => {
+                    tasks.push(Task { id: EntryId::default(), stamp: *stamp, batch });
+                }
+                Job::Call(errand) => calls.push((*stamp, &errand.call)),
+                Job::Script(staged) => {
+                    return Ok((vec![self.machine.draft_script(*stamp, staged.path())?], 1));
+                }
             }
         }
-        self.machine.draft_entries(&tasks, true)
+        if calls.is_empty() {
+            let parts = self.machine.draft_entries(&tasks, true)?;
+            let count = parts.iter().map(|part| part.applied.len()).sum();
+            return Ok((parts, count));
+        }
+        let (parts, all) = self.machine.draft_calls(&calls)?;
+        let count = all.len();
+        for (errand, called) in requests.iter().filter_map(Request::errand).zip(all) {
+            *os::lock(&errand.called) = Some(called);
+        }
+        Ok((parts, count))
     }
 
     /// Proposes an entry.
@@ -261,7 +327,7 @@ impl Writer {
         for Ran { request, .. } in &ran {
             self.board.remove_in_flight(request.bytes);
         }
-        let results = ran.iter().flat_map(|ran| &ran.outcomes).map(Outcome::bytes).sum();
+        let results = ran.iter().map(Ran::bytes).sum();
         let (_memory, _under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
         let reply = Reply::Each(Runs { ran, _under_way, _memory });
         let allowance = Allowance::Reserve;
@@ -287,18 +353,20 @@ impl Writer {
         self.put_back(requests);
     }
 
-    fn put_back(&mut self, requests: Vec<Request>) {
+    pub(super) fn put_back(&mut self, requests: Vec<Request>) {
         let mut saver = self.saver();
         for request in requests.into_iter().rev() {
-            saver.requests.push_front(request);
+            saver.queue_of(&request).push_front(request);
         }
     }
 
-    /// Fails the first queued request. The others may still succeed. A request that found the disk
-    /// full stays queued if space could be freed.
-    fn refuse_first(&mut self, fault: &Fault) {
-        let Some(mut request) = self.saver().requests.pop_front() else { return };
-        if fault.kind == FaultKind::DiskFull && self.gain_room(&mut request.allowance) {
+    /// Fails the first request and queues the others, which may still succeed. A request that found
+    /// the disk full is queued too if space could be freed, unless its transaction is gone.
+    fn refuse_first(&mut self, mut requests: Vec<Request>, fault: &Fault) {
+        self.put_back(requests.split_off(requests.len().min(1)));
+        let Some(mut request) = requests.pop() else { return };
+        let is_full = fault.kind == FaultKind::DiskFull;
+        if is_full && self.gain_room(&mut request.allowance) && !request.continues() {
             return self.put_back(vec![request]);
         }
         let text = format!("nothing was written: {fault}");
@@ -320,7 +388,7 @@ fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
     let Drafted { applied, checksums, has_changes, event_bytes, .. } = drafted;
     let returns_rows = |request: &Request| match &request.job {
         Job::Batch(batch) => batch.returns_rows,
-        Job::Script(_) => false,
+        Job::Script(_) | Job::Call(_) => false,
     };
     let asked: Vec<Asked> = requests.iter().zip(&applied).map(asked).collect();
     let entry = PagesEntry {
@@ -356,6 +424,7 @@ fn asked((request, applied): (&Request, &Applied)) -> Asked {
     let payload = match &request.job {
         Job::Batch(_) => Asked::recorded(&request.payload),
         Job::Script(staged) => beginning_of(staged),
+        Job::Call(errand) => return errand.take_asked(),
     };
     Asked { payload, outcomes }
 }

@@ -51,6 +51,8 @@ pub(super) struct Saver {
     visits: VecDeque<Order>,
     /// Client requests waiting to run.
     pub(super) requests: VecDeque<Request>,
+    /// The calls of transactions that have begun. They pass the others.
+    pub(super) continuing: VecDeque<Request>,
     /// A request arrived since the writer last tried to run them, for example during a checkpoint.
     pub(super) has_new_requests: bool,
     /// Count of failed appends. Appends that the core issued before it knew of one are refused.
@@ -111,6 +113,7 @@ impl Saver {
             unsaved: VecDeque::new(),
             visits: VecDeque::new(),
             requests: VecDeque::new(),
+            continuing: VecDeque::new(),
             has_new_requests: false,
             failures: 0,
             installed: None,
@@ -152,12 +155,16 @@ impl Saver {
         match order {
             Order::Append(append) => self.unsaved.push_back(append),
             Order::Run(request) => {
-                self.requests.push_back(request);
+                self.queue_of(&request).push_back(request);
                 self.has_new_requests = true;
             }
             Order::Stop => self.is_over = true,
             visit => self.visits.push_back(visit),
         }
+    }
+
+    pub(super) fn queue_of(&mut self, request: &Request) -> &mut VecDeque<Request> {
+        if request.continues() { &mut self.continuing } else { &mut self.requests }
     }
 
     #[cfg(test)]

@@ -230,6 +230,9 @@ impl Writer {
             }
         }
         self.end_costly_readers();
+        let consensus = &self.board.consensus;
+        let term = consensus.is_leading().then(|| consensus.with_raft(|view| view.term));
+        self.sessions.sweep(term, self.board.writer.room().is_short);
         self.shrink_if_idle();
         let log_bytes = self.saver().bytes();
         self.board.writer.update_disk(|disk| disk.log_bytes = log_bytes);

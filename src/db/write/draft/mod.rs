@@ -290,6 +290,11 @@ impl Draft {
         (self.kept.written.len() + self.written.len()) as u64 * self.page_bytes as u64
     }
 
+    /// The memory that the overlay needs to remember those pages.
+    pub(super) fn written_memory(&self) -> usize {
+        self.written.len() * VERSION_BYTES
+    }
+
     /// Bytes that the finished batches add to the disk: when applied, and in the next checkpoint.
     pub(super) fn room_needed(&self) -> (u64, u64) {
         if self.is_resized {

@@ -1,0 +1,123 @@
+//! The baton: the token that names a session between two requests.
+//!
+//! It holds the session's context, so a session without other state works on any leader at any
+//! time. For other sessions it also holds the secret key to the leader's table. A checksum ties it
+//! to its cluster and its user. The checksum is no signature: the context grants nothing that SQL
+//! could not set, and every request is authenticated by itself.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::db::session::Context;
+use crate::node::SessionKey;
+use crate::os;
+
+const CHECKSUM_BYTES: usize = 12;
+
+/// A baton with all pragmas is shorter.
+const BYTES_MAX: usize = 4 << 10;
+
+/// The batons that are known as used. Each takes 50 bytes.
+const SPENT_MAX: usize = 4 << 10;
+
+/// After this time, a client that has missed a response can go on with the baton that it has.
+const SPENT_FOR: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::api) struct Baton {
+    /// Makes each baton different.
+    pub(super) nonce: u64,
+    pub(super) context: Context,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) kept: Option<Kept>,
+}
+
+/// The part of a session that only one leader has.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Kept {
+    pub(super) key: SessionKey,
+    pub(super) is_in_transaction: bool,
+    pub(super) has_temporary: bool,
+}
+
+impl Baton {
+    /// `owner` names the cluster and the user.
+    pub(in crate::api) fn encode(&self, owner: &str) -> String {
+        let mut bytes = serde_json::to_vec(self).expect("it has only texts as keys");
+        bytes.extend(checksum(&bytes, owner));
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    pub(in crate::api) fn decode(text: &str, owner: &str) -> Option<Self> {
+        let bytes = URL_SAFE_NO_PAD.decode(Some(text).filter(|it| it.len() <= BYTES_MAX)?).ok()?;
+        let (json, found) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+        serde_json::from_slice(json).ok().filter(|_| checksum(json, owner) == *found)
+    }
+}
+
+fn checksum(json: &[u8], owner: &str) -> [u8; CHECKSUM_BYTES] {
+    let digest = Sha256::new().chain_update(json).chain_update([0]).chain_update(owner).finalize();
+    *digest.first_chunk().expect("a digest is longer")
+}
+
+/// The nonces of the batons that were used last.
+#[derive(Default)]
+pub(in crate::api) struct Spent(Mutex<Nonces>);
+
+#[derive(Default)]
+struct Nonces {
+    all: HashSet<u64>,
+    in_order: VecDeque<(u64, Instant)>,
+}
+
+impl Spent {
+    /// Returns false if the baton is in use or was used.
+    pub(super) fn spend(&self, nonce: u64) -> bool {
+        let Nonces { all, in_order } = &mut *os::lock(&self.0);
+        let is_old = |(_, at): &(u64, Instant)| os::since(*at) >= SPENT_FOR;
+        while in_order.len() >= SPENT_MAX || in_order.front().is_some_and(is_old) {
+            all.remove(&in_order.pop_front().expect("it has one").0);
+        }
+        let is_new = all.insert(nonce);
+        in_order.extend(is_new.then(|| (nonce, os::now())));
+        is_new
+    }
+
+    /// Makes a baton usable again, because its request has failed and brought no new one.
+    pub(super) fn refund(&self, nonce: u64) {
+        os::lock(&self.0).all.remove(&nonce);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_baton_is_read_only_for_its_owner_and_only_whole() {
+        let text = Baton { nonce: 7, context: Context::new(true), kept: None }.encode("c ann");
+        assert!(Baton::decode(&text, "c ann").unwrap().context.foreign_keys);
+        assert!(Baton::decode(&text, "c bob").is_none());
+        for place in 0..text.len() {
+            let other = if &text[place..=place] == "A" { "B" } else { "A" };
+            let changed = [&text[..place], other, &text[place + 1..]].concat();
+            assert!(Baton::decode(&changed, "c ann").is_none(), "{place}");
+            assert!(Baton::decode(&text[..place], "c ann").is_none(), "{place}");
+        }
+    }
+
+    #[test]
+    fn a_baton_is_spent_once() {
+        let spent = Spent::default();
+        assert!(spent.spend(1) && !spent.spend(1));
+        spent.refund(1);
+        assert!((1..=3 * SPENT_MAX as u64).all(|nonce| spent.spend(nonce)));
+        assert!(os::lock(&spent.0).all.len() <= SPENT_MAX);
+    }
+}

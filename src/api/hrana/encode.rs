@@ -1,0 +1,261 @@
+//! Writes response bodies. Each function may send a part of its buffer through `spill`.
+
+use std::io::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
+use super::stream::Response;
+use crate::api::encode::json::{push_array, push_integer, push_string, push_unsigned};
+use crate::api::encode::pieces::{self, Spill};
+use crate::command::Value;
+use crate::db::outcome::Rows;
+use crate::db::session::{Description, Done, Failure, Yield};
+
+const TAKES_ALL: &str = "a Vec takes everything";
+
+pub(super) fn pipeline(
+    out: &mut Vec<u8>,
+    baton: Option<&str>,
+    responses: &[Response],
+    spill: Spill<'_>,
+) {
+    push_head(out, baton);
+    out.extend(br#","results":"#);
+    push_array(out, responses, |out, response| push_response(out, response, spill));
+    out.push(b'}');
+}
+
+/// Writes one line for each entry. Clients differ on the optional last line, so there is none.
+pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[Done], spill: Spill<'_>) {
+    push_head(out, baton);
+    out.extend(b"}\n");
+    for (step, done) in all.iter().enumerate() {
+        match done {
+            Done::Ran(ran) => {
+                write!(out, r#"{{"type":"step_begin","step":{step},"#).expect(TAKES_ALL);
+                push_columns(out, &ran.rows);
+                out.extend(b"}\n");
+                for row in rows_of(&ran.rows) {
+                    out.extend(br#"{"type":"row","row":"#);
+                    push_row(out, row, spill);
+                    out.extend(b"}\n");
+                }
+                out.extend(br#"{"type":"step_end","#);
+                push_counts(out, ran);
+            }
+            Done::Failed(failure) => {
+                write!(out, r#"{{"type":"step_error","step":{step},"error":"#).expect(TAKES_ALL);
+                push_failure(out, failure);
+            }
+            Done::Skipped | Done::Described(_) => continue,
+        }
+        out.extend(b"}\n");
+        spill(out);
+    }
+}
+
+/// Writes the body of a route of version 1.
+pub(super) fn alone(out: &mut Vec<u8>, response: &Response, spill: Spill<'_>) {
+    out.extend(br#"{"result":"#);
+    match response {
+        Response::Execute(Done::Ran(ran)) => push_yield(out, ran, spill),
+        Response::Batch(all) => push_batch(out, all, spill),
+        _ => out.extend(b"null"),
+    }
+    out.push(b'}');
+}
+
+/// Writes the body of a request that has failed as a whole. Clients differ in the field they read.
+pub(super) fn refusal(failure: &Failure) -> Vec<u8> {
+    let mut out = Vec::new();
+    push_failure(&mut out, failure);
+    out.pop();
+    out.extend(br#","error":"#);
+    push_string(&mut out, &failure.message);
+    out.push(b'}');
+    out
+}
+
+fn push_head(out: &mut Vec<u8>, baton: Option<&str>) {
+    out.extend(br#"{"baton":"#);
+    push_optional(out, baton);
+    out.extend(br#","base_url":null"#);
+}
+
+fn push_response(out: &mut Vec<u8>, response: &Response, spill: Spill<'_>) {
+    let begin = |out: &mut Vec<u8>, kind: &str| {
+        write!(out, r#"{{"type":"ok","response":{{"type":"{kind}""#).expect(TAKES_ALL);
+    };
+    match response {
+        Response::Failed(failure)
+        | Response::Execute(Done::Failed(failure))
+        | Response::Describe(Done::Failed(failure)) => {
+            out.extend(br#"{"type":"error","error":"#);
+            push_failure(out, failure);
+            return out.push(b'}');
+        }
+        Response::Execute(Done::Ran(ran)) => {
+            begin(out, "execute");
+            out.extend(br#","result":"#);
+            push_yield(out, ran, spill);
+        }
+        Response::Describe(Done::Described(description)) => {
+            begin(out, "describe");
+            out.extend(br#","result":"#);
+            push_description(out, description);
+        }
+        Response::Execute(_) | Response::Describe(_) => unreachable!("it has no condition"),
+        Response::Batch(all) => {
+            begin(out, "batch");
+            out.extend(br#","result":"#);
+            push_batch(out, all, spill);
+        }
+        Response::Autocommit(is_autocommit) => {
+            begin(out, "get_autocommit");
+            write!(out, r#","is_autocommit":{is_autocommit}"#).expect(TAKES_ALL);
+        }
+        Response::Plain(kind) => begin(out, kind),
+    }
+    out.extend(b"}}");
+    spill(out);
+}
+
+fn push_batch(out: &mut Vec<u8>, all: &[Done], spill: Spill<'_>) {
+    out.extend(br#"{"step_results":"#);
+    push_array(out, all, |out, done| {
+        if let Done::Ran(ran) = done {
+            push_yield(out, ran, spill);
+        } else {
+            out.extend(b"null");
+        }
+        spill(out);
+    });
+    out.extend(br#","step_errors":"#);
+    push_array(out, all, |out, done| {
+        if let Done::Failed(it) = done {
+            push_failure(out, it);
+        } else {
+            out.extend(b"null");
+        }
+        spill(out);
+    });
+    out.push(b'}');
+}
+
+fn push_yield(out: &mut Vec<u8>, ran: &Yield, spill: Spill<'_>) {
+    out.push(b'{');
+    push_columns(out, &ran.rows);
+    out.extend(br#","rows":"#);
+    push_array(out, rows_of(&ran.rows), |out, row| push_row(out, row, spill));
+    out.push(b',');
+    push_counts(out, ran);
+    // SQLite does not count the rows that it looks at, so these are the rows that it returned.
+    out.extend(br#","rows_read":"#);
+    push_unsigned(out, rows_of(&ran.rows).len() as u64);
+    out.extend(br#","rows_written":"#);
+    push_unsigned(out, ran.rows_changed);
+    let micros = ran.time.as_micros();
+    write!(out, r#","query_duration_ms":{}.{:03}}}"#, micros / 1000, micros % 1000)
+        .expect(TAKES_ALL);
+}
+
+fn push_counts(out: &mut Vec<u8>, ran: &Yield) {
+    out.extend(br#""affected_row_count":"#);
+    push_unsigned(out, ran.rows_changed);
+    out.extend(br#","last_insert_rowid":"#);
+    match ran.last_insert_id {
+        Some(id) => push_decimal(out, id),
+        None => out.extend(b"null"),
+    }
+}
+
+fn push_description(out: &mut Vec<u8>, description: &Description) {
+    let Description { parameters, rows, is_explain, is_read_only } = description;
+    out.extend(br#"{"params":"#);
+    push_array(out, parameters, |out, name| {
+        out.extend(br#"{"name":"#);
+        push_optional(out, name.as_deref());
+        out.push(b'}');
+    });
+    out.push(b',');
+    push_columns(out, rows);
+    write!(out, r#","is_explain":{is_explain},"is_readonly":{is_read_only}}}"#).expect(TAKES_ALL);
+}
+
+fn push_columns(out: &mut Vec<u8>, rows: &Rows) {
+    out.extend(br#""cols":"#);
+    push_array(out, rows.columns.iter().zip(&rows.declared), |out, (name, declared)| {
+        out.extend(br#"{"name":"#);
+        push_string(out, name);
+        out.extend(br#","decltype":"#);
+        push_optional(out, Some(declared.as_str()).filter(|it| !it.is_empty()));
+        out.push(b'}');
+    });
+}
+
+fn rows_of(rows: &Rows) -> std::slice::ChunksExact<'_, Value> {
+    rows.values.chunks_exact(rows.columns.len().max(1))
+}
+
+fn push_row(out: &mut Vec<u8>, row: &[Value], spill: Spill<'_>) {
+    push_array(out, row, |out, value| push_value(out, value, spill));
+    spill(out);
+}
+
+fn push_value(out: &mut Vec<u8>, value: &Value, spill: Spill<'_>) {
+    match value {
+        Value::Null => out.extend(br#"{"type":"null""#),
+        Value::Integer(integer) => {
+            out.extend(br#"{"type":"integer","value":"#);
+            push_decimal(out, *integer);
+        }
+        Value::Real(real) => {
+            out.extend(br#"{"type":"float","value":"#);
+            // JSON has no infinity. JavaScript and Python read this number as one.
+            match *real {
+                f64::INFINITY => out.extend(b"9e999"),
+                f64::NEG_INFINITY => out.extend(b"-9e999"),
+                finite => write!(out, "{finite:?}").expect(TAKES_ALL),
+            }
+        }
+        Value::Text(text) => {
+            out.extend(br#"{"type":"text","value":"#);
+            pieces::push_text(out, text.as_bytes(), spill);
+        }
+        // Go's client takes a padded blob for NULL.
+        Value::Blob(bytes) => {
+            out.extend(br#"{"type":"blob","base64":""#);
+            for piece in bytes.chunks(pieces::BYTES) {
+                out.extend(STANDARD_NO_PAD.encode(piece).as_bytes());
+                spill(out);
+            }
+            out.push(b'"');
+        }
+    }
+    out.push(b'}');
+}
+
+fn push_failure(out: &mut Vec<u8>, Failure { code, extended_code, message }: &Failure) {
+    out.extend(br#"{"message":"#);
+    push_string(out, message);
+    write!(out, r#","code":"{code}""#).expect(TAKES_ALL);
+    if let Some(extended_code) = extended_code {
+        write!(out, r#","extended_code":"{extended_code}""#).expect(TAKES_ALL);
+    }
+    out.push(b'}');
+}
+
+/// An integer is a string, because JavaScript's numbers have only 53 bits.
+fn push_decimal(out: &mut Vec<u8>, integer: i64) {
+    out.push(b'"');
+    push_integer(out, integer);
+    out.push(b'"');
+}
+
+fn push_optional(out: &mut Vec<u8>, text: Option<&str>) {
+    match text {
+        Some(text) => push_string(out, text),
+        None => out.extend(b"null"),
+    }
+}

@@ -1,0 +1,21 @@
+//! Hrana over HTTP, in JSON: the protocol of libSQL's clients. Its streams are our sessions.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `routes` | the endpoints: users, forwarding, and errors of a whole request |
+//! | `parse` | request bodies |
+//! | `stream` | runs the requests of one body in its session |
+//! | `baton` | the token that names a session between two requests |
+//! | `encode` | response bodies |
+//!
+//! The leader serves every request, and runs all of it before it answers.
+
+mod baton;
+mod encode;
+pub(super) mod parse;
+pub(super) mod routes;
+mod stream;
+
+#[cfg(any(test, fuzzing))]
+pub(super) use baton::Baton;
+pub(super) use baton::Spent;

@@ -1,0 +1,358 @@
+//! Parses request bodies. Unknown fields are ignored, as the protocol asks.
+//!
+//! Each object is a struct with all fields of its variants. A tagged enum would make serde hold the
+//! whole object a second time. serde_json's limit on nesting also bounds the conditions.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use serde::Deserialize;
+use serde::de::{Deserializer, Error as _};
+use serde_json::value::RawValue;
+
+use crate::api::guards::memory::BODY_COPIES;
+use crate::command::{Parameters, Value};
+use crate::db::session::Condition;
+
+/// Clients differ in whether they pad.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// An object once it is parsed, with its share of a step and of that step's result.
+const OBJECT_BYTES: u64 = 320;
+
+/// The routes that run SQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::api) enum Endpoint {
+    Pipeline,
+    Cursor,
+    /// `/v1/execute`.
+    Execute,
+    /// `/v1/batch`.
+    Batch,
+}
+
+/// A body of any endpoint, as a pipeline.
+pub(in crate::api) struct Pipeline {
+    pub(in crate::api) baton: Option<String>,
+    pub(in crate::api) requests: Vec<Request>,
+}
+
+pub(in crate::api) enum Request {
+    Execute(Statement),
+    Batch(Vec<(Option<Condition>, Statement)>),
+    Sequence(Sql),
+    Describe(Sql),
+    StoreSql(i32, String),
+    CloseSql(i32),
+    GetAutocommit,
+    Close,
+}
+
+pub(in crate::api) enum Sql {
+    Text(String),
+    Stored(i32),
+}
+
+pub(in crate::api) struct Statement {
+    pub(super) sql: Sql,
+    /// `Mixed` if both kinds were given, which fails the statement.
+    pub(super) parameters: Parameters,
+    pub(super) wants_rows: bool,
+}
+
+/// Why a body is refused. Nothing of it has run.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::api) enum BadBody {
+    #[error("the body is no Hrana request: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("the field {0} is missing")]
+    Missing(&'static str),
+    #[error("exactly one of sql and sql_id must be given")]
+    NotOneSql,
+    #[error("the condition of step {0} must name an earlier step")]
+    LaterStep(usize),
+    #[error("close must be the last request")]
+    AfterClose,
+}
+
+/// The memory that a body takes until it is answered.
+pub(super) fn weight(body: &[u8]) -> u64 {
+    let objects = memchr::memchr_iter(b'{', body).count() as u64;
+    body.len() as u64 * BODY_COPIES + objects * OBJECT_BYTES
+}
+
+pub(in crate::api) fn parse(body: &[u8], endpoint: Endpoint) -> Result<Pipeline, BadBody> {
+    let WireBody { baton, requests, stmt, batch } = serde_json::from_slice(body)?;
+    let requests = match endpoint {
+        Endpoint::Pipeline => {
+            let requests = requests.ok_or(BadBody::Missing("requests"))?;
+            requests.into_iter().map(WireRequest::check).collect::<Result<_, _>>()?
+        }
+        Endpoint::Cursor => vec![check_batch(batch)?],
+        Endpoint::Execute => vec![check_statement(stmt)?, Request::Close],
+        Endpoint::Batch => vec![check_batch(batch)?, Request::Close],
+    };
+    if requests.iter().rev().skip(1).any(|request| matches!(request, Request::Close)) {
+        return Err(BadBody::AfterClose);
+    }
+    Ok(Pipeline { baton, requests })
+}
+
+#[derive(Deserialize)]
+struct WireBody {
+    baton: Option<String>,
+    requests: Option<Vec<WireRequest>>,
+    stmt: Option<WireStatement>,
+    batch: Option<WireBatch>,
+}
+
+#[derive(Deserialize)]
+struct WireRequest {
+    r#type: RequestType,
+    stmt: Option<WireStatement>,
+    batch: Option<WireBatch>,
+    sql: Option<String>,
+    sql_id: Option<i32>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum RequestType {
+    Execute,
+    Batch,
+    Sequence,
+    Describe,
+    StoreSql,
+    CloseSql,
+    GetAutocommit,
+    Close,
+}
+
+impl WireRequest {
+    fn check(self) -> Result<Request, BadBody> {
+        let Self { r#type, stmt, batch, sql, sql_id } = self;
+        let id = || sql_id.ok_or(BadBody::Missing("sql_id"));
+        Ok(match r#type {
+            RequestType::Execute => check_statement(stmt)?,
+            RequestType::Batch => check_batch(batch)?,
+            RequestType::Sequence => Request::Sequence(Sql::of(sql, sql_id)?),
+            RequestType::Describe => Request::Describe(Sql::of(sql, sql_id)?),
+            RequestType::StoreSql => Request::StoreSql(id()?, sql.ok_or(BadBody::Missing("sql"))?),
+            RequestType::CloseSql => Request::CloseSql(id()?),
+            RequestType::GetAutocommit => Request::GetAutocommit,
+            RequestType::Close => Request::Close,
+        })
+    }
+}
+
+impl Sql {
+    fn of(text: Option<String>, id: Option<i32>) -> Result<Self, BadBody> {
+        match (text, id) {
+            (Some(text), None) => Ok(Self::Text(text)),
+            (None, Some(id)) => Ok(Self::Stored(id)),
+            _ => Err(BadBody::NotOneSql),
+        }
+    }
+}
+
+fn check_statement(statement: Option<WireStatement>) -> Result<Request, BadBody> {
+    statement.ok_or(BadBody::Missing("stmt"))?.check().map(Request::Execute)
+}
+
+fn check_batch(batch: Option<WireBatch>) -> Result<Request, BadBody> {
+    let steps = batch.ok_or(BadBody::Missing("batch"))?.steps.into_iter().enumerate();
+    let check = |(place, step): (usize, WireStep)| {
+        Ok((step.condition.map(|it| it.check(place)).transpose()?, step.stmt.check()?))
+    };
+    steps.map(check).collect::<Result<_, _>>().map(Request::Batch)
+}
+
+#[derive(Deserialize)]
+struct WireBatch {
+    steps: Vec<WireStep>,
+}
+
+#[derive(Deserialize)]
+struct WireStep {
+    condition: Option<WireCondition>,
+    stmt: WireStatement,
+}
+
+#[derive(Deserialize)]
+struct WireCondition {
+    r#type: ConditionType,
+    step: Option<usize>,
+    cond: Option<Box<Self>>,
+    conds: Option<Vec<Self>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ConditionType {
+    Ok,
+    Error,
+    Not,
+    And,
+    Or,
+    IsAutocommit,
+}
+
+impl WireCondition {
+    /// `place` is that of its own step.
+    fn check(self, place: usize) -> Result<Condition, BadBody> {
+        let Self { r#type, step, cond, conds } = self;
+        let succeeded = || match step {
+            Some(step) if step < place => Ok(Condition::Succeeded(step)),
+            _ => Err(BadBody::LaterStep(place)),
+        };
+        let all = || -> Result<Vec<Condition>, BadBody> {
+            conds.ok_or(BadBody::Missing("conds"))?.into_iter().map(|it| it.check(place)).collect()
+        };
+        Ok(match r#type {
+            ConditionType::Ok => succeeded()?,
+            // As in libSQL's server, a skipped step counts too.
+            ConditionType::Error => Condition::Not(Box::new(succeeded()?)),
+            ConditionType::Not => {
+                Condition::Not(Box::new(cond.ok_or(BadBody::Missing("cond"))?.check(place)?))
+            }
+            ConditionType::And => Condition::All(all()?),
+            ConditionType::Or => Condition::Any(all()?),
+            ConditionType::IsAutocommit => Condition::IsAutocommit,
+        })
+    }
+}
+
+#[derive(Deserialize)]
+struct WireStatement {
+    sql: Option<String>,
+    sql_id: Option<i32>,
+    args: Option<Vec<Argument>>,
+    named_args: Option<Vec<NamedArgument>>,
+    want_rows: Option<bool>,
+}
+
+impl WireStatement {
+    fn check(self) -> Result<Statement, BadBody> {
+        let values: Vec<Value> = self.args.into_iter().flatten().map(|it| it.0).collect();
+        let names = self.named_args.into_iter().flatten().map(|it| (it.name, it.value.0));
+        let names: Vec<(String, Value)> = names.collect();
+        let parameters = match (values.is_empty(), names.is_empty()) {
+            (_, true) => Parameters::Positional(values),
+            (true, false) => Parameters::Named(names),
+            (false, false) => Parameters::Mixed { names, values },
+        };
+        let (sql, wants_rows) = (Sql::of(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
+        Ok(Statement { sql, parameters, wants_rows })
+    }
+}
+
+#[derive(Deserialize)]
+struct NamedArgument {
+    name: String,
+    value: Argument,
+}
+
+struct Argument(Value);
+
+#[derive(Deserialize)]
+struct WireValue<'b> {
+    r#type: ValueType,
+    #[serde(borrow)]
+    value: Option<&'b RawValue>,
+    #[serde(borrow)]
+    base64: Option<Cow<'b, str>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ValueType {
+    Null,
+    Integer,
+    Float,
+    Text,
+    Blob,
+}
+
+impl<'de> Deserialize<'de> for Argument {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let WireValue { r#type, value, base64 } = WireValue::deserialize(deserializer)?;
+        let text = value.map_or("", RawValue::get);
+        let (value, expected) = match r#type {
+            ValueType::Null => return Ok(Self(Value::Null)),
+            ValueType::Integer => (
+                text.trim_matches('"').parse().ok().map(Value::Integer),
+                "an integer needs a value of 64 bits, in decimal",
+            ),
+            // Unlike serde_json, this reads 9e999 as infinity.
+            ValueType::Float => {
+                (text.parse().ok().map(Value::Real), "a float needs a number as its value")
+            }
+            ValueType::Text => (
+                serde_json::from_str(text).ok().map(Value::Text),
+                "a text needs a valid string as its value",
+            ),
+            ValueType::Blob => (
+                base64.and_then(|text| BASE64.decode(&*text).ok()).map(Value::Blob),
+                "a blob needs the field base64, with valid base64",
+            ),
+        };
+        value.map(Self).ok_or_else(|| D::Error::custom(expected))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn argument(json: &str) -> Option<Value> {
+        serde_json::from_str::<Argument>(json).ok().map(|argument| argument.0)
+    }
+
+    #[test]
+    fn values_keep_their_type_and_all_their_bits() {
+        let min = r#"{"value": "-9223372036854775808", "type": "integer"}"#;
+        assert_eq!(argument(min), Some(Value::Integer(i64::MIN)));
+        assert_eq!(argument(r#"{"type": "float", "value": 1}"#), Some(Value::Real(1.0)));
+        let infinite = Some(Value::Real(f64::NEG_INFINITY));
+        assert_eq!(argument(r#"{"type": "float", "value": -9e999}"#), infinite);
+        for base64 in ["/w", "/w==", r"\/w"] {
+            let json = format!(r#"{{"type": "blob", "base64": "{base64}"}}"#);
+            assert_eq!(argument(&json), Some(Value::Blob(vec![255])));
+        }
+        for bad in [
+            r#"{"type": "integer", "value": "9223372036854775808"}"#,
+            r#"{"type": "integer", "value": 1.5}"#,
+            r#"{"type": "float", "value": null}"#,
+            r#"{"type": "float", "value": "nan"}"#,
+            r#"{"type": "text", "value": "\ud800"}"#,
+            r#"{"type": "blob"}"#,
+            r#"{"type": "date", "value": 1}"#,
+        ] {
+            assert_eq!(argument(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn conditions_are_shallow_and_look_back() {
+        let batch = |condition: &str| {
+            let step = r#""stmt": {"sql": "SELECT 1"}"#;
+            let body = format!(
+                r#"{{"batch": {{"steps": [{{{step}}}, {{{step}, "condition": {condition}}}]}}}}"#
+            );
+            parse(body.as_bytes(), Endpoint::Cursor).map(drop)
+        };
+        assert!(batch(r#"{"type": "error", "step": 0}"#).is_ok());
+        assert!(matches!(batch(r#"{"type": "ok", "step": 1}"#), Err(BadBody::LaterStep(1))));
+        let nested = |depth: usize| {
+            r#"{"type": "not", "cond": "#.repeat(depth)
+                + r#"{"type": "is_autocommit"}"#
+                + &"}".repeat(depth)
+        };
+        assert!(batch(&nested(100)).is_ok());
+        assert!(batch(&nested(100_000)).unwrap_err().to_string().contains("recursion limit"));
+    }
+}

@@ -1,0 +1,297 @@
+//! Runs the requests of one body in its session.
+//!
+//! All requests become steps before the first runs. So a body that is refused has done nothing.
+
+use std::collections::BTreeMap;
+
+use super::baton::{Baton, Kept};
+use super::parse::{Pipeline, Request, Sql, Statement};
+use crate::api::Api;
+use crate::api::guards::memory::BODY_COPIES;
+use crate::command::{self, Parameters};
+use crate::db::scan;
+use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
+use crate::db::splitter::Splitter;
+use crate::memory::{Held, Short};
+use crate::node::{LOST, Session, SessionError, Visit};
+use crate::os;
+
+/// The texts that a session may store. JavaScript's client stores up to 30.
+const STORED_MAX: usize = 128;
+
+/// The length of a stored text. That client stores none above 5,000 characters.
+const STORED_BYTES_MAX: usize = 32 << 10;
+
+/// A step of a script, and its result.
+const STEP_BYTES: u64 = 400;
+
+const GONE: &str = "this leader does not have the session: it was idle for too long, the leader \
+                    has changed, or the node had too many";
+
+/// Who may do what in one request.
+pub(super) struct Caller {
+    pub(super) visit: Visit,
+    pub(super) may_read: bool,
+    /// Whether a new session enforces foreign keys.
+    pub(super) foreign_keys: bool,
+    /// The memory of the body and its steps.
+    pub(super) held: Held,
+}
+
+/// The answer to one request.
+pub(super) enum Response {
+    Execute(Done),
+    Batch(Vec<Done>),
+    Describe(Done),
+    /// It has no fields but this type.
+    Plain(&'static str),
+    Autocommit(bool),
+    Failed(Failure),
+}
+
+/// Why a whole body fails.
+#[derive(Debug)]
+pub(super) enum StreamError {
+    /// The client has made a mistake, or has lost its session. Nothing has run.
+    Refused(Failure),
+    TooManyStatements(usize),
+    Session(SessionError),
+}
+
+/// A request that is ready to run.
+enum Prepared {
+    Steps(Vec<Step>, fn(Vec<Done>) -> Response),
+    Autocommit,
+    Done(Response),
+}
+
+impl Api {
+    /// Returns the next baton, and a response for each request.
+    pub(super) fn run_pipeline(
+        &self,
+        pipeline: Pipeline,
+        caller: &mut Caller,
+    ) -> Result<(Option<String>, Vec<Response>), StreamError> {
+        let Pipeline { baton, requests } = pipeline;
+        let closes = matches!(requests.last(), Some(Request::Close));
+        let owner = |caller: &Caller| {
+            format!(
+                "{} {}",
+                self.node.cluster_name(),
+                caller.visit.sender.user.as_deref().unwrap_or("*")
+            )
+        };
+        let baton = baton.map(|text| self.accept(&text, &owner(caller))).transpose()?;
+        let nonce = baton.as_ref().map(|baton| baton.nonce);
+        let (session, responses) = self
+            .run_requests(baton, requests, caller)
+            .inspect_err(|_| nonce.into_iter().for_each(|nonce| self.spent.refund(nonce)))?;
+        // A client that has gone would keep others waiting until its time is up.
+        if closes || (session.is_writing() && (caller.visit.gone)()) {
+            self.node.close_session(session, &mut caller.visit, self.settings.apply_timeout);
+            return Ok((None, responses));
+        }
+        let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
+        let kept = (!session.is_portable()).then(|| Kept {
+            key: self.node.keep_session(session, caller.visit.sender.user.as_deref()),
+            is_in_transaction,
+            has_temporary: context.has_temporary(),
+        });
+        let baton = Baton { nonce: os::random_u64(), context, kept };
+        Ok((Some(baton.encode(&owner(caller))), responses))
+    }
+
+    fn accept(&self, text: &str, owner: &str) -> Result<Baton, StreamError> {
+        let baton = Baton::decode(text, owner).ok_or_else(|| {
+            refused("BATON_INVALID", "this cluster has not given this baton to this user")
+        })?;
+        if self.spent.spend(baton.nonce) {
+            return Ok(baton);
+        }
+        let message = "this baton is in use or was used already: send one request at a time, each \
+                       with the baton of the last response";
+        Err(refused("BATON_REUSED", message))
+    }
+
+    fn run_requests(
+        &self,
+        baton: Option<Baton>,
+        requests: Vec<Request>,
+        caller: &mut Caller,
+    ) -> Result<(Session, Vec<Response>), StreamError> {
+        let mut session = match baton {
+            Some(baton) => self.resume(baton, &requests, caller)?,
+            None => Session::new(Context::new(caller.foreign_keys)),
+        };
+        let mut preparing = Preparing {
+            texts: &mut session.texts,
+            statements_left: self.settings.limits.statements_max,
+            statements_max: self.settings.limits.statements_max,
+            caller,
+        };
+        let prepared = requests.into_iter().map(|request| preparing.request(request));
+        let prepared: Vec<Prepared> = prepared.collect::<Result<_, _>>()?;
+        let mut responses = Vec::with_capacity(prepared.len());
+        for request in prepared {
+            responses.push(match request {
+                Prepared::Steps(steps, respond) => {
+                    let (visit, wait_max) = (&mut caller.visit, self.settings.apply_timeout);
+                    let done = self.node.run_steps(&mut session, steps, visit, wait_max);
+                    respond(done.map_err(StreamError::Session)?)
+                }
+                Prepared::Autocommit => Response::Autocommit(session.is_autocommit()),
+                Prepared::Done(response) => response,
+            });
+        }
+        Ok((session, responses))
+    }
+
+    fn resume(
+        &self,
+        Baton { context, kept, .. }: Baton,
+        requests: &[Request],
+        caller: &Caller,
+    ) -> Result<Session, StreamError> {
+        let Some(kept) = kept else { return Ok(Session::new(context)) };
+        if let Some(session) = self.node.take_session(kept.key, caller.visit.sender.user.as_deref())
+        {
+            return Ok(session);
+        }
+        if kept.is_in_transaction {
+            let message = format!(
+                "the transaction is lost, because {GONE}. It was rolled back, unless an earlier \
+                 request with this baton has committed it. Send ROLLBACK, or connect again"
+            );
+            let loss = Failure::new(LOST, &message);
+            let only_closes = requests.iter().all(|it| matches!(it, Request::Close));
+            let goes_on = only_closes || (rolls_back(requests) && !kept.has_temporary);
+            return if goes_on {
+                Ok(Session::lost(context, loss))
+            } else {
+                Err(StreamError::Refused(loss))
+            };
+        }
+        if kept.has_temporary && !matches!(requests, [Request::Close]) {
+            let message = format!("the temporary tables are lost, because {GONE}. Connect again");
+            return Err(refused("STREAM_EXPIRED", &message));
+        }
+        Ok(Session::new(context))
+    }
+}
+
+/// Whether the first statement is a ROLLBACK, or there is none.
+fn rolls_back(requests: &[Request]) -> bool {
+    let mut statements = requests.iter().filter_map(|request| match request {
+        Request::Execute(statement) => Some(&statement.sql),
+        Request::Batch(steps) => steps.first().map(|(_, statement)| &statement.sql),
+        Request::Sequence(sql) | Request::Describe(sql) => Some(sql),
+        _ => None,
+    });
+    statements
+        .next()
+        .is_none_or(|sql| matches!(sql, Sql::Text(text) if Kind::of(text) == Kind::Rollback))
+}
+
+fn refused(code: &'static str, message: &str) -> StreamError {
+    StreamError::Refused(Failure::new(code, message))
+}
+
+/// Turns requests into steps.
+struct Preparing<'p> {
+    texts: &'p mut BTreeMap<i32, String>,
+    statements_left: usize,
+    statements_max: usize,
+    caller: &'p mut Caller,
+}
+
+impl Preparing<'_> {
+    fn request(&mut self, request: Request) -> Result<Prepared, StreamError> {
+        Ok(match request {
+            Request::Execute(statement) => {
+                let steps = vec![self.step(None, statement)?];
+                Prepared::Steps(steps, |mut done| Response::Execute(done.remove(0)))
+            }
+            Request::Batch(steps) => {
+                let steps = steps.into_iter().map(|(condition, it)| self.step(condition, it));
+                Prepared::Steps(steps.collect::<Result<_, _>>()?, Response::Batch)
+            }
+            Request::Sequence(sql) => Prepared::Steps(self.script(sql)?, |done| {
+                let failed = |it| if let Done::Failed(failure) = it { Some(failure) } else { None };
+                let failure = done.into_iter().find_map(failed);
+                failure.map_or(Response::Plain("sequence"), Response::Failed)
+            }),
+            Request::Describe(sql) => {
+                let steps = vec![Step::describing(&self.text(sql)?)];
+                Prepared::Steps(steps, |mut done| Response::Describe(done.remove(0)))
+            }
+            Request::StoreSql(id, text) => Prepared::Done(self.store(id, text)),
+            Request::CloseSql(id) => {
+                self.texts.remove(&id);
+                Prepared::Done(Response::Plain("close_sql"))
+            }
+            Request::GetAutocommit => Prepared::Autocommit,
+            Request::Close => Prepared::Done(Response::Plain("close")),
+        })
+    }
+
+    fn store(&mut self, id: i32, text: String) -> Response {
+        self.texts.remove(&id);
+        if text.len() > STORED_BYTES_MAX {
+            let message = format!("a stored text may have {STORED_BYTES_MAX} bytes");
+            return Response::Failed(Failure::new("SQL_STORE_TOO_LARGE", &message));
+        }
+        if self.texts.len() >= STORED_MAX {
+            let message = format!("a session may store {STORED_MAX} texts: close one first");
+            return Response::Failed(Failure::new("SQL_STORE_TOO_MANY", &message));
+        }
+        self.texts.insert(id, text);
+        Response::Plain("store_sql")
+    }
+
+    fn script(&mut self, sql: Sql) -> Result<Vec<Step>, StreamError> {
+        let text = self.text(sql)?;
+        self.charge(memchr::memchr_iter(b';', text.as_bytes()).count() as u64 * STEP_BYTES)?;
+        let step = |(place, piece): (usize, &str)| {
+            let (sql, parameters) =
+                (Sql::Text(piece.to_owned()), Parameters::Positional(Vec::new()));
+            let condition = place.checked_sub(1).map(Condition::Succeeded);
+            self.step(condition, Statement { sql, parameters, wants_rows: false })
+        };
+        Splitter::pieces(&text).into_iter().enumerate().map(step).collect()
+    }
+
+    fn step(&mut self, condition: Option<Condition>, it: Statement) -> Result<Step, StreamError> {
+        let left = self.statements_left.checked_sub(1);
+        self.statements_left = left.ok_or(StreamError::TooManyStatements(self.statements_max))?;
+        let Statement { sql, parameters, wants_rows } = it;
+        let mut step = Step::new(command::Statement { sql: self.text(sql)?, parameters });
+        if matches!(step.statement.parameters, Parameters::Mixed { .. }) {
+            let message = "a statement takes either args or named_args";
+            step.kind = Kind::invalid("ARGS_BOTH_POSITIONAL_AND_NAMED", message);
+        }
+        let reads = step.kind == Kind::Query && !scan::is_pragma(&step.statement.sql);
+        if reads && !self.caller.may_read {
+            let message = "not authorized: this statement needs the permission query";
+            step.kind = Kind::invalid("SQLITE_AUTH", message);
+        }
+        Ok(Step { condition, wants_rows, ..step })
+    }
+
+    fn text(&mut self, sql: Sql) -> Result<String, StreamError> {
+        let id = match sql {
+            Sql::Text(text) => return Ok(text),
+            Sql::Stored(id) => id,
+        };
+        let Some(text) = self.texts.get(&id).cloned() else {
+            let message = format!("the session has no SQL with the id {id}: store it again");
+            return Err(refused("SQL_NOT_FOUND", &message));
+        };
+        self.charge(text.len() as u64 * BODY_COPIES).map(|()| text)
+    }
+
+    fn charge(&mut self, bytes: u64) -> Result<(), StreamError> {
+        let Caller { held, visit, .. } = &mut *self.caller;
+        let short = |short: Short| StreamError::Session(SessionError::Memory(short));
+        held.grow_to(held.bytes() + bytes, &visit.patience).map_err(short)
+    }
+}

@@ -1,0 +1,123 @@
+//! A read connection that runs a session's steps. In a transaction it outlives the request, and
+//! keeps its snapshot.
+
+use std::cell::Cell;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use super::readers::{Gone, Lent, ReadError, Readers};
+use crate::command::Statement;
+use crate::db::run::execute::{Run, Stop};
+use crate::db::run::fault::Fault;
+use crate::db::run::refusal::Refusal;
+use crate::db::run::stepping::Results;
+use crate::db::session::{Context, Description, Done, Failure, Kind, Step};
+use crate::db::sql::scan;
+
+/// The memory of a connection before it has read anything.
+const CONNECTION_BYTES: u64 = 64 << 10;
+
+/// A borrowed read connection.
+pub(crate) struct View {
+    lent: Lent,
+}
+
+impl Readers {
+    /// Borrows a connection, and repeats the statements that have opened the session's transaction.
+    pub(crate) fn view(
+        &self,
+        context: &Context,
+        opening: &[String],
+        gone: &Gone,
+    ) -> Result<View, ReadError> {
+        let view = View { lent: self.lend(0)? };
+        let reader = view.lent.reader();
+        reader.watch.start(gone);
+        reader.guard.control(true);
+        let counts = Cell::default();
+        let run = Run { keep_compiled: false, ..reader.run(&counts) };
+        let again = |sql: &String| run.text(&Statement::plain(sql)).map(drop);
+        let opened = run.set_pragmas(context).and_then(|()| opening.iter().try_for_each(again));
+        reader.guard.control(false);
+        opened.map_err(|stop| ReadError::Fault(stop.into_fault()))?;
+        Ok(view)
+    }
+}
+
+impl View {
+    /// Runs a step. Returns `None` if it needs the draft.
+    pub(crate) fn run(
+        &mut self,
+        step: &Step,
+        context: &mut Context,
+        results: &mut Results,
+        time_max: Option<Duration>,
+    ) -> Result<Option<Done>, ReadError> {
+        let is_pragma = scan::is_pragma(&step.statement.sql);
+        // A change of this setting makes SQLite compile all statements again.
+        if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
+            self.lent.reader_mut().follow(&AtomicBool::new(context.foreign_keys))?;
+        }
+        let (reader, counts) = (self.lent.reader(), Cell::default());
+        let run = Run {
+            // A cached BEGIN would get past the guard in somebody else's query.
+            keep_compiled: !step.kind.is_control(),
+            is_exact: true,
+            before_each: &|| reader.watch.limit(time_max),
+            ..reader.run(&counts)
+        };
+        reader.guard.control(step.kind.is_control() || step.kind == Kind::Describe);
+        reader.guard.take_ignored();
+        let done = run.perform(step, context, &reader.counters, results);
+        reader.guard.control(false);
+        let is_write = match &done {
+            Ok(Done::Failed(failure)) => failure.message == Refusal::WriteInQuery.sentence(),
+            _ => reader.guard.take_ignored(),
+        };
+        match done {
+            Ok(_) if is_write && step.kind == Kind::Describe => {
+                Ok(Some(Done::Described(Description::default())))
+            }
+            Ok(done) => Ok(Some(done).filter(|_| !is_write)),
+            Err(Stop::Interrupted) => {
+                let message = reader.watch.interrupted()?;
+                Ok(Some(Done::Failed(Failure::new("SQLITE_INTERRUPT", &message))))
+            }
+            Err(stop) => Err(ReadError::Fault(stop.into_fault())),
+        }
+    }
+
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        !self.lent.reader().connection.is_autocommit()
+    }
+
+    /// Whether its transaction has read from the database.
+    pub(crate) fn has_snapshot(&self) -> bool {
+        let state = self.lent.reader().connection.transaction_state(Some("main"));
+        !matches!(state, Ok(rusqlite::TransactionState::None))
+    }
+
+    /// Whether the snapshot must end, because the WAL has grown too large.
+    pub(crate) fn is_expelled(&self) -> bool {
+        !self.lent.reader().watch.is_wanted()
+    }
+
+    /// Continues in a new request.
+    pub(crate) fn resume(&self, gone: &Gone) {
+        self.lent.reader().watch.serve(Some(gone));
+    }
+
+    /// Prepares for the time between two requests.
+    pub(crate) fn pause(&mut self) -> Result<(), ReadError> {
+        let reader = self.lent.reader();
+        reader.watch.serve(None);
+        reader.connection.release_memory().map_err(|error| Fault::of(&error))?;
+        self.lent.set_aside();
+        Ok(())
+    }
+
+    /// The memory that it takes between two requests.
+    pub(crate) fn bytes(&self) -> u64 {
+        CONNECTION_BYTES + crate::db::run::raw::schema_bytes(&self.lent.reader().connection)
+    }
+}

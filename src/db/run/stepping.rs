@@ -1,0 +1,147 @@
+//! Runs a session's step on a connection, which is a reader or the draft.
+
+use std::cell::Cell;
+use std::time::Instant;
+
+use rusqlite::ffi;
+
+use super::counters::{Carried, Counters};
+use super::execute::{Counts, Run, Stop};
+use super::outcome::{Columns, Rows};
+use super::rows::{Enough, Fetched, Held, Sink};
+use super::{compile, pragmas, raw};
+use crate::command::Statement;
+use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
+use crate::db::sql::scan;
+
+/// The size of a request's results.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Results {
+    /// The bytes of its rows so far.
+    pub(crate) bytes: u64,
+    /// The limit for the rows of one read; 0 means none.
+    pub(crate) read_bytes_max: u64,
+}
+
+impl Run<'_> {
+    /// Sets the session's pragmas. The guard judges them again, because the schema may have changed.
+    pub(in crate::db) fn set_pragmas(&self, context: &Context) -> Result<(), Stop> {
+        for (name, value) in &context.pragmas {
+            if pragmas::is_of_session(name) {
+                let sql = format!("PRAGMA {name}='{}'", value.replace('\'', "''"));
+                self.text(&Statement::plain(sql))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a step and brings `context` up to date. `Stop::Failed` is never returned.
+    pub(in crate::db) fn perform(
+        &self,
+        step: &Step,
+        context: &mut Context,
+        counters: &Counters,
+        results: &mut Results,
+    ) -> Result<Done, Stop> {
+        self.guard.take_code();
+        let done = match &step.kind {
+            Kind::Invalid(failure) => return Ok(Done::Failed(failure.clone())),
+            Kind::Describe => self.describe(&step.statement.sql).map(Done::Described),
+            _ => self.run_step(step, context, counters, results).map(Done::Ran),
+        };
+        match done {
+            Err(Stop::Failed(message)) => {
+                Ok(Done::Failed(Failure::of_sqlite(self.guard.take_code(), message)))
+            }
+            done => done,
+        }
+    }
+
+    fn run_step(
+        &self,
+        step: &Step,
+        context: &mut Context,
+        counters: &Counters,
+        results: &mut Results,
+    ) -> Result<Yield, Stop> {
+        let (connection, started) = (self.connection, Instant::now());
+        let total_before = connection.total_changes();
+        raw::set_last_insert_rowid(connection, context.last_insert_id);
+        let Context { changes, total_changes, .. } = *context;
+        counters.carry(Some(Carried { changes, total_changes, total_before }));
+        let counts = Cell::new(Counts::NONE);
+        let bytes_max = if step.kind == Kind::Query { results.read_bytes_max } else { 0 };
+        let mut sink =
+            Wanted { held: Held::after(results.bytes), step, left: bytes_max, bytes_max };
+        let result = Run { counts: &counts, ..*self }.text_into(&step.statement, &mut sink);
+        counters.carry(None);
+        context.pragmas.extend(self.guard.take_pragmas());
+
+        let rows_changed = counts.get().rows_affected();
+        // A constraint stops a statement that has begun, and that sets the count too.
+        let has_begun =
+            rows_changed.is_some() || self.guard.code() & 0xff == ffi::SQLITE_CONSTRAINT;
+        let id_before = context.last_insert_id;
+        if has_begun && !step.kind.is_control() {
+            let added = connection.total_changes().saturating_sub(total_before);
+            context.total_changes = total_changes.saturating_add(added);
+            context.changes = connection.changes();
+            context.last_insert_id = connection.last_insert_rowid();
+        }
+        result?;
+        results.bytes = sink.held.bytes();
+        let is_insert = scan::is_insert(&step.statement.sql) || context.last_insert_id != id_before;
+        Ok(Yield {
+            rows: sink.held.into_rows(),
+            rows_changed: rows_changed.unwrap_or(0),
+            last_insert_id: is_insert.then_some(context.last_insert_id),
+            time: started.elapsed(),
+        })
+    }
+
+    fn describe(&self, sql: &str) -> Result<Description, Stop> {
+        (self.before_each)();
+        let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error));
+        self.guard.take_concern();
+        self.guard.take_pragmas();
+        let Some(compiled) = compiled? else { return Ok(Description::default()) };
+        let name = |place| compiled.parameter_name(place).map(str::to_owned);
+        let Columns { names, declared } = self.columns(&compiled);
+        Ok(Description {
+            parameters: (1..=compiled.parameter_count()).map(name).collect(),
+            rows: Rows { columns: names, declared, values: Vec::new() },
+            is_explain: compiled.is_explain() != 0,
+            is_read_only: compiled.readonly(),
+        })
+    }
+}
+
+/// Buffers the rows if the step wants them.
+struct Wanted<'s> {
+    held: Held,
+    step: &'s Step,
+    left: u64,
+    /// 0: no limit.
+    bytes_max: u64,
+}
+
+impl Sink for Wanted<'_> {
+    fn begin(&mut self, is_last: bool) {
+        self.held.begin(is_last);
+    }
+
+    fn columns(&mut self, columns: Columns) {
+        self.held.columns(columns);
+    }
+
+    fn row(&mut self, row: &Fetched<'_, '_>) -> Result<(), Enough> {
+        if !self.step.wants_rows {
+            return Ok(());
+        }
+        if self.bytes_max != 0 {
+            let left = self.left.checked_sub(row.encoded_bytes());
+            self.left = left.ok_or(Enough::TooLarge(self.bytes_max))?;
+        }
+        self.held.row(row)
+    }
+}

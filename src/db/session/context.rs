@@ -1,0 +1,75 @@
+//! What SQLite keeps on a connection between transactions, as a value that moves between them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use rusqlite::backup::{Backup, StepResult};
+use rusqlite::{Connection, Error, Result, ffi};
+use serde::{Deserialize, Serialize};
+
+use crate::os;
+
+/// The pages of a session's temporary objects that stay in memory. The others are in a file.
+const CACHED_PAGES: u64 = 16;
+
+/// The memory of that cache and its connection.
+const TEMPORARY_BYTES: u64 = 256 << 10;
+
+/// The state of a session outside a transaction. All of it but `temporary` fits into a token.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Context {
+    pub(crate) foreign_keys: bool,
+    pub(in crate::db) last_insert_id: i64,
+    pub(in crate::db) changes: u64,
+    pub(in crate::db) total_changes: u64,
+    /// The other pragmas that the session has set, with their values.
+    pub(in crate::db) pragmas: BTreeMap<String, String>,
+    #[serde(skip)]
+    pub(in crate::db) temporary: Option<Arc<Temporary>>,
+}
+
+impl Context {
+    pub(crate) fn new(foreign_keys: bool) -> Self {
+        Self { foreign_keys, ..Self::default() }
+    }
+
+    /// Whether there are temporary objects. Only the draft can take them.
+    pub(crate) fn has_temporary(&self) -> bool {
+        self.temporary.is_some()
+    }
+
+    /// The memory that the temporary objects take.
+    pub(crate) fn bytes(&self) -> u64 {
+        if self.has_temporary() { TEMPORARY_BYTES } else { 0 }
+    }
+}
+
+/// A copy of a connection's database `temp`. SQLite deletes its file with the connection.
+#[derive(Debug)]
+pub(in crate::db) struct Temporary(Mutex<Connection>);
+
+impl Temporary {
+    /// Copies the temporary objects, if there are any. No transaction may be open.
+    pub(in crate::db) fn of(connection: &Connection) -> Result<Option<Arc<Self>>> {
+        let sql = "SELECT EXISTS(SELECT 1 FROM temp.sqlite_schema WHERE name!='sqlite_sequence')";
+        if !connection.query_row(sql, [], |row| row.get::<_, bool>(0))? {
+            return Ok(None);
+        }
+        let mut copy = Connection::open("")?;
+        let settings = format!("PRAGMA journal_mode=OFF; PRAGMA cache_size={CACHED_PAGES}");
+        copy.execute_batch(&settings)?;
+        copy_all(&Backup::new_with_names(connection, "temp", &mut copy, "main")?)?;
+        Ok(Some(Arc::new(Self(Mutex::new(copy)))))
+    }
+
+    pub(in crate::db) fn put_on(&self, connection: &mut Connection) -> Result<()> {
+        copy_all(&Backup::new_with_names(&os::lock(&self.0), "main", connection, "temp")?)
+    }
+}
+
+fn copy_all(backup: &Backup<'_, '_>) -> Result<()> {
+    match backup.step(-1)? {
+        StepResult::Done => Ok(()),
+        _ => Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None)),
+    }
+}

@@ -1,0 +1,299 @@
+//! Runs a session's steps in the draft.
+//!
+//! A call holds either statements that commit one by one, or a part of one transaction. It ends
+//! where that would change, and the session sends the other steps in a new call. So a transaction
+//! that stays open has nothing before it that needs an entry.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use rusqlite::config::DbConfig;
+use serde_json::json;
+
+use super::apply::{Applied, Applier, Committed};
+use crate::command::{Asked, Parameters, Stamp, Statement, Value};
+use crate::db::run::execute::{RowsOf, Run, Stop};
+use crate::db::run::fault::Fault;
+use crate::db::run::instruction_limit::Ended;
+use crate::db::run::stepping::Results;
+use crate::db::session::{Context, Done, Failure, Kind, Step, Temporary};
+use crate::db::sql::scan;
+use crate::memory;
+
+/// The pragma that SQLite turns off at the end of each transaction.
+const DEFER: &str = "defer_foreign_keys";
+
+/// The steps of a batch that are left, with all that is needed to run them again.
+pub(crate) struct Call {
+    pub(crate) steps: Arc<[Step]>,
+    /// For each step before this call, whether it has succeeded.
+    pub(crate) succeeded: Vec<bool>,
+    pub(crate) context: Context,
+    /// The statements that have opened a transaction which has not written so far.
+    pub(crate) opening: Vec<String>,
+    /// Whether it goes on with the transaction that is open in the draft.
+    pub(crate) continues: bool,
+    /// The limit of each statement; 0 means the default.
+    pub(crate) instructions_max: u64,
+    pub(crate) results: Results,
+}
+
+/// The result of a call.
+pub(crate) struct Called {
+    /// At least one.
+    pub(crate) done: Vec<Done>,
+    pub(crate) context: Context,
+    pub(crate) results: Results,
+    pub(crate) end: End,
+    /// The statements for the log entry.
+    pub(crate) asked: Asked,
+}
+
+/// The state of the transaction after a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    /// It has committed in the draft, or there was none.
+    Committed,
+    Open,
+    /// The SQL has rolled it back.
+    RolledBack,
+    /// A limit of the node has rolled it back, which the client's SQL does not expect.
+    Aborted,
+    /// Nothing has run, because the database has changed since the transaction read it.
+    Stale,
+}
+
+/// What the applier remembers of the session that it serves.
+#[derive(Default)]
+pub(super) struct Served {
+    /// The statements as the start of a JSON array. Reads are left out.
+    record: Record,
+    outcomes: Vec<Option<u64>>,
+    is_read_only: bool,
+}
+
+impl Call {
+    /// The steps that are left.
+    pub(crate) fn rest(&self) -> &[Step] {
+        &self.steps[self.succeeded.len()..]
+    }
+
+    /// About the bytes that the call takes in an entry.
+    pub(crate) fn recorded_bytes(&self) -> usize {
+        let value_bytes = |value: &Value| match value {
+            Value::Null | Value::Integer(_) | Value::Real(_) => size_of::<Value>(),
+            Value::Text(text) => text.len(),
+            Value::Blob(bytes) => "255,".len() * bytes.len(),
+        };
+        let bytes = |Step { statement, .. }: &Step| {
+            let values: usize = match &statement.parameters {
+                Parameters::Positional(values) | Parameters::Mixed { values, .. } => {
+                    values.iter().map(value_bytes).sum()
+                }
+                Parameters::Named(names) => names.iter().map(|(_, it)| value_bytes(it)).sum(),
+            };
+            statement.sql.len() + values
+        };
+        Asked::bytes(self.rest().iter().map(bytes).sum(), self.rest().len())
+    }
+}
+
+impl Applier {
+    /// Runs a call. Unless it commits or is the whole of a transaction, it stays out of any entry.
+    pub(super) fn call(&mut self, call: &Call, stamp: Stamp) -> Result<(Committed, Called), Fault> {
+        let (context, results, asked) = (call.context.clone(), call.results, Asked::default());
+        let mut called = Called { done: Vec::new(), context, results, end: End::Open, asked };
+        if call.continues == self.writer.connection.is_autocommit() {
+            return Err(Fault::stopped("the draft belongs to another transaction"));
+        }
+        let entered = if call.continues { Ok(()) } else { self.enter(call, stamp) };
+        self.writer.clock.set(stamp.unix_milliseconds);
+        match entered {
+            Ok(()) => self.run_steps(call, &mut called)?,
+            Err(Stop::Failed(message)) => {
+                let failure = Failure::of_sqlite(self.writer.guard.take_code(), message);
+                called.done.push(Done::Failed(failure));
+                called.end = if call.opening.is_empty() { End::Committed } else { End::Aborted };
+            }
+            Err(stop) => return Err(stop.into_fault()),
+        }
+        let kept = called.results.bytes - call.results.bytes;
+        memory::keep(kept).map_err(Fault::short_of)?;
+        let is_sweeping = self.is_sweeping();
+        if called.end != End::Open {
+            self.leave(&mut called)?;
+        }
+        let is_logged =
+            called.end == End::Committed || (called.end != End::Open && !call.continues);
+        let applied = Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys };
+        let applied = if is_logged { vec![applied] } else { Vec::new() };
+        Ok((Committed { applied, is_sweeping }, called))
+    }
+
+    /// Makes the connection the session's.
+    fn enter(&mut self, call: &Call, stamp: Stamp) -> Result<(), Stop> {
+        self.limit_growth(stamp).map_err(Stop::Fault)?;
+        self.lend_foreign_keys(Some(call.context.foreign_keys)).map_err(Stop::Fault)?;
+        self.start(stamp);
+        self.served = Served::default();
+        if let Some(temporary) = &call.context.temporary {
+            self.writer.guard.note_session_state();
+            let put = self.unguarded(|connection| temporary.put_on(connection));
+            put.map_err(|error| Stop::Fault(Fault::of(&error)))?;
+        }
+        self.run(RowsOf::All, false).set_pragmas(&call.context)?;
+        for sql in &call.opening {
+            let statement = Statement::plain(sql);
+            self.run(RowsOf::All, false).text(&statement)?;
+            self.served.note(&statement, Some(0));
+        }
+        Ok(())
+    }
+
+    fn run_steps(&mut self, call: &Call, called: &mut Called) -> Result<(), Fault> {
+        let (mut succeeded, mut has_run) = (call.succeeded.clone(), false);
+        for step in call.rest() {
+            let was_open = self.is_in_transaction();
+            let is_due = step.is_due(&succeeded, !was_open);
+            if is_due && has_run && (step.is_described_apart() || !was_open && step.kind.begins()) {
+                break;
+            }
+            let done = if is_due { self.run_step(step, call, called)? } else { Done::Skipped };
+            has_run |= is_due;
+            succeeded.push(done.has_succeeded());
+            let end = match &done {
+                _ if !was_open || self.is_in_transaction() => None,
+                Done::Failed(failure) if !failure.is_constraint() => Some(End::Aborted),
+                Done::Ran(_) if step.kind.commits() => Some(End::Committed),
+                _ => Some(End::RolledBack),
+            };
+            called.done.push(done);
+            if let Some(end) = end {
+                called.end = end;
+                return Ok(());
+            }
+        }
+        called.end = if self.is_in_transaction() { End::Open } else { End::Committed };
+        Ok(())
+    }
+
+    fn run_step(&mut self, step: &Step, call: &Call, called: &mut Called) -> Result<Done, Fault> {
+        if !self.is_in_transaction() {
+            self.served.is_read_only = step.kind == Kind::BeginToRead;
+        } else if self.served.is_read_only && step.kind == Kind::Write {
+            return Ok(Done::Failed(Failure::read_only()));
+        }
+        let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
+        let run = Run {
+            keep_compiled: step.kind.is_control() || !scan::must_run_alone(sql),
+            is_exact: true,
+            before_each: &|| self.writer.meter.start(call.instructions_max),
+            ..self.run(RowsOf::All, false)
+        };
+        let Called { context, results, .. } = called;
+        let done = match run.perform(step, context, &self.writer.counters, results) {
+            Ok(done) => done,
+            Err(Stop::Interrupted) if self.writer.meter.take_ended() == Ended::Exceeded => {
+                Done::Failed(Failure::new("SQLITE_INTERRUPT", "execute timeout"))
+            }
+            Err(stop) => return Err(stop.into_fault()),
+        };
+        self.note_rows(sql, total);
+        let has_changed = self.writer.connection.total_changes() != total;
+        let is_read = step.kind == Kind::Query && !has_changed && !scan::is_pragma(sql);
+        if !is_read && !matches!(step.kind, Kind::Describe | Kind::Invalid(_)) {
+            let rows = if let Done::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
+            self.served.note(&step.statement, rows);
+        }
+        Ok(done)
+    }
+
+    /// Takes the session's state off the connection.
+    fn leave(&mut self, called: &mut Called) -> Result<(), Fault> {
+        self.rollback()?;
+        let (context, fault) = (&mut called.context, |error| Fault::of(&error));
+        let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+        context.foreign_keys = self.writer.connection.db_config(config).map_err(fault)?;
+        self.lent_foreign_keys = Some(context.foreign_keys);
+        if context.pragmas.contains_key(DEFER) {
+            let ask = |it: &mut rusqlite::Connection| {
+                it.pragma_query_value(None, DEFER, |row| row.get::<_, bool>(0))
+            };
+            let is_deferred = self.unguarded(ask).map_err(fault)?;
+            context.pragmas.retain(|name, _| name != DEFER || is_deferred);
+        }
+        if self.writer.guard.has_session_state() {
+            context.temporary = self.unguarded(|it| Temporary::of(it)).map_err(fault)?;
+        }
+        let served = std::mem::take(&mut self.served);
+        called.asked =
+            if called.end == End::Committed { served } else { Served::default() }.asked();
+        self.clean_up()
+    }
+}
+
+impl Served {
+    fn note(&mut self, statement: &Statement, rows: Option<u64>) {
+        // The error only says that the record is full.
+        if self.record.push(statement).is_ok() || self.outcomes.len() < Asked::OUTCOMES_MAX {
+            self.outcomes.push(rows);
+        }
+    }
+
+    fn asked(self) -> Asked {
+        let Record(mut payload) = self.record;
+        if payload.len() < Asked::JSON_BYTES_MAX {
+            payload.extend_from_slice(if payload.is_empty() { b"[]" } else { b"]" });
+        }
+        Asked { payload, outcomes: self.outcomes }
+    }
+}
+
+/// Statements in the form of rqlite's requests, cut at the length that an entry keeps.
+#[derive(Default)]
+struct Record(Vec<u8>);
+
+impl Record {
+    fn push(&mut self, Statement { sql, parameters }: &Statement) -> io::Result<()> {
+        self.write_all(if self.0.is_empty() { b"[[" } else { b",[" })?;
+        serde_json::to_writer(&mut *self, sql)?;
+        match parameters {
+            Parameters::Positional(values) | Parameters::Mixed { values, .. } => {
+                for value in values {
+                    self.write_all(b",")?;
+                    self.push_value(value)?;
+                }
+            }
+            Parameters::Named(names) => {
+                for (place, (name, value)) in names.iter().enumerate() {
+                    write!(self, "{}{}:", if place == 0 { ",{" } else { "," }, json!(name))?;
+                    self.push_value(value)?;
+                }
+                self.write_all(if names.is_empty() { b"" } else { b"}" })?;
+            }
+        }
+        self.write_all(b"]")
+    }
+
+    fn push_value(&mut self, value: &Value) -> io::Result<()> {
+        Ok(match value {
+            Value::Null => serde_json::to_writer(self, &()),
+            Value::Integer(integer) => serde_json::to_writer(self, integer),
+            Value::Real(real) => serde_json::to_writer(self, real),
+            Value::Text(text) => serde_json::to_writer(self, text),
+            Value::Blob(bytes) => serde_json::to_writer(self, bytes),
+        }?)
+    }
+}
+
+impl Write for Record {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = bytes.len().min(Asked::JSON_BYTES_MAX - self.0.len());
+        self.0.extend_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

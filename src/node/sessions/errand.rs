@@ -1,0 +1,73 @@
+//! What a session and the writer share.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use crate::command::{Asked, with_user};
+use crate::db::calls::{Call, Called};
+use crate::db::session::Failure;
+use crate::os;
+use crate::raft::EntryId;
+
+/// A session's call to the writer.
+pub(in crate::node) struct Errand {
+    pub(in crate::node) call: Call,
+    pub(in crate::node) ticket: Arc<Ticket>,
+    /// The last change that the transaction's snapshot holds, if it has read one.
+    pub(in crate::node) read_at: Option<EntryId>,
+    /// The writer fills this each time it runs the call. It counts once the caller has its answer.
+    pub(in crate::node) called: Mutex<Option<Called>>,
+}
+
+impl Errand {
+    /// Whether it takes the right to write and keeps it.
+    pub(in crate::node) fn opens(&self) -> bool {
+        let rest = self.call.rest();
+        rest[0].kind.begins() && !rest.iter().any(|step| step.kind.commits())
+    }
+
+    /// The memory of the rows that the call has returned.
+    pub(in crate::node) fn result_bytes(&self) -> u64 {
+        let called = os::lock(&self.called);
+        called.as_ref().map_or(0, |called| called.results.bytes - self.call.results.bytes)
+    }
+
+    /// Takes the statements for the log entry, and adds their user.
+    pub(in crate::node) fn take_asked(&self) -> Asked {
+        let asked = os::lock(&self.called).as_mut().map(|called| std::mem::take(&mut called.asked));
+        let mut asked = asked.unwrap_or_default();
+        if let Some(user) = &self.ticket.sender.user {
+            asked.payload = with_user(&asked.payload, user.as_bytes());
+        }
+        asked
+    }
+}
+
+/// Names a write transaction. The writer rolls it back once its session has dropped this.
+#[derive(Debug)]
+pub(in crate::node) struct Ticket {
+    pub(in crate::node) sender: Sender,
+    /// Why the writer has rolled it back.
+    pub(in crate::node) loss: OnceLock<Failure>,
+}
+
+/// Who sends a session's requests.
+#[derive(Clone, Debug)]
+pub(crate) struct Sender {
+    /// `None` if nobody has verified a name.
+    pub(crate) user: Option<String>,
+    /// That of the client, or of the node that forwards its requests.
+    pub(crate) address: SocketAddr,
+}
+
+/// The error for every statement of a transaction that the node has rolled back.
+pub(in crate::node) fn lost(code: &'static str, why: &str) -> Failure {
+    let message = format!(
+        "the transaction was rolled back, and nothing of it was written: {why}; send ROLLBACK, \
+         and run all of it again"
+    );
+    Failure::new(code, &message)
+}
+
+/// The code of a loss that was no time-out.
+pub(crate) const LOST: &str = "TRANSACTION_LOST";

@@ -1,0 +1,26 @@
+//! Sessions: what one SQLite connection is to a program, across requests.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `session` | the state of one session |
+//! | `running` | where each step runs; it never blocks on another thread |
+//! | `errand` | a call on its way to the writer, and the ticket of a write transaction |
+//! | `tenure` | how long a transaction may hold the right to write; pure |
+//! | `table` | the sessions that wait for their next request on the leader |
+//!
+//! A transaction that has only read has a snapshot. With its first write it moves into the draft
+//! (`writer/transactions`), unless the database has changed since. It then holds the right to
+//! write, and other writes wait in the order of their arrival.
+//!
+//! # Invariants
+//!
+//! * **No client sees data of an entry that may still be lost.**
+//! * **A transaction is one entry**, and a rollback leaves nothing of it in any entry.
+//! * **A lost transaction stays lost.** Every statement fails until the client rolls back.
+//! * **A COMMIT whose outcome is unknown is reported as that.**
+
+pub(super) mod errand;
+pub(super) mod running;
+pub(super) mod session;
+pub(super) mod table;
+pub(super) mod tenure;

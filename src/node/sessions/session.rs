@@ -1,0 +1,94 @@
+//! The state of one session.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::errand::Ticket;
+use crate::db::session::{Context, Failure};
+use crate::db::view::View;
+use crate::raft::EntryId;
+
+/// A session and its entry in the table, without what they point to.
+const SESSION_BYTES: u64 = 1 << 10;
+
+/// A client's logical connection. Dropping it rolls its transaction back.
+pub(crate) struct Session {
+    pub(crate) context: Context,
+    /// The SQL that the client has stored, by its number.
+    pub(crate) texts: BTreeMap<i32, String>,
+    pub(super) transaction: Transaction,
+}
+
+pub(super) enum Transaction {
+    None,
+    /// It has not written.
+    Reading(Reading),
+    /// It is open in the draft.
+    Writing(Arc<Ticket>),
+    /// The node has rolled it back, and the client has not.
+    Lost(Failure),
+}
+
+pub(super) struct Reading {
+    /// Its BEGIN, savepoints and their ends. They give any connection the same transaction.
+    pub(super) opening: Vec<String>,
+    pub(super) is_read_only: bool,
+    /// The database file. A restore gives it another name.
+    pub(super) file: PathBuf,
+    /// Set from its first read on.
+    pub(super) snapshot: Option<Box<Snapshot>>,
+}
+
+pub(super) struct Snapshot {
+    pub(super) view: View,
+    /// The last change before it. In a race it may hold a later one, which only fails its write.
+    pub(super) changed: EntryId,
+}
+
+impl Session {
+    pub(crate) fn new(context: Context) -> Self {
+        Self { context, texts: BTreeMap::new(), transaction: Transaction::None }
+    }
+
+    /// Stands for a session that this leader does not have, until its client rolls back.
+    pub(crate) fn lost(context: Context, loss: Failure) -> Self {
+        Self { transaction: Transaction::Lost(loss), ..Self::new(context) }
+    }
+
+    /// False also for a lost transaction, so that its client does not take it for committed.
+    pub(crate) fn is_autocommit(&self) -> bool {
+        matches!(self.transaction, Transaction::None)
+    }
+
+    /// Whether it holds the right to write, as far as it knows.
+    pub(crate) fn is_writing(&self) -> bool {
+        matches!(&self.transaction, Transaction::Writing(ticket) if ticket.loss.get().is_none())
+    }
+
+    /// Whether all of it fits into a token.
+    pub(crate) fn is_portable(&self) -> bool {
+        self.is_autocommit() && self.texts.is_empty() && !self.context.has_temporary()
+    }
+
+    pub(super) fn view(&self) -> Option<&View> {
+        let Transaction::Reading(reading) = &self.transaction else { return None };
+        reading.snapshot.as_ref().map(|snapshot| &snapshot.view)
+    }
+
+    /// Whether it keeps files open.
+    pub(super) fn has_connection(&self) -> bool {
+        self.view().is_some() || self.context.has_temporary()
+    }
+
+    /// The memory that it takes between two requests.
+    pub(super) fn bytes(&self) -> u64 {
+        let opening = match &self.transaction {
+            Transaction::Reading(reading) => reading.opening.as_slice(),
+            _ => &[],
+        };
+        let texts = self.texts.values().chain(opening).map(|text| size_of::<String>() + text.len());
+        let view = self.view().map_or(0, View::bytes);
+        SESSION_BYTES + texts.sum::<usize>() as u64 + view + self.context.bytes()
+    }
+}

@@ -1,0 +1,181 @@
+//! The sessions that wait on the leader for their next request.
+//!
+//! A request takes its session out, and puts it back under a new key. So a key works once. When the
+//! table is full, the session that has waited longest goes.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::session::Session;
+use super::tenure::SessionLimits;
+use crate::memory::{self, Held};
+use crate::os;
+use crate::raft::Term;
+
+/// The memory of all waiting sessions, unless the budget allows less.
+const BYTES_MAX: u64 = 128 << 20;
+
+/// Sessions with a snapshot or temporary objects. Each keeps up to three files open.
+const CONNECTIONS_MAX: usize = 128;
+
+/// A smaller session is not charged to the pool, whose lock is slow with hundreds of clients.
+const UNCHARGED_BYTES: u64 = 4 << 10;
+
+/// How long a snapshot may wait while the disk is short of space. It keeps the WAL from shrinking.
+const SHORT_OF_DISK_IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// Names a waiting session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SessionKey {
+    number: u64,
+    secret: u128,
+}
+
+#[derive(Default)]
+pub(in crate::node) struct Sessions {
+    limits: Mutex<SessionLimits>,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// By the number in their key, so the first has waited longest.
+    waiting: BTreeMap<u64, Waiting>,
+    last_number: u64,
+    bytes: u64,
+    connections: usize,
+}
+
+struct Waiting {
+    session: Session,
+    secret: u128,
+    user: Option<String>,
+    term: Term,
+    since: Instant,
+    bytes: u64,
+    _held: Option<Held>,
+}
+
+impl Sessions {
+    pub(in crate::node) fn limits(&self) -> SessionLimits {
+        *os::lock(&self.limits)
+    }
+
+    pub(in crate::node) fn set_limits(&self, limits: SessionLimits) {
+        *os::lock(&self.limits) = limits;
+    }
+
+    pub(in crate::node) fn put(
+        &self,
+        session: Session,
+        user: Option<&str>,
+        term: Term,
+    ) -> SessionKey {
+        let mut secret = [0; 16];
+        os::fill_random(&mut secret);
+        let (secret, bytes) = (u128::from_le_bytes(secret), session.bytes());
+        let _held = (bytes > UNCHARGED_BYTES).then(|| memory::work().record(bytes));
+        let bytes_max = BYTES_MAX.min(memory::shares().work.common / 2);
+        let mut table = os::lock(&self.table);
+        table.bytes += bytes;
+        table.connections += usize::from(session.has_connection());
+        let mut evicted = Vec::new();
+        while table.bytes > bytes_max || table.connections > CONNECTIONS_MAX {
+            let is_full = table.bytes > bytes_max;
+            let helps = |it: &Session| !it.is_writing() && (is_full || it.has_connection());
+            let oldest = table.waiting.iter().find(|(_, waiting)| helps(&waiting.session));
+            let Some(number) = oldest.map(|(number, _)| *number) else { break };
+            evicted.extend(table.remove(number));
+        }
+        table.last_number += 1;
+        let (number, user, since) = (table.last_number, user.map(str::to_owned), os::now());
+        table.waiting.insert(number, Waiting { session, secret, user, term, since, bytes, _held });
+        // Closing connections takes long, so not under the lock.
+        drop(table);
+        SessionKey { number, secret }
+    }
+
+    pub(in crate::node) fn take(
+        &self,
+        key: SessionKey,
+        user: Option<&str>,
+        term: Term,
+    ) -> Option<Session> {
+        let mut table = os::lock(&self.table);
+        let is_it = |it: &&Waiting| it.secret == key.secret && it.user.as_deref() == user;
+        table.waiting.get(&key.number).filter(is_it)?;
+        let waiting = table.remove(key.number)?;
+        drop(table);
+        (waiting.term == term).then_some(waiting.session)
+    }
+
+    /// Drops the sessions that have expired. `term` is `None` unless this node leads.
+    pub(in crate::node) fn sweep(&self, term: Option<Term>, is_short_of_disk: bool) {
+        let idle_max = self.limits().idle_max.unwrap_or(Duration::MAX);
+        let mut table = os::lock(&self.table);
+        let is_over = |waiting: &Waiting| {
+            let idle = os::since(waiting.since);
+            let is_in_the_way = is_short_of_disk && idle >= SHORT_OF_DISK_IDLE_MAX;
+            Some(waiting.term) != term
+                || idle >= idle_max
+                || waiting.session.view().is_some_and(|view| is_in_the_way || view.is_expelled())
+        };
+        let over = table.waiting.iter().filter(|(_, waiting)| is_over(waiting));
+        let over: Vec<u64> = over.map(|(number, _)| *number).collect();
+        let _over: Vec<Waiting> = over.into_iter().filter_map(|it| table.remove(it)).collect();
+        drop(table);
+    }
+
+    /// The number of waiting sessions, and their memory.
+    pub(in crate::node) fn size(&self) -> (usize, u64) {
+        let table = os::lock(&self.table);
+        (table.waiting.len(), table.bytes)
+    }
+}
+
+impl Table {
+    fn remove(&mut self, number: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&number)?;
+        self.bytes -= waiting.bytes;
+        self.connections -= usize::from(waiting.session.has_connection());
+        Some(waiting)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::session::Context;
+
+    fn session(bytes: usize) -> Session {
+        let mut session = Session::new(Context::default());
+        session.texts.insert(0, "x".repeat(bytes));
+        session
+    }
+
+    #[test]
+    fn a_key_works_once_for_its_user_in_its_term() {
+        let sessions = Sessions::default();
+        let key = sessions.put(session(1), Some("ann"), 3);
+        assert!(sessions.take(SessionKey { secret: !key.secret, ..key }, Some("ann"), 3).is_none());
+        assert!(sessions.take(key, Some("bob"), 3).is_none());
+        assert!(sessions.take(key, Some("ann"), 3).is_some());
+        assert!(sessions.take(key, Some("ann"), 3).is_none());
+        assert!(sessions.take(sessions.put(session(1), None, 3), None, 4).is_none());
+        sessions.put(session(1), None, 3);
+        sessions.sweep(Some(3), true);
+        assert_eq!(sessions.size().0, 1);
+        sessions.sweep(None, false);
+        assert_eq!(sessions.size(), (0, 0));
+    }
+
+    #[test]
+    fn the_longest_waiting_session_makes_room() {
+        let sessions = Sessions::default();
+        let keys = [(); 3].map(|()| sessions.put(session(50 << 20), None, 1));
+        assert_eq!(keys.map(|key| sessions.take(key, None, 1).is_some()), [false, true, true]);
+    }
+}

@@ -1,0 +1,130 @@
+//! Decides when a transaction loses the right to write.
+//!
+//! A running statement is never cut short here, and a COMMIT that follows it at once still counts.
+//! Otherwise no long migration could succeed beside other writes.
+
+use std::time::{Duration, Instant};
+
+use crate::duration;
+
+/// How long a transaction that has blocked others for too long may take to send its COMMIT.
+const COMMIT_GRACE: Duration = Duration::from_secs(1);
+
+/// The limits of sessions. `None` means no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SessionLimits {
+    /// The pause between two requests of a session that the leader keeps.
+    pub(crate) idle_max: Option<Duration>,
+    /// That pause in a write transaction, while another write waits.
+    pub(crate) blocking_idle_max: Option<Duration>,
+    /// How long other writes may wait for one transaction.
+    pub(crate) blocking_max: Option<Duration>,
+}
+
+impl Default for SessionLimits {
+    fn default() -> Self {
+        Self {
+            idle_max: Some(Duration::from_mins(10)),
+            blocking_idle_max: Some(Duration::from_secs(5)),
+            blocking_max: Some(Duration::from_secs(20)),
+        }
+    }
+}
+
+/// The limit that a transaction has exceeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::node) enum Overrun {
+    #[error("it was idle for {} (-tx-idle-timeout)", duration::print(*.0))]
+    Idle(Duration),
+    #[error(
+        "it was idle for {} while another write waited (-tx-blocking-idle-timeout)",
+        duration::print(*.0)
+    )]
+    BlockingIdle(Duration),
+    #[error("other writes have waited for it for {} (-tx-blocking-timeout)", duration::print(*.0))]
+    Blocking(Duration),
+}
+
+/// What the transaction does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum Next {
+    /// Its client has not sent anything.
+    Nothing,
+    Statement,
+    /// It commits or rolls back.
+    End,
+}
+
+/// The times of the transaction that holds the right to write.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Tenure {
+    /// When its client got the last answer.
+    answered_at: Instant,
+    /// Since when another write waits.
+    blocks_since: Option<Instant>,
+}
+
+impl Tenure {
+    pub(in crate::node) fn new(now: Instant) -> Self {
+        Self { answered_at: now, blocks_since: None }
+    }
+
+    pub(in crate::node) fn note_answer(&mut self, now: Instant) {
+        self.answered_at = now;
+    }
+
+    pub(in crate::node) fn note_waiters(&mut self, has_waiters: bool, now: Instant) {
+        self.blocks_since = has_waiters.then(|| self.blocks_since.unwrap_or(now));
+    }
+
+    pub(in crate::node) fn overrun(
+        &self,
+        limits: &SessionLimits,
+        next: Next,
+        now: Instant,
+    ) -> Option<Overrun> {
+        let since = |then: Instant| now.saturating_duration_since(then);
+        let beyond = |limit: Option<Duration>, time| limit.filter(|limit| time >= *limit);
+        let idle = if next == Next::Nothing { since(self.answered_at) } else { Duration::ZERO };
+        let overrun = beyond(limits.idle_max, idle).map(Overrun::Idle);
+        let Some(blocking) = self.blocks_since.map(since) else { return overrun };
+        let has_grace = next == Next::End || (next == Next::Nothing && idle < COMMIT_GRACE);
+        overrun
+            .or(beyond(limits.blocking_idle_max, idle.min(blocking)).map(Overrun::BlockingIdle))
+            .or(beyond(limits.blocking_max, blocking).filter(|_| !has_grace).map(Overrun::Blocking))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The overrun at `now`, with all times in seconds.
+    fn overrun(answered: u64, waits: Option<u64>, next: Next, now: u64) -> Option<Overrun> {
+        let begin = Instant::now();
+        let at = |seconds| begin + Duration::from_secs(seconds);
+        let tenure = Tenure { answered_at: at(answered), blocks_since: waits.map(at) };
+        tenure.overrun(&SessionLimits::default(), next, at(now))
+    }
+
+    #[test]
+    fn an_idle_transaction_ends_sooner_if_a_write_waits() {
+        assert_eq!(overrun(0, None, Next::Nothing, 599), None);
+        assert!(matches!(overrun(0, None, Next::Nothing, 600), Some(Overrun::Idle(_))));
+        assert_eq!(overrun(0, Some(100), Next::Nothing, 104), None);
+        assert!(matches!(
+            overrun(0, Some(100), Next::Nothing, 105),
+            Some(Overrun::BlockingIdle(_))
+        ));
+        assert_eq!(overrun(0, Some(100), Next::Statement, 105), None);
+    }
+
+    #[test]
+    fn a_busy_transaction_that_blocks_others_may_only_end() {
+        assert_eq!(overrun(19, Some(0), Next::Statement, 19), None);
+        assert!(matches!(overrun(20, Some(0), Next::Statement, 20), Some(Overrun::Blocking(_))));
+        assert_eq!(overrun(300, Some(0), Next::Nothing, 300), None);
+        assert_eq!(overrun(300, Some(0), Next::End, 300), None);
+        assert!(matches!(overrun(300, Some(0), Next::Nothing, 301), Some(Overrun::Blocking(_))));
+    }
+}

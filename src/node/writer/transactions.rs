@@ -1,0 +1,182 @@
+//! Serves the transaction that is open in the draft, and takes it away when it must end.
+//!
+//! The draft alone knows whether a transaction is open. Whatever drops the draft, such as a restore
+//! or another leader's entry, so rolls the transaction back.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::Writer;
+use crate::command::Asked;
+use crate::db::calls::{Called, End};
+use crate::db::session::{Done, Failure, Kind};
+use crate::node::board::Holding;
+use crate::node::flaw::{Flaw, planted};
+use crate::node::proposals::Request;
+use crate::node::requests::ProposeError;
+use crate::node::sessions::errand::{Errand, LOST, Ticket, lost};
+use crate::node::sessions::tenure::{Next, Tenure};
+use crate::os;
+use crate::raft::Term;
+
+/// How often the writer looks at an open transaction while somebody waits.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// The waiting writes that `/status` names.
+const WAITERS_SHOWN: usize = 16;
+
+const DROPPED: &str = "the database was restored, the leader has changed, or the disk was full";
+
+const STALE: &str = "database is locked: another write has committed since this transaction began \
+                     to read; roll back and run it again, or use BEGIN IMMEDIATE";
+
+/// The transaction that has the right to write.
+pub(super) struct Holder {
+    ticket: Weak<Ticket>,
+    term: Term,
+    tenure: Tenure,
+    /// Its first call. That has read entries in flight, so its answer waits until they are applied.
+    unanswered: Option<Request>,
+    /// The number of waiting writes on the board.
+    shown: usize,
+}
+
+impl Writer {
+    /// Runs the calls of the open transaction. Returns whether one is still open.
+    pub(super) fn serve_holder(&mut self) -> bool {
+        loop {
+            self.watch_holder();
+            let Some(request) = self.saver().continuing.pop_front() else { break };
+            let ticket = &request.errand().expect("only sessions continue").ticket;
+            if !self.holder.as_ref().is_some_and(|holder| holder.is(ticket)) {
+                request.refuse(&self.board, ProposeError::Refused(DROPPED.to_owned()));
+            } else if self.shows_only_committed() {
+                self.run_together(vec![request]);
+            } else {
+                self.saver().continuing.push_front(request);
+                break;
+            }
+        }
+        self.holder.is_some()
+    }
+
+    fn shows_only_committed(&self) -> bool {
+        self.machine.is_level() || planted(Flaw::ShowsUncommitted)
+    }
+
+    /// Deals with a call that has run and is in no entry.
+    pub(super) fn note_unlogged(&mut self, request: Request) {
+        let errand = request.errand().expect("only a session's call stays out of the entry");
+        let now = os::now();
+        if let Some(holder) = self.holder.as_mut().filter(|_| errand.call.continues) {
+            holder.tenure.note_answer(now);
+            return request.answer_without_entry();
+        }
+        let ticket = Arc::downgrade(&errand.ticket);
+        let (sender, since) = (errand.ticket.sender.clone(), os::wall_clock());
+        let holding = Holding { sender, since, waiting: 0, waiters: Vec::new() };
+        self.board.writer.update_holding(|shown| *shown = Some(holding));
+        let shows_nothing = errand.call.rest().iter().all(|step| step.kind.is_control());
+        let (term, tenure) = (self.board.consensus.with_raft(|view| view.term), Tenure::new(now));
+        let mut holder = Holder { ticket, term, tenure, unanswered: Some(request), shown: 0 };
+        if let Some(request) = holder.unanswered.take_if(|_| shows_nothing) {
+            request.answer_without_entry();
+        }
+        self.holder = Some(holder);
+    }
+
+    /// Answers, ends or forgets the holder as its state asks.
+    pub(super) fn watch_holder(&mut self) {
+        let Some(mut holder) = self.holder.take() else { return };
+        self.drop_draft_if_orphaned();
+        let is_own_term = self.board.consensus.with_raft(|view| view.term) == holder.term;
+        let ticket = holder.ticket.upgrade();
+        let loss = if self.machine.is_in_transaction() && is_own_term && ticket.is_some() {
+            self.time(&mut holder)
+        } else {
+            Some(lost(LOST, DROPPED))
+        };
+        let Some(loss) = loss else {
+            self.holder = Some(holder);
+            return;
+        };
+        if self.machine.is_in_transaction() {
+            self.machine.drop_draft();
+        }
+        self.board.writer.update_holding(|shown| *shown = None);
+        if let Some(request) = holder.unanswered {
+            // Its client has seen nothing, so it can simply run again.
+            self.put_back(vec![request]);
+        } else if let Some(ticket) = ticket.filter(|_| loss.code != LOST) {
+            log::warn!("a client at {}: {}", ticket.sender.address, loss.message);
+            ticket.loss.get_or_init(|| loss);
+        }
+    }
+
+    /// Returns the loss of a holder that has exceeded a limit.
+    fn time(&self, holder: &mut Holder) -> Option<Failure> {
+        let now = os::now();
+        if let Some(request) = holder.unanswered.take_if(|_| self.shows_only_committed()) {
+            holder.tenure.note_answer(now);
+            request.answer_without_entry();
+        }
+        let saver = self.saver();
+        holder.tenure.note_waiters(!saver.requests.is_empty(), now);
+        if std::mem::replace(&mut holder.shown, saver.requests.len()) != holder.shown {
+            let waiters = saver.requests.iter().take(WAITERS_SHOWN).map(Request::user).collect();
+            self.board.writer.update_holding(|shown| {
+                if let Some(shown) = shown {
+                    (shown.waiting, shown.waiters) = (holder.shown, waiters);
+                }
+            });
+        }
+        let mut calls = saver.continuing.iter().filter_map(Request::errand);
+        let next = match calls.find(|errand| holder.is(&errand.ticket)).map(|it| &it.call.rest()[0])
+        {
+            _ if holder.unanswered.is_some() => return None,
+            None => Next::Nothing,
+            Some(step) if matches!(step.kind, Kind::Commit | Kind::Rollback) => Next::End,
+            Some(_) => Next::Statement,
+        };
+        let overrun = holder.tenure.overrun(&self.sessions.limits(), next, now)?;
+        Some(lost("TRANSACTION_TIMEOUT", &overrun.to_string()))
+    }
+
+    /// Drops a draft that builds on an entry which the log has refused.
+    pub(super) fn drop_draft_if_orphaned(&mut self) {
+        if self.is_idle() && self.detaching.is_none() && !self.machine.is_level() {
+            self.machine.drop_draft();
+        }
+    }
+
+    /// Whether somebody waits for what becomes of the open transaction.
+    pub(super) fn is_holder_awaited(&self) -> bool {
+        self.holder.as_ref().is_some_and(|holder| {
+            holder.shown > 0 || holder.unanswered.is_some() || !self.saver().continuing.is_empty()
+        })
+    }
+
+    /// Fails the first write of a transaction whose snapshot is outdated. Returns it if it may run.
+    /// No entry may be in flight.
+    pub(super) fn refuse_if_stale(&self, request: Request) -> Option<Request> {
+        let changed = self.machine.standing().changed;
+        let is_stale = |it: &&Errand| it.read_at.is_some_and(|read_at| read_at != changed);
+        let stale = request.errand().filter(is_stale).filter(|_| !planted(Flaw::WritesOnStaleRead));
+        let Some(Errand { call, called, .. }) = stale else { return Some(request) };
+        *os::lock(called) = Some(Called {
+            done: vec![Done::Failed(Failure::new("SQLITE_BUSY", STALE))],
+            context: call.context.clone(),
+            results: call.results,
+            end: End::Stale,
+            asked: Asked::default(),
+        });
+        request.answer_without_entry();
+        None
+    }
+}
+
+impl Holder {
+    fn is(&self, ticket: &Arc<Ticket>) -> bool {
+        self.ticket.as_ptr() == Arc::as_ptr(ticket)
+    }
+}
