@@ -118,7 +118,9 @@ impl Api {
         let needed = permission.needed();
         let users = self.settings.users.as_ref().filter(|_| !needed.is_empty())?;
         let caller = Credentials::read(request.headers_named("Authorization"));
-        let refusal = refusal_of(&users.check(&caller, request.peer.ip(), Needed::All(needed)))?;
+        let takes_one = permission == Permission::ByStatement;
+        let needed = if takes_one { Needed::OneOf(needed) } else { Needed::All(needed) };
+        let refusal = refusal_of(&users.check(&caller, request.peer.ip(), needed))?;
         // For an empty response, a browser shows an error page that explains nothing.
         let is_page = matches!(permission, Permission::Ui)
             && request.header("Accept").is_some_and(|types| types.contains("text/html"));

@@ -25,7 +25,7 @@ pub(super) enum Permission {
     Execute,
     Query,
     QueryAndExecute,
-    /// Each statement needs `query` or `execute`, which the route checks itself.
+    /// `query` or `execute`. The route checks which one each statement needs.
     ByStatement,
     Backup,
     BackupAndQuery,
@@ -40,13 +40,15 @@ pub(super) enum Permission {
 }
 
 impl Permission {
-    /// Returns the user permissions, all of which are required.
+    /// Returns the user permissions. All are required, except for `ByStatement`.
     pub(super) const fn needed(self) -> &'static [auth::Permission] {
         match self {
-            Self::None | Self::ByStatement => &[],
+            Self::None => &[],
             Self::Execute => &[auth::Permission::Execute],
             Self::Query => &[auth::Permission::Query],
-            Self::QueryAndExecute => &[auth::Permission::Query, auth::Permission::Execute],
+            Self::QueryAndExecute | Self::ByStatement => {
+                &[auth::Permission::Query, auth::Permission::Execute]
+            }
             Self::Backup => &[auth::Permission::Backup],
             Self::BackupAndQuery => &[auth::Permission::Backup, auth::Permission::Query],
             Self::BackupAndLoad => &[auth::Permission::Backup, auth::Permission::Load],

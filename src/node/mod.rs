@@ -124,7 +124,7 @@ pub use requests::{
 };
 pub use rescue::{Rescued, rescue};
 pub use scrub::{Comparison, ScrubReport, ScrubStatus};
-pub(crate) use sessions::errand::{LOST, Sender};
+pub(crate) use sessions::errand::{LOST, Sender, lost};
 pub(crate) use sessions::running::{SessionError, Visit};
 pub(crate) use sessions::session::Session;
 pub(crate) use sessions::table::SessionKey;

@@ -29,6 +29,7 @@ mod partitions;
 mod room;
 mod rot;
 mod script;
+mod sessions;
 mod slow;
 mod strangers;
 mod torture;

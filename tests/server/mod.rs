@@ -14,6 +14,7 @@ mod filling;
 mod framing;
 mod golden;
 mod hosts;
+mod hrana;
 mod injected;
 mod installing;
 mod long_answers;

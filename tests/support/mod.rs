@@ -7,6 +7,7 @@ pub(crate) mod database;
 pub(crate) mod disk;
 pub(crate) mod faults;
 pub(crate) mod golden;
+pub(crate) mod hrana;
 mod names;
 pub(crate) mod ports;
 pub(crate) mod rot;
@@ -83,6 +84,11 @@ impl Random {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         mixed ^ (mixed >> 31)
+    }
+
+    /// A place in a list of this length.
+    pub(crate) fn place(&mut self, length: usize) -> usize {
+        usize::try_from(self.below(length as u64)).expect("it is below a usize")
     }
 
     /// A number below `bound`, which is at least 1.

@@ -28,6 +28,13 @@ pub(super) fn pipeline(
 
 /// Writes one line for each entry. Clients differ on the optional last line, so there is none.
 pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[Done], spill: Spill<'_>) {
+    // Each byte is escaped once, just before it may leave the buffer.
+    let mut escaped = 0;
+    let spill: Spill<'_> = &mut |out| {
+        escape_line_breaks(out, escaped);
+        spill(out);
+        escaped = out.len();
+    };
     push_head(out, baton);
     out.extend(b"}\n");
     for (step, done) in all.iter().enumerate() {
@@ -52,6 +59,15 @@ pub(super) fn cursor(out: &mut Vec<u8>, baton: Option<&str>, all: &[Done], spill
         }
         out.extend(b"}\n");
         spill(out);
+    }
+}
+
+/// Turso's Python driver also ends a line at these characters, which only strings can hold.
+fn escape_line_breaks(out: &mut Vec<u8>, from: usize) {
+    if !out[from..].is_ascii() {
+        let text = String::from_utf8_lossy(&out[from..]).replace('\u{85}', "\\u0085");
+        let text = text.replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029");
+        out.splice(from.., text.into_bytes());
     }
 }
 

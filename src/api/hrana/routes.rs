@@ -7,9 +7,9 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use super::encode;
-use super::parse::{self, Endpoint};
-use super::stream::{Caller, Response, StreamError};
-use crate::api::body::WEIGHT_FREE;
+use super::parse::{self, Endpoint, Pipeline};
+use super::stream::{Answered, Caller, Response, StreamError};
+use crate::api::body::{Body, WEIGHT_FREE};
 use crate::api::copies::backup;
 use crate::api::dispatch::refusal_of;
 use crate::api::encode::errors;
@@ -77,7 +77,7 @@ pub(in crate::api) fn dump(api: &Api, request: &mut Request<'_>, _: &Params) -> 
 
 /// Gives an error of the rest of the API the form that Hrana's clients read.
 pub(in crate::api) fn in_json(mut reply: Reply) -> Reply {
-    if reply.status < 400 || reply.headers.iter().any(|it| it.0 == "Content-Type" && it.1 == JSON) {
+    if reply.status < 400 || is_json(&reply) {
         return reply;
     }
     let said = match &reply.content {
@@ -100,6 +100,10 @@ pub(in crate::api) fn in_json(mut reply: Reply) -> Reply {
     reply
 }
 
+fn is_json(reply: &Reply) -> bool {
+    reply.headers.iter().any(|(name, value)| *name == "Content-Type" && value == JSON)
+}
+
 fn failed(status: u16, failure: &Failure) -> Reply {
     let mut reply = Reply { status, ..reply::bytes(encode::refusal(failure)) };
     reply.headers.push(("Content-Type", JSON.into()));
@@ -114,28 +118,34 @@ impl Api {
         endpoint: Endpoint,
     ) -> Result<Reply, Reply> {
         let mut caller = self.caller(request, params)?;
-        let mut body = self.body(request, params)?;
+        let Body { bytes, held } = self.body(request, params)?;
+        caller.held = held;
+        let (baton, responses) =
+            match self.run_body(request, params, (&bytes, endpoint), &mut caller) {
+                Ok(answered) => answered,
+                Err(reply) => self.as_loss(&reply, (&bytes, endpoint), &mut caller).ok_or(reply)?,
+            };
+        Ok(self.served(answer(endpoint, baton, responses, (caller.held, caller.visit.held))))
+    }
+
+    /// Runs a body on this node. `Err` holds the final response, which may be the leader's success.
+    fn run_body(
+        &self,
+        request: &mut Request<'_>,
+        params: &Params,
+        (body, endpoint): (&[u8], Endpoint),
+        caller: &mut Caller,
+    ) -> Result<Answered, Reply> {
         let forward = |request: &mut Request<'_>| {
             let job = self.job(FORWARD_BYTES, request, params)?;
-            let answer =
-                self.elsewhere(request, params, Carried::AsSent(&body.bytes), Task::Session);
+            let answer = self.elsewhere(request, params, Carried::AsSent(body), Task::Session);
             answer.map_or(Ok(()), |answer| Err(reply::holding(answer, job)))
         };
         if !self.node.is_leader() {
             forward(request)?;
         }
-        let weight = parse::weight(&body.bytes);
-        if weight > WEIGHT_FREE {
-            body.held.grow_to(weight, &caller.visit.patience).map_err(refusal)?;
-        }
-        std::mem::swap(&mut caller.held, &mut body.held);
-        let pipeline = parse::parse(&body.bytes, endpoint);
-        let pipeline = pipeline.map_err(|bad| reply::text(400, &bad.to_string()))?;
-        let failure = match self.run_pipeline(pipeline, &mut caller) {
-            Ok((baton, responses)) => {
-                let held = (caller.held, caller.visit.held);
-                return Ok(self.served(answer(endpoint, baton, responses, held)));
-            }
+        let failure = match self.run_pipeline(caller.parse(body, endpoint)?, caller) {
+            Ok(answered) => return Ok(answered),
             Err(StreamError::Refused(failure)) => return Err(failed(400, &failure)),
             Err(StreamError::TooManyStatements(limit)) => {
                 return Err(reply::text(413, &format!("a request may hold {limit} statements")));
@@ -150,7 +160,23 @@ impl Api {
         Err(self.fail(with_outcome(failure, caller.visit.has_committed), request, params))
     }
 
-    /// Checks the user. A statement that needs a permission which the user lacks fails by itself.
+    /// Turns this node's failure to get a request served into the loss of its transaction.
+    fn as_loss(
+        &self,
+        reply: &Reply,
+        (body, endpoint): (&[u8], Endpoint),
+        caller: &mut Caller,
+    ) -> Option<Answered> {
+        let (500.., Content::Bytes(said)) = (reply.status, &reply.content) else { return None };
+        if is_json(reply) {
+            return None;
+        }
+        let (said, may_have_run) = (String::from_utf8_lossy(said), reply.is_of_unknown_outcome());
+        let why = if may_have_run { "the leader has not answered" } else { said.trim_end() };
+        self.lose_transaction(caller.parse(body, endpoint).ok()?, caller, (why, may_have_run))
+    }
+
+    /// Finds the user. A statement that needs a permission which the user lacks fails by itself.
     fn caller(&self, request: &Request<'_>, params: &Params) -> Result<Caller, Reply> {
         let has = |name| request.header(name).is_some_and(|it| !it.is_empty() && it != "default");
         if let Some(name) = ["x-turso-encryption-key", "x-namespace"].into_iter().find(|it| has(it))
@@ -169,9 +195,6 @@ impl Api {
             may = [Permission::Query, Permission::Execute].map(check);
         }
         let [may_read, may_write] = may;
-        if !may_read && !may_write {
-            return Err(refusal_of(&Verdict::Refused).expect("it is a refusal"));
-        }
         let (limits, client) = (&self.settings.limits, request.client.clone());
         let write_time_max = shorter(params.db_timeout, limits.write_time_max);
         let visit = Visit {
@@ -189,6 +212,16 @@ impl Api {
         let foreign_keys =
             request.header(FOREIGN_KEYS) != Some("cluster") || self.node.has_foreign_keys();
         Ok(Caller { visit, may_read, foreign_keys, held: self.memory.requests.hold() })
+    }
+}
+
+impl Caller {
+    fn parse(&mut self, body: &[u8], endpoint: Endpoint) -> Result<Pipeline, Reply> {
+        let weight = parse::weight(body);
+        if weight > WEIGHT_FREE {
+            self.held.grow_to(weight, &self.visit.patience).map_err(refusal)?;
+        }
+        parse::parse(body, endpoint).map_err(|bad| reply::text(400, &bad.to_string()))
     }
 }
 

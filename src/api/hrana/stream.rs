@@ -2,8 +2,6 @@
 //!
 //! All requests become steps before the first runs. So a body that is refused has done nothing.
 
-use std::collections::BTreeMap;
-
 use super::baton::{Baton, Kept};
 use super::parse::{Pipeline, Request, Sql, Statement};
 use crate::api::Api;
@@ -13,7 +11,7 @@ use crate::db::scan;
 use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
 use crate::db::splitter::Splitter;
 use crate::memory::{Held, Short};
-use crate::node::{LOST, Session, SessionError, Visit};
+use crate::node::{LOST, Session, SessionError, Visit, lost};
 use crate::os;
 
 /// The texts that a session may store. JavaScript's client stores up to 30.
@@ -65,27 +63,128 @@ enum Prepared {
     Done(Response),
 }
 
+/// Runs a batch of a session.
+type Runner<'r> =
+    &'r dyn Fn(&mut Session, Vec<Step>, &mut Visit) -> Result<Vec<Done>, SessionError>;
+
+/// The next baton, and a response for each request.
+pub(super) type Answered = (Option<String>, Vec<Response>);
+
 impl Api {
-    /// Returns the next baton, and a response for each request.
     pub(super) fn run_pipeline(
         &self,
-        pipeline: Pipeline,
+        Pipeline { baton, requests }: Pipeline,
         caller: &mut Caller,
-    ) -> Result<(Option<String>, Vec<Response>), StreamError> {
-        let Pipeline { baton, requests } = pipeline;
-        let closes = matches!(requests.last(), Some(Request::Close));
-        let owner = |caller: &Caller| {
-            format!(
-                "{} {}",
-                self.node.cluster_name(),
-                caller.visit.sender.user.as_deref().unwrap_or("*")
-            )
+    ) -> Result<Answered, StreamError> {
+        let wait_max = self.settings.apply_timeout;
+        let run: Runner<'_> =
+            &|session, steps, it| self.node.run_steps(session, steps, it, wait_max);
+        let Some(baton) = baton else {
+            let session = Session::new(Context::new(caller.foreign_keys));
+            return self.run_requests(session, requests, caller, run);
         };
-        let baton = baton.map(|text| self.accept(&text, &owner(caller))).transpose()?;
-        let nonce = baton.as_ref().map(|baton| baton.nonce);
-        let (session, responses) = self
-            .run_requests(baton, requests, caller)
-            .inspect_err(|_| nonce.into_iter().for_each(|nonce| self.spent.refund(nonce)))?;
+        let baton = self.accept(&baton, caller)?;
+        let nonce = baton.nonce;
+        let session = self.resume(baton, &requests, caller);
+        let answered =
+            session.and_then(|session| self.run_requests(session, requests, caller, run));
+        answered.inspect_err(|_| self.spent.refund(nonce))
+    }
+
+    /// Answers a request inside a transaction that no leader has served. After any status but 200,
+    /// Turso's drivers forget the transaction, and then report its COMMIT as done.
+    pub(super) fn lose_transaction(
+        &self,
+        Pipeline { baton, requests }: Pipeline,
+        caller: &mut Caller,
+        (why, may_have_run): (&str, bool),
+    ) -> Option<Answered> {
+        let Baton { context, kept, .. } = Baton::decode(&baton?, &self.owner(caller))?;
+        kept.filter(|kept| kept.is_in_transaction && !kept.has_temporary)?;
+        if may_have_run && may_commit(&requests) {
+            return None;
+        }
+        let unserved = Failure::new("UNAVAILABLE", why);
+        let run: Runner<'_> = &|session, steps, _| Ok(session.refuse_steps(&steps, &unserved));
+        self.run_requests(Session::lost(context, lost(LOST, why)), requests, caller, run).ok()
+    }
+
+    fn owner(&self, caller: &Caller) -> String {
+        let user = caller.visit.sender.user.as_deref().unwrap_or("*");
+        format!("{} {user}", self.node.cluster_name())
+    }
+
+    fn accept(&self, text: &str, caller: &Caller) -> Result<Baton, StreamError> {
+        let baton = Baton::decode(text, &self.owner(caller)).ok_or_else(|| {
+            refused("BATON_INVALID", "this cluster has not given this baton to this user")
+        })?;
+        if self.spent.spend(baton.nonce) {
+            return Ok(baton);
+        }
+        let message = "this baton is in use or was used already: send one request at a time, each \
+                       with the baton of the last response";
+        Err(refused("BATON_REUSED", message))
+    }
+
+    fn resume(
+        &self,
+        Baton { context, kept, .. }: Baton,
+        requests: &[Request],
+        caller: &Caller,
+    ) -> Result<Session, StreamError> {
+        let Some(kept) = kept else { return Ok(Session::new(context)) };
+        let user = caller.visit.sender.user.as_deref();
+        if let Some(session) = self.node.take_session(kept.key, user) {
+            return Ok(session);
+        }
+        // A statement for a temporary table could meet a lasting one of the same name.
+        if kept.has_temporary && !matches!(requests, [Request::Close]) {
+            let message = format!("the temporary tables are lost, because {GONE}. Connect again");
+            return Err(refused(
+                if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" },
+                &message,
+            ));
+        }
+        if !kept.is_in_transaction {
+            return Ok(Session::new(context));
+        }
+        let message = format!(
+            "the transaction is lost, because {GONE}. It was rolled back, unless an earlier request \
+             with this baton has committed it. Send ROLLBACK"
+        );
+        Ok(Session::lost(context, Failure::new(LOST, &message)))
+    }
+
+    fn run_requests(
+        &self,
+        mut session: Session,
+        requests: Vec<Request>,
+        caller: &mut Caller,
+        run: Runner<'_>,
+    ) -> Result<Answered, StreamError> {
+        let closes = matches!(requests.last(), Some(Request::Close));
+        let statements_max = self.settings.limits.statements_max;
+        let mut preparing = Preparing {
+            session: &mut session,
+            statements_left: statements_max,
+            statements_max,
+            caller,
+        };
+        let prepared = requests.into_iter().map(|request| preparing.request(request));
+        let prepared: Vec<Prepared> = prepared.collect::<Result<_, _>>()?;
+        let (count, mut responses) = (prepared.len(), Vec::with_capacity(prepared.len()));
+        for request in prepared {
+            // The Rust crate remembers this answer for its next session. After a COMMIT that has
+            // failed, it would send no BEGIN there.
+            let is_closing = closes && responses.len() + 2 == count;
+            responses.push(match request {
+                Prepared::Steps(steps, respond) => respond(
+                    run(&mut session, steps, &mut caller.visit).map_err(StreamError::Session)?,
+                ),
+                Prepared::Autocommit => Response::Autocommit(is_closing || session.is_autocommit()),
+                Prepared::Done(response) => response,
+            });
+        }
         // A client that has gone would keep others waiting until its time is up.
         if closes || (session.is_writing() && (caller.visit.gone)()) {
             self.node.close_session(session, &mut caller.visit, self.settings.apply_timeout);
@@ -98,98 +197,30 @@ impl Api {
             has_temporary: context.has_temporary(),
         });
         let baton = Baton { nonce: os::random_u64(), context, kept };
-        Ok((Some(baton.encode(&owner(caller))), responses))
-    }
-
-    fn accept(&self, text: &str, owner: &str) -> Result<Baton, StreamError> {
-        let baton = Baton::decode(text, owner).ok_or_else(|| {
-            refused("BATON_INVALID", "this cluster has not given this baton to this user")
-        })?;
-        if self.spent.spend(baton.nonce) {
-            return Ok(baton);
-        }
-        let message = "this baton is in use or was used already: send one request at a time, each \
-                       with the baton of the last response";
-        Err(refused("BATON_REUSED", message))
-    }
-
-    fn run_requests(
-        &self,
-        baton: Option<Baton>,
-        requests: Vec<Request>,
-        caller: &mut Caller,
-    ) -> Result<(Session, Vec<Response>), StreamError> {
-        let mut session = match baton {
-            Some(baton) => self.resume(baton, &requests, caller)?,
-            None => Session::new(Context::new(caller.foreign_keys)),
-        };
-        let mut preparing = Preparing {
-            texts: &mut session.texts,
-            statements_left: self.settings.limits.statements_max,
-            statements_max: self.settings.limits.statements_max,
-            caller,
-        };
-        let prepared = requests.into_iter().map(|request| preparing.request(request));
-        let prepared: Vec<Prepared> = prepared.collect::<Result<_, _>>()?;
-        let mut responses = Vec::with_capacity(prepared.len());
-        for request in prepared {
-            responses.push(match request {
-                Prepared::Steps(steps, respond) => {
-                    let (visit, wait_max) = (&mut caller.visit, self.settings.apply_timeout);
-                    let done = self.node.run_steps(&mut session, steps, visit, wait_max);
-                    respond(done.map_err(StreamError::Session)?)
-                }
-                Prepared::Autocommit => Response::Autocommit(session.is_autocommit()),
-                Prepared::Done(response) => response,
-            });
-        }
-        Ok((session, responses))
-    }
-
-    fn resume(
-        &self,
-        Baton { context, kept, .. }: Baton,
-        requests: &[Request],
-        caller: &Caller,
-    ) -> Result<Session, StreamError> {
-        let Some(kept) = kept else { return Ok(Session::new(context)) };
-        if let Some(session) = self.node.take_session(kept.key, caller.visit.sender.user.as_deref())
-        {
-            return Ok(session);
-        }
-        if kept.is_in_transaction {
-            let message = format!(
-                "the transaction is lost, because {GONE}. It was rolled back, unless an earlier \
-                 request with this baton has committed it. Send ROLLBACK, or connect again"
-            );
-            let loss = Failure::new(LOST, &message);
-            let only_closes = requests.iter().all(|it| matches!(it, Request::Close));
-            let goes_on = only_closes || (rolls_back(requests) && !kept.has_temporary);
-            return if goes_on {
-                Ok(Session::lost(context, loss))
-            } else {
-                Err(StreamError::Refused(loss))
-            };
-        }
-        if kept.has_temporary && !matches!(requests, [Request::Close]) {
-            let message = format!("the temporary tables are lost, because {GONE}. Connect again");
-            return Err(refused("STREAM_EXPIRED", &message));
-        }
-        Ok(Session::new(context))
+        Ok((Some(baton.encode(&self.owner(caller))), responses))
     }
 }
 
-/// Whether the first statement is a ROLLBACK, or there is none.
-fn rolls_back(requests: &[Request]) -> bool {
-    let mut statements = requests.iter().filter_map(|request| match request {
-        Request::Execute(statement) => Some(&statement.sql),
-        Request::Batch(steps) => steps.first().map(|(_, statement)| &statement.sql),
-        Request::Sequence(sql) | Request::Describe(sql) => Some(sql),
-        _ => None,
+/// Whether these requests could commit something if a transaction is open before them. Any failed
+/// statement may end it, so only a SELECT may follow the first.
+fn may_commit(requests: &[Request]) -> bool {
+    let mut statements = requests.iter().flat_map(|request| match request {
+        Request::Execute(statement) => vec![&statement.sql],
+        Request::Batch(steps) => steps.iter().map(|(_, statement)| &statement.sql).collect(),
+        Request::Sequence(sql) => vec![sql],
+        _ => Vec::new(),
     });
-    statements
-        .next()
-        .is_none_or(|sql| matches!(sql, Sql::Text(text) if Kind::of(text) == Kind::Rollback))
+    let stays_open = |sql: &Sql, is_first: bool| {
+        let Sql::Text(text) = sql else { return false };
+        match Kind::of(text) {
+            Kind::Query if is_first => true,
+            Kind::Query => scan::words(text, 1).iter().all(|it| it.eq_ignore_ascii_case("SELECT")),
+            Kind::Invalid(_) | Kind::Commit | Kind::Release => false,
+            _ => is_first,
+        }
+    };
+    !(statements.next().is_none_or(|it| stays_open(it, true))
+        && statements.all(|it| stays_open(it, false)))
 }
 
 fn refused(code: &'static str, message: &str) -> StreamError {
@@ -198,7 +229,7 @@ fn refused(code: &'static str, message: &str) -> StreamError {
 
 /// Turns requests into steps.
 struct Preparing<'p> {
-    texts: &'p mut BTreeMap<i32, String>,
+    session: &'p mut Session,
     statements_left: usize,
     statements_max: usize,
     caller: &'p mut Caller,
@@ -226,7 +257,7 @@ impl Preparing<'_> {
             }
             Request::StoreSql(id, text) => Prepared::Done(self.store(id, text)),
             Request::CloseSql(id) => {
-                self.texts.remove(&id);
+                self.session.texts.remove(&id);
                 Prepared::Done(Response::Plain("close_sql"))
             }
             Request::GetAutocommit => Prepared::Autocommit,
@@ -235,16 +266,16 @@ impl Preparing<'_> {
     }
 
     fn store(&mut self, id: i32, text: String) -> Response {
-        self.texts.remove(&id);
+        self.session.texts.remove(&id);
         if text.len() > STORED_BYTES_MAX {
             let message = format!("a stored text may have {STORED_BYTES_MAX} bytes");
             return Response::Failed(Failure::new("SQL_STORE_TOO_LARGE", &message));
         }
-        if self.texts.len() >= STORED_MAX {
+        if self.session.texts.len() >= STORED_MAX {
             let message = format!("a session may store {STORED_MAX} texts: close one first");
             return Response::Failed(Failure::new("SQL_STORE_TOO_MANY", &message));
         }
-        self.texts.insert(id, text);
+        self.session.texts.insert(id, text);
         Response::Plain("store_sql")
     }
 
@@ -282,7 +313,11 @@ impl Preparing<'_> {
             Sql::Text(text) => return Ok(text),
             Sql::Stored(id) => id,
         };
-        let Some(text) = self.texts.get(&id).cloned() else {
+        let Some(text) = self.session.texts.get(&id).cloned() else {
+            // The stored texts may have been lost with the transaction.
+            if let Some(loss) = self.session.loss() {
+                return Err(StreamError::Refused(loss.clone()));
+            }
             let message = format!("the session has no SQL with the id {id}: store it again");
             return Err(refused("SQL_NOT_FOUND", &message));
         };

@@ -61,7 +61,7 @@ pub(crate) struct Sender {
 }
 
 /// The error for every statement of a transaction that the node has rolled back.
-pub(in crate::node) fn lost(code: &'static str, why: &str) -> Failure {
+pub(crate) fn lost(code: &'static str, why: &str) -> Failure {
     let message = format!(
         "the transaction was rolled back, and nothing of it was written: {why}; send ROLLBACK, \
          and run all of it again"

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::errand::Ticket;
-use crate::db::session::{Context, Failure};
+use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
 use crate::db::view::View;
 use crate::raft::EntryId;
 
@@ -59,6 +59,31 @@ impl Session {
     /// False also for a lost transaction, so that its client does not take it for committed.
     pub(crate) fn is_autocommit(&self) -> bool {
         matches!(self.transaction, Transaction::None)
+    }
+
+    pub(crate) fn loss(&self) -> Option<&Failure> {
+        if let Transaction::Lost(loss) = &self.transaction { Some(loss) } else { None }
+    }
+
+    /// Answers the steps of a lost transaction without a leader. Only its ROLLBACK succeeds.
+    pub(crate) fn refuse_steps(&mut self, steps: &[Step], unserved: &Failure) -> Vec<Done> {
+        let mut succeeded = Vec::with_capacity(steps.len());
+        let answer = |step: &Step| {
+            let done = match self.loss() {
+                _ if !step.is_due(&succeeded, self.is_autocommit()) => Done::Skipped,
+                Some(_) if step.kind == Kind::Rollback => {
+                    self.transaction = Transaction::None;
+                    Done::Ran(Yield::default())
+                }
+                _ if step.kind == Kind::Describe && Kind::of(&step.statement.sql).is_control() => {
+                    Done::Described(Description::default())
+                }
+                loss => Done::Failed(loss.unwrap_or(unserved).clone()),
+            };
+            succeeded.push(done.has_succeeded());
+            done
+        };
+        steps.iter().map(answer).collect()
     }
 
     /// Whether it holds the right to write, as far as it knows.

@@ -23,8 +23,11 @@ pub(super) const PERMISSIONS: [&str; 14] = [
     "join-read-replica",
 ];
 
+/// Either permission opens a session.
+const BY_STATEMENT: &str = "query or execute";
+
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 43] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 53] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -67,11 +70,21 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 43] = [
     ("GET", "/debug/pprof", &["status"]),
     ("GET", "/console", &["ui"]),
     ("HEAD", "/console", &["ui"]),
+    ("POST", "/v2/pipeline", &[BY_STATEMENT]),
+    ("POST", "/v3/pipeline", &[BY_STATEMENT]),
+    ("POST", "/v3/cursor", &[BY_STATEMENT]),
+    ("POST", "/v1/execute", &[BY_STATEMENT]),
+    ("POST", "/v1/batch", &[BY_STATEMENT]),
+    ("GET", "/dump", &["backup"]),
+    ("GET", "/health", &["ready"]),
+    ("GET", "/version", &["status"]),
+    ("GET", "/v2", &[]),
+    ("GET", "/v3", &[]),
     ("GET", "/", &[]),
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 18] = [
+pub(super) const FORWARDED: [&str; 23] = [
     "/db/execute",
     "/db/query",
     "/db/request",
@@ -90,6 +103,11 @@ pub(super) const FORWARDED: [&str; 18] = [
     "/remove",
     "/leader",
     "/clock",
+    "/v2/pipeline",
+    "/v3/pipeline",
+    "/v3/cursor",
+    "/v1/execute",
+    "/v1/batch",
 ];
 
 /// A test user.
@@ -126,7 +144,8 @@ pub(super) fn people() -> Vec<Person> {
 }
 
 pub(super) fn covers(permissions: &[&str], needed: &[&str]) -> bool {
-    needed.iter().all(|one| permissions.contains(one) || permissions.contains(&"all"))
+    let has = |one: &&str| one.split(" or ").any(|it| permissions.contains(&it));
+    needed.iter().all(|one| has(one) || permissions.contains(&"all"))
 }
 
 /// The credentials that a caller presents.

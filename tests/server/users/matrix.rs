@@ -59,7 +59,8 @@ impl Asker {
         };
         let what = || format!("{method} {}{path}, {}: {}", self.prefix, claim.what, reply.text());
         assert_eq!(reply.status(), wanted, "{}", what());
-        if !may {
+        // The clients of Hrana read their errors from the body.
+        if !may && !(is_known && path.starts_with("/v") && method == "POST") {
             assert!(reply.body.is_empty(), "{}", what());
         }
         assert_eq!(reply.header("WWW-Authenticate"), "Basic realm=\"rqlite\"", "{}", what());

@@ -1,0 +1,88 @@
+//! Sessions across changes of the leader.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::support::eventually;
+use crate::support::hrana::{Stream, execute};
+
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// Starts three nodes with a table. Returns the leader, and a session on a follower.
+fn start() -> Option<(Cluster, usize, Stream)> {
+    let cluster = Cluster::start(Plan::steady())?;
+    let leader = cluster.leader();
+    cluster.node(leader).execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY)"]);
+    let stream = Stream::to(cluster.node(cluster.others(leader)[0]).http);
+    Some((cluster, leader, stream))
+}
+
+/// Repeats a statement while no leader takes it.
+fn patiently(stream: &mut Stream, sql: &str) -> Result<Value, String> {
+    eventually(sql, WAIT_MAX, || {
+        Some(stream.run(sql)).filter(|it| *it != Err("503 UNAVAILABLE".into()))
+    })
+}
+
+#[test]
+fn a_new_leader_has_no_transaction_but_takes_a_plain_session() {
+    let Some((mut cluster, mut leader, mut stream)) = start() else { return };
+    let mut plain = stream.copy();
+    plain.all(&["INSERT INTO t VALUES(7)", "PRAGMA foreign_keys=OFF"]);
+    for is_killed in [false, true] {
+        stream.all(&["BEGIN", "DELETE FROM t"]);
+        let next =
+            cluster.others(leader).into_iter().find(|it| cluster.node(*it).http != stream.address);
+        if is_killed {
+            cluster.kill9(leader);
+        } else {
+            cluster.transfer(leader, next.unwrap());
+        }
+        leader = cluster.other_leader(leader);
+        // A request may find the dead leader's connection still open.
+        let state = "SELECT last_insert_rowid(), * FROM t, pragma_foreign_keys";
+        let found = eventually("the follower knows it", WAIT_MAX, || plain.run(state).ok());
+        assert_eq!(found, json!([[7, 7, 0]]));
+        for sql in ["INSERT INTO t VALUES(8)", "COMMIT"] {
+            assert_eq!(patiently(&mut stream, sql).unwrap_err(), "TRANSACTION_LOST");
+        }
+        patiently(&mut stream, "ROLLBACK").unwrap();
+    }
+    assert_eq!(patiently(&mut stream, "SELECT * FROM t"), Ok(json!([[7]])));
+}
+
+#[test]
+fn a_commit_without_a_majority_is_neither_confirmed_nor_denied() {
+    let Some((mut cluster, leader, _)) = start() else { return };
+    let mut stream = Stream::to(cluster.node(leader).http);
+    stream.all(&["BEGIN", "INSERT INTO t VALUES(1)", "INSERT INTO t VALUES(2)"]);
+    cluster.others(leader).into_iter().for_each(|it| cluster.node_mut(it).pause());
+    let reply = stream
+        .post("/v2/pipeline", &json!({"baton": stream.baton, "requests": [execute("COMMIT")]}));
+    // On a slow machine, the leader may step down before the COMMIT arrives.
+    let is_unknown = reply.status() == 500;
+    assert!(is_unknown || reply.text().contains("TRANSACTION_LOST"), "{}", reply.text());
+    assert_eq!(is_unknown, reply.json()["code"] == "OUTCOME_UNKNOWN");
+    cluster.others(leader).into_iter().for_each(|it| cluster.node_mut(it).resume());
+    cluster.converge(CONVERGE_MAX);
+    let rows = cluster.node(leader).rows("SELECT * FROM t");
+    assert!(rows == json!([]) || (is_unknown && rows == json!([[1], [2]])), "{rows}");
+}
+
+#[test]
+fn a_node_without_a_leader_keeps_the_transaction_lost() {
+    let Some((mut cluster, leader, mut stream)) = start() else { return };
+    stream.all(&["BEGIN", "INSERT INTO t VALUES(1)"]);
+    for number in [leader, cluster.others(leader)[1]] {
+        cluster.kill9(number);
+    }
+    assert_eq!(stream.fail("INSERT INTO t VALUES(2)"), "TRANSACTION_LOST");
+    // Until the node has given its leader up, it cannot tell whether a COMMIT got there.
+    let is_lost = |code: &String| code != "500 OUTCOME_UNKNOWN";
+    let code = eventually("it knows", WAIT_MAX, || Some(stream.fail("COMMIT")).filter(is_lost));
+    assert_eq!(code, "TRANSACTION_LOST");
+    stream.all(&["ROLLBACK"]);
+    assert!(stream.fail("INSERT INTO t VALUES(3)").starts_with('5'));
+}

@@ -1,0 +1,142 @@
+//! Three sessions take turns at random, beside three connections of plain SQLite in WAL mode.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, TransactionState};
+use serde_json::{Value, json};
+
+use super::PATIENT;
+use crate::support::hrana::{Stream, execute, rows_of};
+use crate::support::server::Options;
+use crate::support::{Random, database, environment_number};
+
+const SCHEMA: &str = "
+    CREATE TABLE p(id INTEGER PRIMARY KEY, v UNIQUE);
+    CREATE TABLE c(id INTEGER PRIMARY KEY, p REFERENCES p ON DELETE CASCADE,
+        q REFERENCES p DEFERRABLE INITIALLY DEFERRED);
+    CREATE TABLE log(v);
+    CREATE TRIGGER noted AFTER UPDATE ON p BEGIN INSERT INTO log VALUES(new.v); END";
+
+/// They never need the right to write. `#` stands for a small number.
+const READS: &[&str] = &[
+    "SELECT * FROM p ORDER BY id",
+    "SELECT count(*), sum(p) FROM c",
+    "SELECT last_insert_rowid(), changes(), total_changes()",
+    "PRAGMA foreign_keys",
+    "PRAGMA foreign_keys=ON",
+    "PRAGMA foreign_keys=OFF",
+    "BEGIN",
+    "SAVEPOINT s#",
+    "RELEASE s#",
+    "ROLLBACK TO s#",
+    "COMMIT",
+    "COMMIT",
+    "ROLLBACK",
+];
+
+const WRITES: &[&str] = &[
+    "BEGIN IMMEDIATE",
+    "INSERT INTO p(v) VALUES(#)",
+    "INSERT INTO p(v) VALUES(#), (#) RETURNING id",
+    "INSERT OR ROLLBACK INTO p(v) VALUES(#)",
+    "INSERT OR FAIL INTO p(v) VALUES(# + 10), (#)",
+    "INSERT INTO c(p) VALUES(last_insert_rowid())",
+    "INSERT INTO c(p, q) VALUES(#, #)",
+    "INSERT INTO log VALUES(changes())",
+    "UPDATE p SET v=v+# WHERE id=#",
+    "WITH a(x) AS (SELECT #) DELETE FROM p WHERE v%5 IN a",
+];
+
+/// A session with a temporary table takes the right to write for every transaction. So only a
+/// session that is alone runs these.
+const TEMPORARY: &[&str] = &[
+    "CREATE TEMP TABLE parked AS SELECT * FROM p",
+    "INSERT INTO parked VALUES(#, #)",
+    "INSERT OR IGNORE INTO p SELECT * FROM parked",
+    "SELECT * FROM parked",
+    "DROP TABLE parked",
+    "PRAGMA reverse_unordered_selects=#",
+    "PRAGMA reverse_unordered_selects=0",
+];
+
+/// The rows, or the first words of the error.
+fn ask_sqlite(connection: &Connection, sql: &str) -> Result<Value, String> {
+    let rows = connection.prepare(sql).and_then(|mut statement| {
+        let columns = statement.column_count();
+        let value = |value: ValueRef<'_>| value.as_i64().map_or(Value::Null, Value::from);
+        let row = |row: &rusqlite::Row<'_>| -> rusqlite::Result<Value> {
+            (0..columns).map(|column| row.get_ref(column).map(value)).collect()
+        };
+        statement.query_map([], row)?.collect()
+    });
+    rows.map_err(|error| first_words(&error.to_string()))
+}
+
+fn first_words(message: &str) -> String {
+    message.split([' ', ':']).take(3).collect::<Vec<_>>().join(" ")
+}
+
+fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
+    let server = Options::default().flags(&PATIENT).start();
+    server.execute(&[SCHEMA]);
+    let path = server.scratch().join("plain.db");
+    Connection::open(&path)
+        .unwrap()
+        .execute_batch(&format!("PRAGMA journal_mode=WAL; {SCHEMA}"))
+        .unwrap();
+    let open = |_| {
+        let plain = Connection::open(&path).unwrap();
+        plain.busy_timeout(Duration::ZERO).unwrap();
+        plain.execute_batch("PRAGMA foreign_keys=ON; PRAGMA synchronous=OFF").unwrap();
+        (plain, Stream::to(server.http()))
+    };
+    let (mut pairs, mut random): (Vec<_>, _) = ((0..sessions).map(open).collect(), Random(seed));
+    let (mut holder, mut story) = (None, Vec::new());
+    for _ in 0..600 {
+        let place = random.place(sessions);
+        // Where SQLite would refuse a second writer, ours would wait.
+        let writes = if holder.is_none_or(|it| it == place) { WRITES } else { &[] };
+        let all = [READS, writes, if sessions == 1 { TEMPORARY } else { &[] }].concat();
+        let pieces = all[random.place(all.len())].split('#').map(str::to_owned);
+        let sql = pieces.reduce(|sql, rest| format!("{sql}{}{rest}", random.place(4) + 1)).unwrap();
+        let (plain, stream) = &mut pairs[place];
+        // SQLite takes the lock even where it then says that a transaction is open.
+        if sql == "BEGIN IMMEDIATE" && !plain.is_autocommit() {
+            continue;
+        }
+        story.push(format!("{place}: {sql}"));
+        let results = stream.send(&[execute(&sql), json!({"type": "get_autocommit"})]).unwrap();
+        let ours = match results[0]["error"]["message"].as_str() {
+            Some(message) => Err(first_words(message)),
+            None => Ok(rows_of(&results[0]["response"]["result"])),
+        };
+        let expected = (ask_sqlite(plain, &sql), json!(plain.is_autocommit()));
+        let found = (ours, results[1]["response"]["is_autocommit"].clone());
+        assert_eq!(
+            found,
+            expected,
+            "seed {seed}:\n{}",
+            story[story.len().saturating_sub(40)..].join("\n")
+        );
+        errors.extend(expected.0.err());
+        let is_writing = plain.transaction_state(Some("main")).unwrap() == TransactionState::Write;
+        holder = if is_writing { Some(place) } else { holder.filter(|it| *it != place) };
+    }
+    drop(pairs);
+    let ours = server.scratch().join("ours.db");
+    std::fs::write(&ours, server.get("/db/backup").body).unwrap();
+    assert_eq!(database::contents(&ours), database::contents(&path), "seed {seed}");
+}
+
+#[test]
+fn every_answer_is_that_of_sqlite() {
+    let mut errors = BTreeSet::new();
+    for seed in 0..environment_number("SESSION_SEEDS", 4) {
+        play(seed, if seed % 2 == 0 { 3 } else { 1 }, &mut errors);
+    }
+    for words in ["database is locked", "FOREIGN KEY constraint", "UNIQUE constraint failed"] {
+        assert!(errors.contains(words), "{errors:?}");
+    }
+}

@@ -1,0 +1,45 @@
+//! Sessions and their protocol, on one node.
+
+mod beside_sqlite;
+mod limits;
+mod protocol;
+mod transactions;
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::support::eventually;
+use crate::support::hrana::Stream;
+use crate::support::server::{Options, Server};
+
+/// Only a failing test waits this long.
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// A slow machine must not end a transaction.
+const PATIENT: [&str; 4] = ["-tx-blocking-idle-timeout", "0", "-tx-blocking-timeout", "0"];
+
+/// Starts a server with three orders, and opens a session. `flags` override `PATIENT`.
+fn shop(flags: &[&str]) -> (Server, Stream) {
+    let server = Options::default().flags(&[&PATIENT, flags].concat()).start();
+    server.execute(&[
+        "CREATE TABLE orders(id INTEGER PRIMARY KEY, item Text UNIQUE)",
+        "INSERT INTO orders(item) VALUES('a'), ('b'), ('c')",
+    ]);
+    let stream = Stream::to(server.http());
+    (server, stream)
+}
+
+fn orders(server: &Server) -> Value {
+    server.value("SELECT count(*) FROM orders")
+}
+
+fn sessions(server: &Server) -> Value {
+    server.get("/status?key=sessions").json()
+}
+
+fn await_waiting(server: &Server, count: u64) {
+    eventually("the writes wait", WAIT_MAX, || {
+        (sessions(server)["writer"]["waiting"] == count).then_some(())
+    });
+}

@@ -1,0 +1,201 @@
+//! What a transaction shows, whom it holds up, and how it ends.
+
+use std::thread::scope;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{WAIT_MAX, await_waiting, orders, sessions, shop};
+use crate::support::eventually;
+use crate::support::hrana::{Stream, execute};
+
+#[test]
+fn a_rollback_keeps_the_orders_and_leaves_no_entry() {
+    let (server, mut stream) = shop(&[]);
+    let history = server.get("/db/history").json();
+    let count = stream.all(&["BEGIN", "DELETE FROM orders", "SELECT count(*) FROM orders"]);
+    assert_eq!((count, orders(&server)), (json!([[0]]), json!(3)));
+    stream.all(&["ROLLBACK"]);
+    assert_eq!((orders(&server), server.get("/db/history").json()), (json!(3), history));
+}
+
+#[test]
+fn a_transaction_is_one_entry_without_its_reads() {
+    let (server, mut stream) = shop(&[]);
+    let statements = [
+        "BEGIN",
+        "SELECT * FROM orders",
+        "DELETE FROM orders WHERE id=1",
+        "DELETE FROM orders",
+        "END",
+    ];
+    stream.all(&statements);
+    let history = server.get("/db/history").json();
+    let changes = history["changes"].as_array().unwrap();
+    let last = changes.iter().rev().filter(|it| it["entry"] == changes[0]["entry"]);
+    let last: Value = last.map(|it| json!([it["sql"], it["rows"]])).collect();
+    assert_eq!(
+        last,
+        json!([["BEGIN", null], [statements[2], 1], [statements[3], 2], ["END", null]])
+    );
+}
+
+#[test]
+fn writes_wait_in_order_while_reads_and_backups_go_on() {
+    let (server, mut stream) = shop(&[]);
+    let before = server.get("/db/backup").body;
+    stream.all(&["BEGIN IMMEDIATE", "DELETE FROM orders"]);
+    scope(|scope| {
+        // A failed assertion must end the transaction, or the scope would wait for ever.
+        let _ends = Closing(stream.copy());
+        scope.spawn(|| server.execute(&["INSERT INTO orders(item) VALUES('first')"]));
+        await_waiting(&server, 1);
+        scope.spawn(|| {
+            Stream::to(server.http()).all(&["INSERT INTO orders(item) VALUES('second')"])
+        });
+        await_waiting(&server, 2);
+        assert!(sessions(&server)["writer"]["since"].is_string());
+        assert!(server.get("/db/backup").body == before);
+        assert_eq!(server.post_bytes("/snapshot", b"").status(), 200);
+        let strong = server.get("/db/query?level=strong&q=SELECT+count(*)+FROM+orders").json();
+        assert_eq!(strong["results"][0]["values"], json!([[3]]));
+        stream.all(&["COMMIT"]);
+    });
+    assert_eq!(stream.all(&["SELECT * FROM orders"]), json!([[1, "first"], [2, "second"]]));
+    assert_eq!(sessions(&server)["writer"], Value::Null);
+}
+
+struct Closing(Stream);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        drop(self.0.send(&[json!({"type": "close"})]));
+    }
+}
+
+#[test]
+fn a_transaction_that_idles_beside_a_write_stays_lost() {
+    let (server, mut stream) = shop(&["-tx-blocking-idle-timeout", "100ms"]);
+    stream.all(&["BEGIN", "DELETE FROM orders"]);
+    server.execute(&["INSERT INTO orders(item) VALUES('d')"]);
+    for sql in ["DELETE FROM orders", "COMMIT", "SELECT 1", "BEGIN", "ROLLBACK TO a", "COMMIT"] {
+        assert_eq!(stream.fail(sql), "TRANSACTION_TIMEOUT", "{sql}");
+    }
+    let asked = stream.send(&[json!({"type": "get_autocommit"})]).unwrap();
+    assert_eq!(asked[0]["response"]["is_autocommit"], false);
+    assert_eq!(stream.all(&["ROLLBACK", "SELECT count(*) FROM orders"]), json!([[4]]));
+    let closing = [execute("BEGIN"), json!({"type": "get_autocommit"}), json!({"type": "close"})];
+    assert_eq!(stream.send(&closing).unwrap()[1]["response"]["is_autocommit"], true);
+}
+
+#[test]
+fn a_client_that_never_stops_sending_lets_the_others_write() {
+    let (server, mut stream) = shop(&["-tx-blocking-timeout", "200ms"]);
+    stream.all(&["BEGIN", "DELETE FROM orders"]);
+    scope(|scope| {
+        scope.spawn(|| server.execute(&["INSERT INTO orders(item) VALUES('d')"]));
+        let code = eventually("it is lost", WAIT_MAX, || stream.run("DELETE FROM orders").err());
+        assert_eq!(code, "TRANSACTION_TIMEOUT");
+    });
+    assert_eq!((stream.fail("COMMIT"), orders(&server)), ("TRANSACTION_TIMEOUT".into(), json!(4)));
+}
+
+#[test]
+fn idle_sessions_end_unless_all_of_them_is_in_the_baton() {
+    let (server, mut plain) = shop(&["-tx-idle-timeout", "200ms"]);
+    plain.all(&["PRAGMA recursive_triggers=ON", "INSERT INTO orders VALUES(9, 'i')"]);
+    let begin = |statements: &[&str]| {
+        let mut stream = Stream::to(server.http());
+        stream.send(&statements.iter().map(|it| execute(it)).collect::<Vec<_>>()).unwrap();
+        stream
+    };
+    let mut reading = begin(&["BEGIN", "SELECT * FROM orders"]);
+    let mut parking = begin(&["CREATE TEMP TABLE orders(id)"]);
+    let mut writing = begin(&["BEGIN IMMEDIATE"]);
+    eventually("they are gone", WAIT_MAX, || {
+        let sessions = sessions(&server);
+        (sessions["kept"] == 0 && sessions["writer"].is_null()).then_some(())
+    });
+    assert_eq!(parking.fail("DELETE FROM orders"), "400 STREAM_EXPIRED");
+    for stream in [&mut reading, &mut writing] {
+        assert_eq!(stream.fail("DELETE FROM orders"), "TRANSACTION_LOST");
+        assert_eq!(stream.fail("COMMIT"), "TRANSACTION_LOST");
+        assert_eq!(stream.all(&["ROLLBACK", "SELECT count(*) FROM orders"]), json!([[4]]));
+    }
+    let state = "SELECT last_insert_rowid(), changes(), * FROM pragma_recursive_triggers";
+    assert_eq!(plain.all(&[state]), json!([[9, 1, 1]]));
+}
+
+#[test]
+fn a_restore_ends_every_transaction() {
+    let (server, mut writing) = shop(&[]);
+    let file = server.get("/db/backup").body;
+    let [mut reading, mut begun] = [(); 2].map(|()| Stream::to(server.http()));
+    reading.all(&["BEGIN", "SELECT * FROM orders"]);
+    begun.all(&["BEGIN"]);
+    writing.all(&["BEGIN", "DELETE FROM orders"]);
+    assert_eq!(server.post_bytes("/db/load", &file).status(), 200);
+    for stream in [&mut writing, &mut reading, &mut begun] {
+        for sql in ["DELETE FROM orders", "COMMIT"] {
+            assert_eq!(stream.fail(sql), "TRANSACTION_LOST");
+        }
+        assert_eq!(stream.all(&["ROLLBACK", "SELECT count(*) FROM orders"]), json!([[3]]));
+    }
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_transaction_and_keeps_nothing_of_it() {
+    let (mut server, mut stream) = shop(&[]);
+    stream.all(&["BEGIN", "DELETE FROM orders"]);
+    assert!(server.terminate(Signal::TERM).success(), "{}", server.log());
+    server.start();
+    assert_eq!((stream.fail("COMMIT"), orders(&server)), ("TRANSACTION_LOST".into(), json!(3)));
+}
+
+#[test]
+fn a_limit_that_rolls_back_lets_no_statement_slip_into_autocommit() {
+    let (server, mut stream) = shop(&["-db-write-timeout", "10ms"]);
+    stream.all(&["BEGIN", "DELETE FROM orders WHERE id=1"]);
+    let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n)
+                   INSERT INTO orders(item) SELECT i FROM n";
+    assert_eq!(stream.fail(endless), "SQLITE_INTERRUPT");
+    assert_eq!(stream.fail("DELETE FROM orders"), "TRANSACTION_LOST");
+    assert_eq!(orders(&server), 3);
+}
+
+#[test]
+fn foreign_keys_are_on_and_belong_to_the_session() {
+    let (server, mut stream) = shop(&[]);
+    server.execute(&["CREATE TABLE lines(id REFERENCES orders)"]);
+    let orphan = "INSERT INTO lines VALUES(7)";
+    assert_eq!(stream.fail(orphan), "SQLITE_CONSTRAINT");
+    server.execute(&[orphan]);
+    server.execute(&["PRAGMA foreign_keys=ON"]);
+    stream.all(&[
+        "PRAGMA foreign_keys=off",
+        orphan,
+        "BEGIN",
+        "PRAGMA foreign_keys=on",
+        orphan,
+        "END",
+    ]);
+    assert!(server.post("/db/execute", &json!([orphan])).text().contains("FOREIGN KEY"));
+    assert_eq!(Stream::to(server.http()).fail(orphan), "SQLITE_CONSTRAINT");
+    assert_eq!(server.value("PRAGMA foreign_keys"), 1);
+}
+
+#[test]
+fn a_read_only_transaction_refuses_writes_and_keeps_its_snapshot() {
+    let (server, mut stream) = shop(&[]);
+    for (begin, count) in [("BEGIN READONLY", 3), ("BEGIN TRANSACTION READONLY", 4)] {
+        stream.all(&[begin, "SELECT * FROM orders"]);
+        server.execute(&["INSERT INTO orders DEFAULT VALUES"]);
+        assert_eq!(stream.fail("DELETE FROM orders"), "SQLITE_READONLY");
+        assert_eq!(stream.fail("WITH a AS (SELECT 1) DELETE FROM orders"), "SQLITE_READONLY");
+        assert_eq!(stream.all(&["SELECT count(*) FROM orders"]), json!([[count]]));
+        stream.all(&["COMMIT"]);
+    }
+    let begin = server.get("/db/query?q=BEGIN").text();
+    assert!(begin.contains("attempt to change database"), "{begin}");
+    assert_eq!(server.value("SELECT last_insert_rowid() + changes()"), 0);
+}

@@ -1,0 +1,80 @@
+//! A client of Hrana's pipeline.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use super::client::{Client, Reply};
+
+/// A session. Each request takes a new connection.
+pub(crate) struct Stream {
+    pub(crate) address: SocketAddr,
+    pub(crate) baton: Value,
+    pub(crate) token: Option<String>,
+}
+
+pub(crate) fn execute(sql: &str) -> Value {
+    json!({ "type": "execute", "stmt": { "sql": sql } })
+}
+
+/// The rows of a statement's result, with the values of rqlite's JSON.
+pub(crate) fn rows_of(result: &Value) -> Value {
+    let value = |it: &Value| match (it["type"].as_str(), it["value"].as_str()) {
+        (Some("integer"), Some(digits)) => json!(digits.parse::<i64>().expect("it is decimal")),
+        _ => it["value"].clone(),
+    };
+    let row = |it: &Value| -> Value { it.as_array().into_iter().flatten().map(value).collect() };
+    result["rows"].as_array().into_iter().flatten().map(row).collect()
+}
+
+impl Stream {
+    pub(crate) fn to(address: SocketAddr) -> Self {
+        Self { address, baton: Value::Null, token: None }
+    }
+
+    /// Another client that has the same baton.
+    pub(crate) fn copy(&self) -> Self {
+        Self { address: self.address, baton: self.baton.clone(), token: self.token.clone() }
+    }
+
+    pub(crate) fn post(&self, path: &str, body: &Value) -> Reply {
+        let login = self.token.as_ref().map(|token| format!("Bearer {token}"));
+        let headers: Vec<_> = login.iter().map(|it| ("Authorization", it.as_str())).collect();
+        let sent = Client::connect(self.address)
+            .and_then(|mut it| it.request("POST", path, &headers, body.to_string().as_bytes()));
+        sent.unwrap_or_else(|error| panic!("{body}: {error}"))
+    }
+
+    /// Returns the results, or the status and the code of a request that fails as a whole.
+    pub(crate) fn send(&mut self, requests: &[Value]) -> Result<Vec<Value>, String> {
+        let reply = self.post("/v3/pipeline", &json!({"baton": self.baton, "requests": requests}));
+        assert_eq!(reply.header("Content-Type"), "application/json", "{}", reply.text());
+        let mut body = reply.json();
+        if reply.status() != 200 {
+            assert!(body["message"].is_string() && body["error"] == body["message"], "{body}");
+            return Err(format!("{} {}", reply.status(), body["code"].as_str().expect("a code")));
+        }
+        self.baton = body["baton"].take();
+        Ok(serde_json::from_value(body["results"].take()).expect("it is an array"))
+    }
+
+    /// Returns the rows, or the code of the error.
+    pub(crate) fn run(&mut self, sql: &str) -> Result<Value, String> {
+        let result = self.send(&[execute(sql)])?.remove(0);
+        match result["error"]["code"].as_str() {
+            Some(code) => Err(code.to_owned()),
+            None => Ok(rows_of(&result["response"]["result"])),
+        }
+    }
+
+    /// Runs each statement in a request of its own, and returns the last rows.
+    pub(crate) fn all(&mut self, statements: &[&str]) -> Value {
+        let run = |sql: &&str| self.run(sql).unwrap_or_else(|code| panic!("{sql}: {code}"));
+        statements.iter().map(run).collect::<Vec<_>>().pop().unwrap_or_default()
+    }
+
+    /// Returns the code of a statement that must fail.
+    pub(crate) fn fail(&mut self, sql: &str) -> String {
+        self.run(sql).expect_err(sql)
+    }
+}
