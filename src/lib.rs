@@ -29,6 +29,9 @@
 //! then borrows a read-only connection from `db::readers` and encodes the rows. It never waits for
 //! the writer.
 //!
+//! **A transaction** that spans requests belongs to a session (`node::sessions`). It stays open in
+//! the draft while other writes wait, and its COMMIT is a write like any other.
+//!
 //! **A backup.** The writer opens a read transaction between two batches, so the snapshot matches
 //! exactly one Raft index. The worker announces the exact length, then streams the pages in order.
 //!

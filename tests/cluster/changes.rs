@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::cluster::harness::{Cluster, Plan};
 use crate::support::eventually;
+use crate::support::hrana::Stream;
 use crate::support::server::Options;
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -243,4 +244,15 @@ fn a_command_gets_a_batch_again_after_it_failed() {
         serde_json::from_slice::<Value>(&got).unwrap()["payload"][0]["events"],
         json!([event])
     );
+}
+
+#[test]
+fn only_the_committed_rows_of_a_transaction_are_events() {
+    let endpoint = Endpoint::start(200, json!({}));
+    let server = Options::default().flags(&endpoint.flags).start();
+    let mut stream = Stream::to(server.http());
+    let [one, two, three, four] = [1, 2, 3, 4].map(|id| format!("INSERT INTO t(id) VALUES({id})"));
+    stream.all(&[TABLE, "BEGIN", &one, "ROLLBACK"]);
+    stream.all(&["BEGIN", &two, "SAVEPOINT a", &three, "ROLLBACK TO a", &four, "COMMIT"]);
+    assert_eq!(endpoint.until(4), [2, 4]);
 }

@@ -239,7 +239,8 @@ fn the_events_of_a_sweeping_request_go_into_its_own_entry() {
         let insert = format!("INSERT INTO t VALUES(zeroblob({bytes}))");
         let batches = [batch(vec![insert; 6], true), batch(["DELETE FROM t".to_owned()], false)];
         let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-        let parts = leader.machine.draft_entries(&batches.each_ref().map(task), true).unwrap();
+        let requests = batches.each_ref().map(task).map(crate::db::apply::Request::Batch);
+        let (parts, _) = leader.machine.draft_entries(&requests, true).unwrap();
         assert_eq!(parts.len(), 2);
         for (drafted, operation) in parts.into_iter().zip(["INSERT", "DELETE"]) {
             let found: Vec<Value> = events(&drafted).iter().map(|it| it["op"].clone()).collect();

@@ -203,6 +203,10 @@ impl Guard {
         lock(&self.schema).has_virtual_tables
     }
 
+    pub(in crate::db) fn has_deferred_keys(&self) -> bool {
+        lock(&self.schema).has_deferred_keys
+    }
+
     /// Whether the schema may have changed. A rollback can change it back at any time, so this holds
     /// until the request ends.
     pub(in crate::db) fn is_reshaped(&self) -> bool {

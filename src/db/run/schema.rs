@@ -12,6 +12,9 @@ use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
 
+const HAS_DEFERRED: &str = "SELECT EXISTS(SELECT 1 FROM main.sqlite_schema
+                            WHERE type='table' AND instr(upper(sql), 'DEFERRED'))";
+
 /// The facts about one version of the schema.
 #[derive(Default)]
 pub(in crate::db) struct Schema {
@@ -19,6 +22,8 @@ pub(in crate::db) struct Schema {
     pub(super) version: Option<i32>,
     pub(super) has_virtual_tables: bool,
     pub(super) has_like_in_index: bool,
+    /// Whether a foreign key may be checked only at the commit.
+    pub(super) has_deferred_keys: bool,
     /// In lower case.
     shadows: BTreeSet<String>,
 }
@@ -53,6 +58,7 @@ impl Schema {
             version: Some(version(connection)?),
             has_virtual_tables: !tables.is_empty(),
             has_like_in_index: has_like_in_index(connection)?,
+            has_deferred_keys: connection.query_row(HAS_DEFERRED, [], |row| row.get(0))?,
             shadows,
         })
     }

@@ -11,6 +11,9 @@ const WRITES: &[&str] = &[
     "VACUUM",
 ];
 
+const NO_REDEFINING: &str = "only libSQL has ALTER COLUMN ... TO: copy the rows into a new table, \
+                             as drizzle-kit's dialect \"sqlite\" does";
+
 /// A statement in a batch.
 #[derive(Debug)]
 pub(crate) struct Step {
@@ -110,6 +113,9 @@ impl Kind {
             let message = "the SQL holds more than one statement: send them as a batch or a script";
             return Self::invalid("SQL_MANY_STATEMENTS", message);
         }
+        if scan::begins_with(sql, &["ALTER"]) && redefines_column(sql) {
+            return Self::invalid("SQLITE_ERROR", NO_REDEFINING);
+        }
         if scan::begins_with(sql, WRITES) {
             return Self::Write;
         }
@@ -153,6 +159,13 @@ impl Kind {
     }
 }
 
+/// Whether it is libSQL's `ALTER TABLE t ALTER COLUMN c TO ...`.
+fn redefines_column(sql: &str) -> bool {
+    let is = |word: Option<&&str>, wanted| word.is_some_and(|it| it.eq_ignore_ascii_case(wanted));
+    let words = scan::words(sql, 7);
+    is(words.get(3), "ALTER") && is(words.get(4), "COLUMN") && is(words.get(6), "TO")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,6 +190,13 @@ mod tests {
         for (sql, code) in [("; -- ", "SQL_NO_STATEMENT"), ("BEGIN; END", "SQL_MANY_STATEMENTS")] {
             assert!(matches!(Kind::of(sql), Kind::Invalid(it) if it.code == code), "{sql}");
         }
+    }
+
+    #[test]
+    fn a_form_that_only_libsql_has_gets_the_way_out() {
+        let kind = Kind::of("ALTER TABLE `t` ALTER COLUMN \"c\" TO \"c\" text NOT NULL;");
+        assert_eq!(kind, Kind::invalid("SQLITE_ERROR", NO_REDEFINING));
+        assert_eq!(Kind::of("ALTER TABLE t RENAME COLUMN c TO d"), Kind::Write);
     }
 
     #[test]

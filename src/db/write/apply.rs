@@ -8,7 +8,7 @@ use std::time::Instant;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::calls::Served;
+use super::calls::{Call, Called, Served};
 use super::place::Place;
 use super::size_limit::Growth;
 use crate::command::{Batch, Stamp, Statement};
@@ -44,6 +44,25 @@ pub struct Task<'a> {
     pub batch: &'a Batch,
 }
 
+/// A request of either kind.
+#[derive(Clone, Copy)]
+pub(crate) enum Request<'a> {
+    Batch(Task<'a>),
+    Call(Stamp, &'a Call),
+}
+
+impl Request<'_> {
+    pub(super) fn stamp(self) -> Stamp {
+        let (Self::Batch(Task { stamp, .. }) | Self::Call(stamp, _)) = self;
+        stamp
+    }
+
+    /// The setting of its session, if it has one.
+    pub(super) fn foreign_keys(self) -> Option<bool> {
+        if let Self::Call(_, call) = self { Some(call.context.foreign_keys) } else { None }
+    }
+}
+
 /// The result of one request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
@@ -53,9 +72,13 @@ pub struct Applied {
     pub foreign_keys: bool,
 }
 
-/// Requests that have run, and that end with a commit. A session's call may leave it empty.
+/// Requests that have run, and that end with a commit.
+#[derive(Default)]
 pub(super) struct Committed {
+    /// It is empty after a session's call that belongs in no entry.
     pub(super) applied: Vec<Applied>,
+    /// The results of those that are calls.
+    pub(super) called: Vec<Called>,
     /// Whether it is one request, which has changed the schema or many rows.
     pub(super) is_sweeping: bool,
 }
@@ -129,8 +152,9 @@ impl Applier {
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
         let mut done = Vec::with_capacity(tasks.len());
         let mut runs_alone = vec![false; tasks.len()];
+        let requests: Vec<_> = tasks.iter().copied().map(Request::Batch).collect();
         while done.len() < tasks.len() {
-            match self.apply_next(&tasks[done.len()..], &mut runs_alone[done.len()..]) {
+            match self.apply_next(&requests[done.len()..], &mut runs_alone[done.len()..]) {
                 Ok(committed) => done.extend(committed.applied),
                 Err(fault) if done.is_empty() => return Err(fault),
                 Err(_) => break,
@@ -169,7 +193,7 @@ impl Applier {
             fail_last(&mut outcomes, LEFT_OPEN);
         }
         let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
-        Ok(Committed { applied, is_sweeping })
+        Ok(Committed { applied, called: Vec::new(), is_sweeping })
     }
 
     /// Whether the request has changed the schema or many rows so far.

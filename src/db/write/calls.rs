@@ -78,6 +78,21 @@ impl Call {
         &self.steps[self.succeeded.len()..]
     }
 
+    /// Its one step, if that is a write that needs no state of a connection.
+    pub(super) fn only_write(&self) -> Option<&Step> {
+        let is_plain = self.context.pragmas.is_empty() && !self.context.has_temporary();
+        let is_alone = !self.continues && self.opening.is_empty();
+        match self.rest() {
+            [step] if step.kind == Kind::Write && is_plain && is_alone => Some(step),
+            _ => None,
+        }
+    }
+
+    fn unanswered(&self, end: End) -> Called {
+        let (context, results, asked) = (self.context.clone(), self.results, Asked::default());
+        Called { done: Vec::new(), context, results, end, asked }
+    }
+
     /// About the bytes that the call takes in an entry.
     pub(crate) fn recorded_bytes(&self) -> usize {
         let value_bytes = |value: &Value| match value {
@@ -100,9 +115,8 @@ impl Call {
 
 impl Applier {
     /// Runs a call. Unless it commits or is the whole of a transaction, it stays out of any entry.
-    pub(super) fn call(&mut self, call: &Call, stamp: Stamp) -> Result<(Committed, Called), Fault> {
-        let (context, results, asked) = (call.context.clone(), call.results, Asked::default());
-        let mut called = Called { done: Vec::new(), context, results, end: End::Open, asked };
+    pub(super) fn call(&mut self, call: &Call, stamp: Stamp) -> Result<Committed, Fault> {
+        let mut called = call.unanswered(End::Open);
         if call.continues == self.writer.connection.is_autocommit() {
             return Err(Fault::stopped("the draft belongs to another transaction"));
         }
@@ -127,13 +141,25 @@ impl Applier {
             called.end == End::Committed || (called.end != End::Open && !call.continues);
         let applied = Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys };
         let applied = if is_logged { vec![applied] } else { Vec::new() };
-        Ok((Committed { applied, is_sweeping }, called))
+        Ok(Committed { applied, called: vec![called], is_sweeping })
+    }
+
+    /// Runs a call's only write in a shared transaction. Returns `None` if it must run alone.
+    pub(super) fn shared_call(&mut self, call: &Call, limit: u64) -> Result<Option<Called>, Fault> {
+        let mut called = call.unanswered(End::Committed);
+        self.served = Served::default();
+        let done = self.run_step(&call.rest()[0], limit, &mut called)?;
+        if !done.has_succeeded() {
+            return Ok(None);
+        }
+        memory::keep(called.results.bytes - call.results.bytes).map_err(Fault::short_of)?;
+        (called.done, called.asked) = (vec![done], std::mem::take(&mut self.served).asked());
+        Ok(Some(called))
     }
 
     /// Makes the connection the session's.
     fn enter(&mut self, call: &Call, stamp: Stamp) -> Result<(), Stop> {
         self.limit_growth(stamp).map_err(Stop::Fault)?;
-        self.lend_foreign_keys(Some(call.context.foreign_keys)).map_err(Stop::Fault)?;
         self.start(stamp);
         self.served = Served::default();
         if let Some(temporary) = &call.context.temporary {
@@ -158,7 +184,11 @@ impl Applier {
             if is_due && has_run && (step.is_described_apart() || !was_open && step.kind.begins()) {
                 break;
             }
-            let done = if is_due { self.run_step(step, call, called)? } else { Done::Skipped };
+            let done = if is_due {
+                self.run_step(step, call.instructions_max, called)?
+            } else {
+                Done::Skipped
+            };
             has_run |= is_due;
             succeeded.push(done.has_succeeded());
             let end = match &done {
@@ -177,7 +207,7 @@ impl Applier {
         Ok(())
     }
 
-    fn run_step(&mut self, step: &Step, call: &Call, called: &mut Called) -> Result<Done, Fault> {
+    fn run_step(&mut self, step: &Step, limit: u64, called: &mut Called) -> Result<Done, Fault> {
         if !self.is_in_transaction() {
             self.served.is_read_only = step.kind == Kind::BeginToRead;
         } else if self.served.is_read_only && step.kind == Kind::Write {
@@ -187,7 +217,7 @@ impl Applier {
         let run = Run {
             keep_compiled: step.kind.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
-            before_each: &|| self.writer.meter.start(call.instructions_max),
+            before_each: &|| self.writer.meter.start(limit),
             ..self.run(RowsOf::All, false)
         };
         let Called { context, results, .. } = called;

@@ -9,9 +9,9 @@ use std::io::BufRead;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use super::apply::{Applied, Applier, Committed, Task};
+use super::apply::{Applied, Applier, Request, Task};
 use super::base::{Changed, Unwritten};
-use super::calls::{Call, Called};
+use super::calls::Called;
 use super::changes::Chain;
 use super::draft::{self, Draft, Scratch, Step};
 use super::place::Place;
@@ -114,45 +114,30 @@ impl StateMachine {
 
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
-        self.draft_entries(tasks, false).map(|mut parts| parts.remove(0))
+        let requests: Vec<_> = tasks.iter().copied().map(Request::Batch).collect();
+        self.draft_entries(&requests, false).map(|(mut parts, _)| parts.remove(0))
     }
 
-    /// Like `draft`. With `sets_apart`, a request that changes the schema or many rows gets an entry
-    /// of its own, so that it can be taken back alone. It is the last to run, so there are one or
-    /// two entries.
+    /// Like `draft`. Returns up to two entries, and the results of the calls.
+    ///
+    /// With `sets_apart`, a request that changes the schema or many rows gets an entry of its own, so
+    /// that it can be taken back alone. A call gets none if its transaction stays open, or if it has
+    /// rolled back what earlier calls did. Either is the last to run.
     pub(crate) fn draft_entries(
         &mut self,
-        tasks: &[Task<'_>],
+        requests: &[Request<'_>],
         sets_apart: bool,
-    ) -> Result<Vec<Drafted>, Fault> {
-        let mut runs_alone = vec![false; tasks.len()];
-        self.draft_each(tasks.len(), sets_apart, &mut |applier, first| {
-            let next = first..tasks.len().min(first + TASKS_AT_ONCE);
-            applier.apply_next(&tasks[next.clone()], &mut runs_alone[next])
-        })
-    }
-
-    /// Like `draft_entries`, for the calls of sessions. The last call that has run may be in no
-    /// entry: its transaction is still open, or it has rolled back what earlier calls did.
-    pub(crate) fn draft_calls(
-        &mut self,
-        calls: &[(Stamp, &Call)],
     ) -> Result<(Vec<Drafted>, Vec<Called>), Fault> {
-        let mut all = Vec::with_capacity(calls.len());
-        let draft = self.drafting.as_ref().map(|drafting| os::lock(&drafting.draft));
-        let mut owed = draft.map_or(0, |draft| draft.written_memory());
-        let parts = self.draft_each(calls.len(), true, &mut |applier, place| {
-            // The earlier calls of a transaction had jobs of their own.
-            memory::charge(std::mem::take(&mut owed)).map_err(Fault::short_of)?;
-            let (committed, called) = applier.call(calls[place].1, calls[place].0)?;
-            all.push(called);
-            Ok(committed)
-        })?;
+        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
+        let drafted = self
+            .within_budget(Job::of_writer(writer_bytes(), requests.len()), |machine| {
+                machine.draft_requests(requests, sets_apart)
+            });
         // A rollback leaves its data in free pages, which must not reach the next entry.
         self.drafting.take_if(|drafting| {
             !drafting.applier.is_in_transaction() && os::lock(&drafting.draft).written_bytes() > 0
         });
-        Ok((parts, all))
+        drafted
     }
 
     /// Whether a session's transaction is open in the draft.
@@ -181,35 +166,35 @@ impl StateMachine {
         }
     }
 
-    /// Runs up to `count` requests. `run` runs the one at the given place, and maybe some more.
-    fn draft_each(
+    fn draft_requests(
         &mut self,
-        count: usize,
+        requests: &[Request<'_>],
         sets_apart: bool,
-        run: &mut dyn FnMut(&mut Applier, usize) -> Result<Committed, Fault>,
-    ) -> Result<Vec<Drafted>, Fault> {
-        self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
-        self.within_budget(Job::of_writer(writer_bytes(), count), |machine| {
-            let (mut applied, mut parts) = (Vec::new(), Vec::new());
-            while applied.len() < count {
-                let committed = run(&mut machine.drafting()?.applier, applied.len());
-                // The failed request's partial changes cannot be separated from the rest.
-                let committed = committed.inspect_err(|_| machine.drafting = None)?;
-                if committed.applied.is_empty() || (sets_apart && committed.is_sweeping) {
-                    for (applied, part) in [(applied, Part::Kept), (committed.applied, Part::All)] {
-                        if !applied.is_empty() {
-                            parts.push(machine.drafted(applied, part)?);
-                        }
-                    }
-                    return Ok(parts);
-                }
-                applied.extend(committed.applied);
-                if machine.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64 {
-                    break;
-                }
+    ) -> Result<(Vec<Drafted>, Vec<Called>), Fault> {
+        // The earlier calls of an open transaction had jobs of their own.
+        let owed = os::lock(&self.drafting()?.draft).written_memory();
+        memory::charge(owed).map_err(Fault::short_of)?;
+        let (mut applied, mut called) = (Vec::new(), Vec::new());
+        let mut runs_alone = vec![false; requests.len()];
+        while applied.len() < requests.len() {
+            let next = applied.len()..requests.len().min(applied.len() + TASKS_AT_ONCE);
+            let applier = &mut self.drafting()?.applier;
+            let committed = applier.apply_next(&requests[next.clone()], &mut runs_alone[next]);
+            // The failed request's partial changes cannot be separated from the rest.
+            let committed = committed.inspect_err(|_| self.drafting = None)?;
+            called.extend(committed.called);
+            if committed.applied.is_empty() || (sets_apart && committed.is_sweeping) {
+                let parts = [(applied, Part::Kept), (committed.applied, Part::All)].into_iter();
+                let parts = parts.filter(|(applied, _)| !applied.is_empty());
+                let parts = parts.map(|(applied, part)| self.drafted(applied, part));
+                return Ok((parts.collect::<Result<_, _>>()?, called));
             }
-            Ok(vec![machine.drafted(applied, Part::All)?])
-        })
+            applied.extend(committed.applied);
+            if self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64 {
+                break;
+            }
+        }
+        Ok((vec![self.drafted(applied, Part::All)?], called))
     }
 
     /// Runs a SQL script of any size atomically in the draft.
@@ -539,7 +524,9 @@ mod tests {
             write(&mut machine, &drafted);
             let sweeping = batch(transaction, &[sql]);
             let task = |batch| Task { id: EntryId::default(), stamp: Stamp::default(), batch };
-            let tasks = [&insert, &insert, &sweeping, &insert, &insert].map(task);
+            let tasks = [&insert, &insert, &sweeping, &insert, &insert]
+                .map(task)
+                .map(super::Request::Batch);
             let apply = |machine: &mut StateMachine, drafted: &Drafted| {
                 assert_eq!(write(machine, drafted), Written::Done);
                 let sql = "SELECT count(*) || ' ' || sum(a) FROM t";
@@ -547,12 +534,12 @@ mod tests {
                     machine.on_base(|c| c.query_row(sql, [], |row| row.get::<_, String>(0)));
                 (drafted.applied.len(), found.unwrap())
             };
-            let [before, own] = &machine.draft_entries(&tasks, true).unwrap()[..] else {
+            let [before, own] = &machine.draft_entries(&tasks, true).unwrap().0[..] else {
                 panic!("{sql}")
             };
             assert_eq!(apply(&mut machine, before), (2, "7 15".to_owned()), "{sql}");
             assert_eq!(apply(&mut machine, own).0, 1, "{sql}");
-            let [after] = &machine.draft_entries(&tasks[3..], true).unwrap()[..] else {
+            let [after] = &machine.draft_entries(&tasks[3..], true).unwrap().0[..] else {
                 panic!("{sql}")
             };
             assert_eq!(apply(&mut machine, after), (2, expected.to_owned()), "{sql}");

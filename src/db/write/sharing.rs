@@ -6,10 +6,11 @@
 
 use std::ops::Range;
 
-use super::apply::{Applied, Applier, Committed, Task, has_failed};
+use super::apply::{Applied, Applier, Committed, Request, Task, has_failed};
 use crate::command::{Batch, Statement};
 use crate::db::run::execute::Stop;
 use crate::db::run::fault::Fault;
+use crate::db::run::outcome::Outcome;
 use crate::db::sql::scan;
 
 /// A statement behind other requests is given up after about a millisecond, and its request runs
@@ -27,18 +28,23 @@ impl Applier {
     /// Runs the first requests, at least one. `runs_alone` remembers which have failed to share.
     pub(super) fn apply_next(
         &mut self,
-        tasks: &[Task<'_>],
+        requests: &[Request<'_>],
         runs_alone: &mut [bool],
     ) -> Result<Committed, Fault> {
-        self.lend_foreign_keys(None)?;
+        if !self.is_in_transaction() {
+            self.lend_foreign_keys(requests[0].foreign_keys())?;
+        }
         loop {
-            let shares =
-                |(task, is_alone): &(&Task<'_>, &bool)| !**is_alone && self.can_share(task.batch);
-            let count = tasks.iter().zip(&*runs_alone).take_while(shares).count();
-            if count <= 1 {
-                return self.alone(&tasks[0]);
+            let shares = |(request, is_alone): &(&Request<'_>, &bool)| {
+                !**is_alone && self.can_share(**request)
+            };
+            let count = requests.iter().zip(&*runs_alone).take_while(shares).count();
+            match (count, requests[0]) {
+                (..=1, Request::Batch(task)) => return self.alone(&task),
+                (..=1, Request::Call(stamp, call)) => return self.call(call, stamp),
+                _ => {}
             }
-            match self.together(&tasks[..count])? {
+            match self.together(&requests[..count])? {
                 Sharing::Committed(committed) => return Ok(committed),
                 Sharing::Refused(places) => runs_alone[places].fill(true),
             }
@@ -46,27 +52,36 @@ impl Applier {
     }
 
     /// Whether the request leaves the transaction alone, and its commit has no work of its own.
-    /// Foreign keys can be checked at the commit, and some virtual tables write then.
-    fn can_share(&self, batch: &Batch) -> bool {
+    /// Deferred foreign keys are checked at the commit, and some virtual tables write then.
+    fn can_share(&self, request: Request<'_>) -> bool {
+        let (guard, cluster) = (&self.writer.guard, self.foreign_keys);
+        let foreign_keys = request.foreign_keys().unwrap_or(cluster);
         let is_plain = |statement: &Statement| !scan::must_run_alone(&statement.sql);
-        !self.foreign_keys
-            && !batch.transaction
-            && !self.writer.guard.has_virtual_tables()
-            && batch.statements.iter().all(is_plain)
+        foreign_keys == self.lent_foreign_keys.unwrap_or(cluster)
+            && !(foreign_keys && (guard.is_legacy() || guard.has_deferred_keys()))
+            && !guard.has_virtual_tables()
+            && match request {
+                Request::Batch(Task { batch, .. }) => {
+                    !batch.transaction && batch.statements.iter().all(is_plain)
+                }
+                Request::Call(_, call) => {
+                    call.only_write().is_some_and(|it| is_plain(&it.statement))
+                }
+            }
     }
 
-    fn together(&mut self, tasks: &[Task<'_>]) -> Result<Sharing, Fault> {
-        let limits = tasks.iter().map(|task| task.stamp.database_blocks_max);
+    fn together(&mut self, requests: &[Request<'_>]) -> Result<Sharing, Fault> {
+        let limits = requests.iter().map(|request| request.stamp().database_blocks_max);
         let limit = limits.filter(|blocks| *blocks > 0).min().unwrap_or(0);
         if !self.growth.limit(&self.writer, limit)? {
             // The database is over the limit, so each request's limit depends on those before it.
-            return Ok(Sharing::Refused(0..tasks.len()));
+            return Ok(Sharing::Refused(0..requests.len()));
         }
         let counts = self.counts.get();
         self.begin()?;
-        let ended = match self.share(tasks) {
+        let ended = match self.share(requests) {
             Ok(done @ Sharing::Committed(_)) if self.commit().is_ok() => return Ok(done),
-            Ok(Sharing::Committed(_)) => Ok(Sharing::Refused(0..tasks.len())),
+            Ok(Sharing::Committed(_)) => Ok(Sharing::Refused(0..requests.len())),
             other => other,
         };
         self.rollback()?;
@@ -78,30 +93,46 @@ impl Applier {
     }
 
     /// Runs requests in the open transaction, and says whether it may commit.
-    fn share(&self, tasks: &[Task<'_>]) -> Result<Sharing, Fault> {
-        let mut applied = Vec::with_capacity(tasks.len());
-        for (place, task) in tasks.iter().enumerate() {
-            let Some(one) = self.shared(task, place == 0)? else {
+    fn share(&mut self, requests: &[Request<'_>]) -> Result<Sharing, Fault> {
+        let mut committed = Committed::default();
+        for (place, request) in requests.iter().enumerate() {
+            self.start(request.stamp());
+            let limit = |own| match own {
+                own if place == 0 || (1..INSTRUCTIONS_MAX).contains(&own) => own,
+                _ => INSTRUCTIONS_MAX,
+            };
+            let outcomes = match *request {
+                Request::Batch(Task { batch, .. }) => {
+                    self.shared_batch(batch, limit(batch.instructions_max), place == 0)?
+                }
+                Request::Call(_, call) => {
+                    let called = self.shared_call(call, limit(call.instructions_max))?;
+                    let called = called.filter(|_| place == 0 || !self.is_sweeping());
+                    called.map(|called| committed.called.push(called)).map(|()| Vec::new())
+                }
+            };
+            let Some(outcomes) = outcomes.filter(|_| !self.writer.guard.needs_cleanup()) else {
                 return Ok(Sharing::Refused(place..place + 1));
             };
-            applied.push(one);
-            if self.is_sweeping() {
-                return Ok(Sharing::Committed(Committed { applied, is_sweeping: true }));
+            committed.applied.push(Applied { outcomes, foreign_keys: self.foreign_keys });
+            committed.is_sweeping = self.is_sweeping();
+            if committed.is_sweeping {
+                break;
             }
         }
-        Ok(Sharing::Committed(Committed { applied, is_sweeping: false }))
+        Ok(Sharing::Committed(committed))
     }
 
-    /// Runs one request in the open transaction. Returns `None` if it must run alone.
-    fn shared(&self, task: &Task<'_>, is_first: bool) -> Result<Option<Applied>, Fault> {
-        self.start(task.stamp);
-        let limit = match task.batch.instructions_max {
-            own if is_first || (1..INSTRUCTIONS_MAX).contains(&own) => own,
-            _ => INSTRUCTIONS_MAX,
-        };
-        let mut outcomes = Vec::with_capacity(task.batch.statements.len());
-        for statement in &task.batch.statements {
-            match self.outcome(task.batch, statement, Some(limit)) {
+    /// Runs a batch in the open transaction. Returns `None` if it must run alone.
+    fn shared_batch(
+        &self,
+        batch: &Batch,
+        limit: u64,
+        is_first: bool,
+    ) -> Result<Option<Vec<Outcome>>, Fault> {
+        let mut outcomes = Vec::with_capacity(batch.statements.len());
+        for statement in &batch.statements {
+            match self.outcome(batch, statement, Some(limit)) {
                 Ok(outcome) if !has_failed(&outcome) && (is_first || !self.is_sweeping()) => {
                     outcomes.push(outcome);
                 }
@@ -109,7 +140,6 @@ impl Applier {
                 Ok(_) | Err(_) => return Ok(None),
             }
         }
-        let shows = self.writer.counters.were_changes_asked() || self.writer.guard.needs_cleanup();
-        Ok((!shows).then_some(Applied { outcomes, foreign_keys: self.foreign_keys }))
+        Ok((!self.writer.counters.were_changes_asked()).then_some(outcomes))
     }
 }

@@ -16,6 +16,7 @@
 mod applying;
 mod detaching;
 mod disk_space;
+mod holder;
 mod holding;
 mod idle;
 mod named_bodies;
@@ -42,9 +43,9 @@ use crossbeam_channel::Receiver;
 
 use self::detaching::Detaching;
 use self::disk_space::DiskSpace;
+use self::holder::Holder;
 use self::idle::Idle;
 use self::saving::Saver;
-use self::transactions::Holder;
 use self::upkeep::{Policy, Upkeep};
 use super::board::Board;
 use super::bodies::discard;
@@ -198,7 +199,7 @@ impl Writer {
             return detaching::POLL_EVERY;
         }
         if self.is_holder_awaited() {
-            return transactions::POLL_EVERY;
+            return holder::POLL_EVERY;
         }
         let upkeep = self.upkeep.idle_max();
         let until = |at: Instant| at.saturating_duration_since(os::now());

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::Writer;
 use crate::command::{Asked, Command, PagesEntry, Stamp};
-use crate::db::apply::{Applied, Task};
+use crate::db::apply::{self, Applied, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
@@ -112,13 +112,13 @@ impl Writer {
         // Requests that an entry had no place for need not wait for it, so they share its sync.
         let mut is_cut_short = false;
         while self.can_run(is_cut_short) {
-            let (mut requests, has_other_kind) = self.next_requests();
+            let mut requests = self.next_requests();
             let Some(first) = self.refuse_if_stale(requests.remove(0)) else {
                 self.put_back(requests);
                 continue;
             };
             requests.insert(0, first);
-            is_cut_short = self.run_together(requests) || has_other_kind;
+            is_cut_short = self.run_together(requests);
             if self.detaching.is_some() || self.serve_holder() {
                 return;
             }
@@ -160,28 +160,23 @@ impl Writer {
         is_ready && self.retry_at.is_none() && self.hold.is_none()
     }
 
-    /// Takes the next requests that can share an entry: batches, or calls of sessions. A script runs
-    /// alone. Also returns whether a request of another kind follows.
-    fn next_requests(&self) -> (Vec<Request>, bool) {
+    /// Takes the next requests that can share an entry. A script runs alone.
+    fn next_requests(&self) -> Vec<Request> {
         let mut saver = self.saver();
-        let are_calls = saver.requests[0].errand().is_some();
         let mut recorded = 0;
         let shares = |(place, request): &(usize, &Request)| {
             recorded += match &request.job {
-                Job::Batch(batch) if !are_calls => {
-                    Asked::bytes(request.payload.len(), batch.statements.len())
-                }
-                Job::Call(errand) if are_calls && (*place == 0 || errand.read_at.is_none()) => {
+                Job::Batch(batch) => Asked::bytes(request.payload.len(), batch.statements.len()),
+                Job::Call(errand) if *place == 0 || errand.read_at.is_none() => {
                     errand.call.recorded_bytes()
                 }
-                _ => return false,
+                Job::Call(_) | Job::Script(_) => return false,
             };
             recorded <= memory::scaled(RECORDS_BYTES_MAX)
         };
         let count_max = if self.one_by_one > 0 { 1 } else { REQUESTS_PER_ENTRY };
         let count = saver.requests.iter().enumerate().take(count_max).take_while(shares).count();
-        let requests = saver.requests.drain(..count.max(1)).collect();
-        (requests, saver.requests.front().is_some_and(|it| it.errand().is_some() != are_calls))
+        saver.requests.drain(..count.max(1)).collect()
     }
 
     fn log_sql(&self) {
@@ -294,26 +289,23 @@ impl Writer {
 
     /// Runs the first requests in the draft. Returns their entries, and how many have run.
     fn draft(&mut self, requests: &[Request]) -> Result<(Vec<Drafted>, usize), Fault> {
-        let (mut tasks, mut calls) = (Vec::new(), Vec::new());
-        for Request { stamp, job, .. } in requests {
-            match job {
+        let mut all = Vec::with_capacity(requests.len());
+        for &Request { stamp, ref job, .. } in requests {
+            all.push(match job {
                 Job::Batch(batch) => {
-                    tasks.push(Task { id: EntryId::default(), stamp: *stamp, batch });
+                    apply::Request::Batch(Task { id: EntryId::default(), stamp, batch })
                 }
-                Job::Call(errand) => calls.push((*stamp, &errand.call)),
+                Job::Call(errand) => apply::Request::Call(stamp, &errand.call),
                 Job::Script(staged) => {
-                    return Ok((vec![self.machine.draft_script(*stamp, staged.path())?], 1));
+                    return Ok((vec![self.machine.draft_script(stamp, staged.path())?], 1));
                 }
-            }
+            });
         }
-        if calls.is_empty() {
-            let parts = self.machine.draft_entries(&tasks, true)?;
-            let count = parts.iter().map(|part| part.applied.len()).sum();
-            return Ok((parts, count));
-        }
-        let (parts, all) = self.machine.draft_calls(&calls)?;
-        let count = all.len();
-        for (errand, called) in requests.iter().filter_map(Request::errand).zip(all) {
+        let (parts, called) = self.machine.draft_entries(&all, true)?;
+        let logged: usize = parts.iter().map(|part| part.applied.len()).sum();
+        let logged_calls = requests[..logged].iter().filter_map(Request::errand).count();
+        let count = logged + called.len() - logged_calls;
+        for (errand, called) in requests.iter().filter_map(Request::errand).zip(called) {
             *os::lock(&errand.called) = Some(called);
         }
         Ok((parts, count))

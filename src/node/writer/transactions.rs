@@ -3,10 +3,10 @@
 //! The draft alone knows whether a transaction is open. Whatever drops the draft, such as a restore
 //! or another leader's entry, so rolls the transaction back.
 
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use super::Writer;
+use super::holder::Holder;
 use crate::command::Asked;
 use crate::db::calls::{Called, End};
 use crate::db::session::{Done, Failure, Kind};
@@ -14,13 +14,9 @@ use crate::node::board::Holding;
 use crate::node::flaw::{Flaw, planted};
 use crate::node::proposals::Request;
 use crate::node::requests::ProposeError;
-use crate::node::sessions::errand::{Errand, LOST, Ticket, lost};
+use crate::node::sessions::errand::{Errand, LOST, lost};
 use crate::node::sessions::tenure::{Next, Tenure};
 use crate::os;
-use crate::raft::Term;
-
-/// How often the writer looks at an open transaction while somebody waits.
-pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The waiting writes that `/status` names.
 const WAITERS_SHOWN: usize = 16;
@@ -29,17 +25,6 @@ const DROPPED: &str = "the database was restored, the leader has changed, or the
 
 const STALE: &str = "database is locked: another write has committed since this transaction began \
                      to read; roll back and run it again, or use BEGIN IMMEDIATE";
-
-/// The transaction that has the right to write.
-pub(super) struct Holder {
-    ticket: Weak<Ticket>,
-    term: Term,
-    tenure: Tenure,
-    /// Its first call. That has read entries in flight, so its answer waits until they are applied.
-    unanswered: Option<Request>,
-    /// The number of waiting writes on the board.
-    shown: usize,
-}
 
 impl Writer {
     /// Runs the calls of the open transaction. Returns whether one is still open.
@@ -172,11 +157,5 @@ impl Writer {
         });
         request.answer_without_entry();
         None
-    }
-}
-
-impl Holder {
-    fn is(&self, ticket: &Arc<Ticket>) -> bool {
-        self.ticket.as_ptr() == Arc::as_ptr(ticket)
     }
 }

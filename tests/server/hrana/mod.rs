@@ -1,5 +1,6 @@
 //! Sessions and their protocol, on one node.
 
+#[cfg(test)]
 mod beside_sqlite;
 mod limits;
 mod protocol;

@@ -199,3 +199,36 @@ fn a_read_only_transaction_refuses_writes_and_keeps_its_snapshot() {
     assert!(begin.contains("attempt to change database"), "{begin}");
     assert_eq!(server.value("SELECT last_insert_rowid() + changes()"), 0);
 }
+
+#[test]
+fn writes_that_share_a_transaction_keep_their_own_settings_and_results() {
+    for deferral in ["", "DEFERRABLE INITIALLY DEFERRED"] {
+        let (server, mut stream) = shop(&[]);
+        let table =
+            format!("CREATE TABLE lines(id INTEGER PRIMARY KEY, o REFERENCES orders {deferral})");
+        stream.all(&[&table, "BEGIN IMMEDIATE"]);
+        // The last of them would mend the orphans of the others, if they were one transaction.
+        let writes = [
+            ("INSERT INTO lines VALUES(1, 1)", true, Ok(1)),
+            ("INSERT INTO lines VALUES(2, 1)", true, Ok(2)),
+            ("INSERT INTO lines VALUES(3, 9)", false, Ok(3)),
+            ("INSERT INTO lines VALUES(4, 9)", true, Err("SQLITE_CONSTRAINT".to_owned())),
+            ("INSERT INTO lines SELECT 5 + last_insert_rowid() + changes(), 1", true, Ok(5)),
+            ("INSERT INTO orders VALUES(9, 'i')", true, Ok(9)),
+        ];
+        scope(|scope| {
+            let _ends = Closing(stream.copy());
+            for ((sql, foreign_keys, expected), count) in writes.into_iter().zip(1..) {
+                let mut own = Stream::to(server.http());
+                own.all(&[&format!("PRAGMA foreign_keys={foreign_keys}")]);
+                scope.spawn(move || {
+                    let id = own.run(sql).map(|_| own.all(&["SELECT last_insert_rowid()"]));
+                    assert_eq!(id, expected.map(|id| json!([[id]])), "{sql}");
+                });
+                await_waiting(&server, count);
+            }
+            stream.all(&["ROLLBACK"]);
+        });
+        assert_eq!(server.value("SELECT group_concat(id) FROM lines"), "1,2,3,5");
+    }
+}

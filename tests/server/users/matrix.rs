@@ -60,7 +60,8 @@ impl Asker {
         let what = || format!("{method} {}{path}, {}: {}", self.prefix, claim.what, reply.text());
         assert_eq!(reply.status(), wanted, "{}", what());
         // The clients of Hrana read their errors from the body.
-        if !may && !(is_known && path.starts_with("/v") && method == "POST") {
+        let is_hrana = is_known && path.starts_with("/v") && method == "POST";
+        if !may && !is_hrana {
             assert!(reply.body.is_empty(), "{}", what());
         }
         assert_eq!(reply.header("WWW-Authenticate"), "Basic realm=\"rqlite\"", "{}", what());
