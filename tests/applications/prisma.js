@@ -1,0 +1,73 @@
+// Prisma with its adapter for libSQL. It stays at version 6, because 7 refuses Debian's Node 18.
+
+import assert from "node:assert/strict";
+import { PrismaLibSQL } from "@prisma/adapter-libsql";
+import { PrismaClient } from "./prisma-client/index.js";
+import { connect, fails, LOST, rivalWrites, stored, TIMED_OUT, withTable } from "./support.js";
+
+// Prisma's own default of five seconds would fail on a slow machine.
+const PATIENT = { maxWait: 600_000, timeout: 600_000 };
+
+/**
+ * @param {import("./cluster.js").Nodes} nodes
+ * @returns {Promise<PrismaClient>}
+ */
+async function open(nodes) {
+  await withTable(nodes);
+  const adapter = new PrismaLibSQL({
+    url: nodes.follower,
+    authToken: nodes.token,
+    intMode: "bigint",
+  });
+  return new PrismaClient({ adapter, transactionOptions: PATIENT });
+}
+
+/** @type {import("./support.js").Tests} */
+export const tests = {
+  async "fields of every type"(nodes) {
+    const prisma = await open(nodes);
+    await connect(nodes).execute(`CREATE TABLE Kinds (id BIGINT PRIMARY KEY, yes BOOLEAN,
+      at DATETIME, ratio REAL, bytes BLOB, data JSONB, none TEXT)`);
+    const data = {
+      id: 2n ** 63n - 1n,
+      yes: true,
+      at: new Date(1e12),
+      ratio: 0.1,
+      bytes: Uint8Array.of(0, 255),
+      data: { list: [1] },
+      none: null,
+    };
+    await prisma.kinds.create({ data });
+    assert.deepEqual(await prisma.kinds.findMany(), [data]);
+  },
+
+  async "commit and rollback"(nodes) {
+    const prisma = await open(nodes);
+    await prisma.$transaction(async (tx) => {
+      await tx.row.create({ data: { v: String(await tx.row.count()) } });
+      assert.deepEqual(await stored(nodes), []);
+    });
+    const writes = ["dropped", "0"].map((v) => prisma.row.create({ data: { v } }));
+    await fails(prisma.$transaction(writes), /unique constraint failed/i);
+    assert.deepEqual(await stored(nodes), ["0"]);
+  },
+
+  async "commit fails after a time-out and after a failover"(nodes, cluster) {
+    const prisma = await open(nodes);
+    /** @type {(mishap: () => Promise<void>) => Promise<void>} */
+    const write = (mishap) =>
+      prisma.$transaction(async (tx) => {
+        await tx.row.create({ data: { v: "lost" } });
+        await mishap();
+      });
+    await fails(
+      write(() => rivalWrites(nodes)),
+      TIMED_OUT,
+    );
+    await fails(
+      write(() => cluster.ask("kill_leader")),
+      LOST,
+    );
+    assert.deepEqual(await prisma.row.findMany(), [{ id: 1, v: "rival" }]);
+  },
+};
