@@ -29,6 +29,7 @@ pub static PAGES: &[Page] = &[
     page!("install", "Services, packages for boards, containers"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
     page!("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
+    page!("transactions", "Applications: connect, transactions, what to retry"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
     page!("console", "The page in the browser: queries, backups, the timeline"),
     page!("backups", "Backup and restore, manual and scheduled"),
