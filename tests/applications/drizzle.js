@@ -10,6 +10,8 @@ import { migrate } from "drizzle-orm/libsql/migrator";
 import { blob, integer, real, sqliteTable, text } from "drizzle-orm/sqlite-core";
 import { connect, fails, LOST, rivalWrites, stored, TIMED_OUT, withTable } from "./support.js";
 
+/** @typedef {(command: string, schema: string) => Promise<void>} Kit */
+
 const t = sqliteTable("t", { id: integer().primaryKey(), v: text() });
 
 /**
@@ -36,7 +38,7 @@ const ROWS = ["INSERT INTO authors(id, name) VALUES (1, 'ann')", "INSERT INTO bo
 /**
  * @param {import("./cluster.js").Nodes} nodes
  * @param {"turso" | "sqlite"} dialect
- * @param {(kit: (command: string, schema: string) => Promise<void>, out: string) => Promise<void>} body
+ * @param {(kit: Kit, out: string) => Promise<void>} body
  * @returns {Promise<void>}
  */
 async function inProject(nodes, dialect, body) {
