@@ -6,6 +6,7 @@
 //! | file     | purpose                            |
 //! |----------|------------------------------------|
 //! | workload | the workloads and their requests   |
+//! | hrana    | the requests of Hrana              |
 //! | server   | creates, fills and drops the table |
 //! | rounds   | requests per second and latencies  |
 //! | copies   | backups and loads                  |
@@ -14,6 +15,7 @@
 
 mod columns;
 mod copies;
+mod hrana;
 mod http;
 mod report;
 mod rounds;
@@ -43,6 +45,11 @@ Workloads (a prefix selects a group: --workload point means all four point-*):
                 also point-weak, point-linearizable, point-strong
   range-none    100 rows by a range of keys;
                 also range-weak, range-linearizable, range-strong
+  hrana-insert  insert over Hrana; also hrana-bulk, and hrana-point, which is
+                like point-linearizable; they run only when they are named
+  hrana-transaction
+                BEGIN IMMEDIATE, a read, a write and COMMIT in four requests,
+                which count as one
   backup-binary a whole copy of the database, one client;
                 also backup-delete, backup-sql, backup-vacuum, backup-compress
   load          fetches a backup of the server's whole database and loads it back
@@ -71,7 +78,7 @@ pub(super) struct Arguments {
     /// Seconds to measure for each line, from 0.1 to 3600
     #[arg(long, value_name = "N", default_value = "5", value_parser = read_seconds)]
     seconds: Duration,
-    /// What to measure [default: all but load]
+    /// What to measure [default: all but load and hrana]
     #[arg(long, value_name = "NAME,...")]
     workload: Option<String>,
     /// Bytes to back up and load, with an optional suffix K, M, G or T
@@ -164,11 +171,12 @@ fn measure(
     let figures = match workload.kind {
         Kind::Backup(parameters) => copies::measure_backup(server, parameters)?,
         Kind::Load => copies::measure_load(server)?,
-        Kind::Insert | Kind::Bulk | Kind::Queue | Kind::Point(_) | Kind::Range(_) => {
+        kind => {
             let plan = rounds::Plan {
                 server,
                 requests: &workload.requests(&server.url),
-                is_bulk: workload.kind == Kind::Bulk,
+                is_bulk: matches!(kind, Kind::Bulk | Kind::HranaBulk),
+                is_transaction: kind == Kind::HranaTransaction,
                 clients,
                 time: settings.time,
             };

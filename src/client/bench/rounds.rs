@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Builder};
 use std::time::{Duration, Instant};
 
+use super::hrana;
 use super::http::{Broken, Connection};
 use super::sample::{Sample, median};
 use super::server::{Server, describe, has_error};
@@ -37,6 +38,8 @@ pub(super) struct Plan<'a> {
     pub(super) requests: &'a [Vec<u8>],
     /// Whether a request has many results, of which any may have failed.
     pub(super) is_bulk: bool,
+    /// Whether each of `requests` is a transaction of several requests, which count as one.
+    pub(super) is_transaction: bool,
     pub(super) clients: usize,
     /// The total duration of all rounds.
     pub(super) time: Duration,
@@ -128,7 +131,8 @@ fn run_client(plan: &Plan<'_>, number: usize, round: &AtomicUsize) -> Vec<Sample
     let mut client = Client { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
     for request in plan.requests.iter().cycle().skip(number % plan.requests.len()) {
         let begun = Instant::now();
-        let outcome = client.attempt(request);
+        let outcome =
+            if plan.is_transaction { client.transact(request) } else { client.attempt(request) };
         let latency = begun.elapsed();
         let current = round.load(Ordering::Relaxed);
         client.note(&mut samples[current], latency, &outcome);
@@ -159,6 +163,26 @@ impl Client<'_> {
         Ok(head.status)
     }
 
+    /// Sends the requests of a transaction, and returns the status of the last that was sent.
+    fn transact(&mut self, all: &[u8]) -> Result<u16, Broken> {
+        let (url, mut baton) = (&self.plan.server.url, b"null".to_vec());
+        for requests in all.split(|byte| *byte == b'\n') {
+            let status = self.attempt(&hrana::request(url, &baton, requests))?;
+            if status != 200 {
+                return Ok(status);
+            }
+            baton = hrana::baton(&self.body).ok_or(Broken::Malformed("the reply has no baton"))?;
+            if self.reply_has_error() {
+                // An open transaction would keep the other clients waiting.
+                let failed = std::mem::take(&mut self.body);
+                self.attempt(&hrana::request(url, &baton, hrana::CLOSE))?;
+                self.body = failed;
+                break;
+            }
+        }
+        Ok(200)
+    }
+
     fn note(&self, sample: &mut Sample, latency: Duration, outcome: &Result<u16, Broken>) {
         let errors = &mut sample.errors;
         match outcome {
@@ -180,7 +204,8 @@ impl Client<'_> {
 
     /// Whether the reply holds an error. For a single result only the start is searched.
     fn reply_has_error(&self) -> bool {
-        let length = if self.plan.is_bulk { usize::MAX } else { SINGLE_RESULT_BYTES };
+        let is_whole = self.plan.is_bulk || self.plan.is_transaction;
+        let length = if is_whole { usize::MAX } else { SINGLE_RESULT_BYTES };
         has_error(&self.body[..self.body.len().min(length)])
     }
 }

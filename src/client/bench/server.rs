@@ -108,7 +108,10 @@ pub(super) fn refusal(status: u16, text: String) -> Failure {
 
 /// Whether a JSON reply reports a failure; the benchmark's own rows never hold that text.
 pub(super) fn has_error(body: &[u8]) -> bool {
-    body.windows(8).any(|window| window == b"\"error\":")
+    // The failed steps of a batch of Hrana have only a message.
+    [&b"\"error\":"[..], b"\"message\":"]
+        .iter()
+        .any(|key| memchr::memmem::find(body, key).is_some())
 }
 
 /// Formats a reply for an error message, truncating the body.

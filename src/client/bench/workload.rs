@@ -2,8 +2,10 @@
 //!
 //! All workloads use the table `quorlite_bench`, which is dropped at the end.
 
-use super::http;
+use serde_json::json;
+
 use super::url::Url;
+use super::{hrana, http};
 use crate::client::failure::Failure;
 
 /// Rows in the table that queries read.
@@ -25,6 +27,10 @@ pub(super) const CREATE: &str = "CREATE TABLE quorlite_bench \
 
 const INSERT: &str = "INSERT INTO quorlite_bench(name, amount) VALUES(?, ?)";
 
+const POINT: &str = "SELECT id, name, amount FROM quorlite_bench WHERE id = ?";
+
+const UPDATE: &str = "UPDATE quorlite_bench SET amount = amount + 1 WHERE id = ?";
+
 /// The workload that replaces the server's data.
 pub(super) const LOAD: &str = "load";
 
@@ -43,6 +49,11 @@ pub(super) enum Kind {
     Queue,
     Point(&'static str),
     Range(&'static str),
+    HranaInsert,
+    HranaBulk,
+    HranaPoint,
+    /// BEGIN IMMEDIATE, a read, a write and COMMIT, each in its own request.
+    HranaTransaction,
     Backup(&'static str),
     Load,
 }
@@ -71,6 +82,10 @@ const ALL: &[Workload] = &[
     Workload { name: "range-weak", kind: Kind::Range("weak") },
     Workload { name: "range-linearizable", kind: Kind::Range("linearizable") },
     Workload { name: "range-strong", kind: Kind::Range("strong") },
+    Workload { name: "hrana-insert", kind: Kind::HranaInsert },
+    Workload { name: "hrana-bulk", kind: Kind::HranaBulk },
+    Workload { name: "hrana-point", kind: Kind::HranaPoint },
+    Workload { name: "hrana-transaction", kind: Kind::HranaTransaction },
     Workload { name: "backup-binary", kind: Kind::Backup("fmt=binary") },
     Workload { name: "backup-delete", kind: Kind::Backup("fmt=delete") },
     Workload { name: "backup-sql", kind: Kind::Backup("fmt=sql") },
@@ -80,10 +95,12 @@ const ALL: &[Workload] = &[
 ];
 
 /// Returns the workloads in a comma-separated list, in the order of `ALL`. A name also selects
-/// `NAME-*`. The default is all but `load`, which replaces the server's data.
+/// `NAME-*`. The default is all but `load`, which replaces the server's data, and `hrana-*`, which
+/// not every server has.
 pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failure> {
     let Some(list) = list else {
-        return Ok(ALL.iter().filter(|workload| workload.kind != Kind::Load).collect());
+        let is_usual = |it: &&Workload| it.kind != Kind::Load && !it.is_meant_by("hrana");
+        return Ok(ALL.iter().filter(is_usual).collect());
     };
     let names: Vec<&str> = list.split(',').collect();
     for name in &names {
@@ -104,8 +121,12 @@ impl Workload {
 
     pub(super) fn need(&self) -> Need {
         match self.kind {
-            Kind::Insert | Kind::Bulk | Kind::Queue => Need::Empty,
-            Kind::Point(_) | Kind::Range(_) => Need::Rows,
+            Kind::Insert | Kind::Bulk | Kind::Queue | Kind::HranaInsert | Kind::HranaBulk => {
+                Need::Empty
+            }
+            Kind::Point(_) | Kind::Range(_) | Kind::HranaPoint | Kind::HranaTransaction => {
+                Need::Rows
+            }
             Kind::Backup(_) | Kind::Load => Need::Bytes,
         }
     }
@@ -113,17 +134,28 @@ impl Workload {
     /// Rows that one request writes or reads.
     pub(super) fn rows_per_request(&self) -> u64 {
         match self.kind {
-            Kind::Bulk => BULK_ROWS,
+            Kind::Bulk | Kind::HranaBulk => BULK_ROWS,
             Kind::Range(_) => RANGE_ROWS,
-            Kind::Insert | Kind::Queue | Kind::Point(_) | Kind::Backup(_) | Kind::Load => 1,
+            _ => 1,
         }
     }
 
-    /// Returns the requests to send in rotation. Empty for backups and loads.
+    /// Returns the requests to send in rotation. Empty for backups and loads. For a transaction
+    /// they are what `hrana::transaction` returns.
     pub(super) fn requests(&self, url: &Url) -> Vec<Vec<u8>> {
         let post = |target: &str, body: &str| http::request(url, "POST", target, body.as_bytes());
         let insert = format!(r#"["{INSERT}","fiona",20]"#);
+        let row = || hrana::statement(INSERT, &[json!("fiona"), json!(20)]);
+        let by_key = |sql, id| hrana::statement(sql, &[json!(id)]);
         match self.kind {
+            Kind::HranaInsert => vec![hrana::single(url, &row())],
+            Kind::HranaBulk => vec![hrana::batch(url, (0..BULK_ROWS).map(|_| row()))],
+            Kind::HranaPoint => {
+                spread(ROWS).map(|id| hrana::single(url, &by_key(POINT, id))).collect()
+            }
+            Kind::HranaTransaction => spread(ROWS)
+                .map(|id| hrana::transaction([by_key(POINT, id), by_key(UPDATE, id)]))
+                .collect(),
             Kind::Insert => vec![post("/db/execute", &format!("[{insert}]"))],
             Kind::Queue => vec![post("/db/execute?queue", &format!("[{insert}]"))],
             Kind::Bulk => {
@@ -131,9 +163,8 @@ impl Workload {
                 vec![post("/db/execute?transaction", &format!("[{}]", rows.join(",")))]
             }
             Kind::Point(level) => {
-                let select = "SELECT id, name, amount FROM quorlite_bench WHERE id = ?";
                 let target = format!("/db/query?level={level}");
-                spread(ROWS).map(|id| post(&target, &format!(r#"[["{select}",{id}]]"#))).collect()
+                spread(ROWS).map(|id| post(&target, &format!(r#"[["{POINT}",{id}]]"#))).collect()
             }
             Kind::Range(level) => {
                 let select = "SELECT id, name, amount FROM quorlite_bench WHERE id BETWEEN ? AND ?";
@@ -160,7 +191,7 @@ mod tests {
         let names = |list| -> Vec<_> {
             select(list).unwrap().into_iter().map(|workload| workload.name).collect()
         };
-        assert_eq!(names(None).len(), ALL.len() - 1, "all but load");
+        assert_eq!(names(None).len(), ALL.len() - 5, "all but load and hrana-*");
         assert!(!names(None).contains(&"load"), "load is asked for by name");
         assert_eq!(names(Some("load,insert")), ["insert", "load"]);
         assert_eq!(names(Some("point")).len(), 4);
