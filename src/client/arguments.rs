@@ -21,7 +21,7 @@ pub(super) struct Arguments {
     /// Print no messages except errors and warnings
     #[arg(short, long, global = true, display_order = 900)]
     pub(super) quiet: bool,
-    /// Without a command: no banner, no prompts, and an exit status
+    /// Without a command: run the input in one session, with an exit status and no prompts
     #[arg(long)]
     pub(super) batch: bool,
     /// Print the version

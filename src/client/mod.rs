@@ -14,6 +14,7 @@
 //! | `manual`     | the `man` page and `help` topics                                |
 //! | `failure`    | exit statuses and the error type                                |
 //! | `connection` | connection settings and the HTTP client                         |
+//! | `stream`     | a session on the server, for scripts and the shell              |
 //! | `results`    | parses SQL responses                                            |
 //! | `output`     | rows in eight formats                                           |
 //! | `sql_text`   | normalises the encoding and line endings of SQL files           |
@@ -64,6 +65,7 @@ mod shell;
 mod sidecar;
 mod sql;
 mod sql_text;
+mod stream;
 mod terminal;
 mod values;
 mod witness;

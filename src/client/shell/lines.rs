@@ -9,11 +9,11 @@
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::fd::AsFd;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::Timespec;
 
 use super::commands;
+use crate::client::sql::is_stdin_ready;
 use crate::client::sql_text::SqlText;
 use crate::db::incomplete::is_incomplete;
 use crate::db::lexer::{Kind, Token, Tokens};
@@ -78,7 +78,7 @@ impl<'r> Lines<'r> {
 
     /// Reads from standard input, whose writer may be waiting for results.
     pub(super) fn of_stdin() -> Lines<'r> {
-        Lines { is_coming: Some(is_stdin_ready), ..Lines::of(io::stdin().lock()) }
+        Lines { is_coming: Some(|| is_stdin_ready(&GRACE)), ..Lines::of(io::stdin().lock()) }
     }
 
     /// Returns the next statement, dot-command or empty line with its line number. Fails if a
@@ -163,13 +163,6 @@ impl<'r> Lines<'r> {
         })?;
         Ok(Some(line.strip_suffix('\n').unwrap_or(&line).to_owned()))
     }
-}
-
-fn is_stdin_ready() -> bool {
-    let stdin = io::stdin();
-    let mut wanted = [PollFd::from_borrowed_fd(stdin.as_fd(), PollFlags::IN)];
-    // If polling fails, waiting is the safe choice.
-    poll(&mut wanted, Some(&GRACE)).map_or(true, |ready| ready > 0)
 }
 
 /// Feeds a line and its newline to the splitter.

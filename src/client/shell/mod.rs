@@ -18,6 +18,7 @@
 //! | `commands`   | the table of dot-commands, and `.help`        |
 //! | `options`    | settings                                      |
 //! | `statement`  | runs SQL and prints results                   |
+//! | `transaction`| the session and its transaction               |
 //! | `node`       | commands about nodes and the cluster          |
 //! | `tree`       | JSON as indented text                         |
 //! | `files`      | backup, restore and `.read`                   |
@@ -40,6 +41,7 @@ mod node;
 mod options;
 mod script;
 mod statement;
+mod transaction;
 mod tree;
 
 use std::io::{self, IsTerminal as _, Write as _};
@@ -49,12 +51,20 @@ use super::connection::{Answer, Body, Call, Effect, Patience};
 use super::failure::{Failure, Status};
 use super::screen;
 use super::session::Session;
+use super::stream::Stream;
+use super::terminal;
 
 pub(super) use modes::{run, run_default};
 
 /// The state of a shell session.
 struct Shell<'s> {
     session: &'s mut Session,
+    stream: Stream,
+    /// Whether a transaction could not begin, or an error has rolled it back. Its other statements
+    /// are refused, because each would commit by itself.
+    has_failed_transaction: bool,
+    /// Whether the input that is being read is known to need no session.
+    is_checked: bool,
     options: Options,
     manner: Manner,
     /// Set by `.quit`.
@@ -81,6 +91,8 @@ enum Manner {
 enum Trouble {
     Sql(Failure),
     Other(Failure),
+    /// The server has no sessions, so the statement waits until the rest of its file is checked.
+    Unchecked,
 }
 
 /// The result of a statement or dot-command.
@@ -91,6 +103,9 @@ impl<'s> Shell<'s> {
         let options = Options::default();
         Shell {
             session,
+            stream: Stream::worded(explain),
+            has_failed_transaction: false,
+            is_checked: false,
             options,
             manner,
             is_over: false,
@@ -119,13 +134,16 @@ impl<'s> Shell<'s> {
     }
 
     fn farewell(&mut self) -> Result<(), Failure> {
+        self.leave().into_iter().for_each(terminal::warn);
         writeln!(self.session.output, "bye~")?;
         Ok(self.session.output.flush()?)
     }
 
-    /// The prompt names the current node, which changes on failover.
+    /// The prompt names the current node, which changes on failover. An open transaction comes
+    /// before it, because programs wait for `host:port> `.
     fn prompt(&self) -> String {
-        format!("{}> ", self.session.client.node())
+        let state = if self.is_in_transaction() { "(transaction) " } else { "" };
+        format!("{state}{}> ", self.session.client.node())
     }
 
     /// Runs a dot-command or a statement. The semicolon is optional.
@@ -152,7 +170,7 @@ impl<'s> Shell<'s> {
                 self.session.terminal.remark(failure);
                 format!("{mark} no host available to perform the request")
             }
-            Trouble::Other(failure) => format!("{mark} {failure}"),
+            other => format!("{mark} {}", Failure::from(other)),
         };
         Ok(writeln!(self.session.output, "{}", screen::message(text))?)
     }
@@ -184,6 +202,13 @@ impl<'s> Shell<'s> {
     }
 }
 
+impl Drop for Shell<'_> {
+    /// An open transaction would keep other writers waiting.
+    fn drop(&mut self) {
+        self.leave().into_iter().for_each(terminal::warn);
+    }
+}
+
 /// Formats an HTTP error as rqlite's shell does.
 fn explain(line: &str, text: &str) -> String {
     format!("server responded with {line}: {text}")
@@ -196,6 +221,7 @@ impl Trouble {
             Trouble::Sql(Failure { status, text }) => {
                 Trouble::Sql(Failure::new(status, format!("{place}: {text}")))
             }
+            Trouble::Unchecked => self,
             // A silent failure stays silent.
             Trouble::Other(failure) if failure.text.is_empty() => Trouble::Other(failure),
             Trouble::Other(Failure { status, text }) => {
@@ -221,6 +247,7 @@ impl From<Trouble> for Failure {
     fn from(trouble: Trouble) -> Failure {
         match trouble {
             Trouble::Sql(failure) | Trouble::Other(failure) => failure,
+            Trouble::Unchecked => Failure::refused(format!("this {}", transaction::NO_SESSIONS)),
         }
     }
 }

@@ -61,5 +61,6 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
 fn batch(session: &mut Session) -> Result<(), Failure> {
     let mut shell = Shell::new(session, Manner::Strict);
     let mut input = BufReader::new(SqlText::new(io::stdin().lock()));
-    script::run(&mut shell, &mut input, "standard input").map_err(Failure::from)
+    script::run(&mut shell, &mut input, "standard input")?;
+    shell.leave().map_or(Ok(()), |text| Err(Failure::refused(text)))
 }

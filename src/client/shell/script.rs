@@ -1,14 +1,17 @@
 //! Splits input into dot-command lines and statements that end with `;`.
 
-use std::io::{self, BufRead, Read as _};
+use std::io::{self, BufRead, Read as _, Write as _};
 
 use super::lines::Lines;
-use super::{Manner, Outcome, Shell, commands, statement};
+use super::transaction::NO_SESSIONS;
+use super::{Manner, Outcome, Shell, Trouble, commands, statement};
+use crate::client::failure::Failure;
 use crate::client::sql::unreadable;
+use crate::client::stream::{Spool, Statement};
 use crate::db::splitter::{STATEMENT_BYTES_MAX, Splitter};
 
 /// A part of the input.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum Piece {
     Statement(String),
     /// A line that is a dot-command, or `quit` or `exit`.
@@ -28,42 +31,71 @@ struct Pieces<'r> {
     lines: usize,
 }
 
+/// The pieces of an input, with their lines.
+type Input<'i> = Box<dyn Iterator<Item = Result<(usize, Piece), Failure>> + 'i>;
+
 /// Runs `source`, called `name` in errors. Only strict mode stops at the first error.
 pub(super) fn run(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> Outcome {
     let mut pieces = Pieces::new(source);
-    while !shell.is_over {
-        let next = pieces.next().map_err(|error| unreadable(name, &error))?;
-        let Some((number, piece)) = next else { break };
-        let outcome = match piece {
-            Piece::Statement(sql) => statement::run(shell, sql.trim()),
-            Piece::Command(line) => shell.answer(&line),
-        };
-        report_or_fail(shell, outcome, name, number)?;
-    }
-    Ok(())
+    let next = || pieces.next().map_err(|error| unreadable(name, &error)).transpose();
+    run_all(shell, Box::new(std::iter::from_fn(next)), name)
 }
 
 /// Runs statements that have no semicolons: each ends where the next one begins.
 pub(super) fn run_lines(shell: &mut Shell<'_>, source: &mut dyn BufRead, name: &str) -> Outcome {
     let mut lines = Lines::of(source);
+    let next = || lines.next().map_err(|error| unreadable(name, &error)).transpose();
+    let piece = |(number, text): (usize, String)| match commands::find(text.trim()) {
+        Some(_) => (number, Piece::Command(text)),
+        None => (number, Piece::Statement(text)),
+    };
+    run_all(shell, Box::new(std::iter::from_fn(next).map(|line| line.map(piece))), name)
+}
+
+fn run_all(shell: &mut Shell<'_>, mut input: Input<'_>, name: &str) -> Outcome {
+    let mut is_checked = false;
     while !shell.is_over {
-        let next = lines.next().map_err(|error| unreadable(name, &error))?;
-        let Some((number, text)) = next else { break };
-        let outcome = shell.answer(&text);
-        report_or_fail(shell, outcome, name, number)?;
+        // A program may wait for a result before it sends its COMMIT.
+        shell.session.output.flush()?;
+        let Some((line, piece)) = input.next().transpose()? else { break };
+        shell.is_checked = is_checked;
+        let outcome = match &piece {
+            Piece::Statement(sql) => statement::run(shell, sql.trim()),
+            Piece::Command(line) => shell.answer(line),
+        };
+        match outcome {
+            Ok(()) => {}
+            Err(Trouble::Unchecked) => {
+                input = checked(std::iter::once(Ok((line, piece))).chain(input), name)?;
+                is_checked = true;
+            }
+            Err(trouble) if shell.manner == Manner::Strict => {
+                return Err(trouble.at(&format!("{name}, line {line}")));
+            }
+            Err(trouble) => shell.complain(trouble)?,
+        }
     }
     Ok(())
 }
 
-/// Returns an error with its location in strict mode, and otherwise prints it.
-fn report_or_fail(shell: &mut Shell<'_>, outcome: Outcome, name: &str, line: usize) -> Outcome {
-    match outcome {
-        Ok(()) => Ok(()),
-        Err(trouble) if shell.manner == Manner::Strict => {
-            Err(trouble.at(&format!("{name}, line {line}")))
-        }
-        Err(trouble) => Ok(shell.complain(trouble)?),
+/// Reads all of the input, and refuses it if it needs a session.
+fn checked(
+    input: impl Iterator<Item = Result<(usize, Piece), Failure>>,
+    name: &str,
+) -> Result<Input<'static>, Failure> {
+    let mut spool = Spool::new()?;
+    for next in input {
+        let next = next?;
+        spool.push(&next)?;
+        let (line, Piece::Statement(sql)) = next else { continue };
+        let what = match Statement::new(sql, 1) {
+            Statement { need: Some(need), .. } => need.in_words(),
+            Statement { role, .. } if role.begins() => "a transaction",
+            _ => continue,
+        };
+        return Err(Failure::refused(format!("{name}, line {line}: {what} {NO_SESSIONS}")));
     }
+    Ok(Box::new(spool.read()?))
 }
 
 impl<'r> Pieces<'r> {

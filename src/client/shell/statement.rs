@@ -3,50 +3,72 @@
 use std::io::Write as _;
 
 use super::options::Consistency;
-use super::{Outcome, Shell, Trouble, explain};
+use super::{Manner, Outcome, Shell, Trouble, explain};
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::Failure;
 use crate::client::output::{self, Format, Loss, Printer};
 use crate::client::parts::Parts;
-use crate::client::results::{self, Done, Rows};
+use crate::client::results::{self, Done, Received, Rows};
+use crate::client::stream::{Role, Statement, Step};
 use crate::client::terminal;
-use crate::db::lexer::{Kind, Token, Tokens};
+use crate::db::lexer::{Kind, Tokens};
 use crate::db::scan;
 use crate::db::splitter::Splitter;
 
-/// Sends `sql` as one statement, as rqlite's shell does, and prints the result.
+/// Runs `sql` and prints the result of its last statement, as rqlite's shell does.
 pub(super) fn run(shell: &mut Shell<'_>, sql: &str) -> Outcome {
-    let mut tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
-    let Some(first) = tokens.next() else { return Ok(()) };
-    let effect = if is_read(first, tokens) { Effect::None } else { Effect::Some };
+    if Tokens::of(sql).all(|token| token.kind == Kind::Blank) {
+        return Ok(());
+    }
     let path = if shell.options.forcewrites { "db/execute" } else { "db/request" };
-    let answered = send(shell, path, sql, effect);
-    // Set even on error, because the write may have been applied.
-    shell.is_schema_changed |= effect == Effect::Some;
-    answered
+    send(shell, path, sql)
 }
 
 pub(super) fn tables(shell: &mut Shell<'_>, _: &str) -> Outcome {
     let sql = "SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name";
-    send(shell, "db/query", sql, Effect::None)
+    send(shell, "db/query", sql)
 }
 
 pub(super) fn indexes(shell: &mut Shell<'_>, _: &str) -> Outcome {
-    send(shell, "db/query", "SELECT sql FROM sqlite_master WHERE type = 'index'", Effect::None)
+    send(shell, "db/query", "SELECT sql FROM sqlite_master WHERE type = 'index'")
 }
 
 pub(super) fn schema(shell: &mut Shell<'_>, _: &str) -> Outcome {
-    send(shell, "db/query", "SELECT sql FROM sqlite_master", Effect::None)
+    send(shell, "db/query", "SELECT sql FROM sqlite_master")
 }
 
-/// Whether the SQL is certainly read-only, and so safe to retry on another node.
-fn is_read<'s>(first: Token<'s>, rest: impl Iterator<Item = Token<'s>>) -> bool {
-    let is_query = ["SELECT", "VALUES", "EXPLAIN"].iter().any(|word| first.is_word(word));
-    // What follows a semicolon is another statement.
-    is_query && rest.skip_while(|token| !token.is_sign(";")).all(|token| token.is_sign(";"))
+/// Runs `sql` in the session, or else sends it to `path`.
+fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> Outcome {
+    let piece = |piece: &str| Statement::new(piece.to_owned(), 1);
+    let statements: Vec<Statement> = Splitter::pieces(sql).into_iter().map(piece).collect();
+    let is_read = statements.iter().all(|it| it.role == Role::Query);
+    // Set even on error, because the write may have been applied.
+    shell.is_schema_changed |= !is_read;
+    // For other statements the server repeats the counts of the previous write.
+    let counts = statements.last().is_some_and(|last| scan::counts_changes(&last.sql));
+    let asked = parameters(shell);
+    let is_at_prompt = shell.manner == Manner::Lenient && shell.depth == 0;
+    let is_for_cluster = is_at_prompt
+        && !shell.is_in_transaction()
+        && matches!(statements[..], [Statement { role: Role::ForeignKeys(_), .. }]);
+    if is_for_cluster {
+        send_plain(shell, (path, &asked), sql, Effect::Some, counts)?;
+        // A session has the setting that the cluster had when it began.
+        let has_begun = shell.stream.has_begun();
+        return if has_begun { shell.run_in_session(&statements, &[]).map(drop) } else { Ok(()) };
+    }
+    match shell.run_in_session(&statements, &asked)? {
+        Some(Step::Rows(received)) => print(shell, [Ok(received)].into_iter(), counts),
+        Some(Step::Done(done)) => print_done(shell, done, counts),
+        Some(Step::Failed(failure)) => Err(Trouble::Sql(failure)),
+        None => {
+            let effect = if is_read { Effect::None } else { Effect::Some };
+            send_plain(shell, (path, &asked), sql, effect, counts)
+        }
+    }
 }
 
-fn send(shell: &mut Shell<'_>, path: &str, sql: &str, effect: Effect) -> Outcome {
+fn parameters(shell: &Shell<'_>) -> Vec<String> {
     let mut parameters = Vec::new();
     let options = &shell.options;
     // Omit the default level, as rqlite's shell does.
@@ -56,7 +78,18 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str, effect: Effect) -> Outcome
     parameters.extend(options.blobarray.then(|| "blob_array".to_owned()));
     parameters.extend((options.mode == Format::Insert).then(|| output::LOSSLESS.to_owned()));
     parameters.extend(options.timer.then(|| "timings".to_owned()));
-    let target = match parameters.as_slice() {
+    parameters
+}
+
+/// Sends `sql` outside the session.
+fn send_plain(
+    shell: &mut Shell<'_>,
+    (path, parameters): (&str, &[String]),
+    sql: &str,
+    effect: Effect,
+    counts: bool,
+) -> Outcome {
+    let target = match parameters {
         [] => path.to_owned(),
         some => format!("{path}?{}", some.join("&")),
     };
@@ -64,17 +97,20 @@ fn send(shell: &mut Shell<'_>, path: &str, sql: &str, effect: Effect) -> Outcome
     let (body, patience) = (Body::Json(&json), Patience::Printing);
     let call = Call { method: "POST", target: &target, headers: &[], body, effect, patience };
     let answer = shell.session.client.send(call)?.worded(explain)?;
-    // For other statements the server repeats the counts of the previous write.
-    let counts = Splitter::pieces(sql).last().is_some_and(|last| scan::counts_changes(last));
     print(shell, Parts::of_success(answer, effect), counts).inspect_err(|trouble| {
-        let (Trouble::Sql(failure) | Trouble::Other(failure)) = trouble;
-        if failure.text.ends_with(results::INCOMPLETE) {
+        if let Trouble::Sql(failure) | Trouble::Other(failure) = trouble
+            && failure.text.ends_with(results::INCOMPLETE)
+        {
             shell.incomplete = Some(failure.status);
         }
     })
 }
 
-fn print(shell: &mut Shell<'_>, parts: Parts, counts: bool) -> Outcome {
+fn print(
+    shell: &mut Shell<'_>,
+    parts: impl Iterator<Item = Result<Received, Failure>>,
+    counts: bool,
+) -> Outcome {
     let mut printer = Printer::default();
     for part in parts {
         for outcome in &part?.results()?.results {
@@ -116,26 +152,4 @@ fn print_done(shell: &mut Shell<'_>, done: Done, counts: bool) -> Outcome {
         writeln!(output, "last insert ID: {}", done.last_insert_id.unwrap_or_default())?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_what_certainly_reads_may_be_sent_twice() {
-        let reads = |sql| {
-            let mut tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
-            is_read(tokens.next().unwrap(), tokens)
-        };
-        for sql in ["select 1", "/* a */ SELECT ';' ;; -- b", "VALUES(1)", "EXPLAIN DELETE FROM t"]
-        {
-            assert!(reads(sql), "{sql}");
-        }
-        for sql in
-            ["DELETE FROM t", "SELECT 1; DELETE FROM t", "WITH a AS (SELECT 1) DELETE FROM t"]
-        {
-            assert!(!reads(sql), "{sql}");
-        }
-    }
 }

@@ -43,17 +43,12 @@ impl Batch {
         self.lines.len()
     }
 
-    /// Bytes of the request so far.
-    pub(super) fn bytes(&self) -> usize {
-        self.body.len()
-    }
-
     /// Returns the line of the statement at index `place`, or of the last one if out of range.
     pub(super) fn line(&self, place: usize) -> u64 {
         self.lines.get(place).or(self.lines.last()).copied().unwrap_or(1)
     }
 
-    /// Sends the batch to `path`. Line numbers stay available. Call `clear` before reuse.
+    /// Sends the batch to `path`. Line numbers stay available.
     pub(super) fn send(
         &mut self,
         session: &mut Session,
@@ -96,11 +91,6 @@ impl Batch {
             ran.map(|()| 0).map_err(|why| Failure::new(Status::BadFile, format!("{name}: {why}")))
         };
         Ok(Parts::new(Box::new(source), Effect::None))
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.body.clear();
-        self.lines.clear();
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) use execute::Execute;
 pub(super) use import::Import;
 pub(super) use query::Query;
 pub(super) use script::Script;
-pub(super) use source::unreadable;
+pub(super) use source::{is_stdin_ready, unreadable};
 
 /// Prints a non-fatal error, even with `--quiet`.
 fn complain(what: impl fmt::Display) {

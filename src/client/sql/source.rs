@@ -5,7 +5,10 @@
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
+use std::os::fd::AsFd as _;
 use std::rc::Rc;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::client::failure::{Failure, Status};
 use crate::client::sql_text::SqlText;
@@ -61,12 +64,22 @@ pub(in crate::client) fn unreadable(what: &str, error: &io::Error) -> Failure {
     }
 }
 
+/// Whether standard input has more to read, or gets it within `time`.
+pub(in crate::client) fn is_stdin_ready(time: &Timespec) -> bool {
+    let stdin = io::stdin();
+    let mut wanted = [PollFd::from_borrowed_fd(stdin.as_fd(), PollFlags::IN)];
+    // If polling fails, waiting is the safe choice.
+    poll(&mut wanted, Some(time)).map_or(true, |ready| ready > 0)
+}
+
 /// An open file, or standard input.
 pub(super) struct Source {
     /// The name used in messages.
     pub(super) name: String,
     /// The size, for a regular file.
     bytes: Option<u64>,
+    /// Whether a read may have to wait for a writer now.
+    pub(super) may_wait: fn() -> bool,
     reader: Box<dyn Read>,
     progress: Shown,
 }
@@ -79,14 +92,16 @@ impl Source {
     pub(super) fn open(path: &str) -> Result<Source, Failure> {
         if path == "-" {
             let (name, reader) = ("stdin".to_owned(), Box::new(io::stdin()));
-            return Ok(Source { name, bytes: None, reader, progress: Shown::default() });
+            let may_wait = || !is_stdin_ready(&Timespec::default());
+            return Ok(Source { name, bytes: None, may_wait, reader, progress: Shown::default() });
         }
         let name = path.to_owned();
         let file = File::open(path)
             .map_err(|error| Failure::local(format!("cannot open {name}"), &error))?;
         let bytes =
             file.metadata().ok().filter(std::fs::Metadata::is_file).map(|found| found.len());
-        Ok(Source { name, bytes, reader: Box::new(file), progress: Shown::default() })
+        let may_wait = if bytes.is_some() { || false } else { || true };
+        Ok(Source { name, bytes, may_wait, reader: Box::new(file), progress: Shown::default() })
     }
 }
 

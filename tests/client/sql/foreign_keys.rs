@@ -1,4 +1,4 @@
-//! `PRAGMA foreign_keys` applies to a whole script, although the server scopes it to one request.
+//! `PRAGMA foreign_keys` applies to a whole script, also on a server without sessions.
 
 use crate::client::fake::{Fake, reply};
 use crate::client::program::quorlite_alone;
@@ -6,7 +6,10 @@ use crate::client::program::quorlite_alone;
 #[test]
 fn each_request_behind_the_pragma_begins_with_it() {
     let answer = br#"{"results":[{},{},{}]}"#;
-    let fake = Fake::start(|_| reply("200 OK", &[], answer));
+    let fake = Fake::start(|head| match head.contains("/v3/") {
+        true => reply("404 Not Found", &[], b""),
+        false => reply("200 OK", &[], answer),
+    });
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let script = "DELETE FROM a;PRAGMA foreign_keys=OFF;DROP TABLE p;BEGIN;DELETE FROM b;\
                   DELETE FROM c;COMMIT;VACUUM;";
@@ -21,7 +24,7 @@ fn each_request_behind_the_pragma_begins_with_it() {
         ),
         ("db/request", r#"[["VACUUM;"]]"#),
     ];
-    let heads = fake.heads();
+    let heads = &fake.heads()[1..];
     assert_eq!(heads.len(), wanted.len(), "{heads:?}");
     for (head, (target, body)) in heads.iter().zip(wanted) {
         assert!(head.starts_with(&format!("POST /{target} HTTP")), "{head}");

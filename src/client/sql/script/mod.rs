@@ -1,38 +1,40 @@
-//! `script` runs the statements of a file, split as SQLite splits them.
+//! `script` runs the statements of a file in one session, split as SQLite splits them.
 //!
-//! Only one request is in memory at a time. It normally holds one statement or a whole `BEGIN ...
-//! COMMIT`, because a transaction cannot span requests.
+//! Only one request is in memory at a time. It holds statements that commit one by one, or as much
+//! of one transaction as fits. This file gathers the requests, and `sending` sends them.
 
-use super::batch::Batch;
+mod sending;
+
 use super::complain;
 use super::levels::Levels;
-use super::printing::{self, Printing};
+use super::printing::Printing;
 use super::source::{self, Shown, Source};
-use crate::client::connection::Effect;
 use crate::client::failure::{Failure, Status};
-use crate::client::interrupt;
-use crate::client::output::{Printer, Style};
-use crate::client::results::{End, Outcome};
+use crate::client::output::Style;
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
-use crate::db::part::foreign_keys;
-use crate::db::scan;
+use crate::client::stream::{Need, Nesting, Role, Spool, Statement, Stream};
 use crate::db::splitter::Statements;
 
-/// Size limit of a transaction. The server needs about three times a request's size in memory and
-/// rejects requests over 256 MiB. `restore` streams larger files.
+/// The SQL of a transaction in one request. The server never cuts a request short for another
+/// writer. It needs about three times the size in memory, and refuses more than 256 MiB.
 const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 
-/// Batch limits with `--keep-going`. Larger batches are no faster.
+/// The statements of a transaction in one request: the server's default limit.
+const TRANSACTION_STATEMENTS_MAX: usize = 1_000_000;
+
+/// Limits of a request outside a transaction. Larger requests are no faster.
 const SHARED_STATEMENTS_MAX: usize = 256;
 const SHARED_BYTES_MAX: usize = 1 << 20;
 
 /// Help text below the options.
 const DETAILS: &str = "\
-Stops at the first error, with FILE:LINE and status 1: what came before it is done. What stands
-between BEGIN and COMMIT is sent as one transaction: all of it is done or nothing, up to 64 MiB.
+Runs the file in one session, as `sqlite3 -bail` does: temporary tables,
+pragmas, savepoints and last_insert_rowid() last until its end.
+Stops at the first error, with FILE:LINE and status 1: what came before it is
+done. A transaction is done whole or not at all. One that is left open is rolled
+back, with status 1.
 A PRAGMA foreign_keys holds for the rest of the script, and for nobody else.
-A larger file that must be all or nothing is for `restore`, which runs SQL of any size at once.
 ";
 
 #[derive(Debug, clap::Args)]
@@ -52,18 +54,8 @@ pub(in crate::client) struct Script {
     printing: Printing,
 }
 
-/// The kind of a statement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    Begin,
-    Commit,
-    Rollback,
-    /// Sent alone, because a disallowed pragma fails the whole request.
-    Pragma,
-    /// Changes nothing.
-    Select,
-    Work,
-}
+/// Statements with their lines.
+type Input<'i> = dyn Iterator<Item = Result<(String, u64), Failure>> + 'i;
 
 /// The script's progress, reported on a signal.
 #[derive(Clone, Copy, Default)]
@@ -76,18 +68,26 @@ struct Done {
 struct Runner<'a> {
     script: &'a Script,
     session: &'a mut Session,
+    input: Box<Input<'a>>,
+    /// Whether reading the input may have to wait for its writer now.
+    may_wait: fn() -> bool,
+    stream: Stream,
     style: Style,
     asked: Vec<String>,
     name: String,
-    batch: Batch,
-    /// The line of the BEGIN that has no COMMIT yet.
+    /// The statements that are not sent yet, and the length of their SQL.
+    pending: Vec<Statement>,
+    pending_bytes: usize,
+    /// It shrinks when the server finds a request too large.
+    request_statements_max: usize,
+    nesting: Nesting,
+    /// The first line of the transaction that `pending` belongs to.
     begun: Option<u64>,
-    /// The last `PRAGMA foreign_keys = ...`. It is prepended to later writes, because the server
-    /// applies it to one request only.
-    foreign_keys: Option<String>,
-    /// Whether the batch starts with that pragma.
-    is_led: bool,
+    /// Whether that transaction has failed, so that its other statements are left out.
+    is_skipping: bool,
     done: Done,
+    /// `done` with the open transaction.
+    drafted: Done,
     has_failed: bool,
     progress: Shown,
 }
@@ -100,219 +100,170 @@ impl Script {
         self.printing.add_to(&style, &mut asked);
         let source = Source::open(&self.file)?;
         let progress = source.show(session.terminal, "running");
+        let (name, may_wait) = (source.name.clone(), source.may_wait);
+        let mut text = SqlText::new(source);
+        let mut statements = Statements::new(&mut text);
+        let input = std::iter::from_fn(|| {
+            let (next, line) = (statements.next().transpose()?, statements.line());
+            let unreadable = |error| source::unreadable(&format!("{name}:{line}"), &error);
+            Some(next.map(|sql| (sql, line)).map_err(unreadable))
+        });
         let mut runner = Runner {
             script: self,
             session,
+            input: Box::new(input),
+            may_wait,
+            stream: Stream::default(),
             style,
             asked,
-            name: source.name.clone(),
-            batch: Batch::default(),
+            name: name.clone(),
+            pending: Vec::new(),
+            pending_bytes: 0,
+            request_statements_max: TRANSACTION_STATEMENTS_MAX,
+            nesting: Nesting::default(),
             begun: None,
-            foreign_keys: None,
-            is_led: false,
+            is_skipping: false,
             done: Done::default(),
+            drafted: Done::default(),
             has_failed: false,
             progress,
         };
-        let mut text = SqlText::new(source);
-        let mut statements = Statements::new(&mut text);
-        loop {
-            let next = statements.next();
-            let line = statements.line();
-            let unreadable = |error| source::unreadable(&format!("{}:{line}", runner.name), &error);
-            let Some(sql) = next.map_err(unreadable)? else { break };
-            runner.take(&sql, line)?;
-        }
-        runner.finish()
+        let ran = runner.run();
+        runner.stream.close(&mut runner.session.client);
+        ran
     }
 }
 
 impl Runner<'_> {
-    fn take(&mut self, sql: &str, line: u64) -> Result<(), Failure> {
-        match (part(sql), self.begun) {
-            (Part::Begin | Part::Commit, _) if self.script.transaction => Ok(()),
-            (Part::Rollback, _) if self.script.transaction => {
-                let text = "ROLLBACK is not allowed in a script run with --transaction";
-                Err(self.at(line, &Failure::refused(text)))
-            }
-            (Part::Begin, None) => {
-                self.send(Effect::Some)?;
-                self.begun = Some(line);
-                Ok(())
-            }
-            (Part::Begin, Some(_)) => {
-                let text = "cannot start a transaction within a transaction";
-                self.fail(line, text)
-            }
-            (Part::Commit, Some(_)) => {
-                let sent = self.send(Effect::Some);
-                self.begun = None;
-                sent
-            }
-            (Part::Rollback, Some(_)) => {
-                self.batch.clear();
-                self.is_led = false;
-                self.begun = None;
-                Ok(())
-            }
-            (Part::Commit | Part::Rollback, None) => {
-                self.fail(line, "no transaction is active: there was no BEGIN")
-            }
-            (part @ (Part::Pragma | Part::Select | Part::Work), _) => self.work(part, sql, line),
-        }
-    }
-
-    fn work(&mut self, part: Part, sql: &str, line: u64) -> Result<(), Failure> {
-        if self.script.transaction || self.begun.is_some() {
-            return self.gather(sql, line);
-        }
-        if part == Part::Pragma && foreign_keys(sql).is_some() {
-            // Prepend it to later requests. Sent alone, it would affect all clients.
-            self.foreign_keys = Some(sql.to_owned());
-            return self.send(Effect::Some);
-        }
-        let needs_keys = part == Part::Work && self.foreign_keys.is_some() && can_be_led(sql);
-        if self.script.keep_going && part != Part::Pragma && !needs_keys {
-            self.batch.push(sql, "", line);
-            let is_full =
-                self.batch.len() >= SHARED_STATEMENTS_MAX || self.batch.bytes() >= SHARED_BYTES_MAX;
-            return if is_full { self.send(Effect::Some) } else { Ok(()) };
-        }
-        self.send(Effect::Some)?;
-        if needs_keys {
-            self.lead(line);
-        }
-        self.batch.push(sql, "", line);
-        self.send(if part == Part::Select { Effect::None } else { Effect::Some })
-    }
-
-    /// Starts the batch with the current `foreign_keys` pragma, if any.
-    fn lead(&mut self, line: u64) {
-        if let Some(pragma) = &self.foreign_keys {
-            self.batch.push(pragma, "", line);
-            self.is_led = true;
-        }
-    }
-
-    /// Adds to a transaction.
-    fn gather(&mut self, sql: &str, line: u64) -> Result<(), Failure> {
-        if self.batch.is_empty() {
-            self.lead(line);
-        }
-        self.batch.push(sql, "", line);
-        if self.batch.bytes() <= TRANSACTION_BYTES_MAX {
-            return Ok(());
-        }
-        let text = format!(
-            "a transaction of more than {} MiB is too large for one request, and nothing of it was \
-             sent: `quorlite restore` runs a file of any size, all of it or nothing",
-            TRANSACTION_BYTES_MAX >> 20
-        );
-        Err(self.at(line, &Failure::refused(text)))
-    }
-
-    /// Sends the batch and prints the results.
-    fn send(&mut self, effect: Effect) -> Result<(), Failure> {
-        if self.batch.is_empty() {
-            return Ok(());
-        }
-        let mut batch = std::mem::take(&mut self.batch);
-        let mut asked = self.asked.clone();
-        let is_led = std::mem::take(&mut self.is_led);
-        let is_transaction = self.script.transaction || self.begun.is_some();
-        if is_transaction || is_led {
-            asked.push("transaction".to_owned());
-        }
-        let parts = match batch.stream(self.session, "db/request", &asked, effect) {
-            Ok(parts) => parts,
-            Err(failure) => return self.fail_all_of(&batch, &failure),
-        };
-        let mut printer = Printer::default();
-        // A transaction may still fail in a later part.
-        let mut done = self.done;
-        for part in parts {
-            let part = match part {
-                Ok(part) => part,
-                Err(failure) => return self.fail_all_of(&batch, &failure),
+    fn run(&mut self) -> Result<(), Failure> {
+        let mut last = 1;
+        while let Some(next) = self.input.next() {
+            let (sql, line) = match next {
+                Ok(next) => next,
+                Err(failure) if self.begun.is_some() => return Err(failure),
+                Err(failure) => return self.send().and(Err(failure)),
             };
-            let results = match part.results_of(batch.len()) {
-                Ok(results) => results,
-                Err(failure) => return self.fail_all_of(&batch, &failure),
-            };
-            if (is_transaction || is_led)
-                && let Some((place, why)) = results.failure()
-            {
-                let what =
-                    if is_transaction { " (nothing of the transaction was done)" } else { "" };
-                return self.fail(batch.line(place), &format!("{why}{what}"));
-            }
-            for (place, outcome) in results.numbered().filter(|(place, _)| *place > 0 || !is_led) {
-                if self.print(&mut printer, outcome, batch.line(place))? && effect == Effect::Some {
-                    done = Done { statements: done.statements + 1, line: batch.line(place) };
-                }
-                if !(is_transaction || is_led) || results.place.end == End::WithResponse {
-                    self.done = done;
-                }
-            }
+            self.take(Statement::new(sql, line))?;
+            last = line;
         }
-        self.note_done();
-        Ok(())
-    }
-
-    /// Prints a result, or a part of one. Returns whether its statement has now succeeded.
-    fn print(
-        &mut self,
-        printer: &mut Printer,
-        outcome: &Outcome<'_>,
-        line: u64,
-    ) -> Result<bool, Failure> {
-        match outcome {
-            Outcome::Rows(rows) => {
-                self.progress.borrow_mut().take();
-                printing::print_rows(self.session, printer, &self.style, rows)?;
-                Ok(!rows.goes_on)
+        match self.begun {
+            Some(_) if self.script.transaction => {
+                self.gather(Statement::new("COMMIT".to_owned(), last))?;
             }
-            Outcome::Done(done) => {
-                printing::print_seconds(self.session, done.seconds);
-                Ok(true)
+            Some(line) => {
+                let text = "this transaction has no COMMIT: nothing of it was done";
+                return Err(self.at(line, &Failure::refused(text)));
             }
-            Outcome::Failed(why) => self.fail(line, why).map(|()| false),
+            None => self.send()?,
         }
-    }
-
-    fn note_done(&self) {
-        let Done { statements, line } = self.done;
-        let (is, name) = (if statements == 1 { " is" } else { "s are" }, &self.name);
-        interrupt::note_written(format!(
-            "{name}: {statements} statement{is} done, up to line {line}"
-        ));
-    }
-
-    fn finish(mut self) -> Result<(), Failure> {
-        if let Some(line) = self.begun {
-            let text = "this BEGIN has no COMMIT: nothing of the transaction was sent";
-            return Err(self.at(line, &Failure::refused(text)));
-        }
-        self.send(Effect::Some)?;
         if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
     }
 
-    /// Handles the error of one statement.
-    fn fail(&mut self, line: u64, why: &str) -> Result<(), Failure> {
-        let failure = self.at(line, &Failure::refused(why));
-        self.give_up(failure)
+    fn take(&mut self, statement: Statement) -> Result<(), Failure> {
+        let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
+        let mistake = match statement.role {
+            Role::Begin | Role::Commit if is_whole => return Ok(()),
+            Role::Rollback if is_whole => {
+                "ROLLBACK is not allowed in a script run with --transaction"
+            }
+            // SQLite would ignore it, and a DROP TABLE after it could cascade.
+            Role::ForeignKeys(false)
+                if is_whole && is_open && self.stream.foreign_keys != Some(false) =>
+            {
+                "with --transaction, PRAGMA foreign_keys=OFF must come before all other statements"
+            }
+            Role::Begin if is_open => "cannot start a transaction within a transaction",
+            Role::Commit | Role::Rollback if !is_open => {
+                "no transaction is active: there was no BEGIN"
+            }
+            _ if is_open => return self.gather(statement),
+            Role::ForeignKeys(_) => return self.share(statement),
+            _ if is_whole || statement.role.begins() => return self.begin(statement),
+            _ => return self.share(statement),
+        };
+        if !is_open {
+            self.send()?;
+        }
+        self.give_up(self.at(statement.line, &Failure::refused(mistake)))
     }
 
-    /// Handles the error of a whole request, naming its line range.
-    fn fail_all_of(&mut self, batch: &Batch, failure: &Failure) -> Result<(), Failure> {
-        let (first, last) = (batch.line(0), batch.line(usize::MAX));
-        let text = if first == last {
-            failure.text.clone()
-        } else {
-            format!("lines {first} to {last}: {}", failure.text)
+    fn begin(&mut self, statement: Statement) -> Result<(), Failure> {
+        // Sending may find a server without sessions, whose check must know what comes next.
+        self.nesting.follow(&statement.role);
+        self.send()?;
+        (self.begun, self.nesting) = (Some(statement.line), Nesting::default());
+        if self.script.transaction {
+            self.gather(Statement::new("BEGIN".to_owned(), statement.line))?;
+        }
+        self.gather(statement)
+    }
+
+    /// Adds a statement that commits by itself.
+    fn share(&mut self, statement: Statement) -> Result<(), Failure> {
+        // Other statements may be slow, and --http-timeout counts for a whole request.
+        let is_quick = statement.role == Role::Insert || self.script.keep_going;
+        let is_alone = statement.need == Some(Need::State)
+            || matches!(statement.role, Role::Query | Role::Show | Role::Forbidden)
+            || matches!(statement.role, Role::ForeignKeys(_));
+        self.push(statement);
+        let is_full =
+            self.pending.len() >= SHARED_STATEMENTS_MAX || self.pending_bytes >= SHARED_BYTES_MAX;
+        if is_alone || is_full || !is_quick || (self.may_wait)() { self.send() } else { Ok(()) }
+    }
+
+    /// Adds a statement to the transaction.
+    fn gather(&mut self, statement: Statement) -> Result<(), Failure> {
+        self.nesting.follow(&statement.role);
+        if !self.is_skipping {
+            self.push(statement);
+        }
+        if !self.nesting.is_open() {
+            let sent = self.send();
+            (self.begun, self.is_skipping) = (None, false);
+            return sent;
+        }
+        let is_full = self.pending_bytes > TRANSACTION_BYTES_MAX
+            || self.pending.len() >= TRANSACTION_STATEMENTS_MAX;
+        if is_full { self.send() } else { Ok(()) }
+    }
+
+    fn push(&mut self, statement: Statement) {
+        self.pending_bytes += statement.sql.len();
+        self.pending.push(statement);
+    }
+
+    /// Reads the rest of the script, and refuses it if it needs the session that the server lacks.
+    fn check_rest(&mut self, unsent: &[Statement]) -> Result<(), Failure> {
+        // It is one request, which is one session on every server.
+        if self.script.transaction {
+            return Ok(());
+        }
+        let name = self.name.clone();
+        let mut has_written = false;
+        let mut check = |statement: &Statement, is_open: bool| {
+            // A transaction is one request too, so it knows what it has counted itself.
+            let is_known = is_open && has_written && statement.need == Some(Need::Counter);
+            has_written = is_open && (has_written || statement.role == Role::Insert);
+            let Some(need) = statement.need.filter(|_| !is_known) else { return Ok(()) };
+            Err(Failure::refused(format!(
+                "{name}:{}: {} needs a session, and this server has none, so nothing from line {} \
+                 on was run: upgrade all nodes, or run the file with --transaction",
+                statement.line,
+                need.in_words(),
+                unsent[0].line
+            )))
         };
-        let failure = self.at(first, &Failure::new(failure.status, text));
-        self.give_up(failure)
+        unsent.iter().try_for_each(|statement| check(statement, self.begun.is_some()))?;
+        let (mut spool, mut nesting) = (Spool::new()?, self.nesting.clone());
+        for next in &mut self.input {
+            let (sql, line) = next?;
+            spool.push(&(&sql, line))?;
+            let statement = Statement::new(sql, line);
+            nesting.follow(&statement.role);
+            check(&statement, nesting.is_open())?;
+        }
+        self.input = Box::new(spool.read()?);
+        Ok(())
     }
 
     /// Returns the failure. With `--keep-going`, an SQL error or refusal is only printed.
@@ -327,52 +278,5 @@ impl Runner<'_> {
 
     fn at(&self, line: u64, failure: &Failure) -> Failure {
         Failure::new(failure.status, format!("{}:{line}: {}", self.name, failure.text))
-    }
-}
-
-/// Whether a statement can run in a transaction, which prepending the pragma requires.
-fn can_be_led(sql: &str) -> bool {
-    let alone = ["ATTACH", "DETACH", "VACUUM"];
-    !scan::words(sql, 1)
-        .iter()
-        .any(|first| alone.iter().any(|word| first.eq_ignore_ascii_case(word)))
-}
-
-fn part(sql: &str) -> Part {
-    let words = scan::words(sql, 3);
-    let is = |place: usize, word: &str| {
-        words.get(place).is_some_and(|found| found.eq_ignore_ascii_case(word))
-    };
-    // ROLLBACK TO a savepoint ends nothing.
-    let is_partial = is(1, "TO") || (is(1, "TRANSACTION") && is(2, "TO"));
-    match words.first().map(|word| word.to_ascii_uppercase()).as_deref() {
-        Some("BEGIN") => Part::Begin,
-        Some("COMMIT" | "END") => Part::Commit,
-        Some("ROLLBACK") if !is_partial => Part::Rollback,
-        Some("PRAGMA") => Part::Pragma,
-        Some("SELECT" | "VALUES") => Part::Select,
-        _ => Part::Work,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn brackets_are_told_from_work() {
-        for (sql, expected) in [
-            ("/* x */ begin immediate;", Part::Begin),
-            ("COMMIT TRANSACTION;", Part::Commit),
-            ("end;", Part::Commit),
-            ("ROLLBACK;", Part::Rollback),
-            ("ROLLBACK TRANSACTION TO x;", Part::Work),
-            ("rollback to x;", Part::Work),
-            ("-- BEGIN\nSELECT 1;", Part::Select),
-            ("PRAGMA user_version", Part::Pragma),
-            ("INSERT INTO t VALUES('BEGIN');", Part::Work),
-        ] {
-            assert_eq!(part(sql), expected, "{sql}");
-        }
     }
 }

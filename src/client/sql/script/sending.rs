@@ -1,0 +1,234 @@
+//! Sends the statements of a script and prints their results.
+//!
+//! They go to the session. Queries that need nothing of it go to `/db/request`, and so does
+//! everything if the server has no sessions.
+
+use super::{Done, Runner, TRANSACTION_BYTES_MAX};
+use crate::client::connection::Effect;
+use crate::client::failure::Failure;
+use crate::client::interrupt;
+use crate::client::output::Printer;
+use crate::client::results::Outcome;
+use crate::client::sql::batch::Batch;
+use crate::client::sql::printing;
+use crate::client::stream::{OnError, Role, Statement, Step, StreamError};
+use crate::db::scan;
+
+impl Runner<'_> {
+    /// Sends all pending statements.
+    pub(super) fn send(&mut self) -> Result<(), Failure> {
+        let pending = std::mem::take(&mut self.pending);
+        self.pending_bytes = 0;
+        let mut rest = pending.as_slice();
+        while !rest.is_empty() && !self.is_skipping {
+            let count = self.send_first(rest)?;
+            rest = &rest[count..];
+            if !self.stream.is_open {
+                self.done = self.drafted;
+                let Done { statements, line } = self.done;
+                let (is, name) = (if statements == 1 { " is" } else { "s are" }, &self.name);
+                let note = format!("{name}: {statements} statement{is} done, up to line {line}");
+                interrupt::note_written(note);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends one request with the first statements, and returns how many are dealt with.
+    fn send_first(&mut self, unsent: &[Statement]) -> Result<usize, Failure> {
+        let can_spare = |it: &Statement| self.stream.can_spare(it);
+        let count = if self.begun.is_some() {
+            let only_reads = |it: &Statement| it.role.is_bracket() || can_spare(it);
+            let is_whole = !self.stream.is_open && !self.nesting.is_open();
+            let commits = unsent.last().is_some_and(|it| it.role == Role::Commit);
+            if self.stream.is_missing || (is_whole && commits && unsent.iter().all(only_reads)) {
+                return self.send_plain(unsent).map(|()| unsent.len());
+            }
+            unsent.len()
+        } else if self.stream.is_missing || can_spare(&unsent[0]) {
+            let shares = |it: &&Statement| {
+                let is_free = self.stream.foreign_keys.is_none() && !scan::is_pragma(&it.sql);
+                self.script.keep_going && is_free
+            };
+            let count = unsent.iter().take_while(shares).count().max(1);
+            return self.send_plain(&unsent[..count]).map(|()| count);
+        } else {
+            unsent.iter().take_while(|it| !can_spare(it)).count()
+        };
+        let statements = &unsent[..count.min(self.request_statements_max)];
+        let goes_on = self.script.keep_going && self.begun.is_none();
+        let on_error = if goes_on { OnError::GoOn } else { OnError::Stop };
+        match self.stream.run(&mut self.session.client, statements, on_error, &self.asked) {
+            Ok(steps) => self.print_steps(statements, &steps)?,
+            Err(StreamError::Missing) => return self.check_rest(unsent).map(|()| 0),
+            Err(StreamError::TooLarge(_)) if statements.len() > 1 => {
+                self.request_statements_max = statements.len() / 2;
+                return Ok(0);
+            }
+            Err(StreamError::TooLarge(failure)) => self.fail(statements[0].line, &failure)?,
+            // The session may be gone, so not even --keep-going can go on.
+            Err(StreamError::Failed(failure)) => return Err(self.at_all(statements, &failure)),
+        }
+        Ok(statements.len())
+    }
+
+    fn print_steps(&mut self, statements: &[Statement], steps: &[Step]) -> Result<(), Failure> {
+        if let Some(Step::Failed(failure)) = steps.last().filter(|_| self.begun.is_some()) {
+            return self.fail(statements[steps.len() - 1].line, failure);
+        }
+        for (statement, step) in statements.iter().zip(steps) {
+            match step {
+                Step::Rows(received) => {
+                    for outcome in &received.results()?.results {
+                        self.print(&mut Printer::default(), outcome, statement)?;
+                    }
+                }
+                Step::Done(done) => {
+                    self.print(&mut Printer::default(), &Outcome::Done(*done), statement)?;
+                }
+                Step::Failed(failure) => self.fail(statement.line, failure)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends statements outside the session. A transaction must be whole.
+    fn send_plain(&mut self, statements: &[Statement]) -> Result<(), Failure> {
+        let last = statements.last().expect("there is one");
+        match last.role {
+            _ if self.begun.is_some() && self.nesting.is_open() => {
+                let text = format!(
+                    "this server has no sessions, and a transaction of more than {} MiB is too \
+                     large for one request, so nothing of it was sent: `quorlite restore` runs a \
+                     file of any size, all of it or nothing",
+                    TRANSACTION_BYTES_MAX >> 20
+                );
+                return Err(self.at(last.line, &Failure::refused(text)));
+            }
+            Role::Rollback => return Ok(()),
+            // Sent alone, it would affect all clients.
+            Role::ForeignKeys(is_on) if self.begun.is_none() => {
+                self.stream.foreign_keys = Some(is_on);
+                return Ok(());
+            }
+            _ => {}
+        }
+        let mut sent: Vec<&Statement> =
+            statements.iter().filter(|it| !it.role.is_bracket()).collect();
+        let Some(line) = sent.first().map(|first| first.line) else { return Ok(()) };
+        // The server applies the pragma to one request if that is a transaction.
+        let is_on =
+            self.stream.foreign_keys.filter(|_| sent.iter().any(|it| needs_foreign_keys(it)));
+        let pragma = is_on.map(|is_on| {
+            let sql = format!("PRAGMA foreign_keys={};", if is_on { "ON" } else { "OFF" });
+            // As a bracket it is neither printed nor counted.
+            Statement { role: Role::Begin, ..Statement::new(sql, line) }
+        });
+        sent.splice(..0, &pragma);
+        let is_transaction = self.begun.is_some() || pragma.is_some();
+        self.exchange(&sent, is_transaction)?.map_or(Ok(()), |failure| {
+            self.drafted = self.done;
+            self.give_up(self.at_all(statements, &failure))
+        })
+    }
+
+    /// Sends a request to `/db/request`. The inner failure is that of the whole request.
+    fn exchange(
+        &mut self,
+        statements: &[&Statement],
+        is_transaction: bool,
+    ) -> Result<Option<Failure>, Failure> {
+        let mut batch = Batch::default();
+        statements.iter().for_each(|statement| batch.push(&statement.sql, "", statement.line));
+        let mut asked = self.asked.clone();
+        asked.extend(is_transaction.then(|| "transaction".to_owned()));
+        let is_read = statements.iter().all(|it| it.role == Role::Query);
+        let effect = if is_read { Effect::None } else { Effect::Some };
+        let parts = match batch.stream(self.session, "db/request", &asked, effect) {
+            Ok(parts) => parts,
+            Err(failure) => return Ok(Some(failure)),
+        };
+        let statement = |place: usize| statements[place.min(statements.len() - 1)];
+        let mut printer = Printer::default();
+        for part in parts {
+            let part = match part {
+                Ok(part) => part,
+                Err(failure) => return Ok(Some(failure)),
+            };
+            let results = match part.results_of(batch.len()) {
+                Ok(results) => results,
+                Err(failure) => return Ok(Some(failure)),
+            };
+            if is_transaction && let Some((place, why)) = results.failure() {
+                return self.fail(statement(place).line, &Failure::refused(why)).map(|()| None);
+            }
+            for (place, outcome) in results.numbered() {
+                self.print(&mut printer, outcome, statement(place))?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Prints a result, or a part of one.
+    fn print(
+        &mut self,
+        printer: &mut Printer,
+        outcome: &Outcome<'_>,
+        statement: &Statement,
+    ) -> Result<(), Failure> {
+        match outcome {
+            Outcome::Failed(why) => return self.fail(statement.line, &Failure::refused(why)),
+            _ if statement.role == Role::Rollback => self.drafted = self.done,
+            _ if statement.role.is_bracket() => {}
+            Outcome::Rows(rows) => {
+                self.progress.borrow_mut().take();
+                printing::print_rows(self.session, printer, &self.style, rows)?;
+            }
+            Outcome::Done(done) => printing::print_seconds(self.session, done.seconds),
+        }
+        let goes_on = matches!(outcome, Outcome::Rows(rows) if rows.goes_on);
+        if !goes_on && statement.role != Role::Query && !statement.role.is_bracket() {
+            self.drafted = Done { statements: self.drafted.statements + 1, line: statement.line };
+        }
+        Ok(())
+    }
+
+    /// Handles the error of one statement. Its transaction fails with it.
+    fn fail(&mut self, line: u64, failure: &Failure) -> Result<(), Failure> {
+        let mut failure = self.at(line, failure);
+        if self.begun.is_none() {
+            return self.give_up(failure);
+        }
+        failure.text.push_str(" (nothing of the transaction was done)");
+        self.give_up(failure)?;
+        (self.is_skipping, self.drafted) = (true, self.done);
+        if self.stream.is_open {
+            let rollback = [Statement::new("ROLLBACK".to_owned(), line)];
+            let ran = self.stream.run(&mut self.session.client, &rollback, OnError::Stop, &[]);
+            if ran.is_err() || self.stream.is_open {
+                let text = "the session is lost, so the rest of the script was not run";
+                return Err(self.at(line, &Failure::refused(text)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the lines of a whole request in its failure.
+    fn at_all(&self, statements: &[Statement], failure: &Failure) -> Failure {
+        let mut lines = statements.iter().filter(|it| !it.role.is_bracket()).map(|it| it.line);
+        let first = lines.next().unwrap_or(statements[0].line);
+        let text = match lines.next_back().filter(|last| *last != first) {
+            Some(last) => format!("lines {first} to {last}: {}", failure.text),
+            None => failure.text.clone(),
+        };
+        self.at(first, &Failure::new(failure.status, text))
+    }
+}
+
+/// Whether foreign keys matter to a statement, and it can run in the transaction that sets them.
+fn needs_foreign_keys(statement: &Statement) -> bool {
+    let is_apart = |first: &&str| {
+        ["ATTACH", "DETACH", "PRAGMA", "VACUUM"].iter().any(|word| first.eq_ignore_ascii_case(word))
+    };
+    statement.role != Role::Query && !scan::words(&statement.sql, 1).iter().any(is_apart)
+}

@@ -1,0 +1,235 @@
+//! A session on the server, over Hrana. It keeps what one connection of SQLite keeps.
+//!
+//! | file        | purpose                                                  |
+//! |-------------|----------------------------------------------------------|
+//! | `statement` | what a statement does to a session, and needs of it      |
+//! | `rows`      | gives rows the form of `/db/query`, which `output` reads |
+//! | `spool`     | holds an input that is checked before it runs            |
+
+mod rows;
+mod spool;
+mod statement;
+
+use serde::Deserialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use super::connection::{self, Answer, Body, Call, Client, Effect, Patience};
+use super::failure::{Failure, Status};
+use super::results::{Done, Received};
+pub(super) use spool::Spool;
+pub(super) use statement::{Need, Nesting, Role, Statement};
+
+/// Without it a new session enforces foreign keys, as libSQL's clients expect.
+const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
+
+/// In the refusal of a cluster that has a node of release 0.1.0.
+const NOT_UPGRADED: &str = "upgraded from release 0.1.0";
+
+/// In the error of a statement for which the user has no permission.
+const NOT_PERMITTED: &str = "needs the permission";
+
+/// The client's side of a session. The server begins it with the first request.
+#[derive(Default)]
+pub(super) struct Stream {
+    baton: Option<String>,
+    /// Whether a transaction is open, or is lost and not rolled back yet.
+    pub(super) is_open: bool,
+    /// Whether the server has said that it has no sessions.
+    pub(super) is_missing: bool,
+    /// Whether it may have temporary objects or pragmas, which a query outside it would miss.
+    has_state: bool,
+    /// The last `PRAGMA foreign_keys = ...` outside a transaction.
+    pub(super) foreign_keys: Option<bool>,
+    /// Words an HTTP error from its status line and its text, instead of the usual way.
+    word: Option<fn(&str, &str) -> String>,
+    last_insert_id: Option<i64>,
+}
+
+/// What happens after a statement of a request has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnError {
+    Stop,
+    GoOn,
+}
+
+/// Why a whole request has no results.
+pub(super) enum StreamError {
+    /// The server has no sessions. Nothing has run.
+    Missing,
+    /// The request exceeds a limit of the server. Nothing has run.
+    TooLarge(Failure),
+    Failed(Failure),
+}
+
+/// The result of a statement that has run.
+pub(super) enum Step {
+    /// A response of `/db/query` with one result.
+    Rows(Received),
+    Done(Done),
+    Failed(Failure),
+}
+
+#[derive(Deserialize)]
+struct Reply<'a> {
+    baton: Option<String>,
+    #[serde(borrow)]
+    results: (Item<Batch<'a>>, Item<Autocommit>),
+}
+
+#[derive(Deserialize)]
+struct Item<T> {
+    response: T,
+}
+
+#[derive(Deserialize)]
+struct Batch<'a> {
+    #[serde(borrow)]
+    result: Steps<'a>,
+}
+
+#[derive(Deserialize)]
+struct Steps<'a> {
+    #[serde(borrow)]
+    step_results: Vec<Option<&'a RawValue>>,
+    step_errors: Vec<Option<Fault>>,
+}
+
+#[derive(Deserialize)]
+struct Autocommit {
+    is_autocommit: bool,
+}
+
+#[derive(Deserialize)]
+struct Fault {
+    message: String,
+    code: String,
+}
+
+impl Stream {
+    pub(super) fn worded(word: fn(&str, &str) -> String) -> Stream {
+        Stream { word: Some(word), ..Stream::default() }
+    }
+
+    /// Whether a statement gives the same outside the session. There it has a read level, and its
+    /// rows are streamed.
+    pub(super) fn can_spare(&self, statement: &Statement) -> bool {
+        let is_free = !self.is_open && !self.has_state && statement.need.is_none();
+        match statement.role {
+            Role::Query => is_free,
+            Role::Show => is_free && self.baton.is_none(),
+            Role::Forbidden => !self.is_open,
+            _ => false,
+        }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.baton.is_some()
+    }
+
+    /// Runs statements in one request, and returns a step for each that has run. `asked` holds the
+    /// parameters of `/db/query` that shape results.
+    pub(super) fn run(
+        &mut self,
+        client: &mut Client,
+        statements: &[Statement],
+        on_error: OnError,
+        asked: &[String],
+    ) -> Result<Vec<Step>, StreamError> {
+        let is_read = !self.is_open && statements.iter().all(|it| it.role == Role::Query);
+        let effect = if is_read { Effect::None } else { Effect::Some };
+        let answer = post(client, &self.body(statements, on_error), effect);
+        let bytes = self.accept(answer.map_err(StreamError::Failed)?)?;
+        let odd = || {
+            let failure = Failure::not_of_this_api();
+            StreamError::Failed(if is_read { failure } else { connection::unknown(&failure.text) })
+        };
+        let reply: Reply<'_> = serde_json::from_slice(&bytes).map_err(|_| odd())?;
+        let (Item { response: batch }, Item { response: autocommit }) = reply.results;
+        // A null baton would make the next statement begin a new session unnoticed.
+        self.baton = Some(reply.baton.ok_or_else(odd)?);
+        if !self.is_open
+            && let [.., Statement { role: Role::ForeignKeys(is_on), .. }] = statements
+        {
+            self.foreign_keys = Some(*is_on);
+        }
+        self.is_open = !autocommit.is_autocommit;
+        self.has_state |= statements.iter().any(|it| it.need == Some(Need::State));
+        let steps = self.steps(batch.result, asked).ok_or_else(odd)?;
+        let is_stopped = on_error == OnError::Stop && matches!(steps.last(), Some(Step::Failed(_)));
+        if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(odd()) }
+    }
+
+    /// Ends the session, which rolls its transaction back. The next request begins a new one.
+    pub(super) fn close(&mut self, client: &mut Client) {
+        let Stream { baton, is_open, has_state, is_missing, word, .. } = std::mem::take(self);
+        (self.is_missing, self.word) = (is_missing, word);
+        if baton.is_some() && (is_open || has_state) {
+            let body = json!({"baton": baton, "requests": [{"type": "close"}]});
+            // If this fails, the server ends the session when it has been idle for too long.
+            post(client, body.to_string().as_bytes(), Effect::None).ok();
+        }
+    }
+
+    fn body(&self, statements: &[Statement], on_error: OnError) -> Vec<u8> {
+        let head = r#""requests":[{"type":"batch","batch":{"steps":["#;
+        let mut body = format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes();
+        for (place, statement) in statements.iter().enumerate() {
+            body.extend_from_slice(if place == 0 { b"{" } else { b",{" });
+            if let Some(last) = place.checked_sub(1).filter(|_| on_error == OnError::Stop) {
+                body.extend(format!(r#""condition":{{"type":"ok","step":{last}}},"#).as_bytes());
+            }
+            body.extend(br#""stmt":{"sql":"#);
+            serde_json::to_writer(&mut body, &statement.sql).expect("a Vec takes everything");
+            body.extend(b"}}");
+        }
+        body.extend(br#"]}},{"type":"get_autocommit"}]}"#);
+        body
+    }
+
+    /// Returns the body of a successful answer.
+    fn accept(&mut self, answer: Answer) -> Result<Vec<u8>, StreamError> {
+        let (status, lacks_route) = (answer.status, answer.lacks_route());
+        let answer = match self.word {
+            Some(word) => answer.worded(word),
+            None => answer.successful(),
+        };
+        let failure = match answer {
+            Ok(answer) => return answer.bytes().map_err(StreamError::Failed),
+            Err(failure) => failure,
+        };
+        let is_missing = lacks_route || (status == 503 && failure.text.contains(NOT_UPGRADED));
+        Err(match status {
+            _ if failure.status == Status::Unknown => StreamError::Failed(failure),
+            _ if is_missing && !self.is_open && !self.has_state => {
+                (self.is_missing, self.baton) = (true, None);
+                StreamError::Missing
+            }
+            413 => StreamError::TooLarge(failure),
+            _ => StreamError::Failed(failure),
+        })
+    }
+
+    fn steps(&mut self, all: Steps<'_>, asked: &[String]) -> Option<Vec<Step>> {
+        let form = rows::Form::of(asked);
+        let mut steps = Vec::with_capacity(all.step_results.len());
+        for pair in all.step_results.into_iter().zip(all.step_errors) {
+            steps.push(match pair {
+                (_, Some(Fault { message, code })) => {
+                    let is_denied = code == "SQLITE_AUTH" && message.contains(NOT_PERMITTED);
+                    let status = if is_denied { Status::Unauthorised } else { Status::Refused };
+                    Step::Failed(Failure::new(status, message))
+                }
+                (Some(result), None) => rows::step(result, form, &mut self.last_insert_id)?,
+                (None, None) => break,
+            });
+        }
+        Some(steps)
+    }
+}
+
+fn post(client: &mut Client, body: &[u8], effect: Effect) -> Result<Answer, Failure> {
+    let (headers, body) = (&[(FOREIGN_KEYS, "cluster".to_owned())], Body::Json(body));
+    let (target, patience) = ("v3/pipeline", Patience::Printing);
+    client.send(Call { method: "POST", target, headers, body, effect, patience })
+}
