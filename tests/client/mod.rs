@@ -10,6 +10,8 @@ mod node;
 pub(crate) mod program;
 mod pseudo;
 mod restore;
+#[cfg(test)]
+mod sessions;
 mod shell;
 mod sql;
 mod transcript;
