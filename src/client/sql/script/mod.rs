@@ -1,0 +1,282 @@
+//! `script` runs the statements of a file in one session, split as SQLite splits them.
+//!
+//! Only one request is in memory at a time. It holds statements that commit one by one, or as much
+//! of one transaction as fits. This file gathers the requests, and `sending` sends them.
+
+mod sending;
+
+use super::complain;
+use super::levels::Levels;
+use super::printing::Printing;
+use super::source::{self, Shown, Source};
+use crate::client::failure::{Failure, Status};
+use crate::client::output::Style;
+use crate::client::session::Session;
+use crate::client::sql_text::SqlText;
+use crate::client::stream::{Need, Nesting, Role, Spool, Statement, Stream};
+use crate::db::splitter::Statements;
+
+/// The SQL of a transaction in one request. The server never cuts a request short for another
+/// writer. It needs about three times the size in memory, and refuses more than 256 MiB.
+const TRANSACTION_BYTES_MAX: usize = 64 << 20;
+
+/// The statements of a transaction in one request: the server's default limit.
+const TRANSACTION_STATEMENTS_MAX: usize = 1_000_000;
+
+/// Limits of a request outside a transaction. Larger requests are no faster.
+const SHARED_STATEMENTS_MAX: usize = 256;
+const SHARED_BYTES_MAX: usize = 1 << 20;
+
+/// Help text below the options.
+const DETAILS: &str = "\
+Runs the file in one session, as `sqlite3 -bail` does: temporary tables,
+pragmas, savepoints and last_insert_rowid() last until its end.
+Stops at the first error, with FILE:LINE and status 1: what came before it is
+done. A transaction is done whole or not at all. One that is left open is rolled
+back, with status 1.
+A PRAGMA foreign_keys holds for the rest of the script, and for nobody else.
+";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(in crate::client) struct Script {
+    /// The file; - is standard input
+    file: String,
+    /// Run the file as one transaction, ignoring any BEGIN and COMMIT in it
+    #[arg(long)]
+    transaction: bool,
+    /// Continue after an error; the exit status is still 1
+    #[arg(long, conflicts_with = "transaction")]
+    keep_going: bool,
+    #[command(flatten)]
+    levels: Levels,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+/// Statements with their lines.
+type Input<'i> = dyn Iterator<Item = Result<(String, u64), Failure>> + 'i;
+
+/// The script's progress, reported on a signal.
+#[derive(Clone, Copy, Default)]
+struct Done {
+    statements: usize,
+    line: u64,
+}
+
+/// The state of a running script.
+struct Runner<'a> {
+    script: &'a Script,
+    session: &'a mut Session,
+    input: Box<Input<'a>>,
+    /// Whether reading the input may have to wait for its writer now.
+    may_wait: fn() -> bool,
+    stream: Stream,
+    style: Style,
+    asked: Vec<String>,
+    name: String,
+    /// The statements that are not sent yet, and the length of their SQL.
+    pending: Vec<Statement>,
+    pending_bytes: usize,
+    /// It shrinks when the server finds a request too large.
+    request_statements_max: usize,
+    nesting: Nesting,
+    /// The first line of the transaction that `pending` belongs to.
+    begun: Option<u64>,
+    /// Whether that transaction has failed, so that its other statements are left out.
+    is_skipping: bool,
+    done: Done,
+    /// `done` with the open transaction.
+    drafted: Done,
+    has_failed: bool,
+    progress: Shown,
+}
+
+impl Script {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let style = self.printing.style(session)?;
+        let mut asked = Vec::new();
+        self.levels.add_to(&mut asked)?;
+        self.printing.add_to(&style, &mut asked);
+        let source = Source::open(&self.file)?;
+        let progress = source.show(session.terminal, "running");
+        let (name, may_wait) = (source.name.clone(), source.may_wait);
+        let mut text = SqlText::new(source);
+        let mut statements = Statements::new(&mut text);
+        let input = std::iter::from_fn(|| {
+            let (next, line) = (statements.next().transpose()?, statements.line());
+            let unreadable = |error| source::unreadable(&format!("{name}:{line}"), &error);
+            Some(next.map(|sql| (sql, line)).map_err(unreadable))
+        });
+        let mut runner = Runner {
+            script: self,
+            session,
+            input: Box::new(input),
+            may_wait,
+            stream: Stream::default(),
+            style,
+            asked,
+            name: name.clone(),
+            pending: Vec::new(),
+            pending_bytes: 0,
+            request_statements_max: TRANSACTION_STATEMENTS_MAX,
+            nesting: Nesting::default(),
+            begun: None,
+            is_skipping: false,
+            done: Done::default(),
+            drafted: Done::default(),
+            has_failed: false,
+            progress,
+        };
+        let ran = runner.run();
+        runner.stream.close(&mut runner.session.client);
+        ran
+    }
+}
+
+impl Runner<'_> {
+    fn run(&mut self) -> Result<(), Failure> {
+        let mut last = 1;
+        while let Some(next) = self.input.next() {
+            let (sql, line) = match next {
+                Ok(next) => next,
+                Err(failure) if self.begun.is_some() => return Err(failure),
+                Err(failure) => return self.send().and(Err(failure)),
+            };
+            self.take(Statement::new(sql, line))?;
+            last = line;
+        }
+        match self.begun {
+            Some(_) if self.script.transaction => {
+                self.gather(Statement::new("COMMIT".to_owned(), last))?;
+            }
+            Some(line) => {
+                let text = "this transaction has no COMMIT: nothing of it was done";
+                return Err(self.at(line, &Failure::refused(text)));
+            }
+            None => self.send()?,
+        }
+        if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
+    }
+
+    fn take(&mut self, statement: Statement) -> Result<(), Failure> {
+        let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
+        let mistake = match statement.role {
+            Role::Begin | Role::Commit if is_whole => return Ok(()),
+            Role::Rollback if is_whole => {
+                "ROLLBACK is not allowed in a script run with --transaction"
+            }
+            // SQLite would ignore it, and a DROP TABLE after it could cascade.
+            Role::ForeignKeys(false)
+                if is_whole && is_open && self.stream.foreign_keys != Some(false) =>
+            {
+                "with --transaction, PRAGMA foreign_keys=OFF must come before all other statements"
+            }
+            Role::Begin if is_open => "cannot start a transaction within a transaction",
+            Role::Commit | Role::Rollback if !is_open => {
+                "no transaction is active: there was no BEGIN"
+            }
+            _ if is_open => return self.gather(statement),
+            Role::ForeignKeys(_) => return self.share(statement),
+            _ if is_whole || statement.role.begins() => return self.begin(statement),
+            _ => return self.share(statement),
+        };
+        if !is_open {
+            self.send()?;
+        }
+        self.give_up(self.at(statement.line, &Failure::refused(mistake)))
+    }
+
+    fn begin(&mut self, statement: Statement) -> Result<(), Failure> {
+        // Sending may find a server without sessions, whose check must know what comes next.
+        self.nesting.follow(&statement.role);
+        self.send()?;
+        (self.begun, self.nesting) = (Some(statement.line), Nesting::default());
+        if self.script.transaction {
+            self.gather(Statement::new("BEGIN".to_owned(), statement.line))?;
+        }
+        self.gather(statement)
+    }
+
+    /// Adds a statement that commits by itself.
+    fn share(&mut self, statement: Statement) -> Result<(), Failure> {
+        // Other statements may be slow, and --http-timeout counts for a whole request.
+        let is_quick = statement.role == Role::Insert || self.script.keep_going;
+        let is_alone = statement.need == Some(Need::State)
+            || matches!(statement.role, Role::Query | Role::Show | Role::Forbidden)
+            || matches!(statement.role, Role::ForeignKeys(_));
+        self.push(statement);
+        let is_full =
+            self.pending.len() >= SHARED_STATEMENTS_MAX || self.pending_bytes >= SHARED_BYTES_MAX;
+        if is_alone || is_full || !is_quick || (self.may_wait)() { self.send() } else { Ok(()) }
+    }
+
+    /// Adds a statement to the transaction.
+    fn gather(&mut self, statement: Statement) -> Result<(), Failure> {
+        self.nesting.follow(&statement.role);
+        if !self.is_skipping {
+            self.push(statement);
+        }
+        if !self.nesting.is_open() {
+            let sent = self.send();
+            (self.begun, self.is_skipping) = (None, false);
+            return sent;
+        }
+        let is_full = self.pending_bytes > TRANSACTION_BYTES_MAX
+            || self.pending.len() >= TRANSACTION_STATEMENTS_MAX;
+        if is_full { self.send() } else { Ok(()) }
+    }
+
+    fn push(&mut self, statement: Statement) {
+        self.pending_bytes += statement.sql.len();
+        self.pending.push(statement);
+    }
+
+    /// Reads the rest of the script, and refuses it if it needs the session that the server lacks.
+    fn check_rest(&mut self, unsent: &[Statement]) -> Result<(), Failure> {
+        // It is one request, which is one session on every server.
+        if self.script.transaction {
+            return Ok(());
+        }
+        let name = self.name.clone();
+        let mut has_written = false;
+        let mut check = |statement: &Statement, is_open: bool| {
+            // A transaction is one request too, so it knows what it has counted itself.
+            let is_known = is_open && has_written && statement.need == Some(Need::Counter);
+            has_written = is_open && (has_written || statement.role == Role::Insert);
+            let Some(need) = statement.need.filter(|_| !is_known) else { return Ok(()) };
+            Err(Failure::refused(format!(
+                "{name}:{}: {} needs a session, and this server has none, so nothing from line {} \
+                 on was run: upgrade all nodes, or run the file with --transaction",
+                statement.line,
+                need.in_words(),
+                unsent[0].line
+            )))
+        };
+        unsent.iter().try_for_each(|statement| check(statement, self.begun.is_some()))?;
+        let (mut spool, mut nesting) = (Spool::new()?, self.nesting.clone());
+        for next in &mut self.input {
+            let (sql, line) = next?;
+            spool.push(&(&sql, line))?;
+            let statement = Statement::new(sql, line);
+            nesting.follow(&statement.role);
+            check(&statement, nesting.is_open())?;
+        }
+        self.input = Box::new(spool.read()?);
+        Ok(())
+    }
+
+    /// Returns the failure. With `--keep-going`, an SQL error or refusal is only printed.
+    fn give_up(&mut self, failure: Failure) -> Result<(), Failure> {
+        if !self.script.keep_going || failure.status != Status::Refused {
+            return Err(failure);
+        }
+        complain(failure);
+        self.has_failed = true;
+        Ok(())
+    }
+
+    fn at(&self, line: u64, failure: &Failure) -> Failure {
+        Failure::new(failure.status, format!("{}:{line}: {}", self.name, failure.text))
+    }
+}
