@@ -71,6 +71,7 @@ use crate::tls::Caller;
 
 pub use guards::hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use guards::limits::Limits;
+pub(crate) use hrana::result::HranaResult;
 pub(crate) use offline::query_file;
 pub use queue::{QueueSettings, QueueThread};
 

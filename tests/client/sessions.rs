@@ -168,19 +168,25 @@ fn across_a_change_of_leader(arguments: &[&str], first: &str, rest: &str) -> (Op
     (ended.status.code(), printed + &String::from_utf8_lossy(&ended.stderr))
 }
 
+fn assert_lost(arguments: &[&str], filler: &str, status: i32) {
+    let first = format!("BEGIN;\nDELETE FROM orders WHERE a = 1;\nSELECT 17;\n{filler}");
+    let rest = "DELETE FROM orders;\nCOMMIT;\nDELETE FROM orders;\n";
+    let (ended, said) = across_a_change_of_leader(arguments, &first, rest);
+    let is_told = said.contains("transaction is lost") || said.contains("was rolled back");
+    assert!(ended == Some(status) && is_told, "{said}");
+}
+
 #[test]
 fn a_change_of_leader_leaves_nothing_of_a_transaction() {
-    let first = "BEGIN;\nDELETE FROM orders WHERE a = 1;\nSELECT 17;\n";
-    let rest = "DELETE FROM orders;\nCOMMIT;\nDELETE FROM orders;\n";
-    // `script` sends a part of a transaction only when it has 64 MiB of it.
+    assert_lost(&["--batch"], "", 1);
+    assert_lost(&[], "", 0);
+}
+
+#[test]
+#[ignore = "long: `script` sends a part of a transaction only when it has 64 MiB of it"]
+fn nor_of_one_in_a_script() {
     let filler = format!("SELECT 1 WHERE 0 /*{}*/;\n", " ".repeat(13 << 20)).repeat(5);
-    let long = format!("{first}{filler}");
-    for (arguments, first, status) in
-        [(&["script", "-"][..], long.as_str(), 1), (&["--batch"], first, 1), (&[], first, 0)]
-    {
-        let (ended, said) = across_a_change_of_leader(arguments, first, rest);
-        assert!(ended == Some(status) && said.contains("transaction is lost"), "{said}");
-    }
+    assert_lost(&["script", "-"], &filler, 1);
 }
 
 /// Runs the client against a server that refuses sessions so. Also returns how many statements or

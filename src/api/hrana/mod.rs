@@ -7,12 +7,14 @@
 //! | `stream` | runs the requests of one body in its session |
 //! | `baton` | the token that names a session between two requests |
 //! | `encode` | response bodies |
+//! | `result` | reads a result, for our own client |
 //!
 //! The leader serves every request, and runs all of it before it answers.
 
 mod baton;
 mod encode;
 pub(super) mod parse;
+pub(super) mod result;
 pub(super) mod routes;
 mod stream;
 

@@ -256,7 +256,7 @@ struct NamedArgument {
     value: Argument,
 }
 
-struct Argument(Value);
+pub(super) struct Argument(pub(super) Value);
 
 #[derive(Deserialize)]
 struct WireValue<'b> {

@@ -76,7 +76,13 @@ impl Api {
         Pipeline { baton, requests }: Pipeline,
         caller: &mut Caller,
     ) -> Result<Answered, StreamError> {
-        let wait_max = self.settings.apply_timeout;
+        // This keeps the session, so that the client can send less at a time.
+        let steps = |it: &Request| if let Request::Batch(steps) = it { steps.len() } else { 0 };
+        let (wait_max, steps_max) =
+            (self.settings.apply_timeout, self.settings.limits.statements_max);
+        if requests.iter().map(steps).sum::<usize>() > steps_max {
+            return Err(StreamError::TooManyStatements(steps_max));
+        }
         let run: Runner<'_> =
             &|session, steps, it| self.node.run_steps(session, steps, it, wait_max);
         let Some(baton) = baton else {

@@ -3,10 +3,8 @@
 //! | file        | purpose                                                  |
 //! |-------------|----------------------------------------------------------|
 //! | `statement` | what a statement does to a session, and needs of it      |
-//! | `rows`      | gives rows the form of `/db/query`, which `output` reads |
 //! | `spool`     | holds an input that is checked before it runs            |
 
-mod rows;
 mod spool;
 mod statement;
 
@@ -16,7 +14,8 @@ use serde_json::value::RawValue;
 
 use super::connection::{self, Answer, Body, Call, Client, Effect, Patience};
 use super::failure::{Failure, Status};
-use super::results::{Done, Received};
+use super::results::{Done, Place, Received};
+use crate::api::HranaResult;
 pub(super) use spool::Spool;
 pub(super) use statement::{Need, Nesting, Role, Statement};
 
@@ -211,7 +210,7 @@ impl Stream {
     }
 
     fn steps(&mut self, all: Steps<'_>, asked: &[String]) -> Option<Vec<Step>> {
-        let form = rows::Form::of(asked);
+        let query = asked.join("&");
         let mut steps = Vec::with_capacity(all.step_results.len());
         for pair in all.step_results.into_iter().zip(all.step_errors) {
             steps.push(match pair {
@@ -220,11 +219,26 @@ impl Stream {
                     let status = if is_denied { Status::Unauthorised } else { Status::Refused };
                     Step::Failed(Failure::new(status, message))
                 }
-                (Some(result), None) => rows::step(result, form, &mut self.last_insert_id)?,
+                (Some(result), None) => self.step(result, &query)?,
                 (None, None) => break,
             });
         }
         Some(steps)
+    }
+
+    /// A statement must print the same in and outside a session, so rows get the form of `/db/query`.
+    fn step(&mut self, result: &RawValue, query: &str) -> Option<Step> {
+        let found: HranaResult = serde_json::from_str(result.get()).ok()?;
+        if let Some(id) = &found.last_insert_rowid {
+            self.last_insert_id = Some(id.parse().ok()?);
+        }
+        if found.has_columns() {
+            let body = found.into_response(query)?;
+            return Some(Step::Rows(Received::of_part(body, Effect::None, Place::default())));
+        }
+        let seconds = found.seconds().filter(|_| query.split('&').any(|it| it == "timings"));
+        let rows_affected = Some(found.affected_row_count);
+        Some(Step::Done(Done { last_insert_id: self.last_insert_id, rows_affected, seconds }))
     }
 }
 

@@ -166,12 +166,6 @@ impl Runner<'_> {
             Role::Rollback if is_whole => {
                 "ROLLBACK is not allowed in a script run with --transaction"
             }
-            // SQLite would ignore it, and a DROP TABLE after it could cascade.
-            Role::ForeignKeys(false)
-                if is_whole && is_open && self.stream.foreign_keys != Some(false) =>
-            {
-                "with --transaction, PRAGMA foreign_keys=OFF must come before all other statements"
-            }
             Role::Begin if is_open => "cannot start a transaction within a transaction",
             Role::Commit | Role::Rollback if !is_open => {
                 "no transaction is active: there was no BEGIN"

@@ -41,8 +41,15 @@ impl Runner<'_> {
             let only_reads = |it: &Statement| it.role.is_bracket() || can_spare(it);
             let is_whole = !self.stream.is_open && !self.nesting.is_open();
             let commits = unsent.last().is_some_and(|it| it.role == Role::Commit);
-            if self.stream.is_missing || (is_whole && commits && unsent.iter().all(only_reads)) {
+            let switch = self.late_switch(unsent);
+            let is_plain = unsent.iter().all(only_reads) || switch.is_some();
+            if self.stream.is_missing || (is_whole && commits && is_plain) {
                 return self.send_plain(unsent).map(|()| unsent.len());
+            }
+            if let Some(line) = switch {
+                let text = "with --transaction, a file this large must set PRAGMA foreign_keys \
+                            before all other statements; nothing of it was done";
+                return Err(self.at(line, &Failure::refused(text)));
             }
             unsent.len()
         } else if self.stream.is_missing || can_spare(&unsent[0]) {
@@ -70,6 +77,16 @@ impl Runner<'_> {
             Err(StreamError::Failed(failure)) => return Err(self.at_all(statements, &failure)),
         }
         Ok(statements.len())
+    }
+
+    /// The line of a `PRAGMA foreign_keys` that must act inside the transaction of `--transaction`.
+    /// A session ignores it there, and a DROP TABLE after it could cascade. `/db/request` obeys it.
+    fn late_switch(&self, unsent: &[Statement]) -> Option<u64> {
+        let is_switch = |it: &&Statement| matches!(it.role, Role::ForeignKeys(is_on) if self.stream.foreign_keys != Some(is_on));
+        // Before the COMMIT alone, it has no statement to act on.
+        let before_others =
+            &unsent[..unsent.len().saturating_sub(2 * usize::from(!self.nesting.is_open()))];
+        before_others.iter().find(is_switch).filter(|_| self.script.transaction).map(|it| it.line)
     }
 
     fn print_steps(&mut self, statements: &[Statement], steps: &[Step]) -> Result<(), Failure> {
