@@ -7,6 +7,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use rusqlite::TransactionState;
 use rusqlite::config::DbConfig;
 use serde_json::json;
 
@@ -57,7 +58,7 @@ pub(crate) enum End {
     Open,
     /// The SQL has rolled it back.
     RolledBack,
-    /// A limit of the node has rolled it back, which the client's SQL does not expect.
+    /// The node has rolled it back, which the client's SQL does not expect.
     Aborted,
     /// Nothing has run, because the database has changed since the transaction read it.
     Stale,
@@ -198,6 +199,10 @@ impl Applier {
             }
             Err(stop) => return Err(stop.into_fault()),
         };
+        // The first words do not show every write: `WITH … DELETE`, or a pragma.
+        if self.served.is_read_only && self.has_written() {
+            return self.rollback().map(|()| Done::Failed(Failure::read_only()));
+        }
         self.note_rows(sql, total);
         let has_changed = self.writer.connection.total_changes() != total;
         let is_read = step.kind == Kind::Query && !has_changed && !scan::is_pragma(sql);
@@ -206,6 +211,13 @@ impl Applier {
             self.served.note(&step.statement, rows);
         }
         Ok(done)
+    }
+
+    fn has_written(&self) -> bool {
+        matches!(
+            self.writer.connection.transaction_state(None::<&str>),
+            Ok(TransactionState::Write)
+        )
     }
 
     /// Takes the session's state off the connection.

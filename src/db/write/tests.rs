@@ -7,6 +7,7 @@ use tempfile::TempDir;
 
 use super::apply::{Applier, Task};
 use super::base::{Base, Changed};
+use super::calls::{Call, End};
 use super::changes::{Chain, Encoder, PAGE_COUNT, without_counters};
 use super::draft::Step;
 use crate::command::{Batch, Stamp, Statement};
@@ -15,7 +16,9 @@ use crate::db::copies::snapshot::Limits;
 use crate::db::run::connection::WriterSettings;
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
+use crate::db::run::stepping::Results;
 use crate::db::run::vfs;
+use crate::db::session::{self, Context, Done, Failure};
 use crate::db::state_machine::{Options, StateMachine};
 use crate::raft::EntryId;
 
@@ -304,5 +307,29 @@ fn a_dump_of_a_newer_shell_may_create_the_table_of_counters() {
         db.load(script).unwrap();
         assert_eq!(db.count("sqlite_sequence"), 1);
         assert!(db.load("DELETE FROM sqlite_schema;").is_err());
+    }
+}
+
+fn call(statements: &[&str]) -> Call {
+    Call {
+        steps: statements.iter().map(|sql| session::Step::new(Statement::plain(*sql))).collect(),
+        succeeded: Vec::new(),
+        context: Context::default(),
+        opening: Vec::new(),
+        continues: false,
+        instructions_max: 0,
+        results: Results::default(),
+    }
+}
+
+/// A session with temporary tables runs such a transaction in the draft.
+#[test]
+fn a_read_only_transaction_in_the_draft_changes_nothing() {
+    for sql in ["WITH a AS (SELECT 1) DELETE FROM t", "PRAGMA user_version=7"] {
+        let mut db = Database::with("CREATE TABLE t AS SELECT 1 AS a");
+        let call = call(&["BEGIN READONLY", "SELECT * FROM t", sql, "COMMIT"]);
+        let (parts, all) = db.machine.draft_calls(&[(Stamp::default(), &call)]).unwrap();
+        assert_eq!(all[0].done[2..], [Done::Failed(Failure::read_only())], "{sql}");
+        assert_eq!((all[0].end, parts[0].has_changes), (End::Aborted, false), "{sql}");
     }
 }

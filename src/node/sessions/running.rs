@@ -324,7 +324,9 @@ impl Session {
         match end {
             End::Committed | End::RolledBack => self.transaction = Transaction::None,
             End::Open => self.transaction = Transaction::Writing(Arc::clone(&errand.ticket)),
-            End::Aborted => self.lose(lost(LOST, "a statement has exceeded a limit of the node")),
+            End::Aborted => {
+                self.lose(lost(LOST, "a statement has failed and could not be undone alone"))
+            }
             End::Stale => {}
         }
     }
