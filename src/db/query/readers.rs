@@ -19,7 +19,7 @@ use crate::db::run::fault::Fault;
 use crate::db::run::outcome::Outcome;
 use crate::db::run::{compile, connection};
 use crate::memory;
-use crate::os::lock;
+use crate::os::{self, lock};
 
 pub use super::reading::Reading;
 
@@ -113,7 +113,7 @@ impl Readers {
             connections_max,
             stopped: Arc::new(AtomicBool::new(false)),
             foreign_keys: AtomicBool::new(false),
-            epoch: Instant::now(),
+            epoch: os::now(),
         });
         Self { shared }
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::readers::{Gone, ReadError};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::memory;
-use crate::os::lock;
+use crate::os::{self, lock};
 
 /// Interval between checks for a client disconnect. Each check is a system call.
 const GONE_INTERVAL: Duration = Duration::from_millis(50);
@@ -156,7 +156,7 @@ impl Watch {
     }
 
     fn now(&self) -> u64 {
-        nanoseconds(self.epoch.elapsed()).max(1)
+        nanoseconds(os::since(self.epoch)).max(1)
     }
 }
 
