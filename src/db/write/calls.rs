@@ -12,6 +12,7 @@ use rusqlite::config::DbConfig;
 use serde_json::json;
 
 use super::apply::{Applied, Applier, Committed};
+use super::place::Place;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
@@ -19,7 +20,7 @@ use crate::db::run::instruction_limit::Ended;
 use crate::db::run::stepping::Results;
 use crate::db::session::{Context, Done, Failure, Kind, Step, Temporary};
 use crate::db::sql::scan;
-use crate::memory;
+use crate::{memory, os};
 
 /// The pragma that SQLite turns off at the end of each transaction.
 const DEFER: &str = "defer_foreign_keys";
@@ -123,6 +124,12 @@ impl Applier {
         let is_sweeping = self.is_sweeping();
         if called.end != End::Open {
             self.leave(&mut called)?;
+        }
+        // A rollback leaves its data in free pages, which must not reach the call's entry.
+        if let (Place::Draft(files, _), End::RolledBack | End::Aborted, false) =
+            (&self.place, called.end, call.continues)
+        {
+            os::lock(&files.draft).forget_written();
         }
         let is_logged =
             called.end == End::Committed || (called.end != End::Open && !call.continues);

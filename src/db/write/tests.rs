@@ -10,7 +10,7 @@ use super::base::{Base, Changed};
 use super::calls::{Call, End};
 use super::changes::{Chain, Encoder, PAGE_COUNT, without_counters};
 use super::draft::Step;
-use crate::command::{Batch, Stamp, Statement};
+use crate::command::{Batch, Stamp, Statement, Value};
 use crate::db::check::rehearse;
 use crate::db::copies::snapshot::Limits;
 use crate::db::run::connection::WriterSettings;
@@ -332,4 +332,27 @@ fn a_read_only_transaction_in_the_draft_changes_nothing() {
         assert_eq!(all[0].done[2..], [Done::Failed(Failure::read_only())], "{sql}");
         assert_eq!((all[0].end, parts[0].has_changes), (End::Aborted, false), "{sql}");
     }
+}
+
+/// SQLite does not journal free pages, so its rollback leaves in them what it has spilled.
+#[test]
+fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
+    let mut db = Database::with("CREATE TABLE t AS SELECT zeroblob(9e6) AS a; DELETE FROM t;");
+    let large = "INSERT INTO t VALUES(printf('%.*c', 12e6, 'Q'))";
+    let calls = [
+        call(&["INSERT INTO t VALUES('before')"]),
+        call(&["BEGIN", large, "ROLLBACK"]),
+        call(&["INSERT INTO t SELECT * FROM t", "SELECT * FROM pragma_integrity_check, t"]),
+    ];
+    let calls: Vec<_> = calls.iter().map(|call| (Stamp::default(), call)).collect();
+    let (mut all, mut bytes) = (Vec::new(), 0);
+    while all.len() < calls.len() {
+        let (parts, called) = db.machine.draft_calls(&calls[all.len()..]).unwrap();
+        bytes += parts.iter().map(|part| part.bytes().unwrap()).sum::<u64>();
+        all.extend(called);
+    }
+    assert!(bytes < 1_000, "the entries have {bytes} bytes");
+    let Done::Ran(read) = &all[2].done[1] else { panic!("{:?}", all[2].done) };
+    let expected = ["ok", "before", "ok", "before"].map(|text| Value::Text(text.to_owned()));
+    assert_eq!(read.rows.values, expected);
 }

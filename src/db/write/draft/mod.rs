@@ -166,6 +166,15 @@ impl Draft {
         (self.kept.pages, self.pages_min) = (self.pages, self.pages);
     }
 
+    /// Forgets the writes since the last `keep`. SQLite must have rolled all of them back.
+    pub(super) fn forget_written(&mut self) {
+        for (number, old) in std::mem::take(&mut self.written) {
+            let new = self.versions.remove(&number);
+            self.free.extend(new.map(|version| version.slot));
+            self.versions.extend(old.map(|version| (number, version)));
+        }
+    }
+
     /// Ends the batch and encodes its changes. Returns its step and whether any page changed.
     pub(super) fn take(&mut self, into: &mut dyn Write) -> io::Result<(Step, bool)> {
         self.keep();
