@@ -8,10 +8,11 @@ use oneshot::TryRecvError;
 use rusqlite::Connection;
 use serde_json::json;
 
+use super::history::TABLES;
 use super::node::Node;
 use super::random::Random;
 use crate::command::{Command, Stamp, Work};
-use crate::db::outcome::StatementResult;
+use crate::db::outcome::{Outcome, StatementResult};
 use crate::node::loads::{Replaces, Staged};
 use crate::node::messages::Event;
 use crate::node::proposals::{self, Proposal};
@@ -110,7 +111,7 @@ impl Clients {
         }
         if !self.has_table {
             let sql = "CREATE TABLE IF NOT EXISTS rows(id INTEGER PRIMARY KEY, n INTEGER, b TEXT)";
-            let reply = propose(inner, &json!([sql]).to_string());
+            let reply = propose(inner, &json!([&[sql], &TABLES[..]].concat()).to_string());
             self.waiting.push(Request::Table(reply));
         } else if random.chance(loads) {
             let upload = &mut self.file.as_slice();
@@ -146,7 +147,10 @@ impl Clients {
         match request {
             Request::Table(reply) => match reply.try_recv() {
                 Err(TryRecvError::Empty) => self.waiting.push(Request::Table(reply)),
-                Ok(Ok(_)) => self.has_table = true,
+                Ok(Ok(answer)) => {
+                    let has_failed = |it: &Outcome| matches!(it.result, StatementResult::Failed(_));
+                    self.has_table |= !answer.outcomes.iter().any(has_failed);
+                }
                 Ok(Err(_)) | Err(TryRecvError::Disconnected) => {}
             },
             Request::Insert { id, reply } => match reply.try_recv() {
@@ -230,6 +234,7 @@ fn make_file() -> Vec<u8> {
         CREATE TABLE rows(id INTEGER PRIMARY KEY, n INTEGER, b TEXT);
         INSERT INTO rows VALUES(1, 1, 'x'), (2, 1, 'y')";
     connection.execute_batch(sql).expect("it can be written");
+    connection.execute_batch(&TABLES.join(";")).expect("it can be written");
     connection.close().expect("nothing is in use");
     std::fs::read(path).expect("it is there")
 }

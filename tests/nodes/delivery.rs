@@ -55,8 +55,9 @@ impl World {
 
     fn arrive(&mut self, flight: Flight) {
         let Some(target) = self.target_of(&flight) else { return };
-        if self.nodes[target].paused_until > self.now {
-            self.flights.push(Flight { due: self.nodes[target].paused_until, ..flight });
+        let due = self.nodes[target].paused_until.max(self.nodes[target].deaf_until);
+        if due > self.now {
+            self.flights.push(Flight { due, ..flight });
             return;
         }
         self.enter(target);

@@ -3,22 +3,25 @@
 //! * Entries are applied in order. The database itself enforces this.
 //! * All nodes have the same state at the same index, also across restarts.
 //! * An acknowledged row is on every node that has applied its entry.
+//! * The accounts keep their sum, on every node and in every backup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rusqlite::{Connection, OpenFlags};
 
 use super::clients::Clients;
+use super::history::{History, READ};
 use super::node::Node;
 use crate::raft::Index;
 
 /// Number of indexes whose state is remembered.
 const REMEMBERED: usize = 20_000;
 
-/// Count of rows, their sizes, and a sum that depends on which row has which size.
-type State = (i64, i64, i64);
+/// Count of rows, their sizes, a sum that depends on which row has which size, and the list's hash.
+type State = ((i64, i64, i64), u64);
 
 /// The invariant checker and the states it has observed.
 #[derive(Default)]
@@ -27,6 +30,7 @@ pub(super) struct Laws {
     open: BTreeMap<usize, (PathBuf, Connection)>,
     /// Number of comparisons with the state of another node or incarnation.
     pub(super) compared: u64,
+    pub(super) history: History,
 }
 
 impl Laws {
@@ -35,31 +39,31 @@ impl Laws {
         self.open.remove(&place);
     }
 
-    /// Checks a node's state after a step of its writer.
-    pub(super) fn check(&mut self, node: &Node) {
+    /// Checks a node's state after a step of its writer. `before` was its file before that step.
+    pub(super) fn check(&mut self, node: &Node, before: &Path) {
         let Some(running) = &node.running else { return };
         let applied = running.parts.writer.applied();
-        let file = std::fs::metadata(running.parts.handle.inner.readers.path());
+        let path = running.parts.handle.inner.readers.path();
+        let file = std::fs::metadata(&path);
         let names = file.expect("the database exists").nlink();
         assert_eq!(names, 1, "a checkpoint of node {} would change a loaded file", node.place);
-        let state = self.ask(node, |connection| {
-            let sql =
-                "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";
-            // The table may not exist yet.
-            connection
-                .query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
-                .unwrap_or((-1, 0, 0))
-        });
+        let (state, list) = self.ask(node, state_of);
+        self.compare(applied, state, node.place);
+        // No copy from a peer is newer than all states so far, so there a new file is a restore.
+        self.history.observe(applied, list, path != before);
+    }
+
+    /// Compares the state of a node or its backup with that of all others after the same entry.
+    pub(super) fn compare(&mut self, applied: Index, state: State, place: usize) {
         match self.states.get(&applied) {
             Some((known, other)) => {
                 assert!(
                     *known == state,
-                    "after entry {applied} node {other} had {known:?}, and node {} has {state:?}",
-                    node.place
+                    "after entry {applied} node {other} had {known:?}, and node {place} has {state:?}"
                 );
                 self.compared += 1;
             }
-            None => drop(self.states.insert(applied, (state, node.place))),
+            None => drop(self.states.insert(applied, (state, place))),
         }
         while self.states.len() > REMEMBERED {
             self.states.pop_first();
@@ -97,4 +101,15 @@ impl Laws {
         }
         question(&self.open[&node.place].1)
     }
+}
+
+/// Returns the state and the list of a database, and checks the sum of its accounts.
+pub(super) fn state_of(connection: &Connection) -> (State, String) {
+    let sql = "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";
+    // The tables may not exist yet.
+    let rows = connection.query_row(sql, [], |row| row.try_into()).unwrap_or((-1, 0, 0));
+    let (list, sum): (String, i64) =
+        connection.query_row(READ, [], |row| row.try_into()).unwrap_or_default();
+    assert!(sum == 0, "half a transfer is in the database: the accounts sum to {sum}");
+    ((rows, BuildHasherDefault::<DefaultHasher>::default().hash_one(&list)), list)
 }

@@ -2,18 +2,24 @@
 //! SQLite files are real. The clock, network and machines are simulated.
 //!
 //! A node's threads take turns in random order. Nodes crash between turns or during a write and
-//! restart from their files. Meanwhile clients insert rows and restore one file repeatedly. `laws`
-//! checks the invariants after each writer turn. At the end all faults stop and the nodes must
-//! converge.
+//! restart from their files. Meanwhile clients insert rows, run transactions, take backups and
+//! restore one file repeatedly. `laws` checks the invariants after each writer turn, and `history`
+//! checks each answer of a transaction. At the end all faults stop. The nodes must then converge,
+//! and every client must get its answer.
 
+mod backups;
 mod clients;
 mod delivery;
+mod history;
 mod laws;
 mod network;
 mod node;
 mod plan;
 mod runs;
+mod scripts;
+mod transactions;
 mod trouble;
+mod visits;
 mod world;
 
 use crate::chance as random;

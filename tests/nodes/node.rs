@@ -8,18 +8,18 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::Receiver;
 use tempfile::TempDir;
 
+use super::backups::{Backup, open, read_all};
 use super::network::{Copy, Flight, Said, Speaker, Wire, Wish, Wishes};
 use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
-use crate::db::pages::{Journal, Pages};
-use crate::db::snapshot::{self, Limits};
+use crate::db::snapshot::Limits;
 use crate::node::assembly::{Ends, Parts, assemble};
 use crate::node::bodies::Claims;
 use crate::node::directory::Directory;
-use crate::node::messages::{Order, Pinned};
+use crate::node::messages::Pinned;
 use crate::node::peer_requests::Gate;
 use crate::node::settings::{ClusterSettings, Settings};
 use crate::node::start::begin;
@@ -33,7 +33,7 @@ use crate::transport::{APPEND_BYTES_MAX, BodySource, gather};
 pub(super) const ELECTION: u64 = 1_000;
 
 /// A snapshot requested from the writer.
-type Pinning = Receiver<Result<Pinned, Fault>>;
+pub(super) type Pinning = Receiver<Result<Pinned, Fault>>;
 
 /// A peer that is waiting for this node's response.
 pub(super) struct Asker {
@@ -53,6 +53,7 @@ pub(super) struct Running {
     pub(super) askers: Vec<Asker>,
     /// Snapshots requested from the writer, with their recipients.
     copies: Vec<(NodeId, Term, Pinning)>,
+    pub(super) backup: Option<Backup>,
     pub(super) next_tick: u64,
     /// The writer is running a statement or waiting for the disk until this time.
     pub(super) busy_until: u64,
@@ -65,7 +66,7 @@ pub(super) struct Node {
     pub(super) place: usize,
     pub(super) address: String,
     folder: PathBuf,
-    home: TempDir,
+    pub(super) home: TempDir,
     /// The incarnation number, incremented at each start.
     pub(super) life: u64,
     pub(super) running: Option<Running>,
@@ -73,6 +74,8 @@ pub(super) struct Node {
     pub(super) clock_offset: u64,
     pub(super) free_bytes: u64,
     pub(super) paused_until: u64,
+    /// It runs and sends, and gets no message before this time.
+    pub(super) deaf_until: u64,
     /// Maximum duration of a sync in milliseconds.
     pub(super) sync_time: u64,
 }
@@ -92,6 +95,7 @@ impl Node {
             clock_offset,
             free_bytes: u64::MAX,
             paused_until: 0,
+            deaf_until: 0,
             sync_time: 0,
         }
     }
@@ -147,6 +151,7 @@ impl Node {
             wishes,
             askers: Vec::new(),
             copies: Vec::new(),
+            backup: None,
             next_tick: now,
             busy_until: 0,
             is_amid_statement: false,
@@ -227,7 +232,7 @@ impl Node {
                     None => continue,
                 },
                 Wish::Copy(term) => {
-                    running.begin_copy(to, term);
+                    running.copies.push((to, term, running.pin()));
                     continue;
                 }
                 Wish::Probe => Said::Probe,
@@ -252,14 +257,6 @@ impl Running {
         crate::transport::Events::append_ended(&*self.gate, to);
     }
 
-    fn begin_copy(&mut self, to: NodeId, term: Term) {
-        let inner = &self.parts.handle.inner;
-        let connection = snapshot::connect(&inner.readers.path()).expect("the database opens");
-        let (reply, pinned) = bounded(1);
-        inner.orders.send(Order::Pin { connection, reply }).expect("the writer is there");
-        self.copies.push((to, term, pinned));
-    }
-
     fn finished_copies(&mut self, now: u64, from: &Speaker) -> Vec<Flight> {
         let mut flights = Vec::new();
         let copies = std::mem::take(&mut self.copies);
@@ -269,15 +266,12 @@ impl Running {
                 continue;
             };
             let Pinned { snapshot, standing } = pinned.expect("a snapshot can be pinned");
-            let mut bytes = Vec::new();
-            let pages = Pages::new(snapshot, Journal::Wal);
-            pages.expect("there are pages").read_to_end(&mut bytes).expect("they can be read");
             let said = Said::Copy(Copy {
                 term,
                 last: standing.applied,
                 membership: standing.membership.clone(),
                 settings: standing.encode(),
-                bytes: bytes.into(),
+                bytes: read_all(open(snapshot)).into(),
             });
             let address = lock(&self.wishes).address_of(&to);
             flights.push(Flight { due: now, from: from.clone(), to, address, back: None, said });

@@ -53,9 +53,19 @@ const SEEDS_MAX: u64 = 20;
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_is_found() {
-    for (flaw, first) in [(Flaw::AnswersForVoid, 1), (Flaw::UsedFileStaysBody, 1)] {
+    // The words name the check, so that a failure with another cause does not count.
+    for (flaw, first, words) in [
+        (Flaw::AnswersForVoid, 1, "was acknowledged"),
+        (Flaw::UsedFileStaysBody, 1, "would change a loaded file"),
+        (Flaw::WritesOnStaleRead, 3, "and wrote after"),
+        (Flaw::ShowsUncommitted, 1, "has read what is not committed"),
+        (Flaw::CommitAnsweredEarly, 1, "was acknowledged, and no node has it"),
+        (Flaw::LostSlipsIntoAutocommit, 1, "half a transfer"),
+        (Flaw::UnknownCountsAsLost, 1, "was rolled back, and it is there"),
+    ] {
         plant(Some(flaw));
-        let found = (first..first + SEEDS_MAX).find_map(|seed| Some((seed, run(seed).err()?)));
+        let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(words))?));
+        let found = (first..first + SEEDS_MAX).find_map(finds);
         plant(None);
         let (seed, text) = found.unwrap_or_else(|| panic!("{flaw:?} is not found"));
         println!("{flaw:?}: by seed {seed}: {}", text.lines().next().unwrap_or_default());

@@ -8,9 +8,21 @@ use super::world::World;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::{Event, Order};
 
+/// How much more likely a deaf leader is at a COMMIT than a partition at any step.
+const AMID_COMMIT: u64 = 20;
+
 impl World {
     fn happens(&mut self, in_a_million: u64) -> bool {
         self.random.below(1_000_000) < in_a_million
+    }
+
+    /// Delays all messages to a leader that has a COMMIT. Its entry gets out, and it cannot learn
+    /// the outcome. A cut link never does that, because it lets answers through.
+    pub(super) fn trouble_commit(&mut self, at: usize) {
+        if self.now < self.plan.length && self.happens(self.plan.partitions * AMID_COMMIT) {
+            self.nodes[at].deaf_until = self.now + self.random.between(1, 5 * ELECTION);
+            self.count("leaders deaf amid a COMMIT");
+        }
     }
 
     /// Injects faults and operator actions at the rates of the plan.

@@ -11,6 +11,7 @@ use super::network::{Flight, Said};
 use super::node::{Asker, ELECTION, Node};
 use super::plan::Plan;
 use super::random::{Random, place};
+use super::transactions::Transactions;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::Event;
 use crate::os::simulated::{self, Machine};
@@ -38,16 +39,20 @@ pub(super) struct World {
     /// Pairs of nodes whose link is cut.
     pub(super) cut: BTreeSet<(usize, usize)>,
     pub(super) heals_at: u64,
-    clients: Clients,
+    pub(super) clients: Clients,
+    pub(super) transactions: Transactions,
+    /// No backup begins before this time.
+    pub(super) backs_up_at: u64,
     /// The highest log index seen so far.
     last: Index,
-    laws: Laws,
+    pub(super) laws: Laws,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
 
 impl Drop for World {
     fn drop(&mut self) {
         // Close the nodes' files while the simulated machine is still installed.
+        (0..self.nodes.len()).for_each(|at| self.transactions.cut_off(at));
         self.nodes.clear();
         simulated::set(None);
     }
@@ -75,6 +80,8 @@ impl World {
             cut: BTreeSet::new(),
             heals_at: 0,
             clients,
+            transactions: Transactions::new(seed),
+            backs_up_at: 0,
             last: 0,
             laws: Laws::default(),
             counts: BTreeMap::new(),
@@ -137,7 +144,8 @@ impl World {
             leads |= board.consensus.is_leading();
             ends.insert(raft.last);
         }
-        leads && ends.len() == 1 && self.clients.has_table() && self.clients.is_quiet()
+        let is_quiet = self.clients.is_quiet() && self.transactions.waiting() == 0;
+        leads && ends.len() == 1 && self.clients.has_table() && is_quiet
     }
 
     fn describe(&self) -> String {
@@ -158,8 +166,8 @@ impl World {
             )
         };
         let nodes: Vec<String> = self.nodes.iter().map(describe).collect();
-        let clients = self.clients.describe();
-        format!("{}\n{clients}\n{:?}", nodes.join("\n"), self.plan)
+        let (clients, open) = (self.clients.describe(), self.transactions.waiting());
+        format!("{}\n{clients}, and {open} transactions\n{:?}", nodes.join("\n"), self.plan)
     }
 
     fn step(&mut self) {
@@ -191,6 +199,7 @@ impl World {
             self.nodes.iter().for_each(|node| self.laws.audit(node, &self.clients));
         }
         self.let_in(asked);
+        self.transact();
     }
 
     /// Steps a node's consensus thread, links, pending responses and writer.
@@ -231,6 +240,7 @@ impl World {
             self.reply(&speaker, &who, Said::Answer { message, is_append });
         }
         self.writer_turn(at);
+        self.back_up(at);
     }
 
     fn writer_turn(&mut self, at: usize) {
@@ -261,17 +271,18 @@ impl World {
         let is_killed = now < self.plan.length
             && self.random.below(1_000_000) < self.plan.kills * self.plan.torn / 100;
         let kill_after = is_killed.then(|| self.random.between(1, 12));
+        let file = running.parts.handle.inner.readers.path();
         let is_killed = self.nodes[at].writer_turn(kill_after);
+        self.laws.check(&self.nodes[at], &file);
         if is_killed {
             self.count("kills amid a write");
             self.kill(at);
-        } else {
-            self.laws.check(&self.nodes[at]);
         }
     }
 
     pub(super) fn kill(&mut self, at: usize) {
         self.laws.forget(at);
+        self.transactions.cut_off(at);
         let own = self.nodes[at].speaker().expect("it runs");
         let running = self.nodes[at].running.as_mut().expect("it runs");
         for Asker { who, is_append, .. } in std::mem::take(&mut running.askers) {

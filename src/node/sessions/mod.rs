@@ -15,7 +15,7 @@
 //! # Invariants
 //!
 //! * **No client sees data of an entry that may still be lost.**
-//! * **A transaction is one entry**, and a rollback leaves nothing of it in any entry.
+//! * **A transaction is one entry**, and a rollback of all of it leaves nothing in any entry.
 //! * **A lost transaction stays lost.** Every statement fails until the client rolls back.
 //! * **A COMMIT whose outcome is unknown is reported as that.**
 

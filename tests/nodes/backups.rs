@@ -1,0 +1,75 @@
+//! Backups: snapshots that stay pinned for a while, and are then compared with their entry's state.
+
+use std::io::Read as _;
+
+use crossbeam_channel::bounded;
+use rusqlite::Connection;
+
+use super::laws::state_of;
+use super::node::{Pinning, Running};
+use super::world::World;
+use crate::db::pages::{Journal, Pages};
+use crate::db::snapshot::{self, Snapshot};
+use crate::node::messages::{Order, Pinned};
+use crate::raft::Index;
+
+/// Milliseconds that a snapshot stays pinned at most. Several transactions commit meanwhile.
+const PINNED_MAX: u64 = 1_000;
+
+/// The next backup waits a millisecond for this many bytes, so a large database costs little CPU.
+const BYTES_PER_MILLISECOND: u64 = 500;
+
+pub(super) enum Backup {
+    Asked(Pinning),
+    Open { index: Index, pages: Box<Pages>, until: u64 },
+}
+
+impl Running {
+    /// Asks the writer for a snapshot.
+    pub(super) fn pin(&self) -> Pinning {
+        let inner = &self.parts.handle.inner;
+        let connection = snapshot::connect(&inner.readers.path()).expect("the database opens");
+        let (reply, pinned) = bounded(1);
+        inner.orders.send(Order::Pin { connection, reply }).expect("the writer is there");
+        pinned
+    }
+}
+
+pub(super) fn open(snapshot: Snapshot) -> Pages {
+    Pages::new(snapshot, Journal::Wal).expect("there are pages")
+}
+
+pub(super) fn read_all(mut pages: Pages) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    pages.read_to_end(&mut bytes).expect("pages can be read");
+    bytes
+}
+
+impl World {
+    /// Begins, opens or finishes a node's backup.
+    pub(super) fn back_up(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        let Some(running) = &mut node.running else { return };
+        running.backup = match running.backup.take() {
+            None if self.now >= self.backs_up_at && self.random.chance(10) => {
+                self.backs_up_at = self.now + PINNED_MAX;
+                Some(Backup::Asked(running.pin()))
+            }
+            Some(Backup::Asked(pinning)) if !pinning.is_empty() => {
+                let pinned = pinning.recv().expect("it is there");
+                let Pinned { snapshot, standing } = pinned.expect("a snapshot can be pinned");
+                self.backs_up_at += snapshot.bytes() / BYTES_PER_MILLISECOND;
+                let (index, pages) = (standing.applied.index, Box::new(open(snapshot)));
+                Some(Backup::Open { index, pages, until: self.now + self.random.below(PINNED_MAX) })
+            }
+            Some(Backup::Open { index, pages, until }) if self.now >= until => {
+                let file = node.home.path().join("backup");
+                std::fs::write(&file, read_all(*pages)).expect("a file can be written");
+                let copy = Connection::open(format!("file:{}?immutable=1", file.display()));
+                self.laws.compare(index, state_of(&copy.expect("a backup opens")).0, at);
+                return self.count("backups");
+            }
+            other => other,
+        };
+    }
+}

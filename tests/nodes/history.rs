@@ -1,0 +1,175 @@
+//! Checks what transactions report against the states that the nodes have applied.
+//!
+//! Every transaction reads one list and appends items of its own to it. So the list spells out the
+//! serial order, and each read names the state that it has seen. A restore empties the list.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::raft::Index;
+
+/// The tables of transactions. The restored file has them in the same first state.
+pub(super) const TABLES: [&str; 3] = [
+    "CREATE TABLE IF NOT EXISTS accounts AS SELECT column1 AS id, 0 AS balance \
+     FROM (VALUES (0), (1), (2))",
+    "CREATE TABLE IF NOT EXISTS ballast(id INTEGER PRIMARY KEY, bytes)",
+    "CREATE TABLE IF NOT EXISTS list AS SELECT '' AS items",
+];
+
+/// Returns the list, and the sum of the accounts, which is always 0.
+pub(super) const READ: &str = "SELECT items, (SELECT sum(balance) FROM accounts) FROM list";
+
+/// What a client was told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Committed,
+    /// It was rolled back or lost, or its client has never sent COMMIT.
+    Absent,
+    Unknown,
+}
+
+/// What a client knows of its transaction.
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    pub(super) id: u64,
+    /// The place of the newest state when it began.
+    pub(super) began: usize,
+    /// The list that it has read, without its own items.
+    read: Option<String>,
+    /// The items that it has appended and not taken back.
+    pub(super) own: String,
+    /// The entry that its last answer has waited for, or 0.
+    pub(super) entry: Index,
+    /// Whether it has asked for the right to write. A deposed leader may then show it an old state.
+    pub(super) is_in_draft: bool,
+}
+
+/// Where a transaction is in the serial order.
+struct Place {
+    /// The first state that holds it.
+    state: usize,
+    /// Its items in that state's list.
+    items: Range<usize>,
+}
+
+#[derive(Default)]
+pub(super) struct History {
+    /// Each list that was the newest in the cluster, the oldest first.
+    states: Vec<String>,
+    applied: Index,
+    /// Entries that were applied in one turn with a restore. Nobody has seen their state.
+    unseen: Vec<Range<Index>>,
+    places: BTreeMap<u64, Place>,
+    ended: BTreeMap<u64, (Record, Outcome)>,
+}
+
+/// The item that step `step` of a transaction appends.
+pub(super) fn item(id: u64, step: usize) -> String {
+    format!("{id}.{step} ")
+}
+
+impl History {
+    pub(super) fn begin(&self, id: u64) -> Record {
+        Record { id, began: self.states.len().saturating_sub(1), ..Record::default() }
+    }
+
+    /// Takes in a node's list after a turn of its writer.
+    pub(super) fn observe(&mut self, applied: Index, list: String, has_restored: bool) {
+        if applied <= self.applied {
+            return;
+        }
+        let entries = std::mem::replace(&mut self.applied, applied) + 1..applied;
+        let before = self.states.last().filter(|_| !has_restored).map_or("", String::as_str);
+        assert!(list.starts_with(before), "entry {applied} turns [{before}] into [{list}]");
+        let (state, mut end) = (self.states.len(), before.len());
+        let id_of = |item: &str| item.split('.').next().and_then(|id| id.parse::<u64>().ok());
+        let items: Vec<&str> = list[end..].split_inclusive(' ').collect();
+        let mut ids = Vec::new();
+        for own in items.chunk_by(|one, next| id_of(one) == id_of(next)) {
+            let (id, start) = (id_of(own[0]).expect("it is an item"), end);
+            end += own.concat().len();
+            let earlier = self.places.insert(id, Place { state, items: start..end });
+            assert!(earlier.is_none(), "transaction {id} is there twice, or in parts");
+            ids.push(id);
+        }
+        self.unseen.extend(has_restored.then_some(entries));
+        if has_restored || self.states.last() != Some(&list) {
+            self.states.push(list);
+        }
+        ids.into_iter().for_each(|id| self.judge(id));
+    }
+
+    /// Checks a list at the moment when a client gets it.
+    pub(super) fn read(&self, record: &mut Record, list: &str) {
+        let Record { id, own, .. } = &*record;
+        let Some(others) = list.strip_suffix(own.as_str()) else {
+            panic!("transaction {id} does not see its own [{own}] in [{list}]")
+        };
+        if let Some(first) = &record.read {
+            assert!(first == others, "transaction {id} has read two states: [{first}], [{others}]");
+            return;
+        }
+        assert!(
+            self.has_had(record, others, 0),
+            "transaction {id} has read what is not committed: [{others}]"
+        );
+        record.read = Some(others.to_owned());
+        if !record.is_in_draft {
+            self.check_fresh(record);
+        }
+    }
+
+    fn check_fresh(&self, record: &Record) {
+        let Record { id, read: Some(list), began, .. } = record else { return };
+        assert!(
+            self.has_had(record, list, *began),
+            "transaction {id} has read a state from before it began: [{list}]"
+        );
+    }
+
+    /// Whether `list` was the state between two transactions, at the place `since` or later.
+    fn has_had(&self, record: &Record, list: &str, since: usize) -> bool {
+        let follows = |place: &Place| place.state > since && self.before(place) == list;
+        self.states[since..].iter().rev().any(|state| state == list)
+            || self.places.values().any(follows)
+            || self.is_unseen(record)
+    }
+
+    fn before(&self, place: &Place) -> &str {
+        &self.states[place.state][..place.items.start]
+    }
+
+    fn is_unseen(&self, record: &Record) -> bool {
+        self.unseen.iter().any(|entries| entries.contains(&record.entry))
+    }
+
+    /// Checks a transaction at the moment when its client learns the outcome.
+    pub(super) fn end(&mut self, record: Record, outcome: Outcome) {
+        let id = record.id;
+        if outcome == Outcome::Committed {
+            let is_there = record.own.is_empty() || self.places.contains_key(&id);
+            assert!(
+                is_there || self.is_unseen(&record),
+                "transaction {id} was acknowledged, and no node has it"
+            );
+            self.check_fresh(&record);
+        }
+        self.ended.insert(id, (record, outcome));
+        self.judge(id);
+    }
+
+    /// Compares a transaction in the list with its client's record, once both are known.
+    fn judge(&self, id: u64) {
+        let (Some(place), Some((record, outcome))) = (self.places.get(&id), self.ended.get(&id))
+        else {
+            return;
+        };
+        assert!(*outcome != Outcome::Absent, "transaction {id} was rolled back, and it is there");
+        let items = &self.states[place.state][place.items.clone()];
+        assert!(items == record.own, "transaction {id} wrote [{}], not [{items}]", record.own);
+        let before = self.before(place);
+        if let Some(read) = &record.read {
+            assert!(read == before, "transaction {id} read [{read}], and wrote after [{before}]");
+        }
+    }
+}

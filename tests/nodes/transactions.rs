@@ -1,0 +1,256 @@
+//! Simulated clients that hold transactions open across requests.
+
+use std::time::Duration;
+
+use super::history::{Outcome, Record};
+use super::node::Node;
+use super::random::{Random, place};
+use super::scripts::{self, Act, Script};
+use super::visits::{Request, no_answer};
+use super::world::World;
+use crate::command::{Statement, Value};
+use crate::db::session::{Condition, Context, Done, Step};
+use crate::node::requests::ProposeError;
+use crate::node::sessions::errand::{LOST, lost};
+use crate::node::sessions::running::SessionError;
+use crate::node::sessions::session::Session;
+use crate::node::sessions::table::SessionKey;
+use crate::node::sessions::tenure::SessionLimits;
+
+/// Milliseconds that a client usually thinks at most. About a round trip, so that calls meet
+/// entries in flight.
+const THINK_MAX: u64 = 30;
+
+/// Milliseconds for which a transaction may idle while a write waits. A short run has to reach it.
+const BLOCKING_IDLE_MAX: u64 = 400;
+
+/// The clients, and what the plan says of them.
+pub(super) struct Transactions {
+    /// Apart from the world's, so that a change here leaves the plan of each seed as it is.
+    random: Random,
+    clients_max: usize,
+    limits: SessionLimits,
+    open: Vec<Client>,
+    last_id: u64,
+}
+
+struct Client {
+    record: Record,
+    /// The statements that have no answer yet.
+    script: Script,
+    /// Statements in one request. Each runs only if the one before has succeeded.
+    at_once: usize,
+    /// Whether it goes on to its COMMIT after an error.
+    is_careless: bool,
+    /// Whether it was told that its transaction is lost.
+    is_lost: bool,
+    outcome: Outcome,
+    /// The length of its own items at its savepoint.
+    saved: usize,
+    key: Option<SessionKey>,
+    request: Option<Request>,
+    thinks_until: u64,
+}
+
+impl Transactions {
+    pub(super) fn new(seed: u64) -> Self {
+        let mut random = Random::new(super::random::mix(seed));
+        let times = |factor| Some(Duration::from_millis(factor * BLOCKING_IDLE_MAX));
+        // Without a limit for idling, only the limits for blocking let a waiting write through.
+        let idle_max = times(3).filter(|_| random.chance(300));
+        let limits =
+            SessionLimits { idle_max, blocking_idle_max: times(1), blocking_max: times(2) };
+        let clients_max = place(random.between(2, 5));
+        Self { random, clients_max, limits, open: Vec::new(), last_id: 0 }
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Ends the requests that a node runs, before it is killed.
+    pub(super) fn cut_off(&mut self, at: usize) {
+        for client in &mut self.open {
+            if client.request.take_if(|request| request.at == at).is_some() {
+                client.fail(&no_answer());
+            }
+        }
+    }
+}
+
+impl World {
+    /// Lets each client go on. New ones come until the faults stop.
+    pub(super) fn transact(&mut self) {
+        let Transactions { random, clients_max, open, last_id, .. } = &mut self.transactions;
+        let has_room = open.len() < *clients_max && self.now < self.plan.length;
+        if has_room && self.clients.has_table() && random.chance(50) {
+            *last_id += 1;
+            let script = scripts::draw(*last_id, random, self.plan.large);
+            open.push(Client::new(self.laws.history.begin(*last_id), script, random));
+        }
+        for mut client in std::mem::take(open) {
+            self.serve(&mut client);
+            if client.script.is_empty() {
+                self.count(match client.outcome {
+                    Outcome::Committed => "transactions committed",
+                    Outcome::Unknown => "transactions of unknown outcome",
+                    Outcome::Absent if client.is_lost => "transactions lost",
+                    Outcome::Absent => "transactions rolled back, and single reads",
+                });
+                self.laws.history.end(client.record, client.outcome);
+            } else {
+                self.transactions.open.push(client);
+            }
+        }
+    }
+
+    fn serve(&mut self, client: &mut Client) {
+        if client.script.is_empty() || client.thinks_until > self.now {
+            return;
+        }
+        let Some(mut request) = client.request.take().or_else(|| self.send_next(client)) else {
+            return;
+        };
+        self.enter(request.at);
+        let (node, random) = (&self.nodes[request.at], &mut self.transactions.random);
+        let handle = &node.running.as_ref().expect("a kill ends its requests").parts.handle;
+        let polled =
+            if node.paused_until > self.now { Ok(false) } else { request.poll(&handle.inner) };
+        let vanishes = random.chance(if matches!(polled, Ok(false)) { 1 } else { 8 });
+        match polled {
+            Ok(false) if vanishes => client.fail(&no_answer()),
+            Ok(false) => return client.request = Some(request),
+            Err(error) => client.fail(&error),
+            Ok(true) => {
+                let Request { session, progress, entry, .. } = request;
+                client.key = (!session.is_portable()).then(|| handle.keep_session(session, None));
+                client.record.is_in_draft |= entry.is_some();
+                client.record.entry = entry.unwrap_or_default();
+                self.take_results(client, &progress.done);
+            }
+        }
+        let random = &mut self.transactions.random;
+        let think_max = if random.chance(10) { 4 * BLOCKING_IDLE_MAX } else { THINK_MAX };
+        client.thinks_until = self.now + random.below(think_max);
+        if vanishes {
+            client.script.clear();
+            self.count("clients vanished");
+        }
+    }
+
+    /// Begins a client's next request on any node that takes itself for the leader.
+    fn send_next(&mut self, client: &Client) -> Option<Request> {
+        let leaders: Vec<usize> = (0..self.nodes.len()).filter(|at| self.serves(*at)).collect();
+        let at = *self.transactions.random.pick(&leaders)?;
+        self.enter(at);
+        let handle = &self.nodes[at].running.as_ref()?.parts.handle;
+        handle.limit_sessions(self.transactions.limits);
+        let gone = || Session::lost(Context::default(), lost(LOST, "this leader does not have it"));
+        let session = match client.key {
+            Some(key) => handle.take_session(key, None).unwrap_or_else(gone),
+            None => Session::new(Context::default()),
+        };
+        let step = |(place, (_, sql)): (usize, &(Act, String))| Step {
+            condition: place.checked_sub(1).map(Condition::Succeeded),
+            ..Step::new(Statement::plain(sql))
+        };
+        let steps = client.script.iter().take(client.at_once).enumerate().map(step).collect();
+        if client.script.iter().take(client.at_once).any(|(act, _)| *act == Act::Commit) {
+            self.trouble_commit(at);
+        }
+        Some(Request::new(at, session, steps))
+    }
+
+    /// Whether a node passes the check at the start of `Handle::run_steps`.
+    fn serves(&self, at: usize) -> bool {
+        let Node { running: Some(running), paused_until, .. } = &self.nodes[at] else {
+            return false;
+        };
+        let board = &running.parts.handle.inner.board;
+        *paused_until <= self.now
+            && board.consensus.is_leading()
+            && board.is_caught_up()
+            && board.wait_inherited(Duration::ZERO).is_ok()
+    }
+
+    fn take_results(&mut self, client: &mut Client, all: &[Done]) {
+        let (id, mut has_failed) = (client.record.id, false);
+        let sent: Script = client.script.drain(..all.len()).collect();
+        for ((act, sql), done) in sent.iter().zip(all) {
+            match done {
+                Done::Ran(ran) => {
+                    let may_run = !client.is_lost || *act == Act::Rollback;
+                    assert!(may_run, "transaction {id} was lost, and then ran {sql}");
+                    if *act == Act::Read {
+                        let [Value::Text(list), Value::Integer(0)] = &ran.rows.values[..] else {
+                            panic!("transaction {id} reads a wrong sum: {:?}", ran.rows.values)
+                        };
+                        self.laws.history.read(&mut client.record, list);
+                        self.count("lists read");
+                    }
+                    client.note(act);
+                }
+                Done::Failed(failure) => {
+                    has_failed = true;
+                    client.is_lost |= failure.code.starts_with("TRANSACTION_");
+                    self.count(failure.code);
+                }
+                Done::Skipped | Done::Described(_) => {}
+            }
+        }
+        if has_failed {
+            client.go_on_after_error(sent[0].0 == Act::Rollback);
+        }
+    }
+}
+
+impl Client {
+    fn new(record: Record, script: Script, random: &mut Random) -> Self {
+        let at_once = *random.pick(&[1, 1, 1, 2, usize::MAX]).expect("there are some");
+        Self {
+            record,
+            script,
+            at_once,
+            is_careless: at_once == 1 && random.chance(400),
+            is_lost: false,
+            outcome: Outcome::Absent,
+            saved: 0,
+            key: None,
+            request: None,
+            thinks_until: 0,
+        }
+    }
+
+    /// Records a statement that has succeeded.
+    fn note(&mut self, act: &Act) {
+        match act {
+            Act::Append(item) => self.record.own.push_str(item),
+            Act::Savepoint => self.saved = self.record.own.len(),
+            Act::RollbackTo => self.record.own.truncate(self.saved),
+            Act::Commit => self.outcome = Outcome::Committed,
+            Act::Read | Act::Rollback | Act::Other => {}
+        }
+    }
+
+    /// Deals with a request that has no results. Its session is gone.
+    fn fail(&mut self, error: &SessionError) {
+        let sent: Script = self.script.drain(..self.at_once.min(self.script.len())).collect();
+        let is_unknown = matches!(error, SessionError::Write(ProposeError::OutcomeUnknown(_)));
+        if is_unknown && !self.is_lost && sent.iter().any(|(act, _)| *act == Act::Commit) {
+            // If it has committed, all statements before have succeeded.
+            sent.iter().for_each(|(act, _)| self.note(act));
+            self.outcome = Outcome::Unknown;
+        } else {
+            self.is_lost = true;
+            self.go_on_after_error(false);
+        }
+    }
+
+    fn go_on_after_error(&mut self, has_rolled_back: bool) {
+        if self.key.is_none() || has_rolled_back {
+            self.script.clear();
+        } else if !self.is_careless || self.script.is_empty() {
+            self.script = vec![scripts::rollback()];
+        }
+    }
+}
