@@ -325,7 +325,7 @@ impl Session {
             End::Committed | End::RolledBack => self.transaction = Transaction::None,
             End::Open => self.transaction = Transaction::Writing(Arc::clone(&errand.ticket)),
             End::Aborted => {
-                self.lose(lost(LOST, "a statement has failed and could not be undone alone"))
+                self.lose(lost(LOST, "a statement has failed and could not be undone alone"));
             }
             End::Stale => {}
         }
