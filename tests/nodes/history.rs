@@ -57,7 +57,7 @@ pub(super) struct History {
     /// Each list that was the newest in the cluster, the oldest first.
     states: Vec<String>,
     applied: Index,
-    /// Entries that were applied in one turn with a restore. Nobody has seen their state.
+    /// Entries that were applied in one turn with a new file. A restore may have erased them.
     unseen: Vec<Range<Index>>,
     places: BTreeMap<u64, Place>,
     ended: BTreeMap<u64, (Record, Outcome)>,
@@ -73,13 +73,15 @@ impl History {
         Record { id, began: self.states.len().saturating_sub(1), ..Record::default() }
     }
 
-    /// Takes in a node's list after a turn of its writer.
-    pub(super) fn observe(&mut self, applied: Index, list: String, has_restored: bool) {
+    /// Takes in a node's list after a turn of its writer. A new file is a restore or a peer's copy.
+    pub(super) fn observe(&mut self, applied: Index, list: String, has_new_file: bool) {
         if applied <= self.applied {
             return;
         }
         let entries = std::mem::replace(&mut self.applied, applied) + 1..applied;
-        let before = self.states.last().filter(|_| !has_restored).map_or("", String::as_str);
+        let last = self.states.last().map_or("", String::as_str);
+        // No item comes twice, so a list that goes on was not emptied.
+        let before = if has_new_file && !list.starts_with(last) { "" } else { last };
         assert!(list.starts_with(before), "entry {applied} turns [{before}] into [{list}]");
         let (state, mut end) = (self.states.len(), before.len());
         let id_of = |item: &str| item.split('.').next().and_then(|id| id.parse::<u64>().ok());
@@ -92,8 +94,8 @@ impl History {
             assert!(earlier.is_none(), "transaction {id} is there twice, or in parts");
             ids.push(id);
         }
-        self.unseen.extend(has_restored.then_some(entries));
-        if has_restored || self.states.last() != Some(&list) {
+        self.unseen.extend(has_new_file.then_some(entries));
+        if has_new_file || self.states.last() != Some(&list) {
             self.states.push(list);
         }
         ids.into_iter().for_each(|id| self.judge(id));

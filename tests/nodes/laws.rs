@@ -49,7 +49,6 @@ impl Laws {
         assert_eq!(names, 1, "a checkpoint of node {} would change a loaded file", node.place);
         let (state, list) = self.ask(node, state_of);
         self.compare(applied, state, node.place);
-        // No copy from a peer is newer than all states so far, so there a new file is a restore.
         self.history.observe(applied, list, path != before);
     }
 
