@@ -33,7 +33,11 @@ pub(super) enum Outcome {
 pub(super) struct Record {
     pub(super) id: u64,
     /// The place of the newest state when it began.
-    pub(super) began: usize,
+    began: usize,
+    /// As in `History`, when it began.
+    acknowledged: (usize, usize),
+    /// Whether the only member has served it. A node that was just removed may be ahead of that.
+    pub(super) is_on_lone_node: bool,
     /// The list that it has read, without its own items.
     read: Option<String>,
     /// The items that it has appended and not taken back.
@@ -57,6 +61,8 @@ pub(super) struct History {
     /// Each list that was the newest in the cluster, the oldest first.
     states: Vec<String>,
     applied: Index,
+    /// The place of the state with the last acknowledged transaction, and the end of its items.
+    acknowledged: (usize, usize),
     /// Entries that were applied in one turn with a new file. A restore may have erased them.
     unseen: Vec<Range<Index>>,
     places: BTreeMap<u64, Place>,
@@ -70,7 +76,8 @@ pub(super) fn item(id: u64, step: usize) -> String {
 
 impl History {
     pub(super) fn begin(&self, id: u64) -> Record {
-        Record { id, began: self.states.len().saturating_sub(1), ..Record::default() }
+        let (began, acknowledged) = (self.states.len().saturating_sub(1), self.acknowledged);
+        Record { id, began, acknowledged, ..Record::default() }
     }
 
     /// Takes in a node's list after a turn of its writer. A new file is a restore or a peer's copy.
@@ -123,8 +130,11 @@ impl History {
 
     fn check_fresh(&self, record: &Record) {
         let Record { id, read: Some(list), began, .. } = record else { return };
+        let (state, end) = record.acknowledged;
+        let has_acknowledged =
+            || list.starts_with(&self.states[state][..end]) || self.has_had(record, list, state);
         assert!(
-            self.has_had(record, list, *began),
+            self.has_had(record, list, *began) || (record.is_on_lone_node && has_acknowledged()),
             "transaction {id} has read a state from before it began: [{list}]"
         );
     }
@@ -155,6 +165,9 @@ impl History {
                 "transaction {id} was acknowledged, and no node has it"
             );
             self.check_fresh(&record);
+            if let Some(place) = self.places.get(&id) {
+                self.acknowledged = self.acknowledged.max((place.state, place.items.end));
+            }
         }
         self.ended.insert(id, (record, outcome));
         self.judge(id);

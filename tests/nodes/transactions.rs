@@ -124,6 +124,7 @@ impl World {
             Ok(true) => {
                 let Request { session, progress, entry, .. } = request;
                 client.key = (!session.is_portable()).then(|| handle.keep_session(session, None));
+                client.record.is_on_lone_node |= !handle.inner.board.consensus.needs().has_others;
                 client.record.is_in_draft |= entry.is_some();
                 client.record.entry = entry.unwrap_or_default();
                 self.take_results(client, &progress.done);
