@@ -7,10 +7,12 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use rusqlite::TransactionState;
 use rusqlite::config::DbConfig;
 use serde_json::json;
 
 use super::apply::{Applied, Applier, Committed};
+use super::place::Place;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
@@ -18,7 +20,7 @@ use crate::db::run::instruction_limit::Ended;
 use crate::db::run::stepping::Results;
 use crate::db::session::{Context, Done, Failure, Kind, Step, Temporary};
 use crate::db::sql::scan;
-use crate::memory;
+use crate::{memory, os};
 
 /// The pragma that SQLite turns off at the end of each transaction.
 const DEFER: &str = "defer_foreign_keys";
@@ -57,7 +59,7 @@ pub(crate) enum End {
     Open,
     /// The SQL has rolled it back.
     RolledBack,
-    /// A limit of the node has rolled it back, which the client's SQL does not expect.
+    /// The node has rolled it back, which the client's SQL does not expect.
     Aborted,
     /// Nothing has run, because the database has changed since the transaction read it.
     Stale,
@@ -136,6 +138,12 @@ impl Applier {
         let is_sweeping = self.is_sweeping();
         if called.end != End::Open {
             self.leave(&mut called)?;
+        }
+        // A rollback leaves its data in free pages, which must not reach the call's entry.
+        if let (Place::Draft(files, _), End::RolledBack | End::Aborted, false) =
+            (&self.place, called.end, call.continues)
+        {
+            os::lock(&files.draft).forget_written();
         }
         let is_logged =
             called.end == End::Committed || (called.end != End::Open && !call.continues);
@@ -228,6 +236,10 @@ impl Applier {
             }
             Err(stop) => return Err(stop.into_fault()),
         };
+        // The first words do not show every write: `WITH … DELETE`, or a pragma.
+        if self.served.is_read_only && self.has_written() {
+            return self.rollback().map(|()| Done::Failed(Failure::read_only()));
+        }
         self.note_rows(sql, total);
         let has_changed = self.writer.connection.total_changes() != total;
         let is_read = step.kind == Kind::Query && !has_changed && !scan::is_pragma(sql);
@@ -236,6 +248,13 @@ impl Applier {
             self.served.note(&step.statement, rows);
         }
         Ok(done)
+    }
+
+    fn has_written(&self) -> bool {
+        matches!(
+            self.writer.connection.transaction_state(None::<&str>),
+            Ok(TransactionState::Write)
+        )
     }
 
     /// Takes the session's state off the connection.

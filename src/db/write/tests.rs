@@ -7,15 +7,18 @@ use tempfile::TempDir;
 
 use super::apply::{Applier, Task};
 use super::base::{Base, Changed};
+use super::calls::{Call, End};
 use super::changes::{Chain, Encoder, PAGE_COUNT, without_counters};
 use super::draft::Step;
-use crate::command::{Batch, Stamp, Statement};
+use crate::command::{Batch, Stamp, Statement, Value};
 use crate::db::check::rehearse;
 use crate::db::copies::snapshot::Limits;
 use crate::db::run::connection::WriterSettings;
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
+use crate::db::run::stepping::Results;
 use crate::db::run::vfs;
+use crate::db::session::{self, Context, Done, Failure};
 use crate::db::state_machine::{Options, StateMachine};
 use crate::raft::EntryId;
 
@@ -305,4 +308,51 @@ fn a_dump_of_a_newer_shell_may_create_the_table_of_counters() {
         assert_eq!(db.count("sqlite_sequence"), 1);
         assert!(db.load("DELETE FROM sqlite_schema;").is_err());
     }
+}
+
+fn call(statements: &[&str]) -> Call {
+    Call {
+        steps: statements.iter().map(|sql| session::Step::new(Statement::plain(*sql))).collect(),
+        succeeded: Vec::new(),
+        context: Context::default(),
+        opening: Vec::new(),
+        continues: false,
+        instructions_max: 0,
+        results: Results::default(),
+    }
+}
+
+/// A session with temporary tables runs such a transaction in the draft.
+#[test]
+fn a_read_only_transaction_in_the_draft_changes_nothing() {
+    for sql in ["WITH a AS (SELECT 1) DELETE FROM t", "PRAGMA user_version=7"] {
+        let mut db = Database::with("CREATE TABLE t AS SELECT 1 AS a");
+        let call = call(&["BEGIN READONLY", "SELECT * FROM t", sql, "COMMIT"]);
+        let (parts, all) = db.machine.draft_calls(&[(Stamp::default(), &call)]).unwrap();
+        assert_eq!(all[0].done[2..], [Done::Failed(Failure::read_only())], "{sql}");
+        assert_eq!((all[0].end, parts[0].has_changes), (End::Aborted, false), "{sql}");
+    }
+}
+
+/// SQLite does not journal free pages, so its rollback leaves in them what it has spilled.
+#[test]
+fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
+    let mut db = Database::with("CREATE TABLE t AS SELECT zeroblob(9e6) AS a; DELETE FROM t;");
+    let large = "INSERT INTO t VALUES(printf('%.*c', 12e6, 'Q'))";
+    let calls = [
+        call(&["INSERT INTO t VALUES('before')"]),
+        call(&["BEGIN", large, "ROLLBACK"]),
+        call(&["INSERT INTO t SELECT * FROM t", "SELECT * FROM pragma_integrity_check, t"]),
+    ];
+    let calls: Vec<_> = calls.iter().map(|call| (Stamp::default(), call)).collect();
+    let (mut all, mut bytes) = (Vec::new(), 0);
+    while all.len() < calls.len() {
+        let (parts, called) = db.machine.draft_calls(&calls[all.len()..]).unwrap();
+        bytes += parts.iter().map(|part| part.bytes().unwrap()).sum::<u64>();
+        all.extend(called);
+    }
+    assert!(bytes < 1_000, "the entries have {bytes} bytes");
+    let Done::Ran(read) = &all[2].done[1] else { panic!("{:?}", all[2].done) };
+    let expected = ["ok", "before", "ok", "before"].map(|text| Value::Text(text.to_owned()));
+    assert_eq!(read.rows.values, expected);
 }
