@@ -236,7 +236,7 @@ impl Applier {
             }
             Err(stop) => return Err(stop.into_fault()),
         };
-        // The first words do not show every write: `WITH … DELETE`, or a pragma.
+        // The first words do not show every write: `WITH ... DELETE`, or a pragma.
         if self.served.is_read_only && self.has_written() {
             return self.rollback().map(|()| Done::Failed(Failure::read_only()));
         }
