@@ -81,7 +81,7 @@ fn a_file_gives_the_same_database_as_sqlite3() {
 fn rows_look_the_same_in_and_outside_a_session() {
     let server = Server::fresh();
     let values = "(NULL), (0), (7), (-1), (1700000000123), (9223372036854775807), (2.0), (-0.0), \
-        (1e21), (1.5e-7), (0.1), (9e999), (-9e999), (x'61ff'), (x''), (''), ('a\"\\<é' || char(10)), \
+        (1e21), (1.5e-7), (0.1), (9e999), (-9e999), (x'61ff'), (x''), (''), ('a\"\\<\u{e9}' || char(10)), \
         ('2020-01-02'), ('2021-02-29'), ('2020-01-02 3:04'), ('2020-01-02T03:04:05.1200Z'), \
         ('2020-01-02 03:04:05.1234567891+02:00'), ('2020-01-02 03:04:05-00:00'), \
         ('2020-01-02 24:00'), ('2020-01-02 03:04+02:00')";
@@ -118,6 +118,13 @@ fn the_shell_shows_its_transaction_and_rolls_it_back() {
     assert!(shown.ends_with(&end), "{shown}");
     let ran = quorlite(&server, &[]).input("BEGIN;\nDELETE FROM orders;\n").run();
     assert!(ran.stderr.contains("it was rolled back"), "{}", ran.stderr);
+    assert_eq!(orders(&server), 2);
+
+    let file = server.scratch().join("delete.sql");
+    std::fs::write(&file, "DELETE FROM orders;").unwrap();
+    let input = format!("BEGIN;\n.restore {}\nROLLBACK;\n", file.display());
+    let ran = quorlite(&server, &["--batch"]).input(input).run();
+    assert!(ran.stderr.contains("cannot take this back"), "{}", ran.stderr);
     assert_eq!(orders(&server), 2);
 
     let input = "INSERT INTO orders VALUES(3);\nPRAGMA foreign_keys=ON;\nPRAGMA foreign_keys;\n";
@@ -180,6 +187,9 @@ fn assert_lost(arguments: &[&str], filler: &str, status: i32) {
 fn a_change_of_leader_leaves_nothing_of_a_transaction() {
     assert_lost(&["--batch"], "", 1);
     assert_lost(&[], "", 0);
+    let first = "CREATE TEMP TABLE orders(a);\nSELECT 17;\n";
+    let (_, said) = across_a_change_of_leader(&[], first, &"DELETE FROM orders;\n".repeat(2));
+    assert!(said.contains("temporary tables are lost"), "{said}");
 }
 
 #[test]

@@ -250,7 +250,11 @@ fn a_command_gets_a_batch_again_after_it_failed() {
 fn only_the_committed_rows_of_a_transaction_are_events() {
     let endpoint = Endpoint::start(200, json!({}));
     let server = Options::default().flags(&endpoint.flags).start();
-    let mut stream = Stream::to(server.http());
+    let (mut stream, file) = (Stream::to(server.http()), server.get("/db/backup").body);
+    // The restore closes the draft's connection with its transaction open.
+    stream.all(&["BEGIN", TABLE, "INSERT INTO t(id) VALUES(9)"]);
+    assert_eq!(server.post_bytes("/db/load", &file).status(), 200);
+    stream.all(&["ROLLBACK"]);
     let [one, two, three, four] = [1, 2, 3, 4].map(|id| format!("INSERT INTO t(id) VALUES({id})"));
     stream.all(&[TABLE, "BEGIN", &one, "ROLLBACK"]);
     stream.all(&["BEGIN", &two, "SAVEPOINT a", &three, "ROLLBACK TO a", &four, "COMMIT"]);

@@ -32,7 +32,7 @@ const JSON: &str = "application/json";
 /// Bytes buffered per response before sending.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// With the value `cluster`, a new session enforces foreign keys only if the cluster does.
+/// Whether a new session enforces foreign keys: `on`, `off`, or as the `cluster` does.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
 
 const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or hand the \
@@ -197,20 +197,27 @@ impl Api {
         let [may_read, may_write] = may;
         let (limits, client) = (&self.settings.limits, request.client.clone());
         let write_time_max = shorter(params.db_timeout, limits.write_time_max);
+        let query_time_max = shorter(params.db_timeout, limits.query_time_max);
         let visit = Visit {
             sender: Sender { user, address: request.peer },
             may_write,
             gone: Arc::new(move || client.is_gone()),
             patience: self.patience(request, params),
-            query_time_max: shorter(params.db_timeout, limits.query_time_max),
+            query_time_max,
             instructions_max: write_time_max.map_or(0, instructions),
-            results: Results { bytes: 0, read_bytes_max: limits.result_bytes_max },
+            results: Results {
+                bytes: 0,
+                read_bytes_max: limits.result_bytes_max,
+                read_instructions_max: query_time_max.map_or(0, instructions),
+            },
             is_fresh: false,
             has_committed: false,
             held: None,
         };
-        let foreign_keys =
-            request.header(FOREIGN_KEYS) != Some("cluster") || self.node.has_foreign_keys();
+        let foreign_keys = match request.header(FOREIGN_KEYS) {
+            Some("cluster") => self.node.has_foreign_keys(),
+            other => other != Some("off"),
+        };
         Ok(Caller { visit, may_read, foreign_keys, held: self.memory.requests.hold() })
     }
 }

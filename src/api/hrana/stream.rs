@@ -191,10 +191,18 @@ impl Api {
                 Prepared::Done(response) => response,
             });
         }
-        // A client that has gone would keep others waiting until its time is up.
-        if closes || (session.is_writing() && (caller.visit.gone)()) {
-            self.node.close_session(session, &mut caller.visit, self.settings.apply_timeout);
+        let wait_max = self.settings.apply_timeout;
+        if closes {
+            self.node.close_session(session, &mut caller.visit, wait_max);
             return Ok((None, responses));
+        }
+        // A client that has gone would keep others waiting until its time is up. One that has only
+        // stopped sending still reads the baton, and must learn of the rollback through it.
+        if session.is_writing() && (caller.visit.gone)() {
+            let loss = lost(LOST, "its client has closed its side of the connection");
+            let rest = Session::lost(session.context.clone(), loss);
+            let whole = std::mem::replace(&mut session, rest);
+            self.node.close_session(whole, &mut caller.visit, wait_max);
         }
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
         let kept = (!session.is_portable()).then(|| Kept {

@@ -38,6 +38,7 @@ pub(super) fn dump(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 }
 
 pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+    shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to restore from")?;
     let restored = load(shell, &path);
     shell.is_schema_changed = true;
@@ -45,6 +46,7 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 }
 
 pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
+    shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to boot with")?;
     let (source, start) = source(&path)?;
     if start != SQLITE_MAGIC {

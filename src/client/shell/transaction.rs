@@ -13,6 +13,9 @@ pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none:
 /// In the refusals of a server that has lost a session, or no longer takes its baton.
 const SESSION_GONE: [&str; 2] = ["does not have the session", "this baton"];
 
+/// In such a refusal, if the session had temporary tables.
+const TEMPORARY_LOST: &str = "temporary tables are lost";
+
 impl Shell<'_> {
     /// Whether the user has begun a transaction and not ended it.
     pub(super) fn is_in_transaction(&self) -> bool {
@@ -87,11 +90,15 @@ impl Shell<'_> {
             Some(Role::Commit) => is_unknown,
             _ => false,
         };
+        // A statement that was meant for a temporary table could meet a lasting one of that name.
+        let lacks_tables = is_over && failure.text.contains(TEMPORARY_LOST);
         if is_over {
             self.stream.close(&mut self.session.client);
-            failure.text.push_str("; the next statement begins a new session");
+            let next = if lacks_tables { "ROLLBACK" } else { "the next statement" };
+            failure.text.push_str(&format!("; {next} begins a new session"));
         }
-        self.has_failed_transaction = stays_open(statements) && !self.stream.is_open;
+        self.has_failed_transaction =
+            lacks_tables || (stays_open(statements) && !self.stream.is_open);
         Trouble::Other(failure)
     }
 
@@ -102,9 +109,15 @@ impl Shell<'_> {
         let text = match role {
             Some(Role::Rollback) => return Ok(()),
             Some(Role::Commit) => "nothing was committed, because the transaction has failed",
-            _ => "not run, because the transaction has failed: end it with ROLLBACK",
+            _ => "not run, because the transaction has failed: end it with a ROLLBACK by itself",
         };
         Err(Trouble::Sql(Failure::refused(text)))
+    }
+
+    /// Refuses a command that would write outside the open transaction.
+    pub(super) fn check_no_transaction(&self) -> Outcome {
+        let text = "a transaction cannot take this back: end it with COMMIT or ROLLBACK first";
+        if self.is_in_transaction() { Err(Trouble::Sql(Failure::refused(text))) } else { Ok(()) }
     }
 
     /// Ends the session. Returns what to tell the user if that has rolled a transaction back.
@@ -112,7 +125,7 @@ impl Shell<'_> {
         let was_open = self.is_in_transaction();
         self.stream.close(&mut self.session.client);
         self.has_failed_transaction = false;
-        was_open.then_some("the transaction had no COMMIT, so it was rolled back")
+        was_open.then_some("the transaction was not committed, so it was rolled back")
     }
 }
 

@@ -116,14 +116,14 @@ impl Stream {
         let is_free = !self.is_open && !self.has_state && statement.need.is_none();
         match statement.role {
             Role::Query => is_free,
-            Role::Show => is_free && self.baton.is_none(),
+            Role::Show => is_free && !self.has_begun(),
             Role::Forbidden => !self.is_open,
             _ => false,
         }
     }
 
     pub(super) fn has_begun(&self) -> bool {
-        self.baton.is_some()
+        self.baton.is_some() || (self.foreign_keys.is_some() && !self.is_missing)
     }
 
     /// Runs statements in one request, and returns a step for each that has run. `asked` holds the
@@ -135,9 +135,16 @@ impl Stream {
         on_error: OnError,
         asked: &[String],
     ) -> Result<Vec<Step>, StreamError> {
+        // A script that only reads after this pragma needs no leader.
+        if let ([Statement { role: Role::ForeignKeys(is_on), .. }], None) =
+            (statements, &self.baton)
+        {
+            self.foreign_keys = Some(*is_on);
+            return Ok(vec![Step::Done(Done::default())]);
+        }
         let is_read = !self.is_open && statements.iter().all(|it| it.role == Role::Query);
         let effect = if is_read { Effect::None } else { Effect::Some };
-        let answer = post(client, &self.body(statements, on_error), effect);
+        let answer = post(client, &self.body(statements, on_error), effect, self.foreign_keys);
         let bytes = self.accept(answer.map_err(StreamError::Failed)?)?;
         let odd = || {
             let failure = Failure::not_of_this_api();
@@ -166,7 +173,7 @@ impl Stream {
         if baton.is_some() && (is_open || has_state) {
             let body = json!({"baton": baton, "requests": [{"type": "close"}]});
             // If this fails, the server ends the session when it has been idle for too long.
-            post(client, body.to_string().as_bytes(), Effect::None).ok();
+            post(client, body.to_string().as_bytes(), Effect::None, None).ok();
         }
     }
 
@@ -242,8 +249,14 @@ impl Stream {
     }
 }
 
-fn post(client: &mut Client, body: &[u8], effect: Effect) -> Result<Answer, Failure> {
-    let (headers, body) = (&[(FOREIGN_KEYS, "cluster".to_owned())], Body::Json(body));
+fn post(
+    client: &mut Client,
+    body: &[u8],
+    effect: Effect,
+    foreign_keys: Option<bool>,
+) -> Result<Answer, Failure> {
+    let setting = foreign_keys.map_or("cluster", |is_on| if is_on { "on" } else { "off" });
+    let (headers, body) = (&[(FOREIGN_KEYS, setting.to_owned())], Body::Json(body));
     let (target, patience) = ("v3/pipeline", Patience::Printing);
     client.send(Call { method: "POST", target, headers, body, effect, patience })
 }

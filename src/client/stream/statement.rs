@@ -70,6 +70,11 @@ impl Statement {
         let (role, need) = (role(&sql), need(&sql));
         Statement { sql, line, role, need }
     }
+
+    /// Whether it is an INSERT without rows. The rows of one request share a limit.
+    pub(in crate::client) fn is_plain_insert(&self) -> bool {
+        self.role == Role::Insert && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
+    }
 }
 
 impl Role {
@@ -124,8 +129,11 @@ fn names(token: Token<'_>, names: &[&str]) -> bool {
 
 fn role(sql: &str) -> Role {
     let name = || {
-        let last = tokens(sql).last().map(|token| token.name().unwrap_or(token.text));
-        last.unwrap_or_default().to_ascii_lowercase()
+        let Some(last) = tokens(sql).last() else { return String::new() };
+        let name = last.name().unwrap_or(last.text).to_ascii_lowercase();
+        // Inside quotes, a doubled quote stands for one.
+        let quote = last.text.get(..1).filter(|first| ["\"", "'", "`"].contains(first));
+        quote.map_or_else(|| name.clone(), |quote| name.replace(&quote.repeat(2), quote))
     };
     let has = |word| tokens(sql).any(|token| token.is_word(word));
     let first = tokens(sql).next().map(|token| token.text.to_ascii_uppercase());
@@ -137,7 +145,9 @@ fn role(sql: &str) -> Role {
         "SAVEPOINT" => Role::Savepoint(name()),
         "RELEASE" => Role::Release(name()),
         // It shows a setting of the session.
-        "SELECT" | "WITH" if has("pragma_foreign_keys") => Role::Other,
+        "SELECT" | "WITH" if tokens(sql).any(|it| names(it, &["pragma_foreign_keys"])) => {
+            Role::Other
+        }
         "SELECT" | "VALUES" | "EXPLAIN" => Role::Query,
         "WITH" if !["INTO", "UPDATE", "DELETE"].into_iter().any(has) => Role::Query,
         "INSERT" | "REPLACE" => Role::Insert,

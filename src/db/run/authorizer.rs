@@ -73,6 +73,7 @@ pub(in crate::db) struct Guard {
     dialect: Dialect,
     grouped: AtomicBool,
     running: AtomicBool,
+    has_run: AtomicBool,
     schema: Mutex<Schema>,
     /// Whether the request may have changed the schema.
     reshaped: AtomicBool,
@@ -153,10 +154,6 @@ impl Guard {
         self.code.store(code, Ordering::Relaxed);
     }
 
-    pub(super) fn code(&self) -> i32 {
-        self.code.load(Ordering::Relaxed)
-    }
-
     pub(in crate::db) fn take_code(&self) -> i32 {
         self.code.swap(0, Ordering::Relaxed)
     }
@@ -173,6 +170,12 @@ impl Guard {
     /// ATTACH, authorized at run time, from a user's, authorized at compile time.
     pub(super) fn run(&self, running: bool) {
         self.running.store(running, Ordering::Relaxed);
+        self.has_run.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a statement has got past compiling and binding since the last call.
+    pub(super) fn take_has_run(&self) -> bool {
+        self.has_run.swap(false, Ordering::Relaxed)
     }
 
     /// Returns and clears the reason for the last refusal.

@@ -132,6 +132,13 @@ pub(in crate::db) struct Writer {
     pub(in crate::db) meter: Arc<Meter>,
 }
 
+impl Drop for Writer {
+    /// Closing rolls an open transaction back, and SQLite frees the hook's closure before that.
+    fn drop(&mut self) {
+        self.connection.rollback_hook(None::<fn()>).ok();
+    }
+}
+
 /// Sets `PRAGMA recursive_triggers` for the connections that open from now on.
 pub(crate) fn set_recursive_triggers(on: bool) {
     RECURSIVE_TRIGGERS.store(on, Ordering::Relaxed);

@@ -4,18 +4,25 @@
 //! which every node runs: such a statement must fail everywhere or nowhere.
 //! Shutdown also interrupts statements, but that is a fault and never an outcome.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use rusqlite::{Connection, Result};
 
 use super::meanwhile;
+use crate::os::lock;
 
 /// Instructions between limit checks: about 10 microseconds of work.
 const PERIOD: u64 = 1_000;
 
 /// Default instruction limit per statement: minutes of work, during which other writes wait.
 const DEFAULT_MAX: u64 = 20_000_000_000;
+
+/// Periods between two looks for a client that has gone: about 40 ms. Each is a system call.
+const PERIODS_PER_LOOK: u64 = 4_096;
+
+/// Returns true once a statement's client has disconnected.
+pub(crate) type IsGone = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Values of `Meter::state`.
 const RUNNING: u8 = 0;
@@ -47,6 +54,7 @@ pub(in crate::db) struct Meter {
     left: AtomicU64,
     state: AtomicU8,
     interrupter: Interrupter,
+    is_gone: Mutex<Option<IsGone>>,
 }
 
 impl Meter {
@@ -56,7 +64,7 @@ impl Meter {
         interrupter: Interrupter,
     ) -> Result<Arc<Self>> {
         let (left, state) = (AtomicU64::new(0), AtomicU8::new(RUNNING));
-        let meter = Arc::new(Self { left, state, interrupter });
+        let meter = Arc::new(Self { left, state, interrupter, is_gone: Mutex::new(None) });
         meter.start(0);
         let counted = Arc::clone(&meter);
         let period = i32::try_from(PERIOD).expect("a thousand fits");
@@ -69,6 +77,11 @@ impl Meter {
     pub(in crate::db) fn start(&self, instructions_max: u64) {
         let max = if instructions_max == 0 { DEFAULT_MAX } else { instructions_max };
         self.left.store(max.div_ceil(PERIOD), Ordering::Relaxed);
+    }
+
+    /// Stops the next statements if their client goes.
+    pub(in crate::db) fn serve(&self, is_gone: Option<IsGone>) {
+        *lock(&self.is_gone) = is_gone;
     }
 
     /// Returns and clears the reason for the last `SQLITE_INTERRUPT`.
@@ -84,11 +97,13 @@ impl Meter {
         if crate::memory::is_refused() {
             return true;
         }
-        if self.interrupter.0.load(Ordering::Relaxed) {
+        let left = self.left.load(Ordering::Relaxed);
+        let is_gone = || lock(&self.is_gone).as_ref().is_some_and(|is_gone| is_gone());
+        let is_due = left.is_multiple_of(PERIODS_PER_LOOK);
+        if self.interrupter.0.load(Ordering::Relaxed) || (is_due && is_gone()) {
             self.state.store(STOPPED, Ordering::Relaxed);
             return true;
         }
-        let left = self.left.load(Ordering::Relaxed);
         if left == 0 {
             self.state.store(EXCEEDED, Ordering::Relaxed);
             return true;

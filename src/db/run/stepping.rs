@@ -3,8 +3,6 @@
 use std::cell::Cell;
 use std::time::Instant;
 
-use rusqlite::ffi;
-
 use super::counters::{Carried, Counters};
 use super::execute::{Counts, Run, Stop};
 use super::outcome::{Columns, Rows};
@@ -14,13 +12,15 @@ use crate::command::Statement;
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
 use crate::db::sql::scan;
 
-/// The size of a request's results.
+/// The size of a request's results, and the limits of its reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Results {
     /// The bytes of its rows so far.
     pub(crate) bytes: u64,
     /// The limit for the rows of one read; 0 means none.
     pub(crate) read_bytes_max: u64,
+    /// The limit of a read that runs in the draft; 0 means none.
+    pub(crate) read_instructions_max: u64,
 }
 
 impl Run<'_> {
@@ -69,6 +69,7 @@ impl Run<'_> {
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let Context { changes, total_changes, .. } = *context;
         counters.carry(Some(Carried { changes, total_changes, total_before }));
+        self.guard.take_has_run();
         let counts = Cell::new(Counts::NONE);
         let bytes_max = if step.kind == Kind::Query { results.read_bytes_max } else { 0 };
         let mut sink =
@@ -78,11 +79,10 @@ impl Run<'_> {
         context.pragmas.extend(self.guard.take_pragmas());
 
         let rows_changed = counts.get().rows_affected();
-        // A constraint stops a statement that has begun, and that sets the count too.
-        let has_begun =
-            rows_changed.is_some() || self.guard.code() & 0xff == ffi::SQLITE_CONSTRAINT;
-        let id_before = context.last_insert_id;
-        if has_begun && !step.kind.is_control() {
+        let sql = &step.statement.sql;
+        // A statement that fails on its way sets the counts too.
+        let has_failed = result.is_err() && self.guard.take_has_run() && scan::changes_rows(sql);
+        if rows_changed.is_some() || has_failed {
             let added = connection.total_changes().saturating_sub(total_before);
             context.total_changes = total_changes.saturating_add(added);
             context.changes = connection.changes();
@@ -90,7 +90,8 @@ impl Run<'_> {
         }
         result?;
         results.bytes = sink.held.bytes();
-        let is_insert = scan::is_insert(&step.statement.sql) || context.last_insert_id != id_before;
+        let is_insert = scan::is_insert(sql)
+            || (rows_changed.is_some() && scan::is_query(sql) && scan::has_word(sql, "INTO"));
         Ok(Yield {
             rows: sink.held.into_rows(),
             rows_changed: rows_changed.unwrap_or(0),

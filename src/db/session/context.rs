@@ -7,6 +7,7 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, Error, Result, ffi};
 use serde::{Deserialize, Serialize};
 
+use crate::db::sql::scan;
 use crate::os;
 
 /// The pages of a session's temporary objects that stay in memory. The others are in a file.
@@ -31,6 +32,11 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(foreign_keys: bool) -> Self {
         Self { foreign_keys, ..Self::default() }
+    }
+
+    /// The context after a statement that has failed before its first change.
+    pub(crate) fn after_failure(&self, sql: &str) -> Self {
+        Self { changes: if scan::changes_rows(sql) { 0 } else { self.changes }, ..self.clone() }
     }
 
     /// Whether there are temporary objects. Only the draft can take them.

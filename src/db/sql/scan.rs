@@ -121,6 +121,17 @@ pub fn counts_changes(sql: &str) -> bool {
     head(sql).is_some_and(|token| is_one_of(token, COUNTING))
 }
 
+/// Whether the one statement is an INSERT, UPDATE or DELETE, also behind a WITH.
+pub(in crate::db) fn changes_rows(sql: &str) -> bool {
+    let has = |word| has_word(sql, word);
+    counts_changes(sql) && (has("INTO") || has("UPDATE") || has("DELETE"))
+}
+
+/// Whether this keyword stands anywhere in `sql`.
+pub(in crate::db) fn has_word(sql: &str, word: &str) -> bool {
+    solid(sql).any(|token| token.is_word(word))
+}
+
 /// Whether the statement is a DROP.
 pub(in crate::db) fn is_drop(sql: &str) -> bool {
     head(sql).is_some_and(|token| token.is_word("DROP"))

@@ -16,7 +16,7 @@ use super::place::Place;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
-use crate::db::run::instruction_limit::Ended;
+use crate::db::run::instruction_limit::{Ended, IsGone};
 use crate::db::run::stepping::Results;
 use crate::db::session::{Context, Done, Failure, Kind, Step, Temporary};
 use crate::db::sql::scan;
@@ -38,6 +38,7 @@ pub(crate) struct Call {
     /// The limit of each statement; 0 means the default.
     pub(crate) instructions_max: u64,
     pub(crate) results: Results,
+    pub(crate) is_gone: IsGone,
 }
 
 /// The result of a call.
@@ -88,6 +89,13 @@ impl Call {
             [step] if step.kind == Kind::Write && is_plain && is_alone => Some(step),
             _ => None,
         }
+    }
+
+    /// A read has the lower of both limits.
+    fn limit_of(&self, step: &Step) -> u64 {
+        let of_reads =
+            if step.kind == Kind::Query { self.results.read_instructions_max } else { 0 };
+        [of_reads, self.instructions_max].into_iter().filter(|it| *it > 0).min().unwrap_or(0)
     }
 
     fn unanswered(&self, end: End) -> Called {
@@ -193,7 +201,12 @@ impl Applier {
                 break;
             }
             let done = if is_due {
-                self.run_step(step, call.instructions_max, called)?
+                // Nobody would get the rows, or commit. Other writes must not wait for that.
+                let is_for_client = was_open || step.kind == Kind::Query;
+                self.writer.meter.serve(is_for_client.then(|| Arc::clone(&call.is_gone)));
+                let done = self.run_step(step, call.limit_of(step), called);
+                self.writer.meter.serve(None);
+                done?
             } else {
                 Done::Skipped
             };

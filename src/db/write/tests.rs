@@ -319,6 +319,7 @@ fn call(statements: &[&str]) -> Call {
         continues: false,
         instructions_max: 0,
         results: Results::default(),
+        is_gone: std::sync::Arc::new(|| false),
     }
 }
 

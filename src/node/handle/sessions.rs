@@ -64,7 +64,8 @@ impl Handle {
             match session.advance(&mut progress, visit, (board, readers))? {
                 Need::Nothing => return Ok(progress.done),
                 Need::Freshness => {
-                    if board.consensus.needs().has_others {
+                    // A lone node applies each write before it answers, unless a fault stalls it.
+                    if board.consensus.needs().has_others || board.writer.fault().is_some() {
                         let fresh = self.await_leader(Level::Linearizable, wait_max);
                         fresh.map_err(SessionError::Read)?;
                     }

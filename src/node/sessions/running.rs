@@ -275,6 +275,7 @@ impl Session {
             continues: ticket.is_some(),
             instructions_max: visit.instructions_max,
             results: visit.results,
+            is_gone: Arc::clone(&visit.gone),
         };
         let new = || Arc::new(Ticket { sender: visit.sender.clone(), loss: OnceLock::new() });
         let read_at = reading.and_then(|it| it.snapshot.as_ref()).map(|snapshot| snapshot.changed);

@@ -150,7 +150,7 @@ impl Writer {
         let Some(Errand { call, called, .. }) = stale else { return Some(request) };
         *os::lock(called) = Some(Called {
             done: vec![Done::Failed(Failure::new("SQLITE_BUSY", STALE))],
-            context: call.context.clone(),
+            context: call.context.after_failure(&call.rest()[0].statement.sql),
             results: call.results,
             end: End::Stale,
             asked: Asked::default(),

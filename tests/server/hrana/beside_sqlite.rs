@@ -45,6 +45,8 @@ const WRITES: &[&str] = &[
     "INSERT INTO c(p) VALUES(last_insert_rowid())",
     "INSERT INTO c(p, q) VALUES(#, #)",
     "INSERT INTO log VALUES(changes())",
+    "INSERT INTO log VALUES(abs(-9223372036854775807 - 1))",
+    "WITH a(x) AS (SELECT #) INSERT INTO p(v) SELECT x FROM a",
     "UPDATE p SET v=v+# WHERE id=#",
     "WITH a(x) AS (SELECT #) DELETE FROM p WHERE v%5 IN a",
 ];

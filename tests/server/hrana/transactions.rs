@@ -164,6 +164,14 @@ fn a_limit_that_rolls_back_lets_no_statement_slip_into_autocommit() {
 }
 
 #[test]
+fn a_read_in_the_draft_has_the_time_limit_of_reads() {
+    let (_server, mut stream) = shop(&["-db-query-timeout", "10ms"]);
+    stream.all(&["BEGIN IMMEDIATE"]);
+    assert_eq!(stream.fail("SELECT max(value) FROM generate_series(1, 1e9)"), "SQLITE_INTERRUPT");
+    stream.all(&["COMMIT"]);
+}
+
+#[test]
 fn foreign_keys_are_on_and_belong_to_the_session() {
     let (server, mut stream) = shop(&[]);
     server.execute(&["CREATE TABLE lines(id REFERENCES orders)"]);
@@ -231,4 +239,19 @@ fn writes_that_share_a_transaction_keep_their_own_settings_and_results() {
         });
         assert_eq!(server.value("SELECT group_concat(id) FROM lines"), "1,2,3,5");
     }
+}
+
+#[test]
+fn an_endless_statement_ends_when_its_client_goes() {
+    let (server, mut stream) = shop(&[]);
+    stream.all(&["BEGIN", "DELETE FROM orders"]);
+    let endless =
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n) SELECT max(i) FROM n";
+    let body = json!({"baton": stream.baton, "requests": [execute(endless)]}).to_string();
+    let mut client = server.client();
+    client.send("POST", "/v2/pipeline", &[], Some(body.as_bytes())).unwrap();
+    eventually("it runs", WAIT_MAX, || (sessions(&server)["kept"] == 0).then_some(()));
+    drop(client);
+    server.execute(&["INSERT INTO orders(item) VALUES('d')"]);
+    assert_eq!(orders(&server), 4);
 }

@@ -177,6 +177,9 @@ impl Runner<'_> {
         };
         if !is_open {
             self.send()?;
+        } else if self.script.keep_going {
+            (self.pending, self.pending_bytes) = (Vec::new(), 0);
+            return self.fail(statement.line, &Failure::refused(mistake));
         }
         self.give_up(self.at(statement.line, &Failure::refused(mistake)))
     }
@@ -195,7 +198,7 @@ impl Runner<'_> {
     /// Adds a statement that commits by itself.
     fn share(&mut self, statement: Statement) -> Result<(), Failure> {
         // Other statements may be slow, and --http-timeout counts for a whole request.
-        let is_quick = statement.role == Role::Insert || self.script.keep_going;
+        let is_quick = statement.is_plain_insert() || self.script.keep_going;
         let is_alone = statement.need == Some(Need::State)
             || matches!(statement.role, Role::Query | Role::Show | Role::Forbidden)
             || matches!(statement.role, Role::ForeignKeys(_));

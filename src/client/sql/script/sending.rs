@@ -211,7 +211,7 @@ impl Runner<'_> {
     }
 
     /// Handles the error of one statement. Its transaction fails with it.
-    fn fail(&mut self, line: u64, failure: &Failure) -> Result<(), Failure> {
+    pub(super) fn fail(&mut self, line: u64, failure: &Failure) -> Result<(), Failure> {
         let mut failure = self.at(line, failure);
         if self.begun.is_none() {
             return self.give_up(failure);
