@@ -12,6 +12,8 @@ use crate::raft::EntryId;
 /// A session's call to the writer.
 pub(in crate::node) struct Errand {
     pub(in crate::node) call: Call,
+    /// `Call::recorded_bytes`, which walks all steps and so is not left to the writer.
+    pub(in crate::node) recorded_bytes: usize,
     pub(in crate::node) ticket: Arc<Ticket>,
     /// The last change that the transaction's snapshot holds, if it has read one.
     pub(in crate::node) read_at: Option<EntryId>,

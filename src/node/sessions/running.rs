@@ -279,7 +279,8 @@ impl Session {
         };
         let new = || Arc::new(Ticket { sender: visit.sender.clone(), loss: OnceLock::new() });
         let read_at = reading.and_then(|it| it.snapshot.as_ref()).map(|snapshot| snapshot.changed);
-        Errand { call, ticket: ticket.unwrap_or_else(new), read_at, called: Mutex::new(None) }
+        let (recorded_bytes, ticket) = (call.recorded_bytes(), ticket.unwrap_or_else(new));
+        Errand { call, recorded_bytes, ticket, read_at, called: Mutex::new(None) }
     }
 
     /// Takes in the writer's answer to an errand.

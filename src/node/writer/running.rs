@@ -168,7 +168,7 @@ impl Writer {
             recorded += match &request.job {
                 Job::Batch(batch) => Asked::bytes(request.payload.len(), batch.statements.len()),
                 Job::Call(errand) if *place == 0 || errand.read_at.is_none() => {
-                    errand.call.recorded_bytes()
+                    errand.recorded_bytes
                 }
                 Job::Call(_) | Job::Script(_) => return false,
             };
