@@ -8,6 +8,7 @@ pub(crate) mod disk;
 pub(crate) mod faults;
 pub(crate) mod golden;
 pub(crate) mod hrana;
+pub(crate) mod memory;
 mod names;
 pub(crate) mod ports;
 pub(crate) mod rot;

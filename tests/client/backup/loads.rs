@@ -1,7 +1,6 @@
 //! Large databases, busy servers, and followers.
 
 use std::fs;
-use std::process::Child;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,24 +11,11 @@ use super::{fill, folder, said, sidecar, spawn, text};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::eventually;
+use crate::support::memory::data_peak;
 use crate::support::server::{Options, Server};
 
-/// Memory limit for a backup of any size. The code of a debug build takes most of it.
-const MEMORY_MAX: u64 = 32 << 20;
-
-/// Polls a child until it exits and returns its peak resident memory.
-fn peak(child: &mut Child) -> u64 {
-    let path = format!("/proc/{}/status", child.id());
-    let mut peak = 0;
-    while child.try_wait().expect("a child can be waited for").is_none() {
-        let status = fs::read_to_string(&path).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-        let number = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-        peak = peak.max(1024 * number.unwrap_or(0));
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    peak
-}
+/// Memory limit for a backup of any size.
+const MEMORY_MAX: u64 = 16 << 20;
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
@@ -44,7 +30,7 @@ fn a_large_database_passes_through_little_memory() {
     for options in [&[][..], &["--no-verify"], &["--compress"], &["--fmt", "sql"]] {
         let arguments = [&["-p", &port, "backup", "-o", text(&path)][..], options].concat();
         let mut child = spawn(&folder, &arguments);
-        let peak = peak(&mut child);
+        let peak = data_peak(&mut child);
         assert_eq!(child.wait().unwrap().code(), Some(0), "{options:?}: {}", said(&mut child));
         assert!(fs::metadata(&path).unwrap().len() > 190_000_000, "{options:?}");
         assert!(peak > 0 && peak < MEMORY_MAX, "{options:?}: {peak} bytes");

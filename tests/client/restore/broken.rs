@@ -16,6 +16,7 @@ use crate::client::fake::{lying, reply};
 use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::eventually;
+use crate::support::memory::data_peak;
 use crate::support::server::{Options, Server};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -244,19 +245,8 @@ fn a_full_disk_is_said_whosever_it_is() {
     assert_eq!(digest(&full), before);
 }
 
-/// Polls the client until it exits and returns its peak resident memory in bytes.
-fn resident_peak(child: &mut Child) -> u64 {
-    let mut peak = 0;
-    let path = format!("/proc/{}/status", child.id());
-    while child.try_wait().expect("it can be waited for").is_none() {
-        let status = fs::read_to_string(&path).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-        let number = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-        peak = peak.max(number.unwrap_or(0));
-        std::thread::sleep(Duration::from_millis(2));
-    }
-    peak * 1024
-}
+/// Less than the smallest file below, so no restore can hold its file.
+const MEMORY_MAX: u64 = 16 << 20;
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
@@ -276,10 +266,10 @@ fn a_large_restore_takes_little_memory() {
         &["restore", "--dry-run", "file.gz"],
     ] {
         let mut child = start(&server, arguments);
-        let peak = resident_peak(&mut child);
+        let peak = data_peak(&mut child);
         let (status, stderr) = end(child);
         assert_eq!(status, Some(0), "{stderr}");
-        assert!((1 << 20..24 << 20).contains(&peak), "{arguments:?}: {peak} bytes");
+        assert!((1..MEMORY_MAX).contains(&peak), "{arguments:?}: {peak} bytes");
     }
     assert_eq!(server.query("SELECT count(*), sum(length(b)) FROM a"), json!([[200, 200_000_000]]));
 }
@@ -294,10 +284,10 @@ fn a_large_dump_takes_little_memory() {
     }
     put(&server, "text", (text + "COMMIT;").as_bytes());
     let mut child = start(&server, &["restore", "text"]);
-    let peak = resident_peak(&mut child);
+    let peak = data_peak(&mut child);
     let (status, stderr) = end(child);
     assert_eq!(status, Some(0), "{stderr}");
-    assert!((1 << 20..24 << 20).contains(&peak), "{peak} bytes");
+    assert!((1..MEMORY_MAX).contains(&peak), "{peak} bytes");
     assert_eq!(server.value("SELECT count(*) FROM a"), json!(300_000));
     put_database(&server, "small", SCHEMA);
     quorlite(&server, &["restore", "small"]).run().expect();
