@@ -274,7 +274,10 @@ fn a_follower_refuses_a_copy_that_may_be_staler_than_allowed() {
     let follower = Options::default().flags(&["-node-id", "2", "-join", &join]).start();
     leader.execute(&["CREATE TABLE a (x)"]);
     let within = |freshness: &str| follower.get(&format!("/db/backup?noleader{freshness}"));
-    assert_eq!(within("&freshness=30s&freshness_strict").status(), 200);
+    // A follower that has applied no write yet does not know the age of its copy.
+    crate::support::eventually("the follower has the write", Duration::from_secs(60), || {
+        (within("&freshness=30s&freshness_strict").status() == 200).then_some(())
+    });
     // A leader is never stale, and a forwarded request gets the leader's copy.
     assert_eq!(leader.get("/db/backup?noleader&freshness=1ns").status(), 200);
     assert_eq!(follower.get("/db/backup?freshness=1ns").status(), 200);

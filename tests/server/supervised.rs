@@ -56,8 +56,10 @@ fn ready_once_it_serves_and_stopping_before_it_stops() {
     let mut supervised = Supervised::start();
     let text = supervised.await_line("READY=1");
     // Do not retry: the server must be serving once it reports readiness.
-    let reply = supervised.server.get("/readyz");
+    // The notification waits for no leader, or a node without a majority would fail to start.
+    let reply = supervised.server.get("/readyz?noleader");
     assert_eq!(reply.status(), 200, "{}", reply.text());
+    supervised.server.execute(&["CREATE TABLE t (a)"]);
     let http = supervised.server.http();
     assert!(text.contains(&format!("STATUS=serving at http://{http}")), "{text}");
     supervised.await_line("WATCHDOG=1");
