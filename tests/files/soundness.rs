@@ -1,4 +1,4 @@
-//! Valid files that SQLite's integrity check complains about.
+//! Valid files that SQLite's integrity check complains about, and damaged files that it passes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,4 +73,129 @@ fn damage_is_found_beside_what_is_none() {
             assert!(matches!(found, Err(LoadError::Damaged(_))), "{sql}, byte {at}: {found:?}");
         }
     }
+}
+
+/// Its rows are `t`, its automatic index, `i`, `g`, `v`, `f`, `u` and `sqlite_sequence`.
+const OBJECTS: &str = "CREATE TABLE t(a UNIQUE, b); CREATE INDEX i ON t(b);
+    CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END; CREATE VIEW v AS SELECT 1;
+    CREATE VIRTUAL TABLE f USING dbstat; CREATE TABLE u(a INTEGER PRIMARY KEY AUTOINCREMENT);
+    INSERT INTO t VALUES(1, 2); PRAGMA writable_schema=ON;";
+
+/// Expects that the check refuses [`OBJECTS`] after `change`, in both kinds of encoding.
+fn assert_refused(change: &str, words: &str) {
+    for encoding in ["UTF-8", "UTF-16be"] {
+        let home = folder();
+        let path = make(home.path(), &format!("PRAGMA encoding='{encoding}'; {OBJECTS} {change}"));
+        let found = load::check(&path, || true);
+        let is_explained = |how: &str| how.contains(words) && how.contains("writable_schema=ON");
+        let is_refused = matches!(&found, Err(LoadError::Damaged(how)) if is_explained(how));
+        assert!(is_refused, "{change} in {encoding}: {found:?}");
+    }
+}
+
+#[test]
+fn a_schema_row_that_drop_would_miss_is_refused() {
+    for (row, change, words) in [
+        (2, "tbl_name='x'", r#"(sqlite_autoindex_t_1) has the tbl_name "x" instead of "t""#),
+        (2, "tbl_name='u'", r#"tbl_name "u" instead of "t""#),
+        (2, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
+        (2, "tbl_name=NULL", "row 2 of sqlite_schema has no text as its tbl_name"),
+        (2, "type='trigger'", r#"type "trigger" instead of "index""#),
+        (1, "type='TABLE'", r#"type "TABLE" instead of "table""#),
+        (1, "name='T', tbl_name='T'", r#"name "T" instead of "t""#),
+        (1, "sql='CREATE TABLE T(a UNIQUE, b)'", r#"name "t" instead of "T""#),
+        (1, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
+        (1, "tbl_name=CAST('t' AS BLOB)", "no text as its tbl_name"),
+        (1, "tbl_name='t'||char(0)||'x'", "a NUL in its tbl_name"),
+        (3, "name='I'", r#"name "I" instead of "i""#),
+        (3, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
+        (3, "rootpage=CAST(rootpage AS BLOB)", "no integer as its rootpage"),
+        (
+            3,
+            "name='sqlite_autoindex_x_1', sql='CREATE INDEX sqlite_autoindex_x_1 ON t(b)'",
+            "reserved",
+        ),
+        (4, "name='G'", r#"name "G" instead of "g""#),
+        (4, "type='Trigger'", r#"type "Trigger" instead of "trigger""#),
+        (5, "tbl_name='V'", r#"tbl_name "V" instead of "v""#),
+        (5, "sql='CREATE TEMP VIEW v AS SELECT 1'", "nothing permanent"),
+        (8, "rowid=9223372036854775807", "no room for later rows"),
+        (8, "sql='CREATE TABLE sqlite_sequence(name,seq,more)'", "other columns"),
+        (8, "name='s', tbl_name='s', sql='CREATE TABLE s(a,b)'", "sqlite_sequence is missing"),
+    ] {
+        assert_refused(&format!("UPDATE sqlite_schema SET {change} WHERE rowid={row}"), words);
+    }
+}
+
+#[test]
+fn a_schema_row_that_sqlite_would_not_write_is_refused() {
+    assert_refused(
+        "INSERT INTO sqlite_schema
+         VALUES('view', 'V', 'V', 0, 'CREATE VIEW IF NOT EXISTS V AS SELECT 2')",
+        "row 9 of sqlite_schema (V) repeats the name of row 5",
+    );
+    assert_refused(
+        "DELETE FROM sqlite_schema WHERE name IN ('v', 'f');
+         UPDATE sqlite_schema SET rootpage=2 WHERE name='g'",
+        "cannot have the rootpage 2",
+    );
+    for sql in [
+        "CREATE TABLE sqlite_stat1(tbl UNIQUE, idx, stat)",
+        "CREATE TABLE sqlite_stat1(tbl PRIMARY KEY, idx, stat) WITHOUT ROWID",
+        "CREATE VIEW sqlite_stat1 AS SELECT 1, 2, 3",
+    ] {
+        assert_refused(sql, "makes sqlite_stat1 something else than a plain table");
+    }
+}
+
+#[test]
+fn a_name_that_is_not_utf_16_is_refused() {
+    let home = folder();
+    let path = make(home.path(), "PRAGMA encoding='UTF-16be'; CREATE TABLE \"\u{10041}\"(a)");
+    let mut bytes = fs::read(&path).unwrap();
+    // SQLite reads any unit after the first half of a pair as its second half.
+    while let Some(at) = bytes.windows(4).position(|pair| pair == [0xd8, 0, 0xdc, 0x41]) {
+        bytes[at + 2] = 0;
+    }
+    fs::write(&path, bytes).unwrap();
+    let error = load::check(&path, || true).unwrap_err().to_string();
+    assert!(error.contains("not valid UTF-16"), "{error}");
+}
+
+#[test]
+fn schema_rows_that_sqlite_writes_are_accepted() {
+    let objects = r#"
+        CREATE TABLE Mixed(a UNIQUE, b UNIQUE COLLATE LOCALIZED); CREATE INDEX I ON MIXED(a);
+        CREATE TRIGGER G AFTER INSERT ON mixed BEGIN SELECT 1; END;
+        CREATE VIEW main.V AS SELECT 1; CREATE TRIGGER v INSTEAD OF INSERT ON v BEGIN SELECT 1; END;
+        CREATE TABLE old(a PRIMARY KEY, b UNIQUE) WITHOUT ROWID; ALTER TABLE OLD RENAME TO "New_1";
+        CREATE TABLE new(a UNIQUE); CREATE UNIQUE INDEX IF NOT EXISTS main.[a[[b] ON NEW(a);
+        create /* a */ table if not exists "a""b" /* c */ (a UNIQUE); CREATE TABLE 'c''d'(a);
+        CREATE TABLE `e``f`(a); CREATE TABLE ""(a UNIQUE); CREATE TABLE "if"(a);
+        CREATE TABLE "1"(a); CREATE TABLE virtual(a); CREATE TABLE temp AS SELECT 1;
+        CREATE VIRTUAL TABLE f USING fts4(a); ALTER TABLE F RENAME TO Found;
+        CREATE VIRTUAL TABLE IF NOT EXISTS main.r USING rtree(id, a, b);
+        CREATE TABLE n(a INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO new VALUES(1); ANALYZE;"#;
+    let unknown = "CREATE TABLE t(a); PRAGMA writable_schema=ON; INSERT INTO sqlite_schema
+        VALUES('table', 'x', 'x', 0, 'CREATE VIRTUAL TABLE x USING nobody(a AUTOINCREMENT)')";
+    let wide = "CREATE TABLE \u{c4}\u{10041}(a UNIQUE); CREATE TABLE \u{e4}\u{10041}(a UNIQUE);";
+    for encoding in ["UTF-8", "UTF-16le", "UTF-16be"] {
+        for sql in [&format!("{wide} {objects}"), &format!("{objects} VACUUM"), unknown] {
+            let home = folder();
+            let path = make(home.path(), &format!("PRAGMA encoding='{encoding}'; {sql}"));
+            load::check(&path, || true).expect(sql);
+        }
+    }
+}
+
+#[test]
+fn a_name_in_latin_1_is_accepted() {
+    let home = folder();
+    let path = make(home.path(), "CREATE TABLE caf_(a UNIQUE); CREATE INDEX i ON caf_(a)");
+    let mut bytes = fs::read(&path).unwrap();
+    while let Some(at) = bytes.windows(4).position(|name| name == b"caf_") {
+        bytes[at + 3] = 0xe9;
+    }
+    fs::write(&path, bytes).unwrap();
+    load::check(&path, || true).unwrap();
 }

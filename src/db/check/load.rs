@@ -8,12 +8,12 @@ use std::path::Path;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 pub use super::error::{LoadError, Pack};
-use super::soundness;
 pub(crate) use super::soundness::Verdict;
 use super::untrusted::distrust;
 pub(in crate::db) use super::untrusted::immutable_uri;
 pub use super::untrusted::open_untrusted;
 use super::watch::Watch;
+use super::{schema, soundness};
 use crate::db::copies::dump::Module;
 use crate::db::run::authorizer;
 pub(crate) use crate::db::run::schema_size::LargeSchema;
@@ -41,8 +41,8 @@ pub(crate) fn broken_live(how: &str) -> String {
     format!("{}, and the statement REINDEX mends the live database", broken_index(how))
 }
 
-/// Checks every page of a database and every entry of its indexes, on two threads. Returns warnings
-/// about oddities that are not corruption.
+/// Checks every page of a database, every entry of its indexes and every row of its schema, on two
+/// threads. Returns warnings about oddities that are not corruption.
 ///
 /// # Errors
 /// [`LoadError::Damaged`], or [`LoadError::Stopped`] once `goes_on` returns false. It is polled
@@ -73,7 +73,9 @@ pub(crate) fn examine(
 
 fn verify(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
     let verdict = soundness::check(path, watch)?;
-    let foreign = find_table_of_pages(&watch.open(path)?)?;
+    let connection = watch.open(path)?;
+    schema::check(&connection)?;
+    let foreign = find_table_of_pages(&connection)?;
     foreign.map_or(Ok(verdict), |table| Err(LoadError::OfPages(table)))
 }
 

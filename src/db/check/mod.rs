@@ -7,6 +7,7 @@ pub mod load;
 mod ownership;
 pub mod rehearse;
 mod scan;
+mod schema;
 pub mod scrub;
 mod soundness;
 mod untrusted;

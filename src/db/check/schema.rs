@@ -1,0 +1,209 @@
+//! Checks that each row of `sqlite_schema` describes its object as SQLite itself would.
+//!
+//! SQLite is lenient when it reads the rows. It ignores case, storage class and whatever follows a
+//! NUL, and it reads neither `type` nor `tbl_name` of a constraint's index. But DROP and ALTER find
+//! the rows by exact comparison. A row that they miss points to freed pages or to a lost table.
+//! The integrity check notices none of this.
+//!
+//! SQLite must already have parsed the schema. Names are bytes, because they need not be UTF-8.
+
+use std::collections::BTreeMap;
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Row};
+
+use super::error::LoadError;
+use crate::db::sql::lexer::{self, Token, Tokens};
+use crate::db::sql::scan;
+
+/// The index of a constraint is named by this, its table, an underscore and a number.
+const AUTOMATIC: &str = "sqlite_autoindex_";
+
+/// The table of the AUTOINCREMENT counters.
+const COUNTERS: &str = "sqlite_sequence";
+
+/// SQLite writes to these tables directly, as to rowid tables without indexes.
+const INTERNAL: [&str; 4] = [COUNTERS, "sqlite_stat1", "sqlite_stat3", "sqlite_stat4"];
+
+/// SQLite reads the rows in the order of their rowids, which are random after the largest one.
+const ROWID_MAX: i64 = i64::MAX / 2;
+
+/// Compares as DROP does. In a UTF-16 file, not every name survives the way to UTF-8 and back.
+const FINDS_SQL: &str =
+    "SELECT 1 FROM main.sqlite_schema WHERE rowid = ?1 AND name = ?2 AND tbl_name = ?3";
+
+/// A row of `sqlite_schema`.
+struct Entry {
+    rowid: i64,
+    kind: String,
+    name: Vec<u8>,
+    table: Vec<u8>,
+    root: i64,
+    /// Empty for the index of a constraint.
+    sql: String,
+}
+
+/// The rows by their [`key`].
+type Entries<'e> = BTreeMap<(&'e str, Vec<u8>), &'e Entry>;
+
+/// Tables and views share their names, and SQLite ignores the case of ASCII letters.
+fn key<'e>(kind: &'e str, name: &[u8]) -> (&'e str, Vec<u8>) {
+    (if kind == "view" { "table" } else { kind }, name.to_ascii_lowercase())
+}
+
+/// Refuses a schema that ordinary statements would corrupt, with [`LoadError::Damaged`].
+pub(super) fn check(connection: &Connection) -> Result<(), LoadError> {
+    let sql = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
+    let mut statement = connection.prepare(sql)?;
+    let list: Vec<_> = statement.query_and_then([], Entry::read)?.collect::<Result<_, _>>()?;
+    let mut entries = Entries::new();
+    for entry in &list {
+        entry.check_alone()?;
+        if let Some(first) = entries.insert(key(&entry.kind, &entry.name), entry) {
+            return entry.refuse(&format!("repeats the name of row {}", first.rowid));
+        }
+    }
+    let mut finds = connection.prepare(FINDS_SQL)?;
+    let text = |bytes| ToSqlOutput::Borrowed(ValueRef::Text(bytes));
+    for entry in &list {
+        if !finds.exists((entry.rowid, text(&entry.name), text(&entry.table)))? {
+            return entry.refuse("has a name or tbl_name that is not valid UTF-16");
+        }
+        entry.check_table(&entries)?;
+        entry.check_internal(connection, &entries)?;
+    }
+    Ok(())
+}
+
+impl Entry {
+    fn read(row: &Row<'_>) -> Result<Self, LoadError> {
+        let rowid = row.get(0)?;
+        let text = |at, column| match row.get_ref(at)? {
+            ValueRef::Text(bytes) if !bytes.contains(&0) => Ok(bytes.to_vec()),
+            ValueRef::Text(_) => Err(refusal(rowid, &format!("has a NUL in its {column}"))),
+            ValueRef::Null if column == "sql" => Ok(Vec::new()),
+            _ => Err(refusal(rowid, &format!("has no text as its {column}"))),
+        };
+        let ValueRef::Integer(root) = row.get_ref(4)? else {
+            return Err(refusal(rowid, "has no integer as its rootpage"));
+        };
+        let (kind, sql) = (lossy(&text(1, "type")?), lossy(&text(5, "sql")?));
+        Ok(Self { rowid, kind, name: text(2, "name")?, table: text(3, "tbl_name")?, root, sql })
+    }
+
+    /// Checks the columns against the SQL.
+    fn check_alone(&self) -> Result<(), LoadError> {
+        if self.rowid > ROWID_MAX {
+            return self.refuse("has a rowid that leaves no room for later rows");
+        }
+        if self.sql.is_empty() {
+            return self.expect("type", &self.kind, "index");
+        }
+        let Some((kind, name)) = declared(&self.sql) else {
+            return self.refuse("has SQL that creates nothing permanent");
+        };
+        self.expect("type", &self.kind, kind)?;
+        self.expect("name", &lossy(&self.name), &name)?;
+        if name.to_ascii_lowercase().starts_with(AUTOMATIC) {
+            return self.refuse("has a name that is reserved for the index of a constraint");
+        }
+        let has_pages = matches!(kind, "table" | "index") && !scan::is_virtual_table(&self.sql);
+        let is_root_right = if has_pages { self.root > 1 } else { self.root == 0 };
+        if !is_root_right {
+            return self.refuse(&format!("cannot have the rootpage {}", self.root));
+        }
+        Ok(())
+    }
+
+    /// Checks `tbl_name`.
+    fn check_table(&self, entries: &Entries<'_>) -> Result<(), LoadError> {
+        let named = if self.sql.is_empty() { table_of_automatic(&self.name) } else { &self.table };
+        let Some(table) = entries.get(&key("table", named)) else {
+            return self.refuse("belongs to no table");
+        };
+        // A trigger has the table's name as its statement spells it. DROP finds it by its own name.
+        if self.table == table.name || self.kind == "trigger" {
+            return Ok(());
+        }
+        self.refuse(&instead("tbl_name", &lossy(&self.table), &lossy(&table.name)))
+    }
+
+    /// Checks what SQLite takes for granted about its own tables.
+    fn check_internal(
+        &self,
+        connection: &Connection,
+        entries: &Entries<'_>,
+    ) -> Result<(), LoadError> {
+        let is_this = |name: &&str| self.table.eq_ignore_ascii_case(name.as_bytes());
+        let Some(name) = INTERNAL.into_iter().find(is_this) else {
+            let lacks_counter = self.kind == "table"
+                && self.root > 0
+                && !entries.contains_key(&key("table", COUNTERS.as_bytes()))
+                && scan::has_word(&self.sql, "AUTOINCREMENT");
+            if lacks_counter {
+                return self.refuse("has AUTOINCREMENT, but the table sqlite_sequence is missing");
+            }
+            return Ok(());
+        };
+        if self.kind != "table" || self.root == 0 || scan::has_word(&self.sql, "WITHOUT") {
+            return self.refuse(&format!("makes {name} something else than a plain table"));
+        }
+        if name == COUNTERS {
+            self.expect("name", &lossy(&self.name), COUNTERS)?;
+            if connection.prepare("SELECT * FROM main.sqlite_sequence")?.column_count() != 2 {
+                return self.refuse("gives sqlite_sequence other columns than name and seq");
+            }
+        }
+        Ok(())
+    }
+
+    fn expect(&self, column: &str, found: &str, wanted: &str) -> Result<(), LoadError> {
+        if found == wanted { Ok(()) } else { self.refuse(&instead(column, found, wanted)) }
+    }
+
+    fn refuse(&self, how: &str) -> Result<(), LoadError> {
+        Err(refusal(self.rowid, &format!("({}) {how}", lossy(&self.name).escape_debug())))
+    }
+}
+
+/// Returns the type and the name of what a CREATE statement makes, unless that is temporary.
+fn declared(sql: &str) -> Option<(&'static str, String)> {
+    let solid = Tokens::of(sql).filter(|token| token.kind != lexer::Kind::Blank);
+    let mut tokens = solid.skip(1);
+    let word = tokens.find(|token| !token.is_word("UNIQUE") && !token.is_word("VIRTUAL"))?;
+    let kind = ["table", "index", "view", "trigger"].into_iter().find(|kind| word.is_word(kind))?;
+    let first = tokens.next()?;
+    // SQLite does not store IF NOT EXISTS, but it reads it.
+    let name = if first.is_word("IF") { tokens.nth(2)? } else { first };
+    Some((kind, unquoted(name)?))
+}
+
+fn unquoted(token: Token<'_>) -> Option<String> {
+    let name = token.name()?;
+    Some(match token.text.get(..1) {
+        Some(quote @ ("\"" | "'" | "`")) => name.replace(&quote.repeat(2), quote),
+        _ => name.to_owned(),
+    })
+}
+
+/// Returns the table's part in the name of a constraint's index, or else the whole name.
+fn table_of_automatic(name: &[u8]) -> &[u8] {
+    let end = name.iter().rposition(|byte| *byte == b'_');
+    end.and_then(|end| name.get(AUTOMATIC.len()..end)).unwrap_or(name)
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn instead(column: &str, found: &str, wanted: &str) -> String {
+    format!("has the {column} {found:?} instead of {wanted:?}")
+}
+
+fn refusal(rowid: i64, how: &str) -> LoadError {
+    LoadError::Damaged(format!(
+        "row {rowid} of sqlite_schema {how}, so later statements could corrupt the database; in a \
+         copy of the file, correct that row in the sqlite3 shell after `.dbconfig defensive off` \
+         and `PRAGMA writable_schema=ON`"
+    ))
+}
