@@ -6,7 +6,7 @@ use std::path::Path;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use rusqlite::{Connection, Error};
+use rusqlite::{Connection, Error, ErrorCode};
 
 use super::check::inventory;
 use super::check::load::{self, LoadError};
@@ -119,30 +119,48 @@ pub(crate) fn upload(data: &[u8]) {
     }
     if kind == Kind::Database {
         let path = folder.path().join("database-1.sqlite");
-        fs::write(&path, staged).expect("there is room for a file");
+        fs::write(&path, &staged).expect("there is room for a file");
         let is_accepted = load::check(&path, || true).is_ok() && load::check_opens(&path).is_ok();
         if is_accepted {
-            serves(&path);
+            serves(&path, DROPS);
+            let copy = folder.path().join("database-2.sqlite");
+            fs::write(&copy, &staged).expect("there is room for a file");
+            serves(&copy, CHANGES);
         }
     }
 }
 
+/// Statements for each element of a kind. `?` stands for its name.
+type Uses = &'static [(&'static str, &'static [&'static str])];
+
+/// Drops the tables with all that belongs to them.
+const DROPS: Uses =
+    &[("table", &["SELECT * FROM \"?\"", "DELETE FROM \"?\" WHERE true", "DROP TABLE \"?\""])];
+
+/// Changes the tables, and drops the other elements one by one.
+const CHANGES: Uses = &[
+    ("table", &["INSERT INTO \"?\" DEFAULT VALUES", "ALTER TABLE \"?\" ADD \"added here\""]),
+    ("trigger", &["DROP TRIGGER \"?\""]),
+    ("view", &["DROP VIEW \"?\""]),
+    ("table", &["ALTER TABLE \"?\" RENAME TO \"? renamed\""]),
+    ("index", &["DROP INDEX \"?\""]),
+];
+
 /// Checks that using an accepted file never reports corruption, which would stop every node.
-fn serves(path: &Path) {
+fn serves(path: &Path, uses: Uses) {
     let elements = inventory::elements(path).unwrap_or_default();
     let settings = WriterSettings { foreign_keys: false };
     let opened = Applier::open(path, settings, Interrupter::default());
     let mut applier = opened.expect("an accepted file opens");
-    let tables = elements.iter().filter(|element| element.kind == "table");
-    let look_and_drop = tables.map(|table| {
-        let name = table.name.replace('"', "\"\"");
-        ["SELECT * FROM \"?\"", "DELETE FROM \"?\" WHERE true", "DROP TABLE \"?\""]
-            .map(|sql| sql.replace('?', &name))
-            .to_vec()
+    let requests = uses.iter().flat_map(|(kind, texts)| {
+        elements.iter().filter(move |element| element.kind == *kind).map(move |element| {
+            let name = element.name.replace('"', "\"\"");
+            texts.iter().map(|sql| sql.replace('?', &name)).collect()
+        })
     });
     // First create a table, to exercise the free list.
     let fill = vec!["CREATE TABLE \"made here\" AS SELECT hex(zeroblob(8192))".to_owned()];
-    for (index, texts) in (1..).zip(std::iter::once(fill).chain(look_and_drop)) {
+    for (index, texts) in (1..).zip(std::iter::once(fill).chain(requests)) {
         let statements = texts.iter().map(|sql| Statement::plain(sql.clone()));
         let batch =
             Batch { statements: statements.collect(), returns_rows: true, ..Batch::default() };
@@ -152,4 +170,9 @@ fn serves(path: &Path) {
             assert_ne!(fault.kind, FaultKind::Damaged, "{texts:?}: {fault}");
         }
     }
+    drop(applier);
+    let read =
+        Connection::open(path).and_then(|file| file.prepare(inventory::SCHEMA_SQL).map(drop));
+    let code = read.as_ref().err().and_then(Error::sqlite_error_code);
+    assert_ne!(code, Some(ErrorCode::DatabaseCorrupt), "the schema after {uses:?}: {read:?}");
 }
