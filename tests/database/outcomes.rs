@@ -201,6 +201,20 @@ fn text_is_never_broken_and_types_are_declared_ones() {
 }
 
 #[test]
+fn a_declared_type_in_latin_1_is_repaired() {
+    let mut db = Database::new();
+    drop(db.applier.take());
+    let sql = "CREATE TABLE t(a INT, b OLD, c TEXT); PRAGMA writable_schema=ON;
+        UPDATE sqlite_schema SET sql = replace(sql, 'OLD', 'caf' || x'e9')";
+    rusqlite::Connection::open(db.path()).unwrap().execute_batch(sql).unwrap();
+    db.reopen();
+    let applied = db.apply(&[batch(&["INSERT INTO t VALUES(1, 2, 3) RETURNING *, a+1"])]);
+    let rows = crate::database::support::rows(&applied[0].outcomes[0]);
+    assert_eq!(rows.declared, ["int", "caf\u{fffd}", "text", ""]);
+    assert_eq!(db.query("SELECT * FROM t"), ["a b c: 1 2 '3'"]);
+}
+
+#[test]
 fn a_transaction_left_open_is_rolled_back_and_reported() {
     let mut db = Database::new();
     db.execute(&["CREATE TABLE t(a)"]);
