@@ -188,14 +188,36 @@ fn schema_rows_that_sqlite_writes_are_accepted() {
     }
 }
 
-#[test]
-fn a_name_in_latin_1_is_accepted() {
-    let home = folder();
-    let path = make(home.path(), "CREATE TABLE caf_(a UNIQUE); CREATE INDEX i ON caf_(a)");
-    let mut bytes = fs::read(&path).unwrap();
+/// Creates a database in which each `caf_` of `sql` ends with a letter of Latin-1.
+fn make_latin_1(folder: &Path, sql: &str) -> PathBuf {
+    let path = make(folder, sql);
+    let mut bytes = fs::read(&path).expect("the test is right");
     while let Some(at) = bytes.windows(4).position(|name| name == b"caf_") {
         bytes[at + 3] = 0xe9;
     }
+    fs::write(&path, bytes).expect("the test is right");
+    path
+}
+
+#[test]
+fn a_name_in_latin_1_is_accepted() {
+    let home = folder();
+    let sql = "CREATE TABLE caf_(a UNIQUE); CREATE INDEX i ON caf_(a)";
+    load::check(&make_latin_1(home.path(), sql), || true).unwrap();
+}
+
+#[test]
+fn pages_are_checked_behind_a_collation_in_latin_1() {
+    let home = folder();
+    let sql = "CREATE TABLE t(a UNIQUE COLLATE NOCASE); INSERT INTO t VALUES('x'), ('y');
+        PRAGMA writable_schema=ON; UPDATE sqlite_schema SET sql=replace(sql, 'NOCASE', 'caf_')";
+    let path = make_latin_1(home.path(), sql);
+    let warnings = load::check(&path, || true).unwrap();
+    assert!(warnings[0].contains("no such collation sequence: caf"), "{warnings:?}");
+    let mut bytes = fs::read(&path).unwrap();
+    // The count of fragmented bytes in the table's page.
+    bytes[4096 + 7] = 9;
     fs::write(&path, bytes).unwrap();
-    load::check(&path, || true).unwrap();
+    let error = load::check(&path, || true).unwrap_err().to_string();
+    assert!(error.contains("Fragmentation"), "{error}");
 }

@@ -16,6 +16,7 @@ use super::ownership;
 use super::scan::{self, Doubts};
 use super::watch::Watch;
 use crate::db::copies::dump::literal::quote_name;
+use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
 const FINDINGS_MAX: usize = 3;
@@ -172,7 +173,7 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
         }
     }
     // The page check ignores index order, so any collation will do.
-    connection.collation_needed(|connection, name| connection.create_collation(name, str::cmp))?;
+    raw::feign_collations(connection);
     for table in unknown {
         match ask(connection, PAGES, &quoted(&table), found) {
             Err(error) if !needs_an_application(&error) => return Err(error),

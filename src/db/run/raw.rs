@@ -2,7 +2,7 @@
 
 #![allow(unsafe_code, reason = "rusqlite has no wrapper for these calls")]
 
-use std::ffi::{c_char, c_void};
+use std::ffi::{c_char, c_int, c_void};
 use std::path::Path;
 use std::ptr::null_mut;
 
@@ -60,6 +60,24 @@ pub(in crate::db) fn set_last_insert_rowid(connection: &Connection, row_id: i64)
 pub(in crate::db) fn forget_pages(connection: &Connection) {
     // SAFETY: as above. The call always succeeds.
     unsafe { ffi::sqlite3_db_release_memory(connection.handle()) };
+}
+
+/// Gives each unknown collation an order in which all texts are equal. The wrapper of `rusqlite`
+/// panics on a name that is not UTF-8.
+pub(in crate::db) fn feign_collations(connection: &Connection) {
+    type Text = *const c_void;
+    extern "C" fn equal(_: *mut c_void, _: c_int, _: Text, _: c_int, _: Text) -> c_int {
+        0
+    }
+    unsafe extern "C" fn add(_: *mut c_void, db: *mut ffi::sqlite3, _: c_int, name: *const c_char) {
+        // SAFETY: SQLite passes its open handle and a C string, which the call copies.
+        unsafe {
+            let (encoding, no_data) = (ffi::SQLITE_UTF8, null_mut());
+            ffi::sqlite3_create_collation_v2(db, name, encoding, no_data, Some(equal), None);
+        }
+    }
+    // SAFETY: the handle is open, and the callback needs no data.
+    unsafe { ffi::sqlite3_collation_needed(connection.handle(), null_mut(), Some(add)) };
 }
 
 /// Disables extension loading through the C API, which the build enables by default.
