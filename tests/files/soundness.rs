@@ -139,6 +139,11 @@ fn a_schema_row_that_sqlite_would_not_write_is_refused() {
          UPDATE sqlite_schema SET rootpage=2 WHERE name='g'",
         "cannot have the rootpage 2",
     );
+    assert_refused(
+        "UPDATE sqlite_schema SET sql='CREATE TABLE t(a UNIQUE, b UNIQUE, c AS (sound(a)) NOT NULL)'
+         WHERE name='t'",
+        r#"needs the missing index "sqlite_autoindex_t_2""#,
+    );
     for sql in [
         "CREATE TABLE sqlite_stat1(tbl UNIQUE, idx, stat)",
         "CREATE TABLE sqlite_stat1(tbl PRIMARY KEY, idx, stat) WITHOUT ROWID",

@@ -13,6 +13,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Row};
 
 use super::error::LoadError;
+use crate::db::copies::dump::literal::quote_name;
 use crate::db::sql::lexer::{self, Token, Tokens};
 use crate::db::sql::scan;
 
@@ -71,6 +72,9 @@ pub(super) fn check(connection: &Connection) -> Result<(), LoadError> {
         }
         entry.check_table(&entries)?;
         entry.check_internal(connection, &entries)?;
+        if entry.kind == "table" && entry.root > 0 {
+            entry.check_constraints(connection, &entries)?;
+        }
     }
     Ok(())
 }
@@ -126,6 +130,30 @@ impl Entry {
             return Ok(());
         }
         self.refuse(&instead("tbl_name", &lossy(&self.table), &lossy(&table.name)))
+    }
+
+    /// Checks that each index of a table has a row. The integrity check cannot tell if the table
+    /// needs an application.
+    fn check_constraints(
+        &self,
+        connection: &Connection,
+        entries: &Entries<'_>,
+    ) -> Result<(), LoadError> {
+        let Ok(name) = str::from_utf8(&self.name) else { return Ok(()) };
+        let sql = format!("PRAGMA main.index_list({})", quote_name(name));
+        let mut statement = connection.prepare(&sql)?;
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            let ValueRef::Text(index) = row.get_ref(1)? else { continue };
+            // The primary key of a WITHOUT ROWID table is the table itself.
+            let is_key = row.get_ref(3)? == ValueRef::Text(b"pk");
+            let is_stored = entries.contains_key(&key("index", index))
+                || (is_key && scan::has_word(&self.sql, "WITHOUT"));
+            if !is_stored {
+                return self.refuse(&format!("needs the missing index {:?}", lossy(index)));
+            }
+        }
+        Ok(())
     }
 
     /// Checks what SQLite takes for granted about its own tables.
