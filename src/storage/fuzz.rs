@@ -44,7 +44,8 @@ pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
     pub(crate) fn new() -> Self {
-        let path = std::env::temp_dir().join(format!("quorlite-fuzz-{}", os::random_name()));
+        // Names of the same length and only of digits reach the same code when they are encoded.
+        let path = std::env::temp_dir().join(format!("quorlite-fuzz-{:020}", os::random_u64()));
         fs::create_dir(&path).expect("there is room for a folder");
         Self(path)
     }

@@ -78,9 +78,10 @@ pub(super) fn beside<T>(
     let (indexes, next, key) = (&plan.indexes, AtomicUsize::new(0), RandomState::new());
     let scans = Scans { path, watch, trees, indexes, next, key };
     thread::scope(|scope| {
-        // Without a second thread, this one does all the work.
-        let helper = thread::Builder::new().name("check".to_owned());
-        let helper = helper.spawn_scoped(scope, || scans.work()).ok();
+        // Without a second thread, this one does all the work. The fuzzer has none, because the
+        // code that an input reaches must not depend on a race.
+        let helper = (!cfg!(fuzzing)).then(|| thread::Builder::new().name("check".to_owned()));
+        let helper = helper.and_then(|helper| helper.spawn_scoped(scope, || scans.work()).ok());
         let found = pages(&connection).inspect_err(|_| watch.stop())?;
         drop(connection);
         tables.extend(scans.work().inspect_err(|_| watch.stop())?);
