@@ -107,6 +107,7 @@ fn a_schema_row_that_drop_would_miss_is_refused() {
         (1, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
         (1, "tbl_name=CAST('t' AS BLOB)", "no text as its tbl_name"),
         (1, "tbl_name='t'||char(0)||'x'", "a NUL in its tbl_name"),
+        (1, "sql='CREATE/**/TABLE t(a UNIQUE, b)'", "does not begin with CREATE and a space"),
         (3, "name='I'", r#"name "I" instead of "i""#),
         (3, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
         (3, "rootpage=CAST(rootpage AS BLOB)", "no integer as its rootpage"),
@@ -172,7 +173,7 @@ fn schema_rows_that_sqlite_writes_are_accepted() {
     let objects = r#"
         CREATE TABLE Mixed(a UNIQUE, b UNIQUE COLLATE LOCALIZED); CREATE INDEX I ON MIXED(a);
         CREATE TRIGGER G AFTER INSERT ON mixed BEGIN SELECT 1; END;
-        CREATE VIEW main.V AS SELECT 1; CREATE TRIGGER v INSTEAD OF INSERT ON v BEGIN SELECT 1; END;
+        CREATE/**/VIEW main.V AS SELECT 1; CREATE TRIGGER v INSTEAD OF INSERT ON v BEGIN SELECT 1; END;
         CREATE TABLE old(a PRIMARY KEY, b UNIQUE) WITHOUT ROWID; ALTER TABLE OLD RENAME TO "New_1";
         CREATE TABLE new(a UNIQUE); CREATE UNIQUE INDEX IF NOT EXISTS main.[a[[b] ON NEW(a);
         create /* a */ table if not exists "a""b" /* c */ (a UNIQUE); CREATE TABLE 'c''d'(a);

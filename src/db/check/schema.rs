@@ -20,6 +20,9 @@ use crate::db::sql::scan;
 /// The index of a constraint is named by this, its table, an underscore and a number.
 const AUTOMATIC: &str = "sqlite_autoindex_";
 
+/// How SQLite begins the SQL of each row.
+const CREATE: &str = "CREATE ";
+
 /// The table of the AUTOINCREMENT counters.
 const COUNTERS: &str = "sqlite_sequence";
 
@@ -102,6 +105,10 @@ impl Entry {
         }
         if self.sql.is_empty() {
             return self.expect("type", &self.kind, "index");
+        }
+        // ALTER TABLE reports any other beginning as corruption.
+        if !self.sql.get(..CREATE.len()).is_some_and(|start| start.eq_ignore_ascii_case(CREATE)) {
+            return self.refuse("has SQL that does not begin with CREATE and a space");
         }
         let Some((kind, name)) = declared(&self.sql) else {
             return self.refuse("has SQL that creates nothing permanent");
