@@ -13,5 +13,7 @@ mod restore;
 #[cfg(test)]
 mod sessions;
 mod shell;
+#[cfg(test)]
+mod shop;
 mod sql;
 mod transcript;

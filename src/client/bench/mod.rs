@@ -3,15 +3,16 @@
 //! Each result is the median of several rounds after a warm-up. The clients do minimal work,
 //! because they often share the machine with the server.
 //!
-//! | file     | purpose                            |
-//! |----------|------------------------------------|
-//! | workload | the workloads and their requests   |
-//! | hrana    | the requests of Hrana              |
-//! | server   | creates, fills and drops the table |
-//! | rounds   | requests per second and latencies  |
-//! | copies   | backups and loads                  |
-//! | sample   | histograms, percentiles, medians   |
-//! | report   | table and JSON output              |
+//! | file     | purpose                             |
+//! |----------|-------------------------------------|
+//! | workload | the workloads and their requests    |
+//! | hrana    | the requests of Hrana               |
+//! | shop     | an application's data and requests  |
+//! | server   | creates, fills and drops the tables |
+//! | rounds   | requests per second and latencies   |
+//! | copies   | backups and loads                   |
+//! | sample   | histograms, percentiles, medians    |
+//! | report   | table and JSON output               |
 
 mod columns;
 mod copies;
@@ -21,6 +22,7 @@ mod report;
 mod rounds;
 mod sample;
 mod server;
+mod shop;
 mod url;
 mod workload;
 
@@ -28,7 +30,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use self::report::Line;
+use self::rounds::Requests;
 use self::server::Server;
+use self::shop::{CUSTOMERS_MAX, Shop};
 use self::url::Url;
 use self::workload::{Kind, Need, Workload};
 use super::failure::Failure;
@@ -53,11 +57,20 @@ Workloads (a prefix selects a group: --workload point means all four point-*):
   backup-binary a whole copy of the database, one client;
                 also backup-delete, backup-sql, backup-vacuum, backup-compress
   load          fetches a backup of the server's whole database and loads it back
+  shop-page     a customer's last 10 sales: a join by an index, at the level weak
+  shop-mixed    one shop-sale to nine shop-page
+  shop-sale     a transaction that lowers an item's stock and inserts a sale, which has
+                two foreign keys, two indexes and a trigger
+  shop-log      one new item, a row without an index, a foreign key or a trigger
 
 The table quorlite_bench is made for it, and dropped when it is done; the database file keeps
 the space until the next VACUUM.
 load REPLACES ALL DATA by the backup it has just taken: what others write meanwhile is lost.
 It runs only when it is named.
+
+shop-* run only when they are named. They make and drop the tables quorlite_bench_customer,
+quorlite_bench_item and quorlite_bench_sale; 100,000 customers take about 45 MB. Start the
+server with -fk: the output says so if foreign keys are not enforced.
 
 Figures are medians of 5 rounds after a warm-up (of 3 copies for backup and load).
 wait is the time to a backup's first byte, or from a load's last byte to its answer.
@@ -78,12 +91,16 @@ pub(super) struct Arguments {
     /// Seconds to measure for each line, from 0.1 to 3600
     #[arg(long, value_name = "N", default_value = "5", value_parser = read_seconds)]
     seconds: Duration,
-    /// What to measure [default: all but load and hrana]
+    /// What to measure [default: all but load, hrana and shop]
     #[arg(long, value_name = "NAME,...")]
     workload: Option<String>,
     /// Bytes to back up and load, with an optional suffix K, M, G or T
     #[arg(long, value_name = "BYTES", default_value = "100M", value_parser = read_size)]
     size: u64,
+    /// Customers of the shop, which has a tenth as many items and five times as many sales
+    #[arg(long, value_name = "N", default_value = "100000",
+        value_parser = clap::value_parser!(u64).range(1..=CUSTOMERS_MAX))]
+    customers: u64,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -97,6 +114,7 @@ struct Settings {
     time: Duration,
     workloads: Vec<&'static Workload>,
     size: u64,
+    shop: Shop,
 }
 
 impl Arguments {
@@ -106,6 +124,7 @@ impl Arguments {
             time: self.seconds,
             workloads: workload::select(self.workload.as_deref())?,
             size: self.size,
+            shop: Shop { customers: self.customers },
         };
         let url = match &self.url {
             Some(text) => Url::parse(text)?,
@@ -116,8 +135,8 @@ impl Arguments {
         let progress = Progress(!session.terminal.is_quiet && io::stderr().is_terminal());
         let measured = measure_all(&server, &settings, &progress, &mut lines);
         progress.show("");
-        // Even after a failure, drop the table and show the results so far.
-        let cleaned = server.clean_up();
+        // Even after a failure, drop the tables and show the results so far.
+        let cleaned = clean_up(&server, &settings);
         let output = &mut session.output;
         if self.json {
             let seconds = settings.time.as_secs_f64();
@@ -143,7 +162,7 @@ fn measure_all(
     progress: &Progress,
     lines: &mut Vec<Line>,
 ) -> Result<(), Failure> {
-    let mut ready = None;
+    let (mut ready, mut foreign_keys) = (None, None);
     for workload in &settings.workloads {
         let is_copy = matches!(workload.kind, Kind::Backup(_) | Kind::Load);
         let clients = if is_copy { &[1] } else { settings.clients.as_slice() };
@@ -151,31 +170,53 @@ fn measure_all(
             let need = workload.need();
             if need == Need::Empty || ready != Some(need) {
                 progress.show(&format!("{}: preparing", workload.name));
-                server.prepare(need, settings.size)?;
+                foreign_keys = if need == Need::Shop {
+                    Some(server.open_shop(settings.shop)?)
+                } else {
+                    server.prepare(need, settings.size)?;
+                    None
+                };
                 ready = Some(need);
             }
             progress.show(&format!("{}, {clients} clients", workload.name));
-            lines.push(measure(server, settings, workload, clients)?);
+            lines.push(measure(server, settings, workload, clients, lines.len(), foreign_keys)?);
         }
     }
     Ok(())
 }
 
+/// Drops the tables of the selected workloads, and no others.
+fn clean_up(server: &Server, settings: &Settings) -> Result<(), Failure> {
+    let needs = || settings.workloads.iter().map(|workload| workload.need());
+    let table = if needs().any(|need| need != Need::Shop) { server.clean_up() } else { Ok(()) };
+    let shop = if needs().any(|need| need == Need::Shop) { server.close_shop() } else { Ok(()) };
+    table.and(shop)
+}
+
+/// Measures one line. Its `number` keeps it from asking for the rows that earlier ones have cached.
 fn measure(
     server: &Server,
     settings: &Settings,
     workload: &Workload,
     clients: usize,
+    number: usize,
+    foreign_keys: Option<bool>,
 ) -> Result<Line, Failure> {
     let workload_name = workload.name;
     let figures = match workload.kind {
         Kind::Backup(parameters) => copies::measure_backup(server, parameters)?,
         Kind::Load => copies::measure_load(server)?,
         kind => {
+            let requests = match kind {
+                Kind::Shop(action) => Requests::Made(&move |client, count| {
+                    settings.shop.request(&server.url, action, [number, client, count])
+                }),
+                _ => Requests::Prebuilt(&workload.requests(&server.url)),
+            };
             let plan = rounds::Plan {
                 server,
-                requests: &workload.requests(&server.url),
-                is_bulk: matches!(kind, Kind::Bulk | Kind::HranaBulk),
+                requests,
+                is_bulk: matches!(kind, Kind::Bulk | Kind::HranaBulk | Kind::Shop(_)),
                 is_transaction: kind == Kind::HranaTransaction,
                 clients,
                 time: settings.time,
@@ -184,6 +225,7 @@ fn measure(
                 workload: workload_name,
                 clients,
                 rows_per_request: workload.rows_per_request(),
+                foreign_keys,
                 figures: rounds::measure(&plan)?,
             });
         }

@@ -17,6 +17,8 @@ pub(super) enum Line {
         workload: &'static str,
         clients: usize,
         rows_per_request: u64,
+        /// Whether the server enforces foreign keys, if the workload has any.
+        foreign_keys: Option<bool>,
         figures: rounds::Figures,
     },
     /// A backup or load workload.
@@ -94,6 +96,9 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[Line]) -> Result<(),
             writeln!(output, "{}: first error: {first}", line.name())?;
         }
     }
+    if lines.iter().any(|line| matches!(line, Line::Requests { foreign_keys: Some(false), .. })) {
+        writeln!(output, "shop: the server does not enforce foreign keys; start it with -fk")?;
+    }
     Ok(())
 }
 
@@ -118,8 +123,8 @@ fn to_json(line: &Line) -> Value {
         "broken": errors.broken,
         "first": errors.first,
     });
-    match line {
-        Line::Requests { workload, clients, rows_per_request, figures } => json!({
+    let mut fields = match line {
+        Line::Requests { workload, clients, rows_per_request, figures, .. } => json!({
             "workload": workload,
             "clients": clients,
             "rows_per_request": rows_per_request,
@@ -137,7 +142,11 @@ fn to_json(line: &Line) -> Value {
             "mb_per_second": tenth(figures.megabytes_per_second),
             "errors": errors,
         }),
+    };
+    if let Line::Requests { foreign_keys: Some(is_enforced), .. } = line {
+        fields["foreign_keys"] = json!(is_enforced);
     }
+    fields
 }
 
 /// Rounds to one decimal, because further digits are noise.
@@ -161,7 +170,13 @@ mod tests {
         let figures =
             rounds::Figures { per_second: 12_345.6, rounds: vec![], p50: 7.4, p99: 70.6, total };
         let lines = [
-            Line::Requests { workload: "insert", clients: 16, rows_per_request: 1, figures },
+            Line::Requests {
+                workload: "insert",
+                clients: 16,
+                rows_per_request: 1,
+                foreign_keys: None,
+                figures,
+            },
             Line::Copies { workload: "load", figures: copies::Figures::default() },
         ];
         let mut text = Vec::new();

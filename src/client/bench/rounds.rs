@@ -3,6 +3,7 @@
 //! Clients run without pause through the warm-up and all rounds. A shared counter holds the current
 //! round. A request costs one write and one read.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Builder};
 use std::time::{Duration, Instant};
@@ -31,12 +32,19 @@ const STACK_BYTES: usize = 256 << 10;
 /// In a reply with a single result, an error starts within this many bytes.
 const SINGLE_RESULT_BYTES: usize = 256;
 
+/// Where the clients get their requests.
+pub(super) enum Requests<'a> {
+    /// Sent in rotation.
+    Prebuilt(&'a [Vec<u8>]),
+    /// Made from the client's number and the count of its requests so far.
+    Made(&'a (dyn Fn(usize, usize) -> Vec<u8> + Sync)),
+}
+
 /// What to measure.
 pub(super) struct Plan<'a> {
     pub(super) server: &'a Server,
-    /// Sent in rotation.
-    pub(super) requests: &'a [Vec<u8>],
-    /// Whether a request has many results, of which any may have failed.
+    pub(super) requests: Requests<'a>,
+    /// Whether a request has several results, of which any may have failed.
     pub(super) is_bulk: bool,
     /// Whether each of `requests` is a transaction of several requests, which count as one.
     pub(super) is_transaction: bool,
@@ -129,7 +137,11 @@ fn figures(samples: &[Sample], lengths: &[Duration]) -> Figures {
 fn run_client(plan: &Plan<'_>, number: usize, round: &AtomicUsize) -> Vec<Sample> {
     let mut samples = vec![Sample::default(); ROUNDS + 2];
     let mut client = Client { plan, connection: None, body: Vec::with_capacity(BUFFER_BYTES) };
-    for request in plan.requests.iter().cycle().skip(number % plan.requests.len()) {
+    for count in 0.. {
+        let request: &[u8] = &match plan.requests {
+            Requests::Prebuilt(all) => Cow::from(&all[(number + count) % all.len()]),
+            Requests::Made(make) => Cow::from(make(number, count)),
+        };
         let begun = Instant::now();
         let outcome =
             if plan.is_transaction { client.transact(request) } else { client.attempt(request) };

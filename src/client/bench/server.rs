@@ -1,4 +1,4 @@
-//! Connects to the server under test and manages the benchmark table.
+//! Connects to the server under test and manages the benchmark's tables.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::http::{self, Connection};
+use super::shop::{self, Shop};
 use super::url::Url;
 use super::workload::{CREATE, DROP, Need, ROWS};
 use crate::client::failure::{Failure, Status};
@@ -46,11 +47,11 @@ impl Server {
         })
     }
 
-    /// Recreates and fills the table. `size` applies to `Need::Bytes`.
+    /// Recreates and fills the table `quorlite_bench`. `size` applies to `Need::Bytes`.
     pub(super) fn prepare(&self, need: Need, size: u64) -> Result<(), Failure> {
         self.execute(&json!([DROP, CREATE]))?;
         match need {
-            Need::Empty => Ok(()),
+            Need::Empty | Need::Shop => Ok(()),
             Need::Rows => self.execute(&json!([[fill(ROWS, "NULL")]])),
             Need::Bytes => {
                 let text = noise();
@@ -67,6 +68,25 @@ impl Server {
         }
     }
 
+    /// Recreates and fills the shop. Returns whether the server enforces its foreign keys.
+    pub(super) fn open_shop(&self, shop: Shop) -> Result<bool, Failure> {
+        self.close_shop()?;
+        self.execute(&json!(shop::CREATE))?;
+        // A write tells more than /status, which misses a PRAGMA and needs another permission.
+        let (status, body) = self.exchange("/db/execute", &json!(shop::ORPHAN))?;
+        let is_enforced = memchr::memmem::find(&body, b"FOREIGN KEY constraint failed").is_some();
+        if !is_enforced {
+            self.judge(status, &body)?;
+        }
+        shop.filling().try_for_each(|sql| self.execute(&json!([sql])))?;
+        Ok(is_enforced)
+    }
+
+    /// Drops the shop's tables, and with them its indexes and its trigger.
+    pub(super) fn close_shop(&self) -> Result<(), Failure> {
+        self.execute(&json!(shop::DROP))
+    }
+
     /// Waits for queued writes, then drops the table.
     pub(super) fn clean_up(&self) -> Result<(), Failure> {
         let last = json!(["DELETE FROM quorlite_bench WHERE id = -1"]);
@@ -80,6 +100,12 @@ impl Server {
 
     /// Sends statements and fails if the reply holds any error.
     fn post(&self, target: &str, statements: &Value) -> Result<(), Failure> {
+        let (status, body) = self.exchange(target, statements)?;
+        self.judge(status, &body)
+    }
+
+    /// Sends statements and returns the reply's status and body.
+    fn exchange(&self, target: &str, statements: &Value) -> Result<(u16, Vec<u8>), Failure> {
         let request = http::request(&self.url, "POST", target, statements.to_string().as_bytes());
         let mut body = Vec::new();
         let head = self.connect(TIMEOUT, BUFFER_BYTES)?.exchange(&request, &mut body).map_err(
@@ -88,9 +114,13 @@ impl Server {
                 Failure::new(Status::Unreachable, text)
             },
         )?;
-        if head.status != 200 || has_error(&body) {
-            let what = describe(head.status, &body);
-            return Err(refusal(head.status, format!("{} answered {what}", self.url.authority)));
+        Ok((head.status, body))
+    }
+
+    fn judge(&self, status: u16, body: &[u8]) -> Result<(), Failure> {
+        if status != 200 || has_error(body) {
+            let what = describe(status, body);
+            return Err(refusal(status, format!("{} answered {what}", self.url.authority)));
         }
         Ok(())
     }

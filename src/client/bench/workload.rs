@@ -1,9 +1,10 @@
 //! Defines the workloads and prebuilds their requests. Does no I/O.
 //!
-//! All workloads use the table `quorlite_bench`, which is dropped at the end.
+//! The shop has its own tables. All other workloads use `quorlite_bench`.
 
 use serde_json::json;
 
+use super::shop::Action;
 use super::url::Url;
 use super::{hrana, http};
 use crate::client::failure::Failure;
@@ -56,6 +57,7 @@ pub(super) enum Kind {
     HranaTransaction,
     Backup(&'static str),
     Load,
+    Shop(Action),
 }
 
 /// What the table must hold before a workload starts.
@@ -67,6 +69,8 @@ pub(super) enum Need {
     Rows,
     /// As many bytes as `--size` says.
     Bytes,
+    /// The shop's tables instead, with as many customers as `--customers` says.
+    Shop,
 }
 
 /// All workloads, in the order in which they run.
@@ -92,14 +96,21 @@ const ALL: &[Workload] = &[
     Workload { name: "backup-vacuum", kind: Kind::Backup("vacuum") },
     Workload { name: "backup-compress", kind: Kind::Backup("compress") },
     Workload { name: LOAD, kind: Kind::Load },
+    // The shop is last, so that it is in no backup. Its reads are first, because every sale makes
+    // a page longer, and a server would pay for having written fast.
+    Workload { name: "shop-page", kind: Kind::Shop(Action::Page) },
+    Workload { name: "shop-mixed", kind: Kind::Shop(Action::Mixed) },
+    Workload { name: "shop-sale", kind: Kind::Shop(Action::Sale) },
+    Workload { name: "shop-log", kind: Kind::Shop(Action::Log) },
 ];
 
 /// Returns the workloads in a comma-separated list, in the order of `ALL`. A name also selects
-/// `NAME-*`. The default is all but `load`, which replaces the server's data, and `hrana-*`, which
-/// not every server has.
+/// `NAME-*`. The default is all but `load`, which replaces the server's data, `hrana-*`, which
+/// not every server has, and `shop-*`, which needs tables of its own.
 pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failure> {
     let Some(list) = list else {
-        let is_usual = |it: &&Workload| it.kind != Kind::Load && !it.is_meant_by("hrana");
+        let is_usual =
+            |it: &&Workload| ![LOAD, "hrana", "shop"].iter().any(|name| it.is_meant_by(name));
         return Ok(ALL.iter().filter(is_usual).collect());
     };
     let names: Vec<&str> = list.split(',').collect();
@@ -128,6 +139,7 @@ impl Workload {
                 Need::Rows
             }
             Kind::Backup(_) | Kind::Load => Need::Bytes,
+            Kind::Shop(_) => Need::Shop,
         }
     }
 
@@ -136,12 +148,13 @@ impl Workload {
         match self.kind {
             Kind::Bulk | Kind::HranaBulk => BULK_ROWS,
             Kind::Range(_) => RANGE_ROWS,
+            Kind::Shop(action) => action.rows_per_request(),
             _ => 1,
         }
     }
 
-    /// Returns the requests to send in rotation. Empty for backups and loads. For a transaction
-    /// they are what `hrana::transaction` returns.
+    /// Returns the requests to send in rotation. Empty for backups, loads and the shop. For a
+    /// transaction they are what `hrana::transaction` returns.
     pub(super) fn requests(&self, url: &Url) -> Vec<Vec<u8>> {
         let post = |target: &str, body: &str| http::request(url, "POST", target, body.as_bytes());
         let insert = format!(r#"["{INSERT}","fiona",20]"#);
@@ -172,7 +185,7 @@ impl Workload {
                 let body = |low| format!(r#"[["{select}",{low},{}]]"#, low + RANGE_ROWS - 1);
                 spread(ROWS - RANGE_ROWS).map(|low| post(&target, &body(low))).collect()
             }
-            Kind::Backup(_) | Kind::Load => Vec::new(),
+            Kind::Backup(_) | Kind::Load | Kind::Shop(_) => Vec::new(),
         }
     }
 }
@@ -191,10 +204,11 @@ mod tests {
         let names = |list| -> Vec<_> {
             select(list).unwrap().into_iter().map(|workload| workload.name).collect()
         };
-        assert_eq!(names(None).len(), ALL.len() - 5, "all but load and hrana-*");
+        assert_eq!(names(None).len(), ALL.len() - 9, "all but load, hrana-* and shop-*");
         assert!(!names(None).contains(&"load"), "load is asked for by name");
         assert_eq!(names(Some("load,insert")), ["insert", "load"]);
         assert_eq!(names(Some("point")).len(), 4);
+        assert_eq!(names(Some("shop")), ["shop-page", "shop-mixed", "shop-sale", "shop-log"]);
         assert_eq!(names(Some("range-weak")), ["range-weak"]);
         for list in ["", "points", "poin", "insert,", "insert-"] {
             assert!(select(Some(list)).is_err(), "{list:?}");

@@ -177,6 +177,7 @@ fn what_is_asked_wrongly_exits_with_2() {
         ("bench a --clients 1,x", "invalid value 'x'"),
         ("bench a --clients 5000", "5000 is not in 1..=4096"),
         ("bench a --size 1P", "not a number of bytes"),
+        ("bench a --customers 0", "0 is not in 1..=100000000"),
         ("bench https://a", "a benchmark connects by http:// only"),
         ("-s https bench", "a benchmark connects by http:// only"),
         ("-P /a bench", "without a prefix"),

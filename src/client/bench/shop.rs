@@ -1,0 +1,214 @@
+//! An application's load: a shop with foreign keys, secondary indexes and a trigger. Does no I/O.
+//!
+//! The data comes from arithmetic, because rqlite replaces `random()` by one value for all rows.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+use super::http;
+use super::url::Url;
+
+/// About 45 GB. The products in `hexadecimal` stay far below 2^63.
+pub(super) const CUSTOMERS_MAX: u64 = 100_000_000;
+
+const CUSTOMERS_PER_ITEM: u64 = 10;
+
+const SALES_PER_CUSTOMER: u64 = 5;
+
+/// A sale writes its own row, its item and its customer.
+const ROWS_PER_SALE: u64 = 3;
+
+/// One of so many requests of `Action::Mixed` is a sale.
+const REQUESTS_PER_SALE: u64 = 10;
+
+/// More than the longest run can sell of a single item.
+const STOCK: u64 = 1_000_000_000_000;
+
+/// Rows that one filling statement adds: about 1 MB, which a server with little memory takes.
+const FILL_ROWS: u64 = 10_000;
+
+/// A prime. It puts the items that one customer has bought on different pages.
+const ITEM_STEP: u64 = 7919;
+
+/// Sales go first, or dropping the other tables would check the foreign keys of every row.
+pub(super) const DROP: [&str; 3] = [
+    "DROP TABLE IF EXISTS quorlite_bench_sale",
+    "DROP TABLE IF EXISTS quorlite_bench_item",
+    "DROP TABLE IF EXISTS quorlite_bench_customer",
+];
+
+/// The indexes precede the rows. One that is built later has only full pages, and the first sales
+/// would measure their splitting.
+pub(super) const CREATE: [&str; 5] = [
+    "CREATE TABLE quorlite_bench_customer (id INTEGER PRIMARY KEY, email TEXT UNIQUE, name TEXT, \
+     spent INTEGER NOT NULL DEFAULT 0)",
+    "CREATE TABLE quorlite_bench_item (id INTEGER PRIMARY KEY, title TEXT, cents INTEGER, \
+     stock INTEGER CHECK(stock >= 0))",
+    "CREATE TABLE quorlite_bench_sale (id INTEGER PRIMARY KEY, \
+     customer INTEGER NOT NULL REFERENCES quorlite_bench_customer, \
+     item INTEGER NOT NULL REFERENCES quorlite_bench_item, \
+     cents INTEGER, at TEXT DEFAULT CURRENT_TIMESTAMP)",
+    "CREATE INDEX quorlite_bench_sale_customer ON quorlite_bench_sale(customer)",
+    "CREATE INDEX quorlite_bench_sale_item ON quorlite_bench_sale(item)",
+];
+
+/// Fails on a server that enforces foreign keys, and leaves the empty shop empty on any other.
+pub(super) const ORPHAN: [&str; 2] = [
+    "INSERT INTO quorlite_bench_sale(customer, item) VALUES(0, 0)",
+    "DELETE FROM quorlite_bench_sale WHERE customer = 0",
+];
+
+const TRIGGER: &str = "CREATE TRIGGER quorlite_bench_spend AFTER INSERT ON quorlite_bench_sale \
+                       BEGIN UPDATE quorlite_bench_customer SET spent = spent + new.cents \
+                       WHERE id = new.customer; END";
+
+const PAGE: &str = "SELECT s.id, i.title, s.cents, s.at FROM quorlite_bench_sale s \
+                    JOIN quorlite_bench_item i ON i.id = s.item \
+                    WHERE s.customer = ? ORDER BY s.id DESC LIMIT 10";
+
+const TAKE: &str = "UPDATE quorlite_bench_item SET stock = stock - 1 WHERE id = ?";
+
+const SELL: &str = "INSERT INTO quorlite_bench_sale(customer, item, cents) \
+                    SELECT ?, id, cents FROM quorlite_bench_item WHERE id = ?";
+
+const LOG: &str = "INSERT INTO quorlite_bench_item(title, cents, stock) VALUES(?, 1, 1)";
+
+/// What the clients of a workload do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Page,
+    Mixed,
+    Sale,
+    Log,
+}
+
+/// The size of a shop.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shop {
+    pub(super) customers: u64,
+}
+
+impl Action {
+    /// Rows that one request writes, or that a page shows before anything more is sold.
+    pub(super) fn rows_per_request(self) -> u64 {
+        match self {
+            Action::Page | Action::Mixed => SALES_PER_CUSTOMER,
+            Action::Sale => ROWS_PER_SALE,
+            Action::Log => 1,
+        }
+    }
+}
+
+impl Shop {
+    fn items(self) -> u64 {
+        self.customers.div_ceil(CUSTOMERS_PER_ITEM)
+    }
+
+    /// The statements that follow `CREATE`, each for a request of its own.
+    ///
+    /// Sales are added in passes over the customers. That spreads those of one customer over the
+    /// whole table, while a statement changes few pages of the indexes, however large they are.
+    pub(super) fn filling(self) -> impl Iterator<Item = String> {
+        let items = self.items();
+        let customer = format!("i, 'c' || i || '@example.org', {}", hexadecimal(40));
+        let item = format!("i, {}, 100 + i % 900, {STOCK}", hexadecimal(60));
+        let sales = (0..SALES_PER_CUSTOMER).flat_map(move |pass| {
+            let offset = pass * ITEM_STEP;
+            let sale = format!("i, 1 + ((i - 1) / {CUSTOMERS_PER_ITEM} + {offset}) % {items}, 500");
+            fill("quorlite_bench_sale(customer, item, cents)", sale, self.customers)
+        });
+        fill("quorlite_bench_customer(id, email, name)", customer, self.customers)
+            .chain(fill("quorlite_bench_item", item, items))
+            .chain(sales)
+            .chain([TRIGGER.to_owned()])
+    }
+
+    /// Returns a request for a customer and an item that `turn` selects without a pattern.
+    /// Prebuilt requests would keep to a few rows, which fit into any cache.
+    pub(super) fn request(self, url: &Url, action: Action, turn: [usize; 3]) -> Vec<u8> {
+        let bits = BuildHasherDefault::<DefaultHasher>::default().hash_one(turn);
+        let (is_sale, bits) = (bits.is_multiple_of(REQUESTS_PER_SALE), bits / REQUESTS_PER_SALE);
+        let (customer, item) =
+            (1 + bits % self.customers, 1 + bits / self.customers % self.items());
+        let (target, body) = match (action, is_sale) {
+            (Action::Page, _) | (Action::Mixed, false) => {
+                ("/db/query", format!(r#"[["{PAGE}",{customer}]]"#))
+            }
+            (Action::Sale, _) | (Action::Mixed, true) => (
+                "/db/execute?transaction",
+                format!(r#"[["{TAKE}",{item}],["{SELL}",{customer},{item}]]"#),
+            ),
+            (Action::Log, _) => ("/db/execute", format!(r#"[["{LOG}","new {customer}"]]"#)),
+        };
+        http::request(url, "POST", target, body.as_bytes())
+    }
+}
+
+/// Statements that add `rows` rows, with `values` as expressions of `i`, their number from 1 on.
+fn fill(table: &'static str, values: String, rows: u64) -> impl Iterator<Item = String> {
+    (0..rows.div_ceil(FILL_ROWS)).map(move |part| {
+        let (first, last) = (part * FILL_ROWS + 1, rows.min((part + 1) * FILL_ROWS));
+        format!(
+            "INSERT INTO {table} WITH RECURSIVE n(i) AS \
+             (SELECT {first} UNION ALL SELECT i + 1 FROM n WHERE i < {last}) SELECT {values} FROM n"
+        )
+    })
+}
+
+/// An expression of `i` with so many hexadecimal digits. Padding would compress too well.
+fn hexadecimal(digits: u64) -> String {
+    let word = |number: u64| {
+        let factor = (number + 1).pow(3) * 2_654_435_761 % (1 << 32);
+        format!("printf('%08X', i * {factor} % 4294967291)")
+    };
+    let words: Vec<String> = (0..digits.div_ceil(8)).map(word).collect();
+    format!("substr({}, 1, {digits})", words.join(" || "))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::Value;
+
+    use super::*;
+
+    /// The bodies of 5,000 requests to a shop of 95 customers.
+    fn bodies(action: Action) -> Vec<Value> {
+        let url = Url::parse("http://h:1").unwrap();
+        let body = |count| {
+            let request = Shop { customers: 95 }.request(&url, action, [0, 0, count]);
+            let text = String::from_utf8(request).unwrap();
+            serde_json::from_str(text.split_once("\r\n\r\n").unwrap().1).unwrap()
+        };
+        (0..5_000).map(body).collect()
+    }
+
+    #[test]
+    fn requests_name_every_customer_and_item_and_no_other() {
+        let keys = |action, place| -> BTreeSet<u64> {
+            let key = |body: &Value| body.pointer(place).unwrap().as_u64().unwrap();
+            bodies(action).iter().map(key).collect()
+        };
+        assert_eq!(keys(Action::Page, "/0/1"), (1..=95).collect());
+        assert_eq!(keys(Action::Sale, "/1/1"), (1..=95).collect());
+        assert_eq!(keys(Action::Sale, "/1/2"), (1..=10).collect());
+    }
+
+    #[test]
+    fn a_tenth_of_the_mix_are_sales() {
+        let bodies = bodies(Action::Mixed);
+        let count = |sql| bodies.iter().filter(|body| body[0][0] == sql).count();
+        assert!((400..600).contains(&count(TAKE)), "{}", count(TAKE));
+        assert_eq!(count(TAKE) + count(PAGE), bodies.len());
+    }
+
+    #[test]
+    fn a_large_table_is_filled_in_parts_without_a_gap() {
+        let parts: Vec<String> = fill("t", "i".to_owned(), FILL_ROWS + 1).collect();
+        assert_eq!(parts.len(), 2);
+        for (part, (first, last)) in parts.iter().zip([(1, 10_000), (10_001, 10_001)]) {
+            let range = format!("(SELECT {first} UNION ALL SELECT i + 1 FROM n WHERE i < {last})");
+            assert!(part.contains(&range), "{part}");
+        }
+    }
+}
