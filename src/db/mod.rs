@@ -9,7 +9,7 @@
 //!   db/
 //!     mark                     names the database file and its last durable entry
 //!     database-1.sqlite        the database, which is also the Raft snapshot
-//!     database-1.sqlite-wal    changes since the last checkpoint; synced only by checkpoints
+//!     database-1.sqlite-wal    changes that have left the cache; synced only by checkpoints
 //! ```
 //!
 //! # Files
@@ -17,10 +17,12 @@
 //! | file | purpose |
 //! |---|---|
 //! | `state_machine` | applies log entries, using the modules below |
+//! | `write_back/` | flushes and checkpoints, in slices between entries |
 //! | `sizes` | the disk space that the database uses |
 //! | `sql/` | SQL as text: tokens, kinds of statements, where they end |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
-//! | `write/` | requests and scripts in the draft; changed pages into the database |
+//! | `write/` | requests and scripts in the draft; changed pages into the cache and the WAL |
+//! | `cache/` | committed pages that the files lack; what reads see |
 //! | `session/` | the steps of a session, their results, and its state between requests |
 //! | `capture/` | the changed rows as events, for change data capture |
 //! | `query/` | the pool of read connections |
@@ -38,10 +40,13 @@
 //! * **A local failure is never a statement's outcome.** Only `fault` makes this distinction.
 //! * **The mark on disk is always accurate.** Every entry it reports as applied is synced in the
 //!   files it names. A crash at any point leaves either the old or the new state.
+//! * **A checkpoint copies nothing under an older read.** Reads take no lock of SQLite's, so
+//!   `cache` tracks them.
 //! * **Reads never wait for the writer.** The writer waits for reads only when the WAL exceeds a
 //!   limit. Those reads are then aborted.
 //! * **User SQL cannot touch a file**, another database or a setting that others rely on.
 
+mod cache;
 pub mod capture;
 mod check;
 mod copies;
@@ -58,6 +63,7 @@ mod sizes;
 mod sql;
 pub mod state_machine;
 mod write;
+mod write_back;
 
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
@@ -69,3 +75,4 @@ pub(crate) use run::{extensions, heap, stepping};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub(crate) use write::calls;
 pub use write::{apply, drafting};
+pub(crate) use write_back::Goal;

@@ -1,50 +1,65 @@
 //! Disk usage of the database and its WAL, and how far the database may grow.
 
+use super::files::wal_index::Position;
 use super::files::{checkpoint, mark, wal};
 use super::run::fault::Fault;
 use super::state_machine::{StateMachine, Wal};
 use crate::os;
 use crate::raft::EntryId;
 
+/// Offset of the number of free pages in page 1 (SQLite: fileformat2.html, section 1.3).
+const FREE_PAGES_AT: usize = 36;
+
 impl StateMachine {
-    /// Returns the WAL's size.
+    /// Returns the WAL's size. The pages in the cache count as frames that are still to be copied.
     pub fn wal(&mut self) -> Result<Wal, Fault> {
-        let counted = self.on_base(|writer| -> rusqlite::Result<Wal> {
-            let (frames, copied) = checkpoint::count(writer)?;
-            let page: u32 = writer.pragma_query_value(None, "page_size", |row| row.get(0))?;
-            let frame = u64::from(page) + wal::FRAME_HEADER_BYTES as u64;
-            let bytes = |frames: u32| u64::from(frames) * frame;
-            Ok(Wal { bytes: bytes(frames), to_copy: bytes(frames - copied.min(frames)) })
-        });
-        counted.map_err(|error| Fault::of(&error))
+        let Position { frames, copied, .. } = self.position()?;
+        let bytes = |frames: u32| u64::from(frames) * self.frame_bytes();
+        let cached = self.cached_bytes();
+        Ok(Wal { bytes: bytes(frames) + cached, to_copy: bytes(frames - copied) + cached })
+    }
+
+    pub(super) fn position(&self) -> Result<Position, Fault> {
+        self.base.cache.version().stored.position().map_err(|error| Fault::unreadable(&error))
+    }
+
+    pub(super) fn frame_bytes(&self) -> u64 {
+        (self.base.page_bytes() + wal::FRAME_HEADER_BYTES) as u64
+    }
+
+    /// Bytes that flushing the cache adds to the WAL.
+    pub(crate) fn cached_bytes(&self) -> u64 {
+        self.base.cache.version().cached() as u64 * self.frame_bytes()
+    }
+
+    /// Bytes of the cache's temporary file, which old reads can make large.
+    pub(crate) fn spilled_bytes(&self) -> u64 {
+        self.base.slots.disk_bytes()
     }
 
     /// Returns the total size of free pages, which SQLite reuses before growing the file.
     pub fn spare_bytes(&mut self) -> Result<u64, Fault> {
-        let pages = self.number("freelist_count").map_err(|error| Fault::of(&error))?;
-        let page = self.number("page_size").map_err(|error| Fault::of(&error))?;
-        Ok(pages * page)
-    }
-
-    fn number(&mut self, name: &str) -> rusqlite::Result<u64> {
-        let asked = |writer: &mut rusqlite::Connection| {
-            writer.pragma_query_value(None, name, |row| row.get::<_, u32>(0))
-        };
-        self.on_base(asked).map(u64::from)
+        let mut pages = [0; 4];
+        let read = self.base.cache.version().read(1, FREE_PAGES_AT, &mut pages);
+        read.map_err(|error| Fault::unreadable(&error))?;
+        Ok(u64::from(u32::from_be_bytes(pages)) * self.base.page_bytes() as u64)
     }
 
     /// Truncates a fully checkpointed WAL to free disk space.
     pub fn shrink_wal(&mut self) -> Result<(), Fault> {
-        let shrunk = self.on_base(checkpoint::shrink);
-        shrunk.map_err(|error| Fault::of(&error))
+        self.settle()?;
+        self.base.reserved_bytes = 0;
+        self.base.lend(checkpoint::shrink).map_err(|error| Fault::of(&error))
     }
 
     /// Frees the part of the WAL file behind its last commit. A failed transaction can leave so
-    /// much there that the checkpoint has no room.
+    /// much there that the checkpoint has no room. The cache first takes what is reserved for it.
     pub(crate) fn trim_wal(&mut self) -> Result<(), Fault> {
-        let used = self.wal()?.bytes;
+        let flushed = self.on_base(|_| Ok(()));
+        self.base.reserved_bytes = 0;
+        let used = u64::from(self.position()?.frames) * self.frame_bytes();
         let trimmed = wal::trim(&wal::path_of(&self.marked.database()), used);
-        trimmed.map_err(|error| Fault::unwritable(&error))
+        trimmed.map_err(|error| Fault::unwritable(&error)).and(flushed)
     }
 
     /// Bytes that the WAL file takes on the disk, used or not.
@@ -52,9 +67,9 @@ impl StateMachine {
         std::fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |found| found.len())
     }
 
-    /// Bytes of the database, or 0 if unknown.
-    pub(crate) fn database_bytes(&mut self) -> u64 {
-        self.sizes().map_or(0, |(bytes, _)| bytes)
+    /// Bytes of the database.
+    pub(crate) fn database_bytes(&self) -> u64 {
+        u64::from(self.base.cache.version().pages) * self.base.page_bytes() as u64
     }
 
     /// The last entry that is durable in the database files.
@@ -72,16 +87,19 @@ impl StateMachine {
         self.freeable_bytes = freeable_bytes;
     }
 
-    /// Refuses a commit after which no checkpoint would fit. Only a checkpoint frees the WAL, so
-    /// the node could never write again.
-    pub(super) fn check_growth(&self, database_bytes: u64) -> Result<(), Fault> {
-        let main = mark::Stamp::of(&self.marked.database()).map_or(u64::MAX, |main| main.bytes);
-        let needed = database_bytes.saturating_sub(main).saturating_sub(self.freeable_bytes);
-        match os::free_bytes(self.marked.folder()) {
-            Ok(free) if free < needed => Err(Fault::disk_full(&format!(
-                "the next checkpoint would need {needed} bytes, and {free} would be free"
-            ))),
-            Ok(_) | Err(_) => Ok(()),
+    /// Returns a check that refuses a commit after which no checkpoint would fit. Only a checkpoint
+    /// frees the WAL, so the node could never write again.
+    pub(super) fn growth_check(&self) -> impl Fn(u64) -> Result<(), Fault> + use<> {
+        let (database, freeable_bytes) = (self.marked.database(), self.freeable_bytes);
+        move |database_bytes| {
+            let main = mark::Stamp::of(&database).map_or(u64::MAX, |main| main.bytes);
+            let needed = database_bytes.saturating_sub(main).saturating_sub(freeable_bytes);
+            match os::free_bytes(&database) {
+                Ok(free) if free < needed => Err(Fault::disk_full(&format!(
+                    "the next checkpoint would need {needed} bytes, and {free} would be free"
+                ))),
+                Ok(_) | Err(_) => Ok(()),
+            }
         }
     }
 
@@ -107,6 +125,6 @@ impl StateMachine {
     /// Bytes of the database, and of its main file; `None` if unknown.
     fn sizes(&mut self) -> Option<(u64, u64)> {
         let main = mark::Stamp::of(&self.marked.database()).ok()?.bytes;
-        Some((self.number("page_count").ok()? * self.number("page_size").ok()?, main))
+        Some((self.database_bytes(), main))
     }
 }

@@ -4,7 +4,7 @@
 //! an entry while that could invalidate the mark on disk.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -14,7 +14,7 @@ use super::check::load::LoadError;
 use super::check::scrub::Slice;
 use super::copies::snapshot::{Limits, Pins, Snapshot, Unpinned};
 use super::files::checkpoint::{self, Checkpoint, Marked};
-use super::files::mark::{Standing, State};
+use super::files::mark::Standing;
 use super::files::page_check::Witness;
 use super::files::recovery::{self, RecoveryError};
 use super::files::replace::{self, ReplaceError};
@@ -25,6 +25,7 @@ use super::run::instruction_limit::Interrupter;
 use super::write::base::Base;
 use super::write::changes::Chain;
 use super::write::drafting::Drafting;
+use super::write_back::WriteBack;
 use crate::command::Stamp;
 use crate::os;
 use crate::raft::EntryId;
@@ -57,7 +58,8 @@ pub struct Wal {
 /// A database and its position in the log.
 pub struct StateMachine {
     /// The committed database.
-    pub(super) base: Arc<Mutex<Base>>,
+    pub(super) base: Base,
+    pub(super) write_back: WriteBack,
     /// The draft in which SQL runs, created on demand.
     pub(super) drafting: Option<Drafting>,
     /// The changes that drafts capture.
@@ -65,10 +67,8 @@ pub struct StateMachine {
     pub(super) marked: Marked,
     pub(super) standing: Standing,
     pub(super) readers: Arc<Readers>,
-    pins: Pins,
+    pub(super) pins: Pins,
     pub(super) interrupter: Interrupter,
-    /// Set after a failed checkpoint, whose mark may have to be written before the next entry.
-    owes_checkpoint: bool,
     /// Disk space that the node can free for a checkpoint.
     pub(super) freeable_bytes: u64,
 }
@@ -84,11 +84,12 @@ impl StateMachine {
         let base = Base::open(&database)
             .map_err(|fault| OpenError::Fault { database: database.clone(), fault })?;
         let readers = Arc::new(Readers::new(&database, options.readers_max));
+        readers.switch_to(&database, Some(base.cache.clone()));
         readers.set_foreign_keys(standing.settings.foreign_keys);
         let pins = Pins::new(options.backup_limits);
-        let owes_checkpoint = false;
         Ok(Self {
-            base: Arc::new(Mutex::new(base)),
+            base,
+            write_back: WriteBack::default(),
             drafting: None,
             wanted: None,
             marked,
@@ -96,7 +97,6 @@ impl StateMachine {
             readers,
             pins,
             interrupter,
-            owes_checkpoint,
             freeable_bytes: 0,
         })
     }
@@ -104,8 +104,7 @@ impl StateMachine {
     /// Whether the schema is empty.
     pub fn is_empty(&mut self) -> Result<bool, Fault> {
         let sql = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
-        let empty = self.on_base(|writer| writer.query_row(sql, [], |row| row.get(0)));
-        empty.map_err(|error| Fault::of(&error))
+        self.on_base(|writer| writer.query_row(sql, [], |row| row.get(0)))
     }
 
     /// Replaces the database with `file`. The inner error means that every node rejects the file.
@@ -136,7 +135,6 @@ impl StateMachine {
         mut after: Standing,
         file: &Path,
     ) -> Result<Result<(), LoadError>, Fault> {
-        self.retry_checkpoint()?;
         // All nodes now have identical files, so a new chain can start.
         after.chain = Some(Chain::begun_by(after.applied).0);
         let old = self.checkpoint(UNDO_PATIENCE)?;
@@ -158,6 +156,7 @@ impl StateMachine {
     /// # Errors
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
     pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
+        self.settle()?;
         let path = replace::replace(&mut self.marked, None, file, standing.clone())
             .map_err(|error| error.fault())?;
         self.switch_to(&path, standing)
@@ -165,11 +164,11 @@ impl StateMachine {
 
     /// Switches to the file that the mark now names.
     pub(super) fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
-        (self.standing, self.drafting, self.owes_checkpoint) = (standing, None, false);
+        (self.standing, self.drafting, self.write_back.owed) = (standing, None, None);
         // The mark no longer names the old database, so a failure here needs a restart.
         let base = Base::open(path).map_err(|fault| Fault { needs_restart: true, ..fault })?;
-        self.base = Arc::new(Mutex::new(base));
-        self.readers.switch(path);
+        self.readers.switch_to(path, Some(base.cache.clone()));
+        self.base = base;
         self.readers.set_foreign_keys(self.standing.settings.foreign_keys);
         Ok(())
     }
@@ -193,23 +192,10 @@ impl StateMachine {
         self.standing.begins_log = false;
     }
 
-    /// Copies the WAL into the main file as far as readers allow, and updates the mark. Waits up to
+    /// Copies all changes into the main file as far as readers allow, and updates the mark. Waits up to
     /// `patience` for readers so that the WAL can restart. The mark stays valid on error.
     pub fn checkpoint(&mut self, patience: Duration) -> Result<Checkpoint, Fault> {
         self.checkpoint_with(patience, &mut || ())
-    }
-
-    /// Like `checkpoint`. Calls `on_marked` before the main file grows, once the log is not needed.
-    pub(crate) fn checkpoint_with(
-        &mut self,
-        patience: Duration,
-        on_marked: &mut dyn FnMut(),
-    ) -> Result<Checkpoint, Fault> {
-        let (marked, mut base) = (&mut self.marked, os::lock(&self.base));
-        let done = marked.checkpoint_with(base.connection(), &self.standing, patience, on_marked);
-        // After any failure, the WAL may be fully copied without the mark recording it.
-        self.owes_checkpoint = done.is_err();
-        done.map_err(|error| error.fault())
     }
 
     /// Opens a snapshot at the last applied entry.
@@ -227,10 +213,9 @@ impl StateMachine {
         Ok(Slice::new(connection.pin(self.standing.applied, &self.pins)?, witness))
     }
 
-    /// Creates a checksum verifier for the current state of the main file.
+    /// Flushes the cache, and creates a checksum verifier for the current state of the main file.
     fn witness(&mut self) -> Result<Arc<Witness>, Fault> {
-        let counted = self.on_base(|writer| checkpoint::count(writer));
-        let (frames, copied) = counted.map_err(|error| Fault::of(&error))?;
+        let (frames, copied) = self.on_base(|writer| checkpoint::count(writer))?;
         let frames = if frames == copied { 0 } else { frames };
         Ok(Arc::new(Witness::new(self.marked.database(), frames, self.marked.sums().clone())))
     }
@@ -243,8 +228,11 @@ impl StateMachine {
     /// Saves the page checksums for the next start. For a small database, it first computes any
     /// that are missing, as they are after a load.
     pub fn save_sums(&self) {
-        if let State::Whole(_) = self.marked.mark().state {
-            os::lock(&self.base).learn_sums(self.marked.sums(), &self.marked.mark().database);
+        if self.is_writing_back() {
+            return;
+        }
+        if self.is_whole() && self.position().is_ok_and(|at| at.copied == at.frames) {
+            self.base.learn_sums(self.marked.sums(), &self.marked.mark().database);
         }
         if let Err(error) = self.marked.save_sums() {
             log::warn!("cannot save the page checksums: {error}; they will be recomputed");
@@ -263,8 +251,7 @@ impl StateMachine {
 
     /// Returns the write connection's settings.
     pub fn pragmas(&mut self) -> Result<Pragmas, Fault> {
-        let pragmas = self.on_base(|writer| connection::pragmas(writer));
-        pragmas.map_err(|error| Fault::of(&error))
+        self.on_base(|writer| connection::pragmas(writer))
     }
 
     /// The folder of the database.
@@ -298,19 +285,16 @@ impl StateMachine {
         self.interrupter.clone()
     }
 
-    /// Runs `work` on the committed database, between transactions.
-    pub(super) fn on_base<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
-        work(os::lock(&self.base).connection())
-    }
-
-    pub(super) fn retry_checkpoint(&mut self) -> Result<(), Fault> {
-        if !self.owes_checkpoint {
-            return Ok(());
+    /// Flushes the cache, and runs `work` on the files. It must not write.
+    pub(super) fn on_base<T>(
+        &mut self,
+        work: impl FnOnce(&mut Connection) -> rusqlite::Result<T>,
+    ) -> Result<T, Fault> {
+        self.settle()?;
+        if self.cached_bytes() > 0 {
+            self.flush()?;
         }
-        let (marked, standing) = (&mut self.marked, &self.standing);
-        let marked = marked.mark_if_copied(os::lock(&self.base).connection(), standing);
-        self.owes_checkpoint = marked.is_err();
-        marked.map_err(|error| error.fault())
+        self.base.lend(work).map_err(|error| Fault::of(&error))
     }
 
     /// Asserts that `id` is exactly `place` entries after the last applied one.
@@ -426,7 +410,7 @@ mod tests {
             }
             let sql = "SELECT count(*) FROM t";
             let rows: i64 =
-                machine.on_base(|writer| writer.query_row(sql, [], |row| row.get(0)).unwrap());
+                machine.on_base(|writer| writer.query_row(sql, [], |row| row.get(0))).unwrap();
             assert_eq!(rows, 2, "{writes} writes, faulty {faulty}");
         }
     }

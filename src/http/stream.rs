@@ -3,7 +3,7 @@
 //! Writes and the first read of a head use socket timeouts, which saves a system call per request.
 //! Other reads call `poll`, and only when no data is available.
 
-use std::io::{self, ErrorKind, IoSlice, Read};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ use super::limits::{LINGER_BYTES_MAX, Limits, WRITE_LOOK_EVERY};
 use super::pace::Pace;
 use super::registry::Link;
 use super::writing::Writing;
+use crate::os::Eager;
 use crate::tls::{self, Doorkeeper};
 
 /// Reads and writes of one connection.
@@ -26,6 +27,7 @@ pub(super) struct Stream {
     pace: Pace,
     /// How long `read_at_rest` waits.
     rest: Duration,
+    eager: Eager,
     encrypted: Option<Box<Encrypted>>,
 }
 
@@ -35,7 +37,14 @@ impl Stream {
         link.socket.set_read_timeout(Some(limits.head_timeout))?;
         link.socket.set_write_timeout(Some(WRITE_LOOK_EVERY.min(limits.write_timeout)))?;
         let pace = Pace::new(limits);
-        Ok(Self { link, tally, pace, rest: limits.head_timeout, encrypted: None })
+        Ok(Self {
+            link,
+            tally,
+            pace,
+            rest: limits.head_timeout,
+            eager: Eager::default(),
+            encrypted: None,
+        })
     }
 
     /// Performs the TLS handshake. Returns false if it failed, which ends the connection.
@@ -90,7 +99,7 @@ impl Stream {
             return self.read_until(buffer, Instant::now() + self.rest);
         }
         loop {
-            match (&self.link.socket).read(buffer) {
+            match self.eager.read(&self.link.socket, buffer) {
                 Ok(count) => return Ok(self.counted(count)),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {

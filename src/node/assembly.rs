@@ -100,6 +100,7 @@ pub(super) fn assemble<T>(
     let scrub = ScrubHandle { tasks, state: Arc::default() };
     publish_known_damage(&board, &readers.path(), &settings.directory);
     let inner = Inner {
+        consensus: consensus.sender(&events),
         events,
         orders,
         board,

@@ -14,6 +14,8 @@
 //! | `consensus` | the Raft core, the membership, unsaved proposals | proposals that do not go straight to the writer, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
 //! | `writer` | the log's end, SQLite's write connection, the mark | writes to run; orders to append, apply, install, pin, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
 //! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
+//! | `checkpoint` | | | the new mark, after the syncs of one checkpoint |
+//! | `compaction` | obsolete segments of the log, to remove them | | |
 //! | `joining` | the join state | | this node's addresses to peers |
 //! | `discovery` | | | the addresses of the voters to Consul or etcd |
 //! | `clocks` | | the peers' times | the clock skew to the board |
@@ -53,8 +55,8 @@
 //! queued requests in a draft. It then locks the consensus state and proposes the changed pages as
 //! one entry, which goes to its own queue and to the links at once. The writer appends all queued
 //! entries and syncs. Each follower does the same before it acknowledges the append. The entry is
-//! committed once a majority that includes the leader holds it. Every node's writer then writes the
-//! pages to its database, and the leader's writer responds to the callers.
+//! committed once a majority that includes the leader holds it. Every node's writer then puts the
+//! pages into its cache, and the leader's writer responds to the callers.
 //!
 //! While a member runs release 0.1.0, the writer logs the SQL instead of running it (`legacy`).
 //!

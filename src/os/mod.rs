@@ -3,11 +3,14 @@
 //! Platform differences and clock access are kept here, so that they are easy to find. This module
 //! knows nothing about nodes or requests.
 
+mod eager;
 mod machine;
 mod worker;
 
+use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::ptr;
@@ -17,8 +20,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+pub(crate) use eager::Eager;
 pub(crate) use machine::Machine;
-pub(crate) use worker::{Sleeper, Worker};
+pub(crate) use worker::{Aside, Sleeper, Worker};
 
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
@@ -98,6 +102,34 @@ pub fn patience(usual: Duration) -> Duration {
 /// The pause that follows `earlier` pauses. It doubles from `first` up to `most`.
 pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration {
     first.saturating_mul(2_u32.saturating_pow(earlier)).min(most)
+}
+
+/// Gives a part of a file its disk space, if the file system can do that.
+pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<()> {
+    let flags = rustix::fs::FallocateFlags::empty();
+    match rustix::fs::fallocate(file, flags, part.start, part.end - part.start) {
+        Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Sends a part of a file to the device and waits for that, if the system can. It is no sync. After
+/// an error the kernel may have dropped the pages, and a later sync does not say so again.
+pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        let (start, length) = (part.start.cast_signed(), (part.end - part.start).cast_signed());
+        let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
+        #[expect(unsafe_code, reason = "rustix has no wrapper (sync_file_range(2))")]
+        // SAFETY: the call takes only numbers, and the file is open.
+        if unsafe { libc::sync_file_range(descriptor, start, length, flags) } != 0 {
+            let error = io::Error::last_os_error();
+            let is_unknown = matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM));
+            return if is_unknown { Ok(()) } else { Err(error) };
+        }
+    }
+    Ok(())
 }
 
 /// Bytes available to unprivileged users on the file system that holds `path`.

@@ -1,10 +1,10 @@
-//! A background thread that ends with its handle.
+//! Background threads that end with their handles.
 
 use std::io;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, bounded};
 
 /// The handle of a background thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -68,6 +68,51 @@ impl<T> Drop for Worker<T> {
         if let Some(Err(_)) = self.stop() {
             log::error!("the {} thread had panicked", self.name);
         }
+    }
+}
+
+/// One piece of work on a thread of its own. Dropping it waits for the end.
+#[derive(Debug)]
+pub(crate) struct Aside<T> {
+    thread: Option<JoinHandle<()>>,
+    result: Receiver<T>,
+}
+
+impl<T: Send + 'static> Aside<T> {
+    /// Starts the work. If there can be no other thread, the caller does it now.
+    pub(crate) fn start(name: &'static str, work: impl FnOnce() -> T + Send + 'static) -> Self {
+        let ((give, given), (finish, result)) = (bounded(1), bounded(1));
+        give.send(move || drop(finish.send(work()))).ok();
+        let run = move || given.try_recv().map_or((), |work| work());
+        let may_wait = !super::patience(Duration::MAX).is_zero();
+        let thread = may_wait.then(|| super::spawn(name, run.clone()).ok()).flatten();
+        if thread.is_none() {
+            run();
+        }
+        Self { thread, result }
+    }
+
+    /// Waits up to `wait_max` for the end of the work, and returns whether it has come.
+    pub(crate) fn ends_within(&self, wait_max: Duration) -> bool {
+        let has_ended = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
+        if has_ended || wait_max.is_zero() {
+            return has_ended;
+        }
+        let mut waiting = Select::new();
+        waiting.recv(&self.result);
+        waiting.ready_timeout(wait_max).is_ok()
+    }
+
+    /// # Panics
+    /// If the work has panicked.
+    pub(crate) fn wait(self) -> T {
+        self.result.recv().expect("the work beside this thread has no defect")
+    }
+}
+
+impl<T> Drop for Aside<T> {
+    fn drop(&mut self) {
+        drop(self.thread.take().map(JoinHandle::join));
     }
 }
 

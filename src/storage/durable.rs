@@ -8,10 +8,17 @@ use std::io::{self, Write as _};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
+use crate::os;
 use crate::stats::{self, Stat};
 
 /// The extension of a file being written. At startup, such a file is left over from a crash.
 pub const TEMPORARY: &str = "tmp";
+
+/// Smaller pieces of a gentle sync would cost a flash device its speed.
+const PIECE_BYTES_MIN: u64 = 256 << 10;
+
+/// A large file has few changed pages in each piece, so its pieces are larger.
+const PIECES_MAX: u64 = 1024;
 
 /// The path of a file that is removed on drop, so that a failure does not leave the disk full.
 pub(crate) struct Temporary {
@@ -116,6 +123,17 @@ pub fn sync_open(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all().map_err(|error| at(path, &error))
 }
 
+/// Like [`sync_open`], but writes piece by piece. A sync of the log then waits for one piece, and not
+/// for all of this file.
+pub(crate) fn sync_gently(file: &File) -> io::Result<()> {
+    let length = file.metadata()?.len();
+    let piece = PIECE_BYTES_MIN.max(length / PIECES_MAX);
+    for start in (0..length.div_ceil(piece)).map(|number| number * piece) {
+        os::write_out(file, start..start + piece)?;
+    }
+    file.sync_all()
+}
+
 /// Syncs the directory that contains `path`.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     let folder = match path.parent() {
@@ -139,6 +157,13 @@ pub fn sweep(folder: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Creates a file that disappears when it is closed. It has the temporary name of `path` at first.
+pub(crate) fn unnamed(path: &Path) -> io::Result<File> {
+    let path = temporary_path(path);
+    let file = File::options().read(true).write(true).create(true).truncate(true).open(&path);
+    file.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| at(&path, &error))
 }
 
 /// The temporary name under which `path` is written.

@@ -18,12 +18,15 @@ use super::record::{Kind, Place};
 use super::recovery::{self, OpenError, Recovered, Restored};
 use super::segment::{self, Opening, Segment, ZEROS};
 use super::view::Entry;
-use crate::os;
+use crate::os::{self, Aside};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
 
 /// Zero-filling writes every byte twice, so it pays off only if this many batches fit.
 const SMALL_BATCHES: u64 = 8;
+
+/// Linux caches a larger write as one unit, and each small sync would then handle all of that unit.
+const ZEROS_AT_ONCE: usize = 4 << 10;
 
 /// `give_back` does not replace a segment smaller than this.
 const WORTH_BYTES: u64 = 1 << 20;
@@ -87,6 +90,8 @@ pub struct Log {
     hard_state: HardState,
     /// Set by the first failure that leaves the disk's contents unknown.
     has_failed: bool,
+    /// The removal of obsolete segments that is under way.
+    removing: Option<Aside<io::Result<()>>>,
 }
 
 impl Log {
@@ -121,6 +126,7 @@ impl Log {
             batch: Batch::default(),
             hard_state: restored.hard_state,
             has_failed: false,
+            removing: None,
         };
         Ok((log, recovered))
     }
@@ -200,6 +206,12 @@ impl Log {
     /// # Panics
     /// If the log does not hold `start`.
     pub fn compact(&mut self, start: EntryId) -> Result<(), LogError> {
+        self.compact_aside(start).and_then(|()| self.finish_removing())
+    }
+
+    /// Like [`Self::compact`], but another thread removes the files, which takes a sync for each. A
+    /// later call reports its failure.
+    pub(crate) fn compact_aside(&mut self, start: EntryId) -> Result<(), LogError> {
         if start.index <= self.start().index {
             return Ok(());
         }
@@ -207,7 +219,7 @@ impl Log {
         assert_eq!(self.term_at(start.index), Some(start.term), "only what is held is compacted");
         self.buffer(Kind::Compact, start, &[]);
         self.reader.lock().compact(start);
-        self.remove_dead_segments()
+        self.begin_removing()
     }
 
     /// Drops all entries, continues after the snapshot that ends at `start`, and syncs.
@@ -320,7 +332,7 @@ impl Log {
         let target = self.blank_end + self.options.ahead_bytes;
         while self.blank_end < target {
             let length = usize::try_from(target - self.blank_end).unwrap_or(usize::MAX);
-            let zeros = &ZEROS[..length.min(ZEROS.len())];
+            let zeros = &ZEROS[..length.min(ZEROS_AT_ONCE)];
             match self.segment.file.write_at(zeros, self.blank_end) {
                 Ok(count) if count > 0 => {
                     self.blank_end += count as u64;
@@ -338,6 +350,9 @@ impl Log {
     fn abandon(&mut self, error: io::Error) -> LogError {
         if !os::is_no_room(&error) {
             return self.failure(error);
+        }
+        if let Err(failure) = self.finish_removing() {
+            return failure;
         }
         let cut = self.segment.file.set_len(self.end);
         if let Err(error) = cut.and_then(|()| self.segment.file.sync_all()) {
@@ -384,13 +399,24 @@ impl Log {
         Ok(())
     }
 
-    /// Removes segments oldest first, syncing after each: a gap would look like a loss.
     fn remove_dead_segments(&mut self) -> Result<(), LogError> {
-        loop {
-            let dead = self.reader.lock().take_dead_segment();
-            let Some(dead) = dead else { return Ok(()) };
-            durable::remove(&dead.path).map_err(|error| self.failure(error))?;
+        self.begin_removing().and_then(|()| self.finish_removing())
+    }
+
+    /// Removes segments oldest first, syncing after each: a gap would look like a loss.
+    fn begin_removing(&mut self) -> Result<(), LogError> {
+        self.finish_removing()?;
+        let dead: Vec<_> = std::iter::from_fn(|| self.reader.lock().take_dead_segment()).collect();
+        if !dead.is_empty() {
+            let remove = || dead.into_iter().try_for_each(|dead| durable::remove(&dead.path));
+            self.removing = Some(Aside::start("compaction", remove));
         }
+        Ok(())
+    }
+
+    /// Waits until the obsolete segments are gone.
+    pub(crate) fn finish_removing(&mut self) -> Result<(), LogError> {
+        self.removing.take().map_or(Ok(()), Aside::wait).map_err(|error| self.failure(error))
     }
 
     fn failure(&mut self, source: io::Error) -> LogError {

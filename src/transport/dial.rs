@@ -3,7 +3,7 @@
 //! A large message needs a long timeout on a slow link, so timeouts detect a dead peer too late.
 //! With TCP keepalive and a user timeout, the kernel closes a connection that gets no ACKs.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::net::TcpStream;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use ureq::unversioned::transport::{
 };
 
 use super::limits::{CONNECT_MAX, KEEPALIVE_EVERY, UNACKNOWLEDGED_MAX};
+use crate::os::Eager;
 use crate::outbound;
 
 /// Most bytes that wait for the rest of their request. Beyond this, copying costs more than a
@@ -59,12 +60,20 @@ pub(super) struct Socket {
     /// The timeouts that are set on the socket. Setting one is a system call.
     read_timeout: Option<Duration>,
     write_timeout: Option<Duration>,
+    eager: Eager,
 }
 
 impl Socket {
     fn new(stream: TcpStream, buffers: LazyBuffers) -> Self {
         let stream = Arc::new(stream);
-        Self { stream, buffers, unsent: Vec::new(), read_timeout: None, write_timeout: None }
+        Self {
+            stream,
+            buffers,
+            unsent: Vec::new(),
+            read_timeout: None,
+            write_timeout: None,
+            eager: Eager::default(),
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -114,7 +123,7 @@ impl Transport for Socket {
             self.read_timeout = time;
         }
         let count = loop {
-            match (&*self.stream).read(self.buffers.input_append_buf()) {
+            match self.eager.read(&self.stream, self.buffers.input_append_buf()) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 read => break read.map_err(|error| failure(error, timeout))?,
             }
@@ -139,6 +148,7 @@ fn failure(error: io::Error, timeout: NextTimeout) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
     use std::net::TcpListener;
 
     use ureq::unversioned::transport::TransportAdapter;

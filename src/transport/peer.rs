@@ -255,7 +255,17 @@ impl Peer {
     }
 
     /// Waits for work.
-    pub(super) fn next_urgent(&self) -> Urgent {
+    pub(super) fn next_urgent(&self, eager: &mut os::Eager) -> Urgent {
+        let poll = |(): &mut ()| {
+            let mut state = self.lock();
+            let (message, index) =
+                if state.is_stopping { None } else { state.messages.pop_front() }?;
+            Some(Urgent::Send(message, index))
+        };
+        eager.wait(&mut (), poll, |()| self.await_urgent())
+    }
+
+    fn await_urgent(&self) -> Urgent {
         let mut state = self.lock();
         loop {
             if state.is_stopping {

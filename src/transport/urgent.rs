@@ -4,6 +4,7 @@ use super::contents::Contents;
 use super::exchange::{Connection, Reply, Trouble};
 use super::limits::URGENT_PAUSE;
 use super::peer::{Lane, Urgent};
+use crate::os::Eager;
 use crate::raft::{Index, Message, Payload};
 use crate::stats::{self, Stat};
 
@@ -12,8 +13,9 @@ pub(super) const MESSAGE_PATH: &str = "/raft/message";
 
 /// Runs the send loop until the peer is removed or the transport stops.
 pub(super) fn run(mut connection: Connection) {
+    let mut eager = Eager::default();
     loop {
-        match connection.peer.next_urgent() {
+        match connection.peer.next_urgent(&mut eager) {
             Urgent::Send(message, membership_index) => {
                 let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
                 let ended = send(&mut connection, message, membership_index);

@@ -10,7 +10,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::Connection;
 
 use super::clients::Clients;
 use super::history::{History, READ};
@@ -94,8 +94,7 @@ impl Laws {
         let path = running.parts.handle.inner.readers.path();
         let is_open = self.open.get(&node.place).is_some_and(|(known, _)| *known == path);
         if !is_open {
-            let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
-            let connection = Connection::open_with_flags(&path, flags).expect("it opens");
+            let connection = running.parts.handle.inner.readers.connect();
             self.open.insert(node.place, (path, connection));
         }
         question(&self.open[&node.place].1)

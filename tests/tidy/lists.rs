@@ -149,10 +149,12 @@ pub(super) const NEVER: [(&str, &[&str]); 1] = [(
 
 /// The only files that may hold `unsafe` code.
 pub(super) const UNSAFE: &[&str] = &[
+    "db/cache/file.rs",
     "db/capture/hooks.rs",
     "db/run/vfs.rs",
     "db/write/draft/file.rs",
     "db/run/heap.rs",
+    "db/run/kept.rs",
     "db/run/raw.rs",
     "db/run/series.rs",
     "db/copies/snapshot.rs",
@@ -189,6 +191,7 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "regex-lite",
     "ring",
     "rpassword",
+    "rpds",
     "rusqlite",
     "rustix",
     "rustls",

@@ -1,7 +1,6 @@
 //! Checkpoints: copying the WAL into the main file while keeping the mark accurate.
 //!
-//! The writer runs a checkpoint between batches, never inside a transaction. Crash safety depends
-//! on this order:
+//! No transaction may write the WAL during a checkpoint. Crash safety depends on this order:
 //!
 //! 1. Record the WAL's frame count and salts, and the last applied entry.
 //! 2. Sync the WAL.
@@ -11,6 +10,8 @@
 //!
 //! Step 5 is needed because the next transaction restarts the WAL. A crash could then leave any mix
 //! of old and unsynced frames.
+//!
+//! Only the copying needs SQLite. So `write_back` can leave all the syncs to another thread.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,6 +40,16 @@ pub struct Marked {
     has_synced_name: bool,
 }
 
+/// Reads the main file at an offset, and returns whether it could.
+pub(in crate::db) type ReadMain<'r> = &'r dyn Fn(u64, &mut [u8]) -> bool;
+
+/// A checkpoint whose frames are marked, and may be copied.
+pub(in crate::db) struct Draining {
+    pub(in crate::db) frames: u32,
+    /// The frames to copy, if there are any.
+    written: Option<Frames>,
+}
+
 /// The result of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
@@ -56,7 +67,7 @@ pub struct Checkpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
     /// A sync failed: the kernel may have dropped the pages. The process must end.
-    #[error("cannot sync the WAL: {0}")]
+    #[error("cannot sync the database: {0}")]
     Sync(io::Error),
     /// SQLite failed, for example on a full disk. The mark on disk is valid. Retry later.
     #[error("cannot checkpoint: {0}")]
@@ -79,6 +90,12 @@ impl Marked {
         let sums = Sums::open(&folder, &mark.database);
         let seal = Mark::seal_in(&folder);
         Self { folder, mark, seal, sums, has_synced_name: false }
+    }
+
+    /// A copy for a thread that writes the next mark. It must replace this one afterwards.
+    pub(in crate::db) fn duplicate(&self) -> Self {
+        let (folder, mark, sums) = (self.folder.clone(), self.mark.clone(), self.sums.clone());
+        Self { folder, mark, sums, ..*self }
     }
 
     /// The checksums of the main file's pages.
@@ -142,21 +159,36 @@ impl Marked {
         standing: &Standing,
         patience: Duration,
     ) -> Result<Checkpoint, CheckpointError> {
-        self.checkpoint_with(writer, standing, patience, &mut || ())
+        self.checkpoint_with(writer, standing, &mut || Some(patience))
     }
 
-    /// Like `checkpoint`, and calls `on_marked` between steps 3 and 4.
+    /// Like `checkpoint`. It calls `on_marked` between steps 3 and 4, which returns the patience, or
+    /// `None` to copy nothing.
     pub(in crate::db) fn checkpoint_with(
         &mut self,
         writer: &mut Connection,
         standing: &Standing,
-        patience: Duration,
-        on_marked: &mut dyn FnMut(),
+        on_marked: &mut dyn FnMut() -> Option<Duration>,
     ) -> Result<Checkpoint, CheckpointError> {
         let (frames, copied) = count(writer).map_err(CheckpointError::Database)?;
+        let read_main = |offset: u64, bytes: &mut [u8]| {
+            raw::read_main_file(writer, offset.cast_signed(), bytes).is_ok()
+        };
+        let draining = self.begin(standing, (frames, copied), &read_main)?;
+        let patience = if frames > copied { on_marked() } else { None };
+        let copied = patience.map_or(Ok(copied), |patience| copy(writer, patience));
+        self.end(standing, &draining, copied)
+    }
+
+    /// Steps 2 and 3, for a WAL with so many frames, of which so many are copied.
+    pub(in crate::db) fn begin(
+        &mut self,
+        standing: &Standing,
+        (frames, copied): (u32, u32),
+        read_main: ReadMain<'_>,
+    ) -> Result<Draining, CheckpointError> {
         if frames == copied {
-            self.write_whole(standing).map_err(CheckpointError::Unmarked)?;
-            return Ok(Checkpoint::at(standing, frames, copied));
+            return Ok(Draining { frames, written: None });
         }
         let path = wal::path_of(&self.database());
         let header = wal::header(&path).map_err(CheckpointError::Files)?;
@@ -179,18 +211,28 @@ impl Marked {
             _ => CheckpointError::Files(error),
         })?;
         let state = State::Draining { frames, salts: header.salts };
-        let seal = self.seal_after(writer, &header, copied, &written);
+        let seal = self.seal_after(read_main, &header, copied, &written);
         self.write_state(standing, state, seal).map_err(CheckpointError::Files)?;
-        on_marked();
         self.sums.forget(&written);
-        let copied = copy(writer, patience);
-        match copied {
-            Ok(copied) if copied == frames => self.sums.learn(&written),
+        Ok(Draining { frames, written: Some(written) })
+    }
+
+    /// Ends step 4, after which so many frames are copied and synced, and takes step 5.
+    pub(in crate::db) fn end(
+        &mut self,
+        standing: &Standing,
+        &Draining { frames, ref written }: &Draining,
+        copied: rusqlite::Result<u32>,
+    ) -> Result<Checkpoint, CheckpointError> {
+        let is_whole = copied.as_ref().is_ok_and(|copied| *copied == frames);
+        match written {
+            Some(written) if is_whole => self.sums.learn(written),
             // Forget them again: a reader may have checksummed a page just before it was written.
-            Ok(_) | Err(_) => self.sums.forget(&written),
+            Some(written) => self.sums.forget(written),
+            None => {}
         }
         let copied = copied.map_err(CheckpointError::Database)?;
-        if copied == frames {
+        if is_whole {
             self.write_whole(standing).map_err(CheckpointError::Unmarked)?;
         }
         Ok(Checkpoint::at(standing, frames, copied))
@@ -199,7 +241,7 @@ impl Marked {
     /// Returns the seal for the main file together with `written`, the frames behind `copied`.
     fn seal_after(
         &self,
-        writer: &Connection,
+        read_main: ReadMain<'_>,
         header: &wal::Header,
         copied: u32,
         written: &Frames,
@@ -219,9 +261,8 @@ impl Marked {
         let mut sum_of = |page: u32| {
             let at = marked.pages.binary_search_by_key(&page, |(page, _)| *page);
             at.ok().map(|at| marked.pages[at].1).or_else(|| self.sums.of(page)).or_else(|| {
-                let offset = i64::from(page - 1) * i64::from(page_bytes);
-                raw::read_main_file(writer, offset, &mut bytes).ok()?;
-                Some(page_sums::sum(&bytes))
+                let offset = u64::from(page - 1) * u64::from(page_bytes);
+                read_main(offset, &mut bytes).then(|| page_sums::sum(&bytes))
             })
         };
         let (page_bytes, pages) = (page_bytes as usize, marked.database_pages);
@@ -275,6 +316,11 @@ impl Checkpoint {
 /// Returns the number of WAL frames and how many are already copied. Changes nothing.
 pub fn count(connection: &Connection) -> rusqlite::Result<(u32, u32)> {
     run(connection, "PRAGMA main.wal_checkpoint(NOOP)")
+}
+
+/// Copies WAL frames without a sync, and returns how many the main file holds.
+pub(in crate::db) fn copy_unsynced(writer: &Connection) -> rusqlite::Result<u32> {
+    run(writer, "PRAGMA main.wal_checkpoint(PASSIVE)").map(|(_, copied)| copied)
 }
 
 /// Copies WAL frames with syncing on, and returns how many the main file holds.

@@ -9,3 +9,4 @@ pub mod recovery;
 pub mod replace;
 mod seal;
 pub mod wal;
+pub(super) mod wal_index;

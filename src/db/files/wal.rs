@@ -30,6 +30,12 @@ const HEADER_BYTES: usize = 32;
 /// Bytes before the page in each frame.
 pub(in crate::db) const FRAME_HEADER_BYTES: usize = 24;
 
+/// Offset of the salts in the header.
+pub(in crate::db) const SALTS_AT: u64 = 16;
+
+/// Offset of the salts in a frame.
+pub(in crate::db) const FRAME_SALTS_AT: u64 = 8;
+
 /// Offset of the checksum in a frame.
 const SUM_AT: usize = 16;
 
@@ -189,13 +195,12 @@ pub(super) fn pages_in(path: &Path, page_bytes: u32, frames: u32) -> io::Result<
         // A load may have removed the file since.
         return Ok(Vec::new());
     }
-    let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(page_bytes);
     let read = || -> io::Result<Vec<u32>> {
         let file = File::open(path)?;
         let mut pages = BTreeSet::new();
-        for frame in 0..u64::from(frames) {
+        for frame in 0..frames {
             let mut number = [0; 4];
-            file.read_exact_at(&mut number, HEADER_BYTES as u64 + frame * frame_bytes)?;
+            file.read_exact_at(&mut number, frame_offset(page_bytes, frame))?;
             pages.insert(u32::from_be_bytes(number));
         }
         Ok(pages.into_iter().collect())
@@ -230,15 +235,18 @@ impl Header {
         })
     }
 
-    /// The file offset of a zero-based frame.
     fn offset(&self, frame: u32) -> u64 {
-        let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(self.page_bytes);
-        HEADER_BYTES as u64 + u64::from(frame) * frame_bytes
+        frame_offset(self.page_bytes, frame)
     }
 }
 
+/// The file offset of a zero-based frame.
+pub(in crate::db) fn frame_offset(page_bytes: u32, frame: u32) -> u64 {
+    HEADER_BYTES as u64 + u64::from(frame) * (FRAME_HEADER_BYTES as u64 + u64::from(page_bytes))
+}
+
 /// The running checksum over words taken in pairs (SQLite: fileformat2.html, section 4.2).
-fn checksum(big_endian: bool, bytes: &[u8], start: [u32; 2]) -> [u32; 2] {
+pub(super) fn checksum(big_endian: bool, bytes: &[u8], start: [u32; 2]) -> [u32; 2] {
     let [mut first, mut second] = start;
     for pair in bytes.chunks_exact(8) {
         let (one, other) = if big_endian {

@@ -31,7 +31,6 @@ impl StateMachine {
         for (task, place) in tasks.iter().zip(1..) {
             self.expect(task.id, place);
         }
-        self.retry_checkpoint()?;
         let applied = self.drafting_for_replay()?.applier().apply(tasks);
         // Dropping the draft discards a partly executed request.
         let applied = applied.inspect_err(|_| self.drop_draft())?;
@@ -58,7 +57,6 @@ impl StateMachine {
     /// As for [`Self::apply`].
     pub fn run_script(&mut self, id: EntryId, stamp: Stamp, path: &Path) -> Result<Outcome, Fault> {
         self.expect(id, 1);
-        self.retry_checkpoint()?;
         let unreadable =
             |error| Fault::new(FaultKind::InputOutput, durable::at(path, &error).to_string());
         let mut file = File::open(path).map_err(unreadable)?;
@@ -72,7 +70,8 @@ impl StateMachine {
 
     /// Computes the checksum of all pages, which nodes compare before page replication starts.
     pub fn sum_pages(&mut self) -> Result<u64, Fault> {
-        os::lock(&self.base).sum().map(|chain| chain.0).map_err(|error| Fault::of(&error))
+        self.flush()?;
+        self.base.sum().map(|chain| chain.0).map_err(|error| Fault::of(&error))
     }
 
     /// Starts page replication if the database matches the leader's. An error changes nothing.

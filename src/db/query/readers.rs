@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use super::reading::Reader;
 use super::watch::Watch;
 use crate::command::Statement;
+use crate::db::cache::Cache;
 use crate::db::check::load::immutable_uri;
 use crate::db::run::counters::Counters;
 use crate::db::run::execute::reads_only;
@@ -95,6 +96,8 @@ struct Shared {
 
 struct Pool {
     path: PathBuf,
+    /// Set if the file is a node's database, which lacks the pages of its cache.
+    cache: Option<Cache>,
     /// Incremented when the file or its schema changes. Connections of older generations are not reused.
     generation: u64,
     idle: Vec<Reader>,
@@ -106,7 +109,8 @@ impl Readers {
     /// Creates a pool that opens up to `connections_max` connections on demand. 0 means no limit.
     pub fn new(path: &Path, connections_max: usize) -> Self {
         let (idle, watches) = (Vec::new(), Vec::new());
-        let pool = Pool { path: path.to_owned(), generation: 0, idle, lent: 0, watches };
+        let pool =
+            Pool { path: path.to_owned(), cache: None, generation: 0, idle, lent: 0, watches };
         let shared = Arc::new(Shared {
             pool: Mutex::new(pool),
             returned: Condvar::new(),
@@ -147,14 +151,11 @@ impl Readers {
         for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
             let reads = if compile::is_kept(piece) {
                 reader.guard.take_concern();
-                reader.connection.prepare_cached(piece).is_ok_and(|compiled| {
-                    let reads = reads_only(&compiled, piece);
-                    // A cached statement would run without the guard's concern.
-                    if reader.guard.take_concern().is_some() {
-                        compiled.discard();
-                    }
-                    reads
-                })
+                let reads = reader.connection.with_compiled(piece, |compiled| {
+                    // A kept statement would run without the guard's concern.
+                    (reads_only(compiled, piece), reader.guard.take_concern().is_none())
+                });
+                reads.unwrap_or(false)
             } else {
                 let compiled = compile::one(&reader.connection, piece);
                 compiled.is_ok_and(|one| one.is_none_or(|compiled| reads_only(&compiled, piece)))
@@ -181,7 +182,14 @@ impl Readers {
 
     /// Reads from another file from now on. Queries that are running finish on the old one.
     pub fn switch(&self, path: &Path) {
+        self.switch_to(path, None);
+    }
+
+    /// Like `switch`, for a file with a cache in front of it.
+    pub(in crate::db) fn switch_to(&self, path: &Path, cache: Option<Cache>) {
         let mut pool = lock(&self.shared.pool);
+        let _old_cache = (cache.is_some() || pool.path != path)
+            .then(|| std::mem::replace(&mut pool.cache, cache));
         path.clone_into(&mut pool.path);
         pool.generation += 1;
         let old = std::mem::take(&mut pool.idle);
@@ -204,6 +212,14 @@ impl Readers {
     /// The database file that is read.
     pub fn path(&self) -> PathBuf {
         lock(&self.shared.pool).path.clone()
+    }
+
+    /// Opens a plain connection that sees what reads see.
+    #[cfg(test)]
+    pub(crate) fn connect(&self) -> rusqlite::Connection {
+        let (pool, flags) = (lock(&self.shared.pool), rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY);
+        let cache = pool.cache.as_ref().expect("it is a node's database");
+        crate::db::cache::open_connection(cache, &pool.path, flags).expect("it opens")
     }
 
     /// Returns the error of the first statement in `sql` that does not compile, if any.
@@ -233,9 +249,10 @@ impl Readers {
             let bytes = usize::try_from(reader.bytes).unwrap_or(usize::MAX);
             memory::charge(bytes).map_err(Fault::short_of)?;
         } else {
-            let (path, generation) = (pool.path.clone(), pool.generation);
+            let (path, cache, generation) =
+                (pool.path.clone(), pool.cache.clone(), pool.generation);
             drop(pool);
-            let reader = shared.open(&path, generation)?;
+            let reader = shared.open(&path, cache.as_ref(), generation)?;
             let mut pool = lock(&shared.pool);
             pool.watches.retain(|watch| watch.strong_count() > 0);
             pool.watches.push(Arc::downgrade(&reader.watch));
@@ -271,11 +288,16 @@ impl Shared {
         }
     }
 
-    fn open(&self, path: &Path, generation: u64) -> Result<Reader, ReadError> {
-        let opened = connection::open_reader(path).and_then(|(mut connection, guard)| {
+    fn open(
+        &self,
+        path: &Path,
+        cache: Option<&Cache>,
+        generation: u64,
+    ) -> Result<Reader, ReadError> {
+        let opened = connection::open_reader(path, cache).and_then(|(mut connection, guard)| {
             let watch = Arc::new(Watch::new(self.epoch, Arc::clone(&self.stopped)));
             let watched = Arc::clone(&watch);
-            connection.progress_handler(PERIOD, Some(move || watched.must_end()))?;
+            connection.exclusively().progress_handler(PERIOD, Some(move || watched.must_end()))?;
             let (counters, foreign_keys) = (Counters::install(&connection)?, false);
             Ok(Reader { connection, guard, watch, counters, generation, foreign_keys, bytes: 0 })
         });

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::readers::{Gone, Lent, QueryOptions, ReadError};
@@ -18,6 +17,7 @@ use crate::db::run::authorizer::{Access, Guard};
 use crate::db::run::counters::Counters;
 use crate::db::run::execute::{Counts, RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
+use crate::db::run::kept::Keeping;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::db::run::raw;
 use crate::db::run::rows::{Enough, Fetched, Sink};
@@ -34,7 +34,7 @@ const LONG_QUERY: Duration = Duration::from_millis(5);
 
 /// A read-only connection and its state.
 pub(super) struct Reader {
-    pub(super) connection: Connection,
+    pub(super) connection: Keeping,
     pub(super) guard: Arc<Guard>,
     pub(super) watch: Arc<Watch>,
     pub(super) counters: Arc<Counters>,

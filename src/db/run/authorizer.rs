@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, Result};
 
+use super::kept::Keeping;
 use super::pragmas::{self, Use};
 use super::refusal::Refusal;
 use super::schema::{self, Schema};
@@ -185,20 +186,20 @@ impl Guard {
     }
 
     /// Reads the schema if it has changed. Cached statements were judged by the old one.
-    pub(in crate::db) fn follow_schema(&self, connection: &Connection) -> Result<()> {
+    pub(in crate::db) fn follow_schema(&self, connection: &Keeping) -> Result<()> {
         self.trusting(|| {
             let version = Some(schema::version(connection)?);
             if lock(&self.schema).version != version {
                 *lock(&self.schema) = Schema::read(connection)?;
-                connection.flush_prepared_statement_cache();
+                connection.forget_compiled();
             }
             Ok(())
         })
     }
 
     /// Makes SQLite load the schema and connect the virtual tables anew, as a new connection does.
-    pub(in crate::db) fn forget_schema(&self, connection: &Connection) -> Result<()> {
-        connection.flush_prepared_statement_cache();
+    pub(in crate::db) fn forget_schema(&self, connection: &Keeping) -> Result<()> {
+        connection.forget_compiled();
         self.trusting(|| connection.execute_batch("PRAGMA writable_schema=RESET"))
     }
 

@@ -5,6 +5,9 @@ use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 
 use crate::command::{Parameters, Value};
 
+/// Values up to this size stay in a kept statement. The statement itself is larger.
+const KEPT_BYTES_MAX: usize = 1024;
+
 /// The parameters of one SQL text. Its statements consume positional values in order. Named values
 /// are available to all of them.
 pub(super) struct Values<'a> {
@@ -91,6 +94,24 @@ impl<'a> Values<'a> {
         Ok(())
     }
 
+    /// Frees SQLite's copies of large values in a statement that is kept.
+    pub(super) fn release(&self, compiled: &mut rusqlite::Statement<'_>) {
+        let (names, values): (&[_], &[_]) = match self.parameters {
+            Parameters::Positional(values) => (&[], values),
+            Parameters::Named(names) => (names, &[]),
+            Parameters::Mixed { names, values } => (names, values),
+        };
+        let bytes = |value: &Value| match value {
+            Value::Text(text) => text.len(),
+            Value::Blob(bytes) => bytes.len(),
+            Value::Null | Value::Integer(_) | Value::Real(_) => 0,
+        };
+        let all = names.iter().map(|(_, value)| value).chain(values);
+        if all.map(bytes).sum::<usize>() > KEPT_BYTES_MAX {
+            compiled.clear_bindings();
+        }
+    }
+
     /// Binds named values, and fills the remaining parameters with positional values in order.
     fn bind_by_name(
         &mut self,
@@ -113,6 +134,8 @@ impl<'a> Values<'a> {
             if let Some(value) = value {
                 compiled.raw_bind_parameter(position, Bound(value))?;
                 found += 1;
+            } else {
+                compiled.raw_bind_parameter(position, Bound(&Value::Null))?;
             }
         }
         // If enough values were given, unmatched parameters stay NULL.

@@ -18,9 +18,11 @@ use super::authorizer::{Access, Dialect, Guard};
 use super::counters::Counters;
 use super::fault::{Fault, FaultKind};
 use super::instruction_limit::{Interrupter, Meter};
+use super::kept::Keeping;
 use super::random::{self, Generator};
 use super::vfs::Clock;
 use super::{extensions, raw, search};
+use crate::db::cache::{self, Cache};
 use crate::db::legacy::rules;
 use crate::db::sql::splitter::DUMPED_BYTES_MAX;
 use crate::db::write::draft;
@@ -124,7 +126,7 @@ pub struct WriterSettings {
 /// A write connection and the state shared with its hooks. Field order matters: the connection must
 /// drop before its VFS, `clock`.
 pub(in crate::db) struct Writer {
-    pub(in crate::db) connection: Connection,
+    pub(in crate::db) connection: Keeping,
     pub(in crate::db) clock: Clock,
     pub(in crate::db) generator: Arc<Generator>,
     pub(in crate::db) counters: Arc<Counters>,
@@ -135,7 +137,7 @@ pub(in crate::db) struct Writer {
 impl Drop for Writer {
     /// Closing rolls an open transaction back, and SQLite frees the hook's closure before that.
     fn drop(&mut self) {
-        self.connection.rollback_hook(None::<fn()>).ok();
+        self.connection.exclusively().rollback_hook(None::<fn()>).ok();
     }
 }
 
@@ -273,13 +275,13 @@ fn configure(
         "PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0; PRAGMA cache_size=-{}",
         cache_kib(WRITER_CACHE_KIB)
     ))?;
-    connection.set_prepared_statement_cache_capacity(WRITER_STATEMENTS);
     let counters = Counters::install(&connection)?;
     if dialect == Dialect::Legacy {
         rules::refuse_total_changes(&connection)?;
     }
     let meter = Meter::install(&mut connection, interrupter)?;
     let guard = Guard::install(&mut connection, Access::Write, dialect)?;
+    let connection = Keeping::new(connection, WRITER_STATEMENTS);
     guard.follow_schema(&connection)?;
     Ok(Writer { connection, clock, generator: Arc::default(), counters, guard, meter })
 }
@@ -290,18 +292,23 @@ fn with_seeded_random(writer: Writer) -> Result<Writer> {
 }
 
 /// Opens a connection that can only read.
-pub(in crate::db) fn open_reader(path: &Path) -> Result<(Connection, Arc<Guard>)> {
+pub(in crate::db) fn open_reader(
+    path: &Path,
+    cache: Option<&Cache>,
+) -> Result<(Keeping, Arc<Guard>)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let mut connection = Connection::open_with_flags(path, flags)?;
+    let mut connection = match cache {
+        Some(cache) => cache::open_connection(cache, path, flags)?,
+        None => Connection::open_with_flags(path, flags)?,
+    };
     prepare(&connection, Dialect::Plain)?;
     connection.execute_batch(&format!(
         "PRAGMA query_only=ON; PRAGMA synchronous=OFF; PRAGMA cache_size=-{}",
         cache_kib(READER_CACHE_KIB)
     ))?;
     connection.set_limit(Limit::SQLITE_LIMIT_TRIGGER_DEPTH, READER_TRIGGER_DEPTH)?;
-    connection.set_prepared_statement_cache_capacity(READER_STATEMENTS);
     let guard = Guard::install(&mut connection, Access::Read, Dialect::Plain)?;
-    Ok((connection, guard))
+    Ok((Keeping::new(connection, READER_STATEMENTS), guard))
 }
 
 /// Returns this connection's values of [`PRAGMAS`] as text.

@@ -7,12 +7,13 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, Error, StatementStatus, ffi};
+use rusqlite::{Error, StatementStatus, ffi};
 
 use super::authorizer::{Access, Concern, Guard};
 use super::bind::{Unbound, Values, check_names};
 use super::connection::Writer;
 use super::fault::{self, Fault, FaultKind, Verdict};
+use super::kept::Keeping;
 use super::outcome::{Columns, StatementResult};
 use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
@@ -76,7 +77,7 @@ impl Counts {
 /// The settings for running SQL on one connection.
 #[derive(Clone, Copy)]
 pub(in crate::db) struct Run<'c> {
-    pub(in crate::db) connection: &'c Connection,
+    pub(in crate::db) connection: &'c Keeping,
     pub(in crate::db) guard: &'c Guard,
     pub(in crate::db) access: Access,
     pub(in crate::db) rows: RowsOf,
@@ -125,13 +126,18 @@ impl Run<'_> {
         }
         if self.keep_compiled && compile::is_kept(sql) {
             self.prepare_to_compile()?;
-            let compiled = self.connection.prepare_cached(sql);
-            let mut compiled = compiled.map_err(|error| self.stop(&error))?;
-            if self.guard.take_concern().is_none() {
+            let ran = self.connection.with_compiled(sql, |compiled| {
+                if self.guard.take_concern().is_some() {
+                    return (None, false);
+                }
                 sink.begin(true);
-                return self.compiled(&mut compiled, sql, &mut values, sink);
+                let result = self.compiled(compiled, sql, &mut values, sink);
+                values.release(compiled);
+                (Some(result), true)
+            });
+            if let Some(result) = ran.map_err(|error| self.stop(&error))? {
+                return result;
             }
-            compiled.discard();
         }
         let mut last = None;
         let pieces = Splitter::pieces(sql);

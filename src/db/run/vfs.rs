@@ -19,6 +19,7 @@ use rusqlite::ffi;
 
 use super::fault::note_disk_full;
 use super::meanwhile;
+use super::slices::{self, Reading};
 use crate::db::write::draft;
 use crate::os;
 use crate::stats::{self, Stat};
@@ -99,9 +100,7 @@ impl Clock {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = CString::new(format!("quorlite-{number}")).expect("digits hold no NUL");
-        // SAFETY: NULL asks for the default VFS, which is static.
-        let default = unsafe { ffi::sqlite3_vfs_find(ptr::null()) };
-        assert!(!default.is_null(), "the bundled SQLite has a default VFS");
+        let default = default();
         // SAFETY: it is not null, and a VFS is plain data that may be copied.
         let mut base = unsafe { *default };
         base.pNext = ptr::null_mut();
@@ -110,10 +109,7 @@ impl Clock {
         base.xCurrentTime = Some(current_time);
         base.xCurrentTimeInt64 = Some(current_time_milliseconds);
         if files.is_some() {
-            let bytes = c_int::try_from(draft::FILE_BYTES).expect("it is small");
-            base.szOsFile = base.szOsFile.max(bytes);
-            base.xAccess = Some(is_there);
-            base.xDelete = Some(remove);
+            without_named_files(&mut base, draft::FILE_BYTES);
         }
         let julian_milliseconds = AtomicI64::new(JULIAN_EPOCH_MILLISECONDS);
         let vfs = Box::into_raw(Box::new(Vfs { base, default, julian_milliseconds, name, files }));
@@ -176,7 +172,80 @@ unsafe extern "C" fn open(
     }
 }
 
-/// Implements `xAccess` for drafts, which have no named files.
+/// Returns SQLite's own VFS, which is static.
+pub(in crate::db) fn default() -> *mut ffi::sqlite3_vfs {
+    // SAFETY: NULL asks for the default VFS.
+    let default = unsafe { ffi::sqlite3_vfs_find(ptr::null()) };
+    assert!(!default.is_null(), "the bundled SQLite has a default VFS");
+    default
+}
+
+/// Prepares a VFS whose database is not on the disk. Its open files take `file_bytes`.
+pub(in crate::db) fn without_named_files(vfs: &mut ffi::sqlite3_vfs, file_bytes: usize) {
+    vfs.szOsFile = vfs.szOsFile.max(c_int::try_from(file_bytes).expect("it is small"));
+    vfs.xAccess = Some(is_there);
+    vfs.xDelete = Some(remove);
+}
+
+/// The methods of a file that one connection has to itself, and that needs no sync.
+pub(in crate::db) const UNSHARED: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
+    iVersion: 1,
+    xClose: None,
+    xRead: None,
+    xWrite: None,
+    xTruncate: None,
+    xSync: Some(do_nothing),
+    xFileSize: None,
+    xLock: Some(do_nothing),
+    xUnlock: Some(do_nothing),
+    xCheckReservedLock: Some(is_reserved),
+    xFileControl: Some(know_nothing),
+    xSectorSize: Some(sector_size),
+    xDeviceCharacteristics: Some(characteristics),
+    xShmMap: None,
+    xShmLock: None,
+    xShmBarrier: None,
+    xShmUnmap: None,
+    xFetch: None,
+    xUnfetch: None,
+};
+
+pub(in crate::db) unsafe extern "C" fn do_nothing(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn is_reserved(_: *mut ffi::sqlite3_file, is_reserved: *mut c_int) -> c_int {
+    // SAFETY: SQLite passes a valid output pointer.
+    unsafe { *is_reserved = 0 };
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn know_nothing(_: *mut ffi::sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
+    ffi::SQLITE_NOTFOUND
+}
+
+/// SQLite pads its journal to this.
+unsafe extern "C" fn sector_size(_: *mut ffi::sqlite3_file) -> c_int {
+    512
+}
+
+unsafe extern "C" fn characteristics(_: *mut ffi::sqlite3_file) -> c_int {
+    ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE | ffi::SQLITE_IOCAP_SAFE_APPEND
+}
+
+/// Clears the buffer of a read and returns it.
+///
+/// # Safety
+/// `into` must be writable for `length` bytes, and nothing else may use it meanwhile.
+pub(in crate::db) unsafe fn zeroed<'b>(into: *mut c_void, length: c_int) -> &'b mut [u8] {
+    let length = usize::try_from(length).unwrap_or(0);
+    // SAFETY: the caller guarantees the buffer, and all of it is initialised here.
+    unsafe {
+        ptr::write_bytes(into.cast::<u8>(), 0, length);
+        std::slice::from_raw_parts_mut(into.cast::<u8>(), length)
+    }
+}
+
 unsafe extern "C" fn is_there(
     _: *mut ffi::sqlite3_vfs,
     _: *const c_char,
@@ -188,7 +257,6 @@ unsafe extern "C" fn is_there(
     ffi::SQLITE_OK
 }
 
-/// Implements `xDelete` for drafts, which have nothing to delete.
 unsafe extern "C" fn remove(_: *mut ffi::sqlite3_vfs, _: *const c_char, _: c_int) -> c_int {
     ffi::SQLITE_OK
 }
@@ -209,7 +277,12 @@ fn watched(default: &'static ffi::sqlite3_io_methods, written: Stat) -> &'static
         return methods;
     }
     let (write, truncate) = (Some(write as _), Some(truncate as _));
-    let watched = ffi::sqlite3_io_methods { xWrite: write, xTruncate: truncate, ..*default };
+    let mut watched = ffi::sqlite3_io_methods { xWrite: write, xTruncate: truncate, ..*default };
+    match written {
+        Stat::WrittenWal => watched.xRead = Some(read_wal),
+        Stat::WrittenCheckpoint => watched.xFileControl = Some(control_main),
+        _ => {}
+    }
     let methods: &'static Methods = Box::leak(Box::new(Methods { watched, default, written }));
     known.push(methods);
     methods
@@ -249,6 +322,9 @@ unsafe extern "C" fn write(
     length: c_int,
     offset: ffi::sqlite3_int64,
 ) -> c_int {
+    if slices::skips_write() {
+        return ffi::SQLITE_OK;
+    }
     #[cfg(test)]
     if let Some(code) = failure() {
         return code;
@@ -260,6 +336,38 @@ unsafe extern "C" fn write(
         stats::add(*written, u64::try_from(length).unwrap_or(0));
         let code = default.xWrite.expect("a file can be written")(file, bytes, length, offset);
         judged(file, default, code)
+    }
+}
+
+unsafe extern "C" fn read_wal(
+    file: *mut ffi::sqlite3_file,
+    into: *mut c_void,
+    length: c_int,
+    offset: ffi::sqlite3_int64,
+) -> c_int {
+    match slices::before_read(offset.cast_unsigned(), length.unsigned_abs() as usize) {
+        Reading::Skipped => ffi::SQLITE_OK,
+        Reading::Refused => ffi::SQLITE_BUSY,
+        // SAFETY: as above.
+        Reading::Done => unsafe {
+            let default = (*(*file).pMethods.cast::<Methods>()).default;
+            default.xRead.expect("a file can be read")(file, into, length, offset)
+        },
+    }
+}
+
+unsafe extern "C" fn control_main(
+    file: *mut ffi::sqlite3_file,
+    opcode: c_int,
+    argument: *mut c_void,
+) -> c_int {
+    if matches!(opcode, ffi::SQLITE_FCNTL_CKPT_START | ffi::SQLITE_FCNTL_CKPT_DONE) {
+        slices::set_copying(opcode == ffi::SQLITE_FCNTL_CKPT_START);
+    }
+    // SAFETY: as above.
+    unsafe {
+        let default = (*(*file).pMethods.cast::<Methods>()).default;
+        default.xFileControl.expect("a file can be controlled")(file, opcode, argument)
     }
 }
 

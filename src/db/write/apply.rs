@@ -165,10 +165,10 @@ impl Applier {
 
     /// Runs the server's own `work` between batches, with the guard off. `work` must leave the
     /// connection in autocommit mode.
-    pub(in crate::db) fn unguarded<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
+    pub(in crate::db) fn unguarded<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
         self.writer.meter.start(0);
         self.writer.guard.trust(true);
-        let result = work(&mut self.writer.connection);
+        let result = work(&self.writer.connection);
         self.writer.guard.trust(false);
         result
     }

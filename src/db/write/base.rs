@@ -1,6 +1,6 @@
-//! The committed database. Pages from the log are written here, and no user SQL runs.
+//! The committed database: its files, and the cache in front of them. No user SQL runs here.
 //!
-//! Pages are accessed through `sqlite_dbpage`, so SQLite handles locks, the WAL and readers. Any
+//! The files are written through `sqlite_dbpage`, so SQLite handles locks, the WAL and readers. Any
 //! b-tree pages that SQLite has parsed must be dropped from its cache before a write. Otherwise it
 //! would use a stale cell list for the new page.
 
@@ -9,30 +9,43 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use rusqlite::types::Null;
-use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
+use rusqlite::{Connection, OptionalExtension as _};
 
 use super::changes::{Chain, Decoder, PAGE_COUNT, without_counters};
 use super::draft::Step;
+use crate::db::cache::{Cache, OldReads, Slots, Stored};
 use crate::db::files::page_sums::{self, Sums};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::vfs::Clock;
 use crate::db::run::{connection, meanwhile, raw};
+use crate::memory;
 
 /// The page with this byte holds SQLite's locks and nothing else (SQLite: fileformat2.html, section 1.4).
-const PENDING_BYTE: usize = 1 << 30;
+pub(super) const PENDING_BYTE: usize = 1 << 30;
 
 /// The schema's version in page 1 (SQLite: fileformat2.html, section 1.3.9).
-const SCHEMA_COOKIE: Range<usize> = 40..44;
+pub(super) const SCHEMA_COOKIE: Range<usize> = 40..44;
 
-/// The connection that writes pages. Field order matters: it must drop before its VFS.
+/// Judges the database's new size in bytes, and may refuse it.
+pub(in crate::db) type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
+
+/// The connection that writes pages. It must drop before its VFS and before the cache's files.
 pub(in crate::db) struct Base {
     connection: Connection,
     _files: Clock,
+    pub(in crate::db) cache: Cache,
+    pub(in crate::db) slots: Arc<Slots>,
+    pub(in crate::db) old_reads: OldReads,
+    /// The WAL file is known to have this much disk space.
+    pub(in crate::db) reserved_bytes: u64,
     page_bytes: usize,
-    /// Cached page count. No other connection changes the database.
-    pages: Cell<Option<u32>>,
+    /// Pages in the files. No other connection changes them.
+    pages: u32,
+    /// Whether the header's page count is still wrong. SQLite corrects it in the first transaction.
+    has_stale_count: bool,
     /// Whether SQLite's cache may hold parsed b-tree pages.
     has_read_tables: bool,
     /// Page counts that the header may have had before SQLite corrected it.
@@ -47,6 +60,8 @@ const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 /// Maximum pages buffered in memory. Few steps change more. Buffering writes a page once even if
 /// many steps change it.
 const HELD_MAX: usize = 1024;
+
+const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
 
 /// A step and its encoded page changes.
 pub(in crate::db) struct Changed<'a> {
@@ -80,20 +95,29 @@ impl Base {
     pub(in crate::db) fn open(path: &Path) -> Result<Self, Fault> {
         let files = Clock::register();
         let connection = connection::open_base(path, &files)?;
-        let page_bytes = connection.pragma_query_value(None, "page_size", |row| row.get(0));
-        let page_bytes: u32 = page_bytes.map_err(|error| Fault::of(&error))?;
-        let page_bytes = page_bytes as usize;
+        let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
+        let sizes = number("page_count").and_then(|pages| Ok((pages, number("page_size")?)));
+        let (pages, page_bytes) = sizes.map_err(|error| Fault::of(&error))?;
+        let stored = Stored::open(path, page_bytes, pages);
+        let cache = Cache::new(stored.map_err(|error| Fault::unreadable(&error))?);
+        let (page_bytes, folder) = (page_bytes as usize, path.parent().unwrap_or(path));
         let mut base = Self {
             connection,
             _files: files,
+            cache,
+            slots: Arc::new(Slots::new(folder, page_bytes, memory::shares().cache_bytes())),
+            old_reads: OldReads::default(),
+            reserved_bytes: 0,
             page_bytes,
-            pages: Cell::new(None),
+            pages,
+            has_stale_count: false,
             has_read_tables: true,
             stale_counts: vec![[0; 4]],
             unchecked_bytes: Cell::new(0),
         };
         let stale = base.stale_count().map_err(|error| Fault::of(&error))?;
         base.stale_counts.extend(stale);
+        base.has_stale_count = stale.is_some();
         Ok(base)
     }
 
@@ -101,36 +125,32 @@ impl Base {
         let mut start = [0; PAGE_COUNT.end];
         self.read(1, &mut start)?;
         let [.., a, b, c, d] = start;
-        Ok(([a, b, c, d] != self.pages()?.to_be_bytes()).then_some([a, b, c, d]))
+        Ok(([a, b, c, d] != self.pages.to_be_bytes()).then_some([a, b, c, d]))
     }
 
-    /// Returns the connection for internal use between transactions.
-    pub(in crate::db) fn connection(&mut self) -> &mut Connection {
+    pub(super) fn has_stale_count(&self) -> bool {
+        self.has_stale_count
+    }
+
+    /// Lends the connection between transactions. It sees the files, and not the cache.
+    pub(in crate::db) fn lend<T>(&mut self, work: impl FnOnce(&mut Connection) -> T) -> T {
         self.has_read_tables = true;
-        self.pages.set(None);
-        &mut self.connection
+        let result = work(&mut self.connection);
+        // After a checkpoint, this sends reads straight to the main file.
+        self.cache.version().stored.note_copied();
+        result
     }
 
-    pub(super) fn page_bytes(&self) -> usize {
+    pub(in crate::db) fn page_bytes(&self) -> usize {
         self.page_bytes
-    }
-
-    /// Pages in the database.
-    pub(super) fn pages(&self) -> rusqlite::Result<u32> {
-        if let Some(pages) = self.pages.get() {
-            return Ok(pages);
-        }
-        let pages = self.count_pages()?;
-        self.pages.set(Some(pages));
-        Ok(pages)
     }
 
     fn count_pages(&self) -> rusqlite::Result<u32> {
         self.connection.prepare_cached("PRAGMA page_count")?.query_row([], |row| row.get(0))
     }
 
-    /// Reads a page. A missing page reads as zeros.
-    pub(super) fn read(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
+    /// Reads a page of the files. A missing page reads as zeros.
+    fn read(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
         let sql = "SELECT data FROM sqlite_dbpage('main') WHERE pgno=?1";
         let mut select = self.connection.prepare_cached(sql)?;
         let found = select.query_row([number], |row| {
@@ -144,19 +164,10 @@ impl Base {
         Ok(())
     }
 
-    /// Like `read`, but returns the page as a write transaction finds it.
-    pub(super) fn read_to_write(&self, number: u32, into: &mut [u8]) -> rusqlite::Result<()> {
-        self.read(number, into)?;
-        if number == 1 {
-            into[PAGE_COUNT].copy_from_slice(&self.pages()?.to_be_bytes());
-        }
-        Ok(())
-    }
-
     /// Computes the missing page checksums. The main file must hold the whole database.
     pub(in crate::db) fn learn_sums(&self, known: &Sums, database: &str) {
         let mut page = vec![0; self.page_bytes];
-        for number in known.missing(self.pages().unwrap_or(0)) {
+        for number in known.missing(self.pages) {
             if self.read(number, &mut page).is_err() {
                 return;
             }
@@ -164,65 +175,41 @@ impl Base {
         }
     }
 
-    /// The checksum of all pages.
+    /// The checksum of all pages in the files.
     pub(in crate::db) fn sum(&self) -> rusqlite::Result<Chain> {
         let mut chain = Chain::default();
         let mut page = vec![0; self.page_bytes];
         self.run("BEGIN")?;
-        let summed = self.pages().and_then(|pages| {
-            (1..=pages).try_for_each(|number| {
-                self.read(number, &mut page)?;
-                without_counters(number, &mut page);
-                chain.add(number, &[], &page);
-                meanwhile::run();
-                Ok(())
-            })
+        let summed = (1..=self.pages).try_for_each(|number| {
+            self.read(number, &mut page)?;
+            without_counters(number, &mut page);
+            chain.add(number, &[], &page);
+            meanwhile::run();
+            Ok(())
         });
         self.run("COMMIT")?;
         summed.map(|()| chain)
     }
 
     /// Writes steps in order in one transaction. Stops early when the page buffer fills or the
-    /// database shrinks. `check_size` may refuse the database's new size in bytes.
+    /// database shrinks. The cache must be empty.
     pub(super) fn write(
         &mut self,
         steps: &mut [Changed<'_>],
-        check_size: &dyn Fn(u64) -> Result<(), Fault>,
+        check_size: CheckSize<'_>,
     ) -> Result<Written, Unwritten> {
-        if self.has_read_tables {
-            raw::forget_pages(&self.connection);
-            self.has_read_tables = false;
-        }
-        self.run("BEGIN IMMEDIATE")?;
-        let written = self.write_steps(steps).and_then(|written| {
-            if self.unchecked_bytes.get() > UNCHECKED_BYTES_MAX {
-                // The WAL must have its full size before the free space is measured.
-                self.connection.cache_flush()?;
-                let bytes = u64::from(written.pages) * self.page_bytes as u64;
-                check_size(bytes).map_err(Unwritten::Fault)?;
-                self.unchecked_bytes.set(0);
-            }
-            self.run("COMMIT")?;
-            Ok(written)
-        });
-        self.pages.set(written.as_ref().ok().map(|written| written.pages));
-        if written.is_err() {
-            self.has_read_tables = true;
-            if !self.connection.is_autocommit() {
-                self.run("ROLLBACK")?;
-            }
-        }
-        let written = written?;
-        if written.has_first {
-            // The schema may have changed. Load it now, then drop the pages parsed for it.
-            self.count_pages()?;
-            raw::forget_pages(&self.connection);
-        }
-        Ok(written)
+        self.begin()?;
+        let written = self.write_steps(steps);
+        let ending = match &written {
+            Ok(written) => Ok(written.ending),
+            Err(_) => return self.rollback().map_err(Unwritten::from).and(written),
+        };
+        self.end(ending, check_size).map_err(Unwritten::Fault)?;
+        written
     }
 
     fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<Written, Unwritten> {
-        let mut writing = Writing::new(self)?;
+        let mut writing = Writing::new(self);
         let mut count = 0;
         for Changed { changes, step } in steps {
             writing.take(*changes, *step)?;
@@ -232,7 +219,71 @@ impl Base {
             }
         }
         let (pages, has_new_schema) = (writing.pages, writing.has_new_schema);
-        Ok(Written { count, pages, has_new_schema, has_first: writing.finish()? })
+        let ending = Ending { pages, has_first: writing.finish()? };
+        Ok(Written { count, has_new_schema, ending })
+    }
+
+    pub(super) fn begin(&mut self) -> rusqlite::Result<()> {
+        if std::mem::take(&mut self.has_read_tables) {
+            raw::forget_pages(&self.connection);
+        }
+        self.run("BEGIN IMMEDIATE")
+    }
+
+    pub(super) fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()> {
+        self.unchecked_bytes.update(|bytes| bytes.saturating_add(page.len()));
+        self.connection.prepare_cached(INSERT)?.execute((number, page)).map(drop)
+    }
+
+    /// Commits the transaction and shows it to reads, or rolls it back after a fault.
+    pub(super) fn end(
+        &mut self,
+        ending: Result<Ending, Fault>,
+        check_size: CheckSize<'_>,
+    ) -> Result<(), Fault> {
+        let of = |error| Fault::of(&error);
+        let committed = ending.and_then(|ending| {
+            if self.unchecked_bytes.get() > UNCHECKED_BYTES_MAX {
+                // The WAL must have its full size before the free space is measured.
+                self.connection.cache_flush().map_err(of)?;
+                check_size(u64::from(ending.pages) * self.page_bytes as u64)?;
+                self.unchecked_bytes.set(0);
+            }
+            self.run("COMMIT").map(|()| ending).map_err(of)
+        });
+        if committed.is_err() {
+            self.rollback().map_err(of)?;
+        }
+        let Ending { pages, has_first } = committed?;
+        self.show_commit(pages)?;
+        if has_first {
+            // The schema may have changed. Load it now, then drop the pages parsed for it.
+            self.has_read_tables = true;
+            self.count_pages().map_err(of)?;
+        }
+        Ok(())
+    }
+
+    /// Makes reads use the files as the last commit has left them, in place of the older pages.
+    pub(in crate::db) fn show_commit(&mut self, pages: u32) -> Result<(), Fault> {
+        let stored = self.cache.version().stored.after(pages).map_err(|error| {
+            Fault::final_trouble(format!("the WAL index cannot be read after a commit: {error}"))
+        })?;
+        (self.pages, self.has_stale_count) = (pages, false);
+        let (old, _flushed) = self.cache.publish(|version| {
+            if version.newer.is_empty() {
+                version.pages = pages;
+            }
+            let older = std::mem::take(&mut version.older);
+            (std::mem::replace(&mut version.stored, Arc::new(stored)), older)
+        });
+        self.old_reads.add(&old);
+        Ok(())
+    }
+
+    fn rollback(&mut self) -> rusqlite::Result<()> {
+        self.has_read_tables = true;
+        if self.connection.is_autocommit() { Ok(()) } else { self.run("ROLLBACK") }
     }
 
     fn run(&self, sql: &str) -> rusqlite::Result<()> {
@@ -245,16 +296,21 @@ pub(super) struct Written {
     /// Number of steps written.
     pub(super) count: usize,
     pub(super) has_new_schema: bool,
+    ending: Ending,
+}
+
+/// What a transaction leaves behind.
+#[derive(Clone, Copy)]
+pub(super) struct Ending {
     /// Pages in the database.
-    pages: u32,
+    pub(super) pages: u32,
     /// Whether page 1 has changed.
-    has_first: bool,
+    pub(super) has_first: bool,
 }
 
 /// An open write transaction.
 struct Writing<'b> {
     base: &'b Base,
-    insert: CachedStatement<'b>,
     /// Page count before the transaction. `pages` is the count after the steps so far.
     before: u32,
     pages: u32,
@@ -266,19 +322,9 @@ struct Writing<'b> {
 }
 
 impl<'b> Writing<'b> {
-    fn new(base: &'b Base) -> Result<Self, Unwritten> {
-        let sql = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1, ?2)";
-        let insert = base.connection.prepare_cached(sql)?;
-        let before = base.pages()?;
-        Ok(Self {
-            base,
-            insert,
-            before,
-            pages: before,
-            held: BTreeMap::new(),
-            is_over: false,
-            has_new_schema: false,
-        })
+    fn new(base: &'b Base) -> Self {
+        let (before, held) = (base.pages, BTreeMap::new());
+        Self { base, before, pages: before, held, is_over: false, has_new_schema: false }
     }
 
     /// Applies one step, which must end with the leader's checksum.
@@ -352,8 +398,7 @@ impl<'b> Writing<'b> {
     fn write_held(&mut self) -> rusqlite::Result<()> {
         let first = self.held.remove(&1);
         while let Some((number, page)) = self.held.pop_first() {
-            self.insert.execute((number, &page))?;
-            self.base.unchecked_bytes.update(|bytes| bytes.saturating_add(page.len()));
+            self.base.insert(number, &page)?;
         }
         self.held.extend(first.map(|first| (1, first)));
         Ok(())
@@ -364,10 +409,10 @@ impl<'b> Writing<'b> {
         self.write_held()?;
         let first = self.held.remove(&1);
         if let Some(first) = &first {
-            self.insert.execute((1, first))?;
+            self.base.insert(1, first)?;
         }
         if self.pages < self.before {
-            self.insert.execute((self.pages + 1, Null))?;
+            self.base.connection.prepare_cached(INSERT)?.execute((self.pages + 1, Null))?;
         }
         Ok(first.is_some())
     }

@@ -14,6 +14,7 @@ use serde_json::json;
 use super::apply::{Applied, Applier, Committed};
 use super::place::Place;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
+use crate::db::run::connection::Writer;
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::{Ended, IsGone};
@@ -180,7 +181,9 @@ impl Applier {
         self.served = Served::default();
         if let Some(temporary) = &call.context.temporary {
             self.writer.guard.note_session_state();
-            let put = self.unguarded(|connection| temporary.put_on(connection));
+            self.writer.meter.start(0);
+            let Writer { connection, guard, .. } = &mut self.writer;
+            let put = guard.trusting(|| temporary.put_on(connection.exclusively()));
             put.map_err(|error| Stop::Fault(Fault::of(&error)))?;
         }
         self.run(RowsOf::All, false).set_pragmas(&call.context)?;
@@ -278,14 +281,14 @@ impl Applier {
         context.foreign_keys = self.writer.connection.db_config(config).map_err(fault)?;
         self.lent_foreign_keys = Some(context.foreign_keys);
         if context.pragmas.contains_key(DEFER) {
-            let ask = |it: &mut rusqlite::Connection| {
+            let ask = |it: &rusqlite::Connection| {
                 it.pragma_query_value(None, DEFER, |row| row.get::<_, bool>(0))
             };
             let is_deferred = self.unguarded(ask).map_err(fault)?;
             context.pragmas.retain(|name, _| name != DEFER || is_deferred);
         }
         if self.writer.guard.has_session_state() {
-            context.temporary = self.unguarded(|it| Temporary::of(it)).map_err(fault)?;
+            context.temporary = self.unguarded(Temporary::of).map_err(fault)?;
         }
         let served = std::mem::take(&mut self.served);
         called.asked =

@@ -51,7 +51,7 @@ impl Chain {
 
     /// Mixes a page change into the checksum.
     pub(super) fn add(&mut self, page: u32, before: &[u8], after: &[u8]) {
-        self.add_sums(page, sums(before, after));
+        self.add_sums(page, sums(crc32c::crc32c(before), after));
     }
 
     fn add_sums(&mut self, page: u32, sums: u64) {
@@ -64,8 +64,8 @@ impl Chain {
     }
 }
 
-fn sums(before: &[u8], after: &[u8]) -> u64 {
-    u64::from(crc32c::crc32c(before)) << 32 | u64::from(crc32c::crc32c(after))
+fn sums(sum_before: u32, after: &[u8]) -> u64 {
+    u64::from(sum_before) << 32 | u64::from(crc32c::crc32c(after))
 }
 
 /// Zeroes the node-specific fields of page 1.
@@ -220,7 +220,7 @@ impl<R: BufRead> Decoder<R> {
     }
 
     fn patch_each(&mut self, page: &mut [u8], others: &mut [Vec<u8>]) -> io::Result<()> {
-        let before = page.to_vec();
+        let before = crc32c::crc32c(page);
         let mut end = 0_usize;
         for _ in 0..read_number(&mut self.from)? {
             let from = usize::try_from(read_number(&mut self.from)?).unwrap_or(usize::MAX);
@@ -234,7 +234,7 @@ impl<R: BufRead> Decoder<R> {
                 other[from..end].copy_from_slice(run);
             }
         }
-        let sums = sums(&before, page);
+        let sums = sums(before, page);
         self.chain.add_sums(self.last, sums);
         for (chain, _) in &mut self.others {
             chain.add_sums(self.last, sums);

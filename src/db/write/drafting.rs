@@ -297,8 +297,8 @@ impl StateMachine {
             }
         }
         if !steps.is_empty() {
-            self.retry_checkpoint()?;
-            let count = match self.write_steps(&mut steps) {
+            let held = Some(self.hold_steps(&mut steps)).filter(|count| *count > 0);
+            let count = match held.map_or_else(|| self.write_steps(&mut steps), Ok) {
                 Ok(count) => count,
                 Err(Unwritten::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
                 // Retrying the entries one by one will show which one differs.
@@ -318,10 +318,15 @@ impl StateMachine {
         Ok(written)
     }
 
-    /// Writes steps and returns how many. SQLite does not always notice another connection's change
-    /// of the schema, so the readers get new connections after one.
-    pub(in crate::db) fn write_steps(&self, steps: &mut [Changed<'_>]) -> Result<usize, Unwritten> {
-        let written = os::lock(&self.base).write(steps, &|bytes| self.check_growth(bytes))?;
+    /// Writes steps to the WAL and returns how many. SQLite does not always notice another
+    /// connection's change of the schema, so the readers get new connections after one.
+    pub(in crate::db) fn write_steps(
+        &mut self,
+        steps: &mut [Changed<'_>],
+    ) -> Result<usize, Unwritten> {
+        self.flush().map_err(Unwritten::Fault)?;
+        let check_size = self.growth_check();
+        let written = self.base.write(steps, &check_size)?;
         if written.has_new_schema {
             self.readers.switch(&self.marked.database());
         }
@@ -360,8 +365,7 @@ impl StateMachine {
         } else {
             let folder = self.marked.folder().to_owned();
             let chain = Chain(self.standing.chain.unwrap_or_default());
-            let draft = Draft::new(Arc::clone(&self.base), &folder, chain);
-            let draft = Arc::new(Mutex::new(draft.map_err(|error| Fault::of(&error))?));
+            let draft = Arc::new(Mutex::new(Draft::new(self.base.cache.clone(), &folder, chain)));
             let files = draft::Files { draft: Arc::clone(&draft), folder };
             let settings = WriterSettings { foreign_keys: self.standing.settings.foreign_keys };
             let place = place(files, self.wanted.clone());

@@ -6,6 +6,7 @@ pub(crate) mod calls;
 pub(super) mod changes;
 pub(super) mod draft;
 pub mod drafting;
+pub(super) mod holding;
 pub(super) mod place;
 mod resize;
 mod script;

@@ -35,7 +35,7 @@ impl Place {
         };
         if let Self::Draft(_, Some(recorder)) = self {
             Arc::clone(recorder)
-                .watch(&mut writer.connection)
+                .watch(writer.connection.exclusively())
                 .map_err(|error| Fault::of(&error))?;
         }
         Ok(writer)

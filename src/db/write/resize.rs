@@ -15,14 +15,13 @@ use crate::db::files::replace;
 use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
 use crate::db::state_machine::StateMachine;
-use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
 
 impl StateMachine {
     /// Whether these changes have pages of another size. Applying them advances the mark.
     pub(crate) fn is_resized_by(&self, changes: &mut dyn BufRead) -> bool {
-        let page_bytes = os::lock(&self.base).page_bytes();
+        let page_bytes = self.base.page_bytes();
         Decoder::peek_page_bytes(changes).is_some_and(|bytes| bytes != page_bytes)
     }
 
@@ -42,6 +41,7 @@ impl StateMachine {
     }
 
     fn take_over(&mut self, entry: &PagesTask<'_>, file: &Path) -> Result<(), Fault> {
+        self.settle()?;
         let mut after = self.standing_after(entry.id, entry.stamp);
         after.chain = Some(entry.pages.to);
         after.settings.foreign_keys = entry.pages.foreign_keys;

@@ -207,7 +207,7 @@ impl Applier {
 }
 
 /// Creates `sqlite_sequence`, which SQLite allows only in a writable schema.
-fn add_counters(connection: &mut Connection) -> rusqlite::Result<()> {
+fn add_counters(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA writable_schema=ON")?;
     let added = connection.execute_batch("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)");
     connection.execute_batch("PRAGMA writable_schema=OFF").and(added)

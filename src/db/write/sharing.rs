@@ -62,7 +62,8 @@ impl Applier {
             && !guard.has_virtual_tables()
             && match request {
                 Request::Batch(Task { batch, .. }) => {
-                    !batch.transaction && batch.statements.iter().all(is_plain)
+                    !(batch.transaction && guard.is_legacy())
+                        && batch.statements.iter().all(is_plain)
                 }
                 Request::Call(_, call) => {
                     call.only_write().is_some_and(|it| is_plain(&it.statement))

@@ -134,6 +134,7 @@ fn nothing_is_stored_of_a_later_entry_that_faults_midway() {
     db.machine.drop_draft();
     let damage = "UPDATE sqlite_dbpage SET data=zeroblob(4096) WHERE pgno=2";
     db.machine.on_base(|base| base.execute(damage, [])).unwrap();
+    db.machine.base.show_commit(3).unwrap();
     // The pragma makes the request run alone.
     let sql = ["INSERT INTO t VALUES(1)", "PRAGMA user_version", "INSERT INTO broken VALUES(1)"];
     let statements = sql.map(Statement::plain);
@@ -292,7 +293,7 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         let step = Step { from: Chain(1), to };
         base.write(&mut [Changed { changes: &mut &changes[..], step }], &|_| Ok(())).unwrap();
         let sql = "SELECT length(a) || (SELECT * FROM pragma_integrity_check) FROM t";
-        let found = base.connection().query_row(sql, [], |row| row.get(0));
+        let found = base.lend(|base| base.query_row(sql, [], |row| row.get(0)));
         assert_eq!(found, Ok("5000ok".to_owned()), "{stale}");
     }
 }

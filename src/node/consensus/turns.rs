@@ -98,22 +98,28 @@ pub(in crate::node) struct EventSender {
 
 impl EventSender {
     pub(in crate::node) fn send(&self, event: Event) {
+        self.deliver(event);
+    }
+
+    /// Returns false if the node is stopping.
+    pub(in crate::node) fn deliver(&self, event: Event) -> bool {
+        // An event must not overtake a queued one.
         if let Some(state) = self.state.upgrade()
-&& let Ok(mut turn) = state.try_lock()
-&& let Some(consensus) = turn.as_mut()
-&& consensus.state.is_running && !consensus.state.is_over
-// An event must not overtake a queued one.
-&& self.queue.is_empty()
+            && let Ok(mut turn) = state.try_lock()
+            && let Some(consensus) = turn.as_mut()
+            && consensus.state.is_running
+            && !consensus.state.is_over
+            && self.queue.is_empty()
         {
             let work = AssertUnwindSafe(|| {
                 consensus.step(event);
                 consensus.process_ready();
             });
             // A connection's thread would survive a panic, and leave the state half changed.
-            return catch_unwind(work).unwrap_or_else(|_| os::die("the consensus code panicked"));
+            catch_unwind(work).unwrap_or_else(|_| os::die("the consensus code panicked"));
+            return true;
         }
-        // The receiver is gone only when the node is stopping.
-        drop(self.queue.send(event));
+        self.queue.send(event).is_ok()
     }
 }
 

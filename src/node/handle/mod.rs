@@ -24,6 +24,7 @@ use self::backups::Backups;
 use self::report::Identity;
 use super::board::{Board, NotApplied};
 use super::cluster::changes::ChangeRequest;
+use super::consensus::EventSender;
 use super::copying::IncomingCopy;
 use super::loads::{HAND_OVER_STILL_MAX, Loads, Replaces, Staged};
 use super::messages::{Event, Order};
@@ -79,6 +80,8 @@ pub struct Handle {
 
 pub(super) struct Inner {
     pub(super) events: Sender<Event>,
+    /// The way for events that must not wait for the consensus thread to wake.
+    pub(super) consensus: EventSender,
     pub(super) orders: Sender<Order>,
     pub(super) board: Arc<Board>,
     pub(super) readers: Arc<Readers>,

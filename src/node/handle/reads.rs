@@ -3,6 +3,7 @@
 //! Reads run on the caller's thread. They wait for the writer only to apply the entries that their
 //! level requires.
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,11 @@ use crate::node::status::ReadFaults;
 use crate::os;
 use crate::raft::{Index, Term};
 use crate::stats::{self, Stat};
+
+thread_local! {
+    /// The wait of a connection for its read index.
+    static EAGER: RefCell<os::Eager> = RefCell::default();
+}
 
 impl Handle {
     /// Waits until the query's consistency level is met, then borrows a read connection. `is_gone`
@@ -103,8 +109,10 @@ impl Handle {
     fn read_index(&self, wait_max: Duration) -> Result<Index, ReadError> {
         let began = os::now();
         let (reply, index) = bounded(1);
-        self.send(Event::Read { reply })?;
-        let index = index.recv_timeout(wait_max);
+        if !self.inner.consensus.deliver(Event::Read { reply }) {
+            return Err(ReadError::Stopped);
+        }
+        let index = EAGER.with_borrow_mut(|eager| eager.receive(&index, wait_max));
         if index.is_ok() {
             stats::add(Stat::LeaderChecks, 1);
             stats::set_duration(Stat::LeaderCheckDuration, os::since(began));
@@ -183,10 +191,6 @@ impl Handle {
     /// Returns the reads that hit an I/O error or corruption.
     pub fn read_faults(&self) -> ReadFaults {
         self.inner.board.read_faults()
-    }
-
-    fn send(&self, event: Event) -> Result<(), ReadError> {
-        self.inner.events.send(event).map_err(|_| ReadError::Stopped)
     }
 
     /// Whether SQLite considers the first SQL statement of each text read-only. One that does not

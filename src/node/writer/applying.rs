@@ -127,7 +127,7 @@ impl Writer {
         self.applied_at = os::now();
         let done = self.apply_run(&run);
         let spent = os::since(self.applied_at);
-        self.upkeep.note_applying(spent);
+        self.checkpoints.note_applying(spent);
         stats::set_duration(Stat::ApplyDuration, spent);
         let done = done.map(|done| self.finish(done, &mut run));
         self.saver().pending.put_front(run);

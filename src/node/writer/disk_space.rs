@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::Writer;
+use super::idle::SMALL_BYTES;
 use super::saving::Shortage;
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
@@ -283,6 +284,24 @@ impl Writer {
         self.measure_room();
     }
 
+    /// Gives back disk space after each pause, because readers and members release it over time. A
+    /// busy node reuses its WAL and its log.
+    pub(super) fn shrink_if_idle(&mut self) {
+        if !self.idle.take_pause(self.machine.applied().index) {
+            return;
+        }
+        let log_bytes = self.saver().bytes();
+        let is_large = log_bytes.max(self.machine.wal_file_bytes()) > SMALL_BYTES;
+        // A backup keeps the WAL in use, and each attempt would read all of it.
+        if !is_large || self.machine.pins().status().pinned > 0 {
+            return;
+        }
+        let trailing = self.tail_when_idle();
+        if let Err(fault) = self.make_room(trailing, Duration::ZERO) {
+            log::warn!("cannot shrink the WAL and the log: {fault}; trying again");
+        }
+    }
+
     fn measure_room(&mut self) {
         self.saver().unseen_bytes = 0;
         let machine = &mut self.machine;
@@ -312,6 +331,7 @@ impl Writer {
     /// Publishes the disk status and the resulting database size limit.
     pub(super) fn publish_room(&mut self) {
         self.board.writer.set_room(self.room.status);
+        self.machine.allow_cache(self.cache_bytes_max());
         self.publish_database_bytes_max();
     }
 }

@@ -11,9 +11,10 @@
 //! 3. apply: write committed entries to the database and respond to callers (`applying`);
 //! 4. run: on a leader, run client requests and propose their changes (`running`,
 //!    `transactions`);
-//! 5. attend: pin snapshots and make due checkpoints (`upkeep`).
+//! 5. attend: carry out other orders (`upkeep`), and do a slice of a checkpoint (`checkpoints`).
 
 mod applying;
+mod checkpoints;
 mod detaching;
 mod disk_space;
 mod holder;
@@ -22,6 +23,7 @@ mod idle;
 mod named_bodies;
 mod pace;
 mod pending;
+mod pinning;
 mod publishing;
 mod running;
 mod saving;
@@ -41,12 +43,13 @@ use crate::stats::{self, Stat};
 use crate::storage::lock::DirectoryLock;
 use crossbeam_channel::Receiver;
 
+use self::checkpoints::{Checkpoints, Policy};
 use self::detaching::Detaching;
 use self::disk_space::DiskSpace;
 use self::holder::Holder;
 use self::idle::Idle;
 use self::saving::Saver;
-use self::upkeep::{Policy, Upkeep};
+use self::upkeep::Upkeep;
 use super::board::Board;
 use super::bodies::discard;
 use super::consensus::Turns;
@@ -65,6 +68,7 @@ pub(super) struct Writer {
     machine: StateMachine,
     board: Arc<Board>,
     upkeep: Upkeep,
+    checkpoints: Checkpoints,
     room: DiskSpace,
     idle: Idle,
     /// I/O errors since the last success.
@@ -74,6 +78,8 @@ pub(super) struct Writer {
     /// When the last transaction of committed entries began.
     applied_at: Instant,
     pins_at: Vec<PinAt>,
+    /// Orders for pins that wait for a flush, each with its time of arrival.
+    waiting_pins: Vec<(Instant, Order)>,
     /// Set while a repair waits for the leader's database.
     hold: Option<Hold>,
     /// Entries that the operator has listed to be skipped.
@@ -118,7 +124,8 @@ impl Writer {
         let writer = Self {
             saver: Arc::new(Mutex::new(saver)),
             board: Arc::clone(&wires.board),
-            upkeep: Upkeep::new(policy(settings), applied, wires.tasks.clone()),
+            upkeep: Upkeep::new(settings.checkpoint_interval, applied, wires.tasks.clone()),
+            checkpoints: Checkpoints::new(policy(settings), applied),
             room: DiskSpace::new(&settings.directory, reserve, settings.disk),
             idle: Idle::new(settings.checkpoint_interval),
             troubles: 0,
@@ -126,6 +133,7 @@ impl Writer {
             retry_at: None,
             applied_at: os::now(),
             pins_at: Vec::new(),
+            waiting_pins: Vec::new(),
             hold: None,
             skipped,
             under_way: Arc::new(()),
@@ -177,6 +185,7 @@ impl Writer {
     /// Waits up to `wait_max` for orders and processes one batch. Returns true if it was the last.
     pub(super) fn turn(&mut self, wait_max: Duration) -> bool {
         let wait_max = if self.can_apply() { wait_max.min(self.apply_delay()) } else { wait_max };
+        let wait_max = wait_max.min(self.checkpoints.pause.unwrap_or(wait_max));
         self.saver().await_orders(wait_max);
         self.save();
         if self.apply_delay().is_zero() {
@@ -189,6 +198,8 @@ impl Writer {
             let Some(visit) = visit else { break };
             self.attend(visit);
         }
+        self.write_back();
+        self.pin_waiting();
         self.keep_up();
         self.saver().is_over()
     }

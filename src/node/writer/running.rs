@@ -211,7 +211,7 @@ impl Writer {
             let admitted = self.admit(&parts);
             admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (parts, count))
         });
-        self.upkeep.note_applying(os::since(began));
+        self.checkpoints.note_applying(os::since(began));
         let (parts, count) = match drafted {
             Ok(drafted) => drafted,
             Err(fault) if requests.len() == 1 => {

@@ -46,6 +46,7 @@ pub(super) struct Saver {
     /// Bytes appended since free space was last measured.
     pub(super) unseen_bytes: u64,
     orders: Receiver<Order>,
+    eager: os::Eager,
     unsaved: VecDeque<Append>,
     /// Orders that need the database.
     visits: VecDeque<Order>,
@@ -110,6 +111,7 @@ impl Saver {
             bodies,
             unseen_bytes: 0,
             orders,
+            eager: os::Eager::default(),
             unsaved: VecDeque::new(),
             visits: VecDeque::new(),
             requests: VecDeque::new(),
@@ -126,12 +128,19 @@ impl Saver {
         }
     }
 
+    fn has_taken_work(&self) -> bool {
+        !self.unsaved.is_empty() || !self.visits.is_empty() || self.has_new_requests
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.has_taken_work() || !self.orders.is_empty()
+    }
+
     /// Waits for an order, and takes those that have queued up behind it.
     pub(super) fn await_orders(&mut self, wait_max: Duration) {
-        let is_idle = self.unsaved.is_empty() && self.visits.is_empty() && !self.has_new_requests;
         // Even without a wait, the channel would yield the processor.
-        if is_idle && !self.is_over && !wait_max.is_zero() {
-            match self.orders.recv_timeout(wait_max) {
+        if !self.has_taken_work() && !self.is_over && !wait_max.is_zero() {
+            match self.eager.receive(&self.orders, wait_max) {
                 Ok(order) => self.sort(order),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => self.is_over = true,
@@ -262,10 +271,20 @@ impl Saver {
 
     /// Drops the entries up to `last` and their bodies. The database files must hold them.
     pub(super) fn compact(&mut self, last: Index) {
+        self.compact_aside(last);
+        self.finish_removing();
+    }
+
+    pub(super) fn finish_removing(&mut self) {
+        self.log.finish_removing().unwrap_or_else(|error| os::die_of_disk(&error.to_string()));
+    }
+
+    /// Like `compact`, but does not wait until the segments are removed.
+    pub(super) fn compact_aside(&mut self, last: Index) {
         let start = self.log.start();
         let index = last.max(start.index);
         let term = self.log.term_at(index).unwrap_or(start.term);
-        if let Err(error) = self.log.compact(EntryId { term, index }) {
+        if let Err(error) = self.log.compact_aside(EntryId { term, index }) {
             os::die_of_disk(&error.to_string());
         }
         let start = self.log.start();

@@ -11,7 +11,7 @@ use rusqlite::ffi;
 
 use super::{Draft, Scratch};
 use crate::db::run::fault::note_disk_full;
-use crate::db::run::meanwhile;
+use crate::db::run::{meanwhile, vfs};
 use crate::os;
 
 /// The state that the VFS needs to open a draft's files.
@@ -38,25 +38,12 @@ struct File {
 pub(in crate::db) const FILE_BYTES: usize = size_of::<File>();
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
-    iVersion: 1,
     xClose: Some(close),
     xRead: Some(read),
     xWrite: Some(write),
     xTruncate: Some(truncate),
-    xSync: Some(sync),
     xFileSize: Some(size),
-    xLock: Some(lock),
-    xUnlock: Some(lock),
-    xCheckReservedLock: Some(is_reserved),
-    xFileControl: Some(control),
-    xSectorSize: Some(sector_size),
-    xDeviceCharacteristics: Some(characteristics),
-    xShmMap: None,
-    xShmLock: None,
-    xShmBarrier: None,
-    xShmUnmap: None,
-    xFetch: None,
-    xUnfetch: None,
+    ..vfs::UNSHARED
 };
 
 /// Opens the draft's database or journal. Returns `None` for other files, such as sort files.
@@ -118,19 +105,15 @@ unsafe extern "C" fn read(
     length: c_int,
     at: ffi::sqlite3_int64,
 ) -> c_int {
-    let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
     // SAFETY: SQLite passes a writable buffer of `length` bytes.
-    let into = unsafe {
-        ptr::write_bytes(into.cast::<u8>(), 0, length);
-        std::slice::from_raw_parts_mut(into.cast::<u8>(), length)
-    };
+    let (into, at) = (unsafe { vfs::zeroed(into, length) }, at.cast_unsigned());
     // SAFETY: as for `content`.
     let read = match unsafe { content(file) } {
         Content::Database(draft) => os::lock(draft).read_at(into, at),
         Content::Journal(scratch) => scratch.read_at(into, at),
     };
     match read {
-        Ok(count) if count < length => ffi::SQLITE_IOERR_SHORT_READ,
+        Ok(count) if count < into.len() => ffi::SQLITE_IOERR_SHORT_READ,
         read => code(read.map(drop), ffi::SQLITE_IOERR_READ),
     }
 }
@@ -143,7 +126,7 @@ unsafe extern "C" fn write(
 ) -> c_int {
     meanwhile::run();
     #[cfg(test)]
-    if let Some(code) = crate::db::run::vfs::failure() {
+    if let Some(code) = vfs::failure() {
         return code;
     }
     let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
@@ -178,33 +161,4 @@ unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_
     // SAFETY: SQLite passes a valid output pointer.
     let told = length.map(|length| unsafe { *size = length.cast_signed() });
     code(told, ffi::SQLITE_IOERR_FSTAT)
-}
-
-/// Does nothing, because the Raft log provides durability.
-unsafe extern "C" fn sync(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
-    ffi::SQLITE_OK
-}
-
-/// Does nothing, because a draft has only one connection.
-unsafe extern "C" fn lock(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
-    ffi::SQLITE_OK
-}
-
-unsafe extern "C" fn is_reserved(_: *mut ffi::sqlite3_file, is_reserved: *mut c_int) -> c_int {
-    // SAFETY: SQLite passes a valid output pointer.
-    unsafe { *is_reserved = 0 };
-    ffi::SQLITE_OK
-}
-
-unsafe extern "C" fn control(_: *mut ffi::sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
-    ffi::SQLITE_NOTFOUND
-}
-
-/// SQLite pads its journal to this.
-unsafe extern "C" fn sector_size(_: *mut ffi::sqlite3_file) -> c_int {
-    512
-}
-
-unsafe extern "C" fn characteristics(_: *mut ffi::sqlite3_file) -> c_int {
-    ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE | ffi::SQLITE_IOCAP_SAFE_APPEND
 }

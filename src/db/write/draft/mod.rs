@@ -15,10 +15,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 
-use super::base::Base;
-use super::changes::{Chain, Encoder, PAGE_BYTES_MAX, without_counters};
+use super::changes::{Chain, Encoder, PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
+use crate::db::cache::Cache;
 use crate::{memory, os};
 
 pub(in crate::db) use file::{FILE_BYTES, Files, open};
@@ -78,7 +77,7 @@ impl Kept {
 
 /// The overlay of changed pages on top of the database.
 pub(in crate::db) struct Draft {
-    base: Arc<Mutex<Base>>,
+    base: Cache,
     /// The database's page size. The overlay keeps it even if a VACUUM gives the draft another.
     page_bytes: usize,
     /// Whether a batch has changed the page size. No other batch may follow.
@@ -121,16 +120,9 @@ pub(in crate::db) struct Step {
 
 impl Draft {
     /// Creates an empty overlay on the current database.
-    pub(super) fn new(
-        base: Arc<Mutex<Base>>,
-        folder: &Path,
-        chain: Chain,
-    ) -> rusqlite::Result<Self> {
-        let (page_bytes, pages) = {
-            let base = os::lock(&base);
-            (base.page_bytes(), base.pages()?)
-        };
-        Ok(Self {
+    pub(super) fn new(base: Cache, folder: &Path, chain: Chain) -> Self {
+        let (page_bytes, pages) = (base.version().page_bytes(), base.version().pages);
+        Self {
             base,
             page_bytes,
             is_resized: false,
@@ -151,7 +143,7 @@ impl Draft {
             first_unapplied: 0,
             chain,
             mark: os::random_u64(),
-        })
+        }
     }
 
     /// Adds the latest writes to the kept part of the batch.
@@ -346,7 +338,12 @@ impl Draft {
         if let Some(version) = version {
             self.bytes.read_at(into, version.slot * self.page_bytes as u64)?;
         } else if number <= shared {
-            os::lock(&self.base).read_to_write(number, into).map_err(io::Error::other)?;
+            let base = self.base.version();
+            base.read(number, 0, into)?;
+            if number == 1 {
+                // SQLite corrects a stale count when a write transaction begins.
+                into[PAGE_COUNT].copy_from_slice(&base.pages.to_be_bytes());
+            }
         } else {
             into.fill(0);
         }

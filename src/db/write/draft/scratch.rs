@@ -1,6 +1,6 @@
 //! A temporary file that stays in memory while small and does not outlive the process.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -113,12 +113,7 @@ impl Scratch {
 
     fn file(&mut self) -> io::Result<&File> {
         if self.file.is_none() {
-            let path = durable::temporary_path(&self.folder.join("draft"));
-            let mut options = OpenOptions::new();
-            let file = options.read(true).write(true).create(true).truncate(true).open(&path);
-            // Unlink the file, so that it disappears when closed.
-            let file = file.and_then(|file| fs::remove_file(&path).map(|()| file));
-            let file = file.map_err(|error| durable::at(&path, &error))?;
+            let file = durable::unnamed(&self.folder.join("draft"))?;
             file.write_all_at(&self.memory, 0)?;
             self.memory = Vec::new();
             self.file = Some(file);
@@ -175,6 +170,6 @@ mod tests {
         assert_eq!((scratch.file.is_some(), scratch.len().unwrap()), (true, 4));
         scratch.truncate(0).unwrap();
         assert_eq!((scratch.file.is_some(), scratch.len().unwrap()), (false, 0));
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left");
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left");
     }
 }

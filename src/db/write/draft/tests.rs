@@ -1,6 +1,7 @@
 //! Runs random SQL in a draft, several batches ahead, and checks that the database follows.
 
 use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
 
 use rusqlite::Connection;
 
@@ -9,7 +10,7 @@ use crate::chance::Random;
 use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, Writer, WriterSettings};
 use crate::db::run::instruction_limit::Interrupter;
-use crate::db::write::base::Changed;
+use crate::db::write::base::{Base, Changed};
 
 /// Statement templates. `?` is replaced by a random number.
 const STATEMENTS: &[&str] = &[
@@ -39,8 +40,8 @@ const SCHEMA: &str = "
     CREATE VIRTUAL TABLE f USING fts5(x); CREATE VIRTUAL TABLE r USING rtree(id, x0, x1);
     CREATE TABLE log(x); CREATE TRIGGER tr AFTER INSERT ON t BEGIN INSERT INTO log VALUES(new.a); END";
 
-fn begin(base: &Arc<Mutex<Base>>, folder: &Path, chain: Chain) -> (Writer, Arc<Mutex<Draft>>) {
-    let draft = Draft::new(Arc::clone(base), folder, chain).unwrap();
+fn begin(base: &Base, folder: &Path, chain: Chain) -> (Writer, Arc<Mutex<Draft>>) {
+    let draft = Draft::new(base.cache.clone(), folder, chain);
     let draft = Arc::new(Mutex::new(draft));
     let files = Files { draft: Arc::clone(&draft), folder: folder.to_owned() };
     let settings = WriterSettings::default();
@@ -71,7 +72,7 @@ fn run(seed: u64) {
         let made = Connection::open(&path).unwrap();
         made.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
     }
-    let base = Arc::new(Mutex::new(Base::open(&path).unwrap()));
+    let mut base = Base::open(&path).unwrap();
     let mut random = Random::new(seed);
     let mut chain = Chain::default();
     let (mut writer, mut draft) = begin(&base, folder.path(), chain);
@@ -116,7 +117,7 @@ fn run(seed: u64) {
             let changed = |(changes, step)| Changed { changes, step };
             let mut steps: Vec<Changed<'_>> =
                 sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
-            let written = base.lock().unwrap().write(&mut steps, &|_| Ok(()));
+            let written = base.write(&mut steps, &|_| Ok(()));
             let count = written
                 .unwrap_or_else(|error| panic!("seed {seed} batch {batch}: {error:?}"))
                 .count;

@@ -1,0 +1,260 @@
+//! The VFS of read connections. It shows a version of the cache as a database with an empty WAL.
+//!
+//! Each connection has a WAL index of its own, in memory. A read transaction takes the latest
+//! version with its read lock. If that is a new one, the index gets another header, as if another
+//! connection had written. SQLite then locks once more and forgets the pages that it has cached.
+
+#![allow(unsafe_code, reason = "a VFS is a table of C functions")]
+
+use std::cell::Cell;
+use std::ffi::{CStr, c_int, c_void};
+use std::path::Path;
+use std::sync::OnceLock;
+use std::{io, ptr};
+
+use rusqlite::{Connection, OpenFlags, ffi};
+
+use super::{Cache, Version};
+use crate::db::files::wal_index::{self, BLOCK_BYTES};
+use crate::db::run::vfs;
+
+const NAME: &CStr = c"quorlite-cache";
+
+thread_local! {
+    /// The cache for the connection that this thread is opening.
+    static OPENING: Cell<Option<Cache>> = const { Cell::new(None) };
+}
+
+/// The state of a connection's database file.
+struct Shown {
+    cache: Cache,
+    /// Set during a read transaction.
+    version: Option<Version>,
+    /// The version that the index stands for.
+    number: u64,
+    /// Whether SQLite is about to lock again, because the header has changed.
+    is_retrying: bool,
+    /// The first block of the index, of which only the start is ever touched.
+    index: *mut u8,
+}
+
+/// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
+#[repr(C)]
+struct File {
+    base: ffi::sqlite3_file,
+    /// Null for the WAL.
+    shown: *mut Shown,
+}
+
+static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
+    iVersion: 2,
+    xClose: Some(close),
+    xRead: Some(read),
+    xWrite: Some(write),
+    xTruncate: Some(truncate),
+    xFileSize: Some(size),
+    xShmMap: Some(map_index),
+    xShmLock: Some(lock_index),
+    xShmBarrier: Some(barrier),
+    xShmUnmap: Some(vfs::do_nothing),
+    ..vfs::UNSHARED
+};
+
+/// Opens a connection on the cache of the database at `path`.
+pub(in crate::db) fn open_connection(
+    cache: &Cache,
+    path: &Path,
+    flags: OpenFlags,
+) -> rusqlite::Result<Connection> {
+    static REGISTERED: OnceLock<()> = OnceLock::new();
+    REGISTERED.get_or_init(|| {
+        // SAFETY: the default VFS is static, and is plain data that may be copied.
+        let mut ours = unsafe { *vfs::default() };
+        vfs::without_named_files(&mut ours, size_of::<File>());
+        (ours.pNext, ours.zName) = (ptr::null_mut(), NAME.as_ptr());
+        ours.xOpen = Some(open);
+        // SAFETY: the structure is never freed. Registering only links a list.
+        unsafe { ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0) };
+    });
+    OPENING.set(Some(cache.clone()));
+    let opened = Connection::open_with_flags_and_vfs(path, flags, NAME);
+    OPENING.set(None);
+    opened
+}
+
+impl Shown {
+    /// SQLite reads the database's header before it takes a lock.
+    fn with_version<T>(&self, work: impl FnOnce(&Version) -> T) -> T {
+        match &self.version {
+            Some(version) => work(version),
+            None => work(&self.cache.version()),
+        }
+    }
+
+    fn read(&self, into: &mut [u8], mut at: u64) -> io::Result<()> {
+        self.with_version(|version| {
+            let mut into = into;
+            let page_bytes = version.page_bytes();
+            while !into.is_empty() {
+                let number = u32::try_from(at / page_bytes as u64 + 1).map_err(io::Error::other)?;
+                let from = usize::try_from(at % page_bytes as u64).map_err(io::Error::other)?;
+                let count = into.len().min(page_bytes - from);
+                version.read(number, from, &mut into[..count])?;
+                (into, at) = (&mut into[count..], at + count as u64);
+            }
+            Ok(())
+        })
+    }
+
+    fn begin(&mut self) {
+        if std::mem::take(&mut self.is_retrying) {
+            return;
+        }
+        let number = self.version.insert(self.cache.version()).number;
+        if number != self.number {
+            (self.number, self.is_retrying) = (number, true);
+            self.write_header();
+        }
+    }
+
+    fn write_header(&mut self) {
+        let header = wal_index::empty_header(self.number);
+        // SAFETY: the block is allocated and much larger, and SQLite does not read it meanwhile.
+        unsafe { ptr::write_unaligned(self.index.cast(), header) };
+    }
+}
+
+unsafe extern "C" fn open(
+    _: *mut ffi::sqlite3_vfs,
+    name: ffi::sqlite3_filename,
+    file: *mut ffi::sqlite3_file,
+    flags: c_int,
+    out_flags: *mut c_int,
+) -> c_int {
+    let shown = if flags & ffi::SQLITE_OPEN_WAL != 0 {
+        ptr::null_mut()
+    } else if let Some(cache) = OPENING.take() {
+        let index = ptr::null_mut();
+        Box::into_raw(Box::new(Shown {
+            cache,
+            version: None,
+            number: 0,
+            is_retrying: false,
+            index,
+        }))
+    } else {
+        // SAFETY: these are SQLite's own arguments, and the default VFS gets its own pointer.
+        return unsafe {
+            let default = vfs::default();
+            (*default).xOpen.expect("a VFS opens files")(default, name, file, flags, out_flags)
+        };
+    };
+    let base = ffi::sqlite3_file { pMethods: &raw const METHODS };
+    // SAFETY: SQLite has allocated the size that the VFS asks for. The flags are valid or null.
+    unsafe {
+        ptr::write(file.cast::<File>(), File { base, shown });
+        out_flags.as_mut().into_iter().for_each(|out| *out = flags);
+    }
+    ffi::SQLITE_OK
+}
+
+/// Returns the state of a database file, or `None` for the WAL.
+///
+/// # Safety
+/// `file` must come from `open`, still be open, and be used by one thread at a time.
+unsafe fn shown<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Shown> {
+    // SAFETY: the caller guarantees an open file and exclusive access.
+    unsafe { (*file.cast::<File>()).shown.as_mut() }
+}
+
+unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
+    // SAFETY: SQLite closes a file once, and uses neither it nor its index afterwards.
+    unsafe {
+        if let Some(shown) = shown(file) {
+            libc::free(Box::from_raw(shown).index.cast());
+        }
+    }
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn read(
+    file: *mut ffi::sqlite3_file,
+    into: *mut c_void,
+    length: c_int,
+    at: ffi::sqlite3_int64,
+) -> c_int {
+    // SAFETY: SQLite passes an open file and a writable buffer of `length` bytes.
+    let (shown, into) = unsafe { (shown(file), vfs::zeroed(into, length)) };
+    match shown.map(|shown| shown.read(into, at.cast_unsigned())) {
+        Some(Ok(())) => ffi::SQLITE_OK,
+        // SQLite's own VFS reports a bad sector as corruption.
+        Some(Err(error)) if error.raw_os_error() == Some(libc::EIO) => ffi::SQLITE_IOERR_CORRUPTFS,
+        Some(Err(_)) => ffi::SQLITE_IOERR_READ,
+        None => ffi::SQLITE_IOERR_SHORT_READ,
+    }
+}
+
+unsafe extern "C" fn write(
+    _: *mut ffi::sqlite3_file,
+    _: *const c_void,
+    _: c_int,
+    _: ffi::sqlite3_int64,
+) -> c_int {
+    ffi::SQLITE_READONLY
+}
+
+unsafe extern "C" fn truncate(_: *mut ffi::sqlite3_file, _: ffi::sqlite3_int64) -> c_int {
+    ffi::SQLITE_READONLY
+}
+
+unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
+    let bytes = |version: &Version| u64::from(version.pages) * version.page_bytes() as u64;
+    // SAFETY: SQLite passes an open file and a valid output pointer.
+    unsafe { *size = shown(file).map_or(0, |shown| shown.with_version(bytes)).cast_signed() };
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn map_index(
+    file: *mut ffi::sqlite3_file,
+    block: c_int,
+    _: c_int,
+    _: c_int,
+    address: *mut *mut c_void,
+) -> c_int {
+    // SAFETY: SQLite passes an open file.
+    let Some(shown) = unsafe { shown(file) }.filter(|_| block == 0) else {
+        return ffi::SQLITE_IOERR_SHMMAP;
+    };
+    if shown.index.is_null() {
+        // SAFETY: `close` frees the block. SQLite needs zeros behind the header.
+        shown.index = unsafe { libc::calloc(1, BLOCK_BYTES) }.cast();
+        if shown.index.is_null() {
+            return ffi::SQLITE_NOMEM;
+        }
+        shown.write_header();
+    }
+    // SAFETY: SQLite passes a valid output pointer.
+    unsafe { *address = shown.index.cast() };
+    ffi::SQLITE_OK
+}
+
+/// With an empty WAL, a read transaction holds one shared lock. SQLite has mapped the index by then.
+unsafe extern "C" fn lock_index(
+    file: *mut ffi::sqlite3_file,
+    _: c_int,
+    _: c_int,
+    flags: c_int,
+) -> c_int {
+    // SAFETY: SQLite passes an open file.
+    let Some(shown) = unsafe { shown(file) }.filter(|_| flags & ffi::SQLITE_SHM_SHARED != 0) else {
+        return ffi::SQLITE_READONLY;
+    };
+    if flags & ffi::SQLITE_SHM_LOCK != 0 {
+        shown.begin();
+    } else if !shown.is_retrying {
+        shown.version = None;
+    }
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn barrier(_: *mut ffi::sqlite3_file) {}

@@ -1,0 +1,87 @@
+//! The write-back cache: committed pages that the database files do not have yet.
+//!
+//! The log already holds each change durably. So an entry is applied to this cache, and a page that
+//! many entries change goes to the WAL once. After a crash, the log restores what the cache held.
+//!
+//! The writer publishes a [`Version`] after each entry. A read keeps the one that it began with.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `slots` | where cached pages are kept: in memory, or beyond the budget in a temporary file |
+//! | `stored` | the pages in the main file and the WAL, as of one commit |
+//! | `file` | the VFS through which a read connection sees a version |
+
+mod file;
+mod slots;
+mod stored;
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use rpds::HashTrieMapSync;
+
+use crate::os;
+
+pub(in crate::db) use file::open_connection;
+pub(in crate::db) use slots::{Page, Slots};
+pub(in crate::db) use stored::{OldReads, Stored};
+
+/// Cached pages by number. A clone shares them and costs nothing.
+pub(in crate::db) type Pages = HashTrieMapSync<u32, Arc<Page>>;
+
+/// The database after one entry.
+#[derive(Clone)]
+pub(in crate::db) struct Version {
+    /// It rises with every change.
+    number: u64,
+    /// Pages in the database.
+    pub(in crate::db) pages: u32,
+    /// The pages that have changed since the last flush began.
+    pub(in crate::db) newer: Pages,
+    /// The pages that a flush is writing, or has failed to write.
+    pub(in crate::db) older: Pages,
+    pub(in crate::db) stored: Arc<Stored>,
+}
+
+impl Version {
+    pub(in crate::db) fn page_bytes(&self) -> usize {
+        self.stored.page_bytes()
+    }
+
+    /// Pages that the files lack. One that is both newer and older counts twice.
+    pub(in crate::db) fn cached(&self) -> usize {
+        self.newer.size() + self.older.size()
+    }
+
+    /// Reads a page from its byte `from` on. A page behind the end reads as zeros.
+    pub(in crate::db) fn read(&self, number: u32, from: usize, into: &mut [u8]) -> io::Result<()> {
+        let find = |pages| Some(pages).filter(|it: &&Pages| !it.is_empty())?.get(&number);
+        match find(&self.newer).or_else(|| find(&self.older)) {
+            Some(page) => page.read(from, into),
+            None => self.stored.read(number, from, into),
+        }
+    }
+}
+
+/// The latest version of one database file. Clones share it, and only the writer changes it.
+#[derive(Clone)]
+pub(in crate::db) struct Cache(Arc<Mutex<Version>>);
+
+impl Cache {
+    pub(in crate::db) fn new(stored: Stored) -> Self {
+        let (pages, newer, older) = (stored.pages(), Pages::default(), Pages::default());
+        let version = Version { number: 1, pages, newer, older, stored: Arc::new(stored) };
+        Self(Arc::new(Mutex::new(version)))
+    }
+
+    pub(in crate::db) fn version(&self) -> Version {
+        os::lock(&self.0).clone()
+    }
+
+    /// Publishes the next version. `change` runs under the lock that every read begins with.
+    pub(in crate::db) fn publish<T>(&self, change: impl FnOnce(&mut Version) -> T) -> T {
+        let mut version = os::lock(&self.0);
+        version.number += 1;
+        change(&mut version)
+    }
+}

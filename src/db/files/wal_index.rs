@@ -1,0 +1,74 @@
+//! Reads SQLite's WAL index, the `-shm` file, and makes its header (SQLite: walformat.html, 2.1).
+//!
+//! Its numbers are in the machine's byte order. Only the thread that commits may read it this way,
+//! because no lock is taken.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+
+use super::wal;
+
+/// The index consists of blocks of this size.
+pub(in crate::db) const BLOCK_BYTES: usize = 32 << 10;
+
+/// A block begins with this many words, one for the page of each frame.
+const BLOCK_WORDS: u64 = 4096;
+
+/// The words of the first block that the two headers and the checkpoint's state take.
+const LEADING_WORDS: u64 = 34;
+
+const HEADER_BYTES: usize = 48;
+const VERSION: u32 = 3_007_000;
+const IS_READY_AT: usize = 12;
+const FRAMES_AT: usize = 16;
+const SALTS: Range<usize> = 32..40;
+const COPIED_AT: usize = 96;
+
+/// Where a WAL stands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::db) struct Position {
+    /// Frames up to the last commit.
+    pub(in crate::db) frames: u32,
+    /// How many of them the main file holds.
+    pub(in crate::db) copied: u32,
+    /// They change whenever the WAL starts over.
+    pub(in crate::db) salts: [u8; 8],
+}
+
+impl Position {
+    pub(in crate::db) fn read(index: &File) -> io::Result<Self> {
+        let mut bytes = [0; COPIED_AT + 4];
+        index.read_exact_at(&mut bytes, 0)?;
+        let word = |at: usize| u32::from_ne_bytes(bytes.as_chunks().0[at / 4]);
+        let salts = bytes[SALTS].try_into().expect("there are eight");
+        Ok(Self { frames: word(FRAMES_AT), copied: word(COPIED_AT).min(word(FRAMES_AT)), salts })
+    }
+}
+
+/// Returns the page of each of these frames, which count from zero.
+pub(in crate::db) fn pages(index: &File, frames: Range<u32>) -> io::Result<Vec<u32>> {
+    let mut pages = Vec::with_capacity(frames.len());
+    while pages.len() < frames.len() {
+        let word = u64::from(frames.start) + pages.len() as u64 + LEADING_WORDS;
+        let (block, place) = (word / BLOCK_WORDS, word % BLOCK_WORDS);
+        let in_block = usize::try_from(BLOCK_WORDS - place).expect("a block is small");
+        let mut bytes = vec![0; 4 * in_block.min(frames.len() - pages.len())];
+        index.read_exact_at(&mut bytes, block * BLOCK_BYTES as u64 + 4 * place)?;
+        pages.extend(bytes.as_chunks().0.iter().copied().map(u32::from_ne_bytes));
+    }
+    Ok(pages)
+}
+
+/// Returns both copies of the header for an empty WAL. A connection that finds other salts than
+/// last time forgets its cached pages.
+pub(in crate::db) fn empty_header(salts: u64) -> [[u8; HEADER_BYTES]; 2] {
+    let mut header = [0; HEADER_BYTES];
+    header[..4].copy_from_slice(&VERSION.to_ne_bytes());
+    header[IS_READY_AT] = 1;
+    header[SALTS].copy_from_slice(&salts.to_ne_bytes());
+    let sum = wal::checksum(cfg!(target_endian = "big"), &header[..SALTS.end], [0, 0]);
+    header[SALTS.end..].copy_from_slice(sum.map(u32::to_ne_bytes).as_flattened());
+    [header; 2]
+}

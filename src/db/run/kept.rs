@@ -1,0 +1,108 @@
+//! A connection that keeps the compiled statements of user SQL.
+//!
+//! The cache of `rusqlite` clears a statement's parameters after each use. SQLite then compiles it
+//! anew if its plan may depend on a value, as that of `WHERE customer = ?` does. Here small values
+//! stay until the next use replaces them, and SQLite compiles again only if they matter.
+
+#![allow(unsafe_code, reason = "a statement borrows the connection that owns it")]
+
+use std::cell::RefCell;
+use std::ops::Deref;
+use std::rc::Rc;
+
+use rusqlite::{Connection, PrepFlags, Result, Statement};
+
+/// Field order matters: the statements must drop before the connection.
+pub(in crate::db) struct Keeping {
+    /// The one that was used last is at the end.
+    statements: RefCell<Vec<(Box<str>, Statement<'static>)>>,
+    statements_max: usize,
+    /// It is never cloned. It only gives the connection an address that stays valid.
+    connection: Rc<Connection>,
+}
+
+// SAFETY: a connection may move between threads, and all that refers to this one moves with it.
+unsafe impl Send for Keeping {}
+
+impl Keeping {
+    pub(in crate::db) fn new(connection: Connection, statements_max: usize) -> Self {
+        Self { statements: RefCell::default(), statements_max, connection: Rc::new(connection) }
+    }
+
+    /// Lends the compiled form of `sql` to `work`, which returns whether to keep it. The parameters
+    /// may still have their last values, so `work` must bind each one before it runs the statement.
+    pub(in crate::db) fn with_compiled<T>(
+        &self,
+        sql: &str,
+        work: impl for<'c> FnOnce(&mut Statement<'c>) -> (T, bool),
+    ) -> Result<T> {
+        let sql = sql.trim();
+        let place = self.statements.borrow().iter().rposition(|(text, _)| **text == *sql);
+        let (text, mut compiled) = match place {
+            Some(place) => self.statements.borrow_mut().remove(place),
+            None => (sql.into(), self.compile(sql)?),
+        };
+        let (result, keeps) = work(&mut compiled);
+        if keeps {
+            let mut statements = self.statements.borrow_mut();
+            if statements.len() >= self.statements_max {
+                statements.remove(0);
+            }
+            statements.push((text, compiled));
+        }
+        Ok(result)
+    }
+
+    fn compile(&self, sql: &str) -> Result<Statement<'static>> {
+        // SAFETY: the statement never leaves `self`, and is dropped before the connection is freed
+        // or changed.
+        let connection: &'static Connection = unsafe { &*Rc::as_ptr(&self.connection) };
+        connection.prepare_with_flags(sql, PrepFlags::SQLITE_PREPARE_PERSISTENT)
+    }
+
+    /// Forgets all compiled statements, also those of `prepare_cached`.
+    pub(in crate::db) fn forget_compiled(&self) {
+        self.statements.borrow_mut().clear();
+        self.connection.flush_prepared_statement_cache();
+    }
+
+    /// Returns the connection for a call that needs it alone, such as setting a hook.
+    pub(in crate::db) fn exclusively(&mut self) -> &mut Connection {
+        self.statements.get_mut().clear();
+        Rc::get_mut(&mut self.connection).expect("it is never cloned")
+    }
+}
+
+impl Deref for Keeping {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.connection
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::StatementStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_statement_is_not_compiled_again_for_each_value() {
+        let keeping = Keeping::new(Connection::open_in_memory().unwrap(), 2);
+        keeping.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES(5), (6), (6)").unwrap();
+        let count = |value: i64| {
+            let run = |compiled: &mut Statement<'_>| {
+                let rows: i64 = compiled.query_row([value], |row| row.get(0)).unwrap();
+                let counts = [StatementStatus::Run, StatementStatus::RePrepare];
+                ((rows, counts.map(|what| compiled.get_status(what))), true)
+            };
+            keeping.with_compiled("SELECT count(*) FROM t WHERE a = ?", run).unwrap()
+        };
+        assert_eq!([count(5), count(6), count(7)], [(1, [1, 0]), (2, [2, 0]), (0, [3, 0])]);
+        for other in ["SELECT 1", "SELECT 2"] {
+            keeping.with_compiled(other, |_| ((), true)).unwrap();
+        }
+        assert_eq!(count(5), (1, [1, 0]), "it has made room for the others");
+    }
+}

@@ -1,0 +1,88 @@
+//! Lets one of SQLite's checkpoints copy the WAL in slices, with other work in between.
+//!
+//! SQLite reads a frame, writes its page, and records its progress only at the end. So the VFS ends
+//! an attempt after some pages with `SQLITE_BUSY`, which SQLite takes for a reader in the way. The
+//! next attempt skips the frames that are done. SQLite's locks protect each attempt as usual.
+
+use std::cell::RefCell;
+
+use crate::db::files::wal::FRAME_HEADER_BYTES;
+
+thread_local! {
+    static ACTIVE: RefCell<Option<Slices>> = const { RefCell::new(None) };
+}
+
+/// The progress of one checkpoint. No transaction may write the WAL until it has ended.
+#[derive(Default)]
+pub(in crate::db) struct Slices {
+    /// For each frame, whether it was copied.
+    done: Vec<bool>,
+    /// Pages that this attempt may still copy.
+    left: usize,
+    is_copying: bool,
+    skips_write: bool,
+    is_cut: bool,
+}
+
+/// What becomes of a read of the WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reading {
+    Done,
+    Skipped,
+    Refused,
+}
+
+impl Slices {
+    /// Runs a checkpoint that copies `pages` at most. Also returns whether that limit has ended it.
+    /// After an error, the progress is unknown and must be dropped.
+    pub(in crate::db) fn attempt<T>(
+        &mut self,
+        pages: usize,
+        checkpoint: impl FnOnce() -> T,
+    ) -> (T, bool) {
+        let done = std::mem::take(&mut self.done);
+        ACTIVE.set(Some(Self { done, left: pages, ..Self::default() }));
+        let result = checkpoint();
+        *self = ACTIVE.take().unwrap_or_default();
+        (result, self.is_cut)
+    }
+
+    fn read(&mut self, frame: usize) -> Reading {
+        if self.done.len() <= frame {
+            self.done.resize(frame + 1, false);
+        }
+        self.skips_write = self.done[frame];
+        if self.skips_write {
+            return Reading::Skipped;
+        }
+        self.is_cut = self.left == 0;
+        if self.is_cut {
+            return Reading::Refused;
+        }
+        (self.left, self.done[frame]) = (self.left - 1, true);
+        Reading::Done
+    }
+}
+
+/// Records that SQLite begins or ends to copy. Its other reads of the WAL are left alone.
+pub(super) fn set_copying(is_copying: bool) {
+    ACTIVE.with_borrow_mut(|active| active.iter_mut().for_each(|it| it.is_copying = is_copying));
+}
+
+/// Decides about a read of `length` bytes of the WAL.
+pub(super) fn before_read(offset: u64, length: usize) -> Reading {
+    ACTIVE.with_borrow_mut(|active| {
+        let frame = usize::try_from(offset / (length + FRAME_HEADER_BYTES) as u64);
+        match (active, frame) {
+            (Some(slices), Ok(frame)) if slices.is_copying => slices.read(frame),
+            _ => Reading::Done,
+        }
+    })
+}
+
+/// Whether the write of the main file belongs to a read that was skipped.
+pub(super) fn skips_write() -> bool {
+    ACTIVE.with_borrow_mut(|active| {
+        active.as_mut().is_some_and(|slices| std::mem::take(&mut slices.skips_write))
+    })
+}

@@ -1,0 +1,309 @@
+//! Brings the cache's pages into the files, in slices between entries.
+//!
+//! A flush writes them to the WAL. A checkpoint goes on from there, with the steps that `checkpoint`
+//! lists. Meanwhile entries go to the cache alone, so nothing here holds up a write for long. The
+//! writer makes every call to SQLite, and a thread beside it waits for the syncs.
+//!
+//! Whatever else needs the files or the mark first calls `settle`, which finishes this work.
+
+use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, Instant};
+
+use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
+use super::files::mark::Standing;
+use super::run::fault::Fault;
+use super::run::slices::Slices;
+use super::state_machine::StateMachine;
+use super::write::base::Changed;
+use super::write::holding::Flush;
+use crate::os::{self, Aside};
+use crate::storage::durable;
+
+/// A slice writes at least this many pages for each one that entries have changed since the last
+/// slice. So it takes about as long as those entries did, and the cache grows little until the end.
+const PAGES_PER_CHANGED: usize = 2;
+
+/// If the cache fills up during a sync, entries pause for a multiple of this for each changed page.
+/// Writes then slow down to the pace of the disk, and do not stop at a full cache.
+const BRAKE_PER_PAGE: Duration = Duration::from_micros(10);
+
+/// The longest such pause. The writer saves no entry and no vote meanwhile.
+const BRAKE_MAX: Duration = Duration::from_millis(100);
+
+/// The least pages in a slice of a flush. They take a quarter of a millisecond.
+const FLUSHED_PAGES_MIN: usize = 32;
+
+/// The least pages in a slice of the copy, and the most slices. SQLite sorts all frames for each.
+const COPIED_PAGES_MIN: usize = 128;
+const COPY_SLICES_MAX: usize = 64;
+
+/// How long a checkpoint lets older reads and snapshots finish before it copies what it can.
+const READS_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How often a checkpoint looks whether they have.
+const POLL_EVERY: Duration = Duration::from_millis(2);
+
+/// How far the pages are to get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Goal {
+    Flush,
+    Checkpoint,
+}
+
+#[derive(Default)]
+pub(super) struct WriteBack {
+    /// The size at which the cache wants a checkpoint. It takes twice as much. 0 turns it off.
+    bytes_max: u64,
+    /// The work under way, and the position in the log that it writes.
+    run: Option<(Stage, Standing)>,
+    /// Pages that entries have changed since the last slice.
+    changed: usize,
+    /// The end of the last checkpoint, or the failure of a flush, until the writer takes it.
+    ended: Option<Result<Checkpoint, Fault>>,
+    /// Set after a failed checkpoint, whose mark may have to be written before the next transaction.
+    pub(super) owed: Option<Standing>,
+}
+
+enum Stage {
+    Flushing(Option<Flush>, Goal),
+    Marking(Aside<(Marked, Result<Draining, CheckpointError>)>),
+    Copying { draining: Draining, slices: Slices, since: Instant },
+    Syncing(Aside<(Marked, Result<Checkpoint, CheckpointError>)>),
+}
+
+/// How much one slice does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Pace {
+    pages: usize,
+    /// How long it waits for a sync.
+    brake: Duration,
+}
+
+impl Pace {
+    /// Both grow without bound as the cache's room shrinks, so the room hardly ever runs out.
+    fn of(changed: usize, cached: usize, cached_max: usize) -> Self {
+        let urge = (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
+        let brakes = changed.saturating_mul((urge - PAGES_PER_CHANGED).saturating_pow(2));
+        let brake = BRAKE_PER_PAGE.saturating_mul(u32::try_from(brakes).unwrap_or(u32::MAX));
+        Self { pages: changed.saturating_mul(urge), brake: brake.min(BRAKE_MAX) }
+    }
+}
+
+impl StateMachine {
+    /// Turns the cache on, with the size at which it wants a checkpoint. 0 turns it off.
+    pub(crate) fn allow_cache(&mut self, bytes_max: u64) {
+        self.write_back.bytes_max = bytes_max;
+    }
+
+    /// Half of the pages that the cache may hold.
+    fn cached_pages_due(&self) -> usize {
+        let allowed = usize::try_from(self.write_back.bytes_max / self.frame_bytes());
+        allowed.unwrap_or(usize::MAX).min(self.base.slots.pages_max() / 2)
+    }
+
+    pub(crate) fn is_cache_full(&self) -> bool {
+        self.base.cache.version().cached() > self.cached_pages_due()
+    }
+
+    /// Applies the first steps to the cache, and returns how many.
+    pub(super) fn hold_steps(&mut self, steps: &mut [Changed<'_>]) -> usize {
+        let pages_max = 2 * self.cached_pages_due();
+        if pages_max == 0 {
+            return 0;
+        }
+        let version = self.base.cache.version();
+        let frames = match self.write_back.run {
+            // The WAL usually starts over after a checkpoint.
+            Some(_) => 0,
+            None => version.stored.frames_in_use() + version.older.size(),
+        };
+        drop(version);
+        let held = steps.iter_mut().map_while(|step| self.base.hold(step, pages_max, frames));
+        held.inspect(|pages| self.write_back.changed += pages).count()
+    }
+
+    /// Whether a read or a snapshot may keep a checkpoint from copying.
+    pub(crate) fn has_old_readers(&self) -> bool {
+        self.base.old_reads.exist() || self.pins.status().pinned > 0
+    }
+
+    /// Whether a flush or a checkpoint is under way.
+    pub(crate) fn is_writing_back(&self) -> bool {
+        self.write_back.run.is_some()
+    }
+
+    /// Begins to write all that is applied. Nothing may be under way.
+    pub(crate) fn begin_write_back(&mut self, goal: Goal) -> Result<(), Fault> {
+        self.retry_checkpoint()?;
+        let stage = Stage::Flushing(self.base.begin_flush()?, goal);
+        (self.write_back.run, self.write_back.changed) = (Some((stage, self.standing.clone())), 0);
+        Ok(())
+    }
+
+    /// Does the next slice of work. Returns the time until the next one, if there is any.
+    pub(crate) fn write_back_some(&mut self) -> Option<Duration> {
+        let changed = std::mem::take(&mut self.write_back.changed);
+        if !self.is_writing_back() {
+            return None;
+        }
+        let pace =
+            Pace::of(changed, self.base.cache.version().cached(), 2 * self.cached_pages_due());
+        let has_worked = self.take_step(Some(pace));
+        self.is_writing_back().then_some(if has_worked { Duration::ZERO } else { POLL_EVERY })
+    }
+
+    /// Takes the end of the last checkpoint that ran in slices, or the failure of a flush.
+    pub(crate) fn take_written_back(&mut self) -> Option<Result<Checkpoint, Fault>> {
+        self.write_back.ended.take()
+    }
+
+    /// Finishes what is under way. Fails only with a fault that needs a restart.
+    pub(crate) fn settle(&mut self) -> Result<(), Fault> {
+        while self.take_step(None) {}
+        match &self.write_back.ended {
+            Some(Err(fault)) if fault.needs_restart => Err(fault.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes the whole cache to the WAL now. A transaction may begin afterwards.
+    pub(super) fn flush(&mut self) -> Result<(), Fault> {
+        self.settle()?;
+        self.retry_checkpoint()?;
+        let Some(mut flush) = self.base.begin_flush()? else { return Ok(()) };
+        let check_size = self.growth_check();
+        self.base.flush_some(&mut flush, usize::MAX, &check_size).map(drop)
+    }
+
+    /// Like `checkpoint`. Calls `on_marked` before the main file grows, once the log is not needed.
+    pub(crate) fn checkpoint_with(
+        &mut self,
+        patience: Duration,
+        on_marked: &mut dyn FnMut(),
+    ) -> Result<Checkpoint, Fault> {
+        self.on_base(|_| Ok(()))?;
+        let old_reads = self.base.old_reads.clone();
+        let mut on_marked = || {
+            on_marked();
+            let began = Instant::now();
+            while old_reads.exist() && began.elapsed() < os::patience(patience) {
+                std::thread::sleep(POLL_EVERY);
+            }
+            (!old_reads.exist()).then_some(patience)
+        };
+        let (marked, standing) = (&mut self.marked, &self.standing);
+        let done = self.base.lend(|base| marked.checkpoint_with(base, standing, &mut on_marked));
+        // After any failure, the WAL may be fully copied without the mark recording it.
+        self.write_back.owed = done.is_err().then(|| self.standing.clone());
+        done.map_err(|error| error.fault())
+    }
+
+    fn retry_checkpoint(&mut self) -> Result<(), Fault> {
+        let Some(standing) = &self.write_back.owed else { return Ok(()) };
+        let marked = self.base.lend(|base| self.marked.mark_if_copied(base, standing));
+        marked.map(|()| self.write_back.owed = None).map_err(|error| error.fault())
+    }
+
+    /// Does one slice, or with `None` ends the stage however long that takes. Returns false if there
+    /// was nothing to do.
+    fn take_step(&mut self, pace: Option<Pace>) -> bool {
+        let brake = pace.unwrap_or_default().brake;
+        let is_waiting = match &self.write_back.run {
+            None => return false,
+            Some((Stage::Flushing(..), _)) => false,
+            Some((Stage::Marking(aside), _)) => !aside.ends_within(brake),
+            Some((Stage::Syncing(aside), _)) => !aside.ends_within(brake),
+            Some((Stage::Copying { since, .. }, _)) => {
+                self.has_old_readers()
+                    && os::since(*since) < READS_WAIT_MAX
+                    && !self.is_cache_full()
+            }
+        };
+        let run = self.write_back.run.take_if(|_| !is_waiting || pace.is_none());
+        let Some((stage, standing)) = run else { return false };
+        match self.stage_after(stage, &standing, pace.map_or(usize::MAX, |pace| pace.pages)) {
+            Ok(next) => self.write_back.run = next.map(|next| (next, standing)),
+            Err(fault) => self.write_back.ended = Some(Err(fault)),
+        }
+        true
+    }
+
+    fn stage_after(
+        &mut self,
+        stage: Stage,
+        standing: &Standing,
+        pages: usize,
+    ) -> Result<Option<Stage>, Fault> {
+        Ok(match stage {
+            Stage::Flushing(mut flush, goal) => {
+                let (pages, check_size) = (pages.max(FLUSHED_PAGES_MIN), self.growth_check());
+                let write = |flush| self.base.flush_some(flush, pages, &check_size);
+                if !flush.as_mut().map_or(Ok(true), write)? {
+                    return Ok(Some(Stage::Flushing(flush, goal)));
+                }
+                (goal == Goal::Checkpoint).then(|| self.mark_aside(standing, flush)).transpose()?
+            }
+            Stage::Marking(aside) => {
+                let draining;
+                (self.marked, draining) = aside.wait();
+                let draining = draining.map_err(|error| error.fault())?;
+                Some(Stage::Copying { draining, slices: Slices::default(), since: os::now() })
+            }
+            Stage::Copying { draining, mut slices, since } => {
+                let least = COPIED_PAGES_MIN.max(draining.frames as usize / COPY_SLICES_MAX);
+                let (copied, is_cut) = if self.base.old_reads.exist() {
+                    (Ok(self.position()?.copied), false)
+                } else {
+                    let copy = || self.base.lend(|base| checkpoint::copy_unsynced(base));
+                    slices.attempt(pages.max(least), copy)
+                };
+                Some(if is_cut && copied.is_ok() {
+                    Stage::Copying { draining, slices, since }
+                } else {
+                    self.sync_aside(standing, draining, copied)
+                })
+            }
+            Stage::Syncing(aside) => {
+                let done;
+                (self.marked, done) = aside.wait();
+                self.write_back.owed = done.is_err().then(|| standing.clone());
+                self.write_back.ended = Some(done.map_err(|error| error.fault()));
+                None
+            }
+        })
+    }
+
+    /// Syncs the WAL and marks it. Freeing the flushed pages takes a while too.
+    fn mark_aside(&self, standing: &Standing, flushed: Option<Flush>) -> Result<Stage, Fault> {
+        let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
+        let (at, stored) = (self.position()?, self.base.cache.version().stored);
+        Ok(Stage::Marking(Aside::start("checkpoint", move || {
+            drop(flushed);
+            let read_main = |at, bytes: &mut [u8]| stored.main().read_exact_at(bytes, at).is_ok();
+            let draining = durable::sync_gently(stored.wal())
+                .map_err(CheckpointError::Sync)
+                .and_then(|()| marked.begin(&standing, (at.frames, at.copied), &read_main));
+            (marked, draining)
+        })))
+    }
+
+    /// Syncs the main file, and marks it if it is whole.
+    fn sync_aside(
+        &self,
+        standing: &Standing,
+        draining: Draining,
+        copied: rusqlite::Result<u32>,
+    ) -> Stage {
+        let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
+        let stored = self.base.cache.version().stored;
+        Stage::Syncing(Aside::start("checkpoint", move || {
+            let done = durable::sync_gently(stored.main())
+                .map_err(CheckpointError::Sync)
+                .and_then(|()| marked.end(&standing, &draining, copied));
+            (marked, done)
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests;

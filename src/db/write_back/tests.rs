@@ -1,0 +1,251 @@
+//! Mixes entries with slices of checkpoints, old reads, failed writes and crashes. Plain SQLite runs
+//! the same statements and is the judge.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use rusqlite::{Connection, OpenFlags, ffi};
+
+use super::*;
+use crate::chance::Random;
+use crate::command::{Batch, Changes, Pages, Stamp, Statement};
+use crate::db::cache::Slots;
+use crate::db::copies::snapshot::{self, Limits};
+use crate::db::run::vfs;
+use crate::db::state_machine::Options;
+use crate::db::write::apply::Task;
+use crate::db::write::drafting::{PagesTask, Written};
+use crate::raft::EntryId;
+
+const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX ta ON t(a);
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)
+    INSERT INTO t SELECT i, i * 7919 % 1000, printf('%.900c', 'x') FROM n";
+
+/// Templates, of which the last two bypass the cache. `?` becomes a random number.
+const STATEMENTS: &[&str] = &[
+    "UPDATE t SET a = a + 1 WHERE id % 11 = ? % 11",
+    "UPDATE t SET b = printf('%.*c', ? * 9, 'y') WHERE id = ?",
+    "INSERT INTO t(a, b) VALUES(?, zeroblob(? * 20))",
+    "DELETE FROM t WHERE id = ?",
+    "CREATE TABLE IF NOT EXISTS t?(a)",
+    "VACUUM",
+];
+
+/// A checksum of all rows, once through the table and once through the index.
+type Content = (i64, i64);
+
+fn content(connection: &Connection) -> Content {
+    let sql = "SELECT (SELECT sum(id * (a + length(b) + length(replace(b, 'y', '')))) FROM t),
+                      (SELECT sum(id * a) FROM t INDEXED BY ta WHERE a >= 0)";
+    connection.query_row(sql, [], |row| row.try_into()).unwrap()
+}
+
+fn of_files(machine: &StateMachine) -> Connection {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
+    Connection::open_with_flags(machine.marked.database(), flags).unwrap()
+}
+
+struct World {
+    machine: StateMachine,
+    plain: Connection,
+    /// Each entry with its changes, and the content after it.
+    log: BTreeMap<u64, (Pages, Vec<u8>, Content)>,
+}
+
+impl World {
+    fn new(folder: &Path, memory_bytes: usize) -> Self {
+        let mut machine = open(folder, memory_bytes);
+        let sum = machine.sum_pages().unwrap();
+        machine.begin_pages(EntryId { term: 1, index: 1 }, Stamp::default(), (0, sum)).unwrap();
+        let plain = Connection::open_in_memory().unwrap();
+        let mut world = Self { machine, plain, log: BTreeMap::new() };
+        world.run(SCHEMA);
+        world.machine.checkpoint(Duration::ZERO).unwrap();
+        world
+    }
+
+    fn run(&mut self, sql: &str) {
+        self.plain.execute_batch(sql).unwrap();
+        let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
+        let task = Task { id: EntryId::default(), stamp: Stamp::default(), batch: &batch };
+        let drafted = self.machine.draft(&[task]).unwrap();
+        let ((from, to), changes) = (drafted.checksums, Changes::Here(0..0));
+        let pages =
+            Pages { event_bytes: None, from, to, foreign_keys: false, has_changes: true, changes };
+        let entry = (pages, drafted.all_changes().unwrap(), content(&self.plain));
+        self.log.insert(self.machine.applied().index + 1, entry);
+        self.apply_log();
+    }
+
+    fn apply_log(&mut self) {
+        for (index, (pages, changes, _)) in self.log.range(self.machine.applied().index + 1..) {
+            let (id, changes) = (EntryId { term: 1, index: *index }, &mut changes.as_slice());
+            let task = PagesTask { id, stamp: Stamp::default(), pages, changes };
+            assert_eq!(self.machine.write_pages(&mut [task]), Ok(vec![Written::Done]));
+        }
+    }
+
+    fn expected(&self) -> Content {
+        self.log[&self.machine.applied().index].2
+    }
+
+    /// Does the next slice, after waiting for the thread that syncs.
+    fn slice(&mut self) {
+        let is_aside =
+            matches!(self.machine.write_back.run, Some((Stage::Marking(_) | Stage::Syncing(_), _)));
+        self.machine.take_step((!is_aside).then_some(Pace::default()));
+    }
+}
+
+fn open(folder: &Path, memory_bytes: usize) -> StateMachine {
+    let backup_limits =
+        Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
+    let options = Options { directory: folder.to_owned(), readers_max: 0, backup_limits };
+    let mut machine = StateMachine::open(&options).unwrap();
+    machine.base.slots = Arc::new(Slots::new(folder, machine.base.page_bytes(), memory_bytes));
+    machine.allow_cache(8 << 20);
+    machine
+}
+
+fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
+    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
+    let memory_bytes = if seed.is_multiple_of(2) { 1 << 20 } else { 64 << 20 };
+    let mut world = World::new(folder.path(), memory_bytes);
+    let mut reader = world.machine.readers.connect();
+    let mut old_reads: Vec<(Connection, Content)> = Vec::new();
+    for step in 0..500 {
+        let mut see = |what, is_so: bool| *seen.entry(what).or_default() += u32::from(is_so);
+        match random.below(100) {
+            0..30 => {
+                let kinds = if random.chance(60) { 6 } else { 4 };
+                let sql = STATEMENTS[usize::try_from(random.below(kinds)).unwrap()];
+                world.run(&sql.replace('?', &random.between(1, 1500).to_string()));
+                see("entry amid a checkpoint", world.machine.is_writing_back());
+                see("page in the file", world.machine.spilled_bytes() > 0);
+            }
+            30..82 => world.slice(),
+            82..90 if !world.machine.is_writing_back() => {
+                let goal = if random.chance(700) { Goal::Checkpoint } else { Goal::Flush };
+                world.machine.begin_write_back(goal).unwrap();
+            }
+            90 | 91 => {
+                let of_files = random.chance(300) && world.machine.flush().is_ok();
+                let machine = &world.machine;
+                let read =
+                    if of_files { self::of_files(machine) } else { machine.readers.connect() };
+                read.execute_batch("PRAGMA cache_size=0; BEGIN; SELECT 1 FROM t LIMIT 1").unwrap();
+                old_reads.push((read, world.expected()));
+            }
+            92..96 => {
+                see(
+                    "old read beside a checkpoint",
+                    !old_reads.is_empty() && !world.machine.is_whole(),
+                );
+                world.machine.settle().unwrap();
+                for (read, expected) in old_reads.drain(..) {
+                    assert_eq!(content(&read), expected, "seed {seed}, step {step}");
+                }
+            }
+            96..98 => {
+                vfs::fail_after(random.below(20), ffi::SQLITE_FULL);
+                world.slice();
+                vfs::fail_after(u64::MAX, ffi::SQLITE_FULL);
+                see("failed flush", matches!(world.machine.write_back.ended, Some(Err(_))));
+            }
+            98 => {
+                see("crash amid a checkpoint", world.machine.is_writing_back());
+                old_reads.clear();
+                let World { machine, plain, log } = world;
+                drop((reader, machine));
+                world = World { machine: open(folder.path(), memory_bytes), plain, log };
+                assert_eq!(content(&of_files(&world.machine)), world.expected(), "seed {seed}");
+                world.apply_log();
+                reader = world.machine.readers.connect();
+            }
+            _ => {}
+        }
+        if let Some(Ok(checkpoint)) = world.machine.take_written_back() {
+            see(if checkpoint.complete { "whole checkpoint" } else { "partial checkpoint" }, true);
+        }
+        assert_eq!(content(&reader), world.expected(), "seed {seed}, step {step}");
+    }
+    drop(old_reads);
+    assert!(world.machine.checkpoint(Duration::ZERO).unwrap().complete, "seed {seed}");
+    let main = format!("file:{}?immutable=1", world.machine.marked.database().display());
+    let main = Connection::open(main).unwrap();
+    let verdict: String = main.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
+    assert_eq!((verdict.as_str(), content(&main)), ("ok", world.expected()), "seed {seed}");
+}
+
+#[test]
+fn reads_and_files_agree_with_plain_sqlite() {
+    let mut seen = BTreeMap::new();
+    (1..=10).for_each(|seed| play(seed, &mut seen));
+    assert!(seen.len() == 7 && seen.values().all(|count| *count > 0), "{seen:?}");
+}
+
+#[test]
+fn a_page_that_many_entries_change_is_written_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = World::new(folder.path(), 64 << 20);
+    (0..50).for_each(|_| world.run("UPDATE t SET b = printf('%.900c', 'x') || id WHERE id = 1"));
+    (0..50).for_each(|_| world.run("UPDATE t SET a = a + 1 WHERE id = 1"));
+    let done = world.machine.checkpoint(Duration::ZERO).unwrap();
+    assert!(done.complete && (1..10).contains(&done.frames), "{done:?}");
+}
+
+#[test]
+fn the_copy_takes_several_slices_and_skips_no_page() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = World::new(folder.path(), 64 << 20);
+    world.run("UPDATE t SET b = replace(b, 'x', 'y')");
+    let expected = world.expected();
+    world.machine.begin_write_back(Goal::Checkpoint).unwrap();
+    let mut slices = 0;
+    while let Some((stage, _)) = &world.machine.write_back.run {
+        slices += u32::from(matches!(stage, Stage::Copying { .. }));
+        world.slice();
+        world.run("UPDATE t SET a = a + 1 WHERE id = 7");
+    }
+    assert!(slices > 2 && world.machine.is_whole(), "{slices} slices");
+    let main = format!("file:{}?immutable=1", world.machine.marked.database().display());
+    assert_eq!(content(&Connection::open(main).unwrap()), expected);
+}
+
+#[test]
+fn a_snapshot_has_what_only_the_cache_had() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = World::new(folder.path(), 64 << 20);
+    world.run("UPDATE t SET a = 5");
+    assert_ne!(content(&of_files(&world.machine)), world.expected());
+    let connection = snapshot::connect(&world.machine.marked.database()).unwrap();
+    let snapshot = world.machine.pin(connection).unwrap();
+    assert_eq!(snapshot.read(|read| Ok(content(read))).unwrap(), world.expected());
+}
+
+/// An operator's `sqlite3` may do this to the running node's file.
+#[test]
+fn reads_survive_a_checkpoint_by_another_program() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = World::new(folder.path(), 64 << 20);
+    world.run("UPDATE t SET a = 5");
+    world.machine.flush().unwrap();
+    let other = Connection::open(world.machine.marked.database()).unwrap();
+    other.execute_batch("SELECT 1 FROM t; PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+    assert_eq!(world.machine.wal_file_bytes(), 0);
+    for _ in 0..2 {
+        assert_eq!(content(&world.machine.readers.connect()), world.expected());
+        world.run("UPDATE t SET a = a + 1 WHERE id < 100");
+        world.machine.flush().unwrap();
+    }
+}
+
+#[test]
+fn a_filling_cache_makes_slices_larger_and_brakes_writes() {
+    let pace = |cached| Pace::of(10, cached, 1000);
+    assert_eq!([pace(0), pace(600)], [Pace { pages: 20, brake: Duration::ZERO }; 2]);
+    assert_eq!(pace(900), Pace { pages: 100, brake: Duration::from_micros(6400) });
+    assert_eq!(pace(1200).brake, BRAKE_MAX);
+    assert_eq!(Pace::of(0, 1000, 1000), Pace::default());
+}

@@ -1,0 +1,381 @@
+//! Decides when the cache is flushed and when a checkpoint is made, and compacts the log after one.
+//!
+//! Both usually run in slices between the writer's turns. On a disk with little room the cache is
+//! off, and a checkpoint runs at once to its end.
+
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Sender;
+
+use super::Writer;
+use super::idle::SMALL_BYTES;
+use crate::db::Goal;
+use crate::db::checkpoint::Checkpoint;
+use crate::db::fault::{Fault, FaultKind};
+use crate::os;
+use crate::raft::EntryId;
+use crate::stats::{self, Stat};
+
+/// WAL size that triggers an immediate checkpoint. Twice this makes checkpoints noticeably slow,
+/// and half of it makes them too frequent under load.
+const WAL_BYTES_AT_ONCE: u64 = 64 << 20;
+
+/// Log growth that triggers an immediate checkpoint, to bound the replay after a restart.
+const LOG_BYTES_AT_ONCE: u64 = 128 << 20;
+
+/// Total apply time that triggers an immediate checkpoint, because a restart spends it again.
+const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
+
+/// Size above which a checkpoint truncates the WAL file. Steady writes reuse a smaller one.
+const WAL_FILE_BYTES_MAX: u64 = 2 * WAL_BYTES_AT_ONCE;
+
+/// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
+const WAL_BYTES_BEFORE_PATIENCE: u64 = 4 * WAL_BYTES_AT_ONCE;
+
+/// How long a checkpoint waits for readers. Writes are blocked meanwhile.
+const PATIENCE: Duration = Duration::from_millis(20);
+
+/// The cache may hold twice its size, and a page takes room in its file, the WAL and the main file.
+/// So its size is at most this part of the free space.
+const FREE_PER_CACHED: u64 = 16;
+
+/// The cache is off unless the disk has this many times `-disk-free-min` free.
+const FREE_MINS_FOR_CACHE: u64 = 4;
+
+/// The cache is flushed after a pause this long. An idle node then has its memory back, and another
+/// program finds all data in the files.
+const FLUSH_AFTER_PAUSE: Duration = Duration::from_secs(1);
+
+/// The same without a pause. It is how long Linux keeps a changed page in its own cache.
+const FLUSH_EVERY: Duration = Duration::from_secs(30);
+
+/// A busy writer does a slice this often. One with nothing else to do goes on at once.
+const SLICE_EVERY: Duration = Duration::from_millis(2);
+
+/// Time between two attempts at a checkpoint that a reader made partial.
+const PARTIAL_RETRY: Duration = Duration::from_secs(1);
+
+/// When a checkpoint is due.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Policy {
+    /// Entries since the last checkpoint.
+    pub(super) entries_max: u64,
+    /// WAL size; 0 disables this threshold.
+    pub(super) wal_bytes_max: u64,
+    /// How often the thresholds are checked.
+    pub(super) interval: Duration,
+}
+
+/// An order for a checkpoint: the entries to keep, and where to say whether one was made.
+type Asked = (u64, Sender<Result<bool, Fault>>);
+
+/// Why a checkpoint has begun, and when.
+struct Begun {
+    at: Instant,
+    is_for_wal: bool,
+    asked: Vec<Asked>,
+}
+
+pub(super) struct Checkpoints {
+    policy: Policy,
+    /// The last entry that a checkpoint covers.
+    pub(super) last: EntryId,
+    /// Log bytes when the last checkpoint was made.
+    log_bytes: u64,
+    /// Time spent applying entries since the last checkpoint.
+    applying: Duration,
+    policy_checked_at: Instant,
+    /// When the last checkpoint ended, if it was partial, has failed or has held up writes.
+    tried_at: Option<Instant>,
+    /// The checkpoint that runs in slices.
+    begun: Option<Begun>,
+    /// The orders that wait for the next checkpoint.
+    pub(super) asked: Vec<Asked>,
+    /// When the cache was last seen empty, or a flush began.
+    flushed_at: Instant,
+    /// When the last flush has failed.
+    unflushed_at: Option<Instant>,
+    sliced_at: Instant,
+    /// The time from one slice to the next, while there are any.
+    pub(super) pause: Option<Duration>,
+}
+
+impl Checkpoints {
+    pub(super) fn new(policy: Policy, last: EntryId) -> Self {
+        let now = os::now();
+        Self {
+            policy,
+            last,
+            log_bytes: 0,
+            applying: Duration::ZERO,
+            policy_checked_at: now,
+            tried_at: None,
+            begun: None,
+            asked: Vec::new(),
+            flushed_at: now,
+            unflushed_at: None,
+            sliced_at: now,
+            pause: None,
+        }
+    }
+
+    pub(super) fn note_applying(&mut self, time: Duration) {
+        self.applying += time;
+    }
+}
+
+/// Whether an attempt at this time rules out another one for now.
+fn is_recent(tried_at: Option<Instant>) -> bool {
+    tried_at.is_some_and(|at| os::since(at) < PARTIAL_RETRY)
+}
+
+impl Writer {
+    /// The size that the disk allows the cache. 0 turns it off.
+    pub(super) fn cache_bytes_max(&self) -> u64 {
+        let room = self.board.writer.room();
+        let has_room = room.free_bytes >= room.free_bytes_min.saturating_mul(FREE_MINS_FOR_CACHE);
+        if has_room { WAL_BYTES_AT_ONCE.min(room.free_bytes / FREE_PER_CACHED) } else { 0 }
+    }
+
+    /// Does the next slice of a flush or a checkpoint, and records its end.
+    pub(super) fn write_back(&mut self) {
+        let is_wanted = !self.checkpoints.asked.is_empty() || self.machine.is_cache_full();
+        if is_wanted && !self.machine.is_writing_back() {
+            self.write_back_if_due();
+        }
+        let is_busy = self.saver().has_work() || self.can_apply();
+        if !is_busy || os::since(self.checkpoints.sliced_at) >= SLICE_EVERY {
+            self.checkpoints.pause = self.machine.write_back_some();
+            self.checkpoints.sliced_at = os::now();
+        }
+        self.collect_written_back();
+        if !self.checkpoints.asked.is_empty() {
+            self.checkpoints.pause.get_or_insert_default();
+        }
+    }
+
+    fn collect_written_back(&mut self) {
+        let Some(ended) = self.machine.take_written_back() else { return };
+        match self.checkpoints.begun.take() {
+            Some(begun) => {
+                let trailing = self.tail_for(&begun);
+                let ended = self.note_checkpoint(ended, begun.at, trailing);
+                self.end_checkpoint(begun, ended);
+            }
+            None => ended.err().into_iter().for_each(|fault| self.note_failed_flush(&fault)),
+        }
+    }
+
+    /// Begins a checkpoint or a flush if one is due.
+    pub(super) fn write_back_if_due(&mut self) {
+        self.collect_written_back();
+        if self.machine.is_writing_back() {
+            return;
+        }
+        let mut asked = std::mem::take(&mut self.checkpoints.asked);
+        if self.machine.applied() <= self.checkpoints.last {
+            asked.drain(..).for_each(|(_, reply)| drop(reply.try_send(Ok(false))));
+        }
+        let wal = self.machine.wal().unwrap_or_default();
+        if asked.is_empty() && !self.is_checkpoint_due(wal.to_copy) {
+            return self.flush_if_due();
+        }
+        let wal_bytes_max = self.checkpoints.policy.wal_bytes_max;
+        let is_for_wal = asked.is_empty() && (1..=wal.to_copy).contains(&wal_bytes_max);
+        stats::add(Stat::WalSnapshots, is_for_wal.into());
+        let begun = Begun { at: os::now(), is_for_wal, asked };
+        if self.cache_bytes_max() == 0 {
+            let patience =
+                if wal.bytes > WAL_BYTES_BEFORE_PATIENCE { PATIENCE } else { Duration::ZERO };
+            let trailing = self.tail_for(&begun);
+            let ended = self.checkpoint(trailing, patience);
+            self.end_checkpoint(begun, ended);
+            self.checkpoints.tried_at = Some(os::now());
+            return;
+        }
+        stats::add(Stat::DbCheckpointAttempts, 1);
+        match self.save_outbox().and_then(|()| self.begin_slices(Goal::Checkpoint)) {
+            Ok(()) => self.checkpoints.begun = Some(begun),
+            Err(fault) => {
+                let ended = self.note_checkpoint(Err(fault), begun.at, 0);
+                self.end_checkpoint(begun, ended);
+            }
+        }
+    }
+
+    /// How many applied entries stay in the log after this checkpoint.
+    fn tail_for(&mut self, begun: &Begun) -> u64 {
+        match begun.asked.iter().map(|(trailing, _)| *trailing).max() {
+            Some(trailing) => trailing.max(self.tail_for_copies()).max(self.tail_for_archive()),
+            None => self.tail(),
+        }
+    }
+
+    /// Tells those who have asked. `ended` says whether the checkpoint is complete.
+    fn end_checkpoint(&mut self, begun: Begun, ended: Result<bool, Fault>) {
+        self.checkpoints.tried_at = (ended != Ok(true)).then(os::now);
+        for (_, reply) in begun.asked {
+            self.saver().finish_removing();
+            drop(reply.try_send(ended.clone().map(|_| true)));
+        }
+        if let Err(fault) = ended {
+            stats::add(Stat::WalSnapshotsFailed, begun.is_for_wal.into());
+            self.report_failure("checkpoint", &fault);
+        }
+    }
+
+    fn flush_if_due(&mut self) {
+        if self.machine.cached_bytes() == 0 {
+            self.checkpoints.flushed_at = os::now();
+        } else if self.machine.is_cache_full()
+            || self.idle.time(self.machine.applied().index) >= FLUSH_AFTER_PAUSE
+            || os::since(self.checkpoints.flushed_at) >= FLUSH_EVERY
+        {
+            self.begin_flush();
+        }
+    }
+
+    /// Begins to flush the cache, unless that has just failed. Returns whether it has begun.
+    pub(super) fn begin_flush(&mut self) -> bool {
+        self.collect_written_back();
+        if is_recent(self.checkpoints.unflushed_at) {
+            return false;
+        }
+        self.begin_slices(Goal::Flush).inspect_err(|fault| self.note_failed_flush(fault)).is_ok()
+    }
+
+    fn begin_slices(&mut self, goal: Goal) -> Result<(), Fault> {
+        self.checkpoints.flushed_at = os::now();
+        self.machine.begin_write_back(goal)?;
+        self.checkpoints.pause = Some(Duration::ZERO);
+        Ok(())
+    }
+
+    fn note_failed_flush(&mut self, fault: &Fault) {
+        self.end_if_hopeless(fault);
+        self.checkpoints.unflushed_at = Some(os::now());
+        self.report_failure("writing the WAL", fault);
+    }
+
+    fn report_failure(&mut self, what: &str, fault: &Fault) {
+        log::error!("{what} failed: {fault}; trying again");
+        if fault.kind == FaultKind::DiskFull {
+            self.met_full_disk();
+        }
+    }
+
+    fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
+        let log_bytes = self.saver().bytes();
+        let state = &mut self.checkpoints;
+        let entries = self.machine.applied().index - state.last.index;
+        if is_recent(state.tried_at) {
+            return false;
+        }
+        // Another attempt would read the whole WAL, and copy none of it.
+        let is_blocked = !self.machine.is_whole() && self.machine.has_old_readers();
+        if entries == 0 {
+            // A reader has made the last checkpoint partial.
+            return to_copy > WAL_BYTES_AT_ONCE && !is_blocked;
+        }
+        let log_bytes = log_bytes.saturating_sub(state.log_bytes);
+        // On a small disk, the WAL and the log would otherwise take the room for new writes.
+        let share = (self.board.writer.room().free_bytes / 4).max(SMALL_BYTES);
+        let is_large = to_copy > WAL_BYTES_AT_ONCE.min(share) || self.machine.is_cache_full();
+        if (is_large && !is_blocked)
+            || log_bytes > LOG_BYTES_AT_ONCE.min(share)
+            || state.applying > APPLYING_AT_ONCE
+        {
+            return true;
+        }
+        if os::since(state.policy_checked_at) < state.policy.interval {
+            return false;
+        }
+        state.policy_checked_at = os::now();
+        let policy = state.policy;
+        entries >= policy.entries_max
+            || (policy.wal_bytes_max > 0 && to_copy >= policy.wal_bytes_max)
+    }
+
+    /// Makes a whole checkpoint now and compacts the log. Returns false if a reader still needs the
+    /// WAL.
+    pub(super) fn checkpoint(&mut self, trailing: u64, patience: Duration) -> Result<bool, Fault> {
+        let began = os::now();
+        stats::add(Stat::DbCheckpointAttempts, 1);
+        let last = self.machine.applied().index.saturating_sub(trailing);
+        // Large bodies go first, so that the main file can grow into their space.
+        let mut on_marked = || {
+            let mut saver = os::lock(&self.saver);
+            if saver.bodies.bytes_in(..=last) > 0 {
+                saver.compact(last);
+            }
+        };
+        let saved = self.save_outbox();
+        let done = saved.and_then(|()| self.machine.checkpoint_with(patience, &mut on_marked));
+        let ended = self.note_checkpoint(done, began, trailing);
+        self.saver().finish_removing();
+        ended
+    }
+
+    fn note_checkpoint(
+        &mut self,
+        done: Result<Checkpoint, Fault>,
+        began: Instant,
+        trailing: u64,
+    ) -> Result<bool, Fault> {
+        let checkpoint = done.inspect_err(|fault| {
+            stats::add(Stat::NumSnapshotsFailed, 1);
+            stats::add(Stat::DbCheckpointErrors, 1);
+            self.end_if_hopeless(fault);
+        })?;
+        stats::add(Stat::NumSnapshots, 1);
+        stats::add(Stat::DbCheckpoints, 1);
+        stats::add(Stat::DbCheckpointPartial, u64::from(!checkpoint.complete));
+        stats::add(Stat::DbCheckpointMoves, checkpoint.copied.into());
+        stats::set_duration(Stat::DbCheckpointDuration, os::since(began));
+        // A load or another checkpoint may have passed one that ran in slices.
+        if checkpoint.compacted_to.index >= self.checkpoints.last.index {
+            self.compact(checkpoint.compacted_to, trailing);
+        }
+        stats::set_duration(Stat::SnapshotDuration, os::since(began));
+        self.troubles = 0;
+        if self.machine.wal_file_bytes() > WAL_FILE_BYTES_MAX {
+            self.machine.shrink_wal()?;
+        }
+        Ok(checkpoint.complete)
+    }
+
+    /// Whether a checkpoint covers all that is applied, and the WAL is fully copied.
+    pub(super) fn is_checkpointed(&self) -> bool {
+        self.machine.applied() == self.checkpoints.last && self.machine.is_whole()
+    }
+
+    /// Records a checkpoint and compacts the log, keeping the last `trailing` applied entries.
+    pub(super) fn compact(&mut self, checkpoint: EntryId, trailing: u64) {
+        self.checkpoints.last = checkpoint;
+        self.checkpoints.applying = Duration::ZERO;
+        let last = self.machine.applied().index.saturating_sub(trailing);
+        self.saver().compact_aside(last.min(checkpoint.index));
+        self.note_log_size();
+    }
+
+    /// Makes the log's present size the one that its growth is measured from.
+    pub(super) fn note_log_size(&mut self) {
+        let log_bytes = self.saver().bytes();
+        self.checkpoints.log_bytes = log_bytes;
+        self.publish_state();
+    }
+
+    /// Makes a checkpoint at shutdown to speed up the next start. Keeps the entries that peers
+    /// need, or every restart would force a database transfer.
+    pub(super) fn last_checkpoint(&mut self) {
+        // The result of this is collected next.
+        self.machine.settle().ok();
+        self.collect_written_back();
+        let trailing = self.tail();
+        if self.machine.applied() > self.checkpoints.last
+            && let Err(fault) = self.checkpoint(trailing, Duration::ZERO)
+        {
+            log::warn!("no last checkpoint: {fault}; the next start applies the log again");
+        }
+    }
+}

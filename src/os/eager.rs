@@ -1,0 +1,78 @@
+//! Polls for a moment before a thread goes to sleep.
+//!
+//! Waking a thread on an idle core takes as long as a small request. A lone client that sends one
+//! request after the other pays that several times for each. So a thread polls first if its last
+//! wait was short. A pause in the work thus costs one moment of polling, and an idle node nothing.
+
+use std::io::{self, Read as _};
+use std::net::TcpStream;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+
+/// The longest wait that is short. It covers a client or a peer on the same machine or switch.
+const POLL_MAX: Duration = Duration::from_micros(150);
+
+/// With one core, the thread that is waited for cannot run meanwhile.
+static HAS_CORES: LazyLock<bool> =
+    LazyLock::new(|| std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1));
+
+/// One place at which a thread waits again and again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Eager {
+    was_short: bool,
+}
+
+impl Eager {
+    /// Reads like `Read::read`.
+    pub(crate) fn read(&mut self, socket: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
+        let poll = |into: &mut [u8]| match recv(socket, into, RecvFlags::DONTWAIT) {
+            Err(Errno::AGAIN) => None,
+            received => Some(received.map(|(count, _)| count).map_err(Into::into)),
+        };
+        self.wait(into, poll, |into| { socket }.read(into))
+    }
+
+    /// Receives like `Receiver::recv_timeout`.
+    pub(crate) fn receive<T>(
+        &mut self,
+        from: &Receiver<T>,
+        wait_max: Duration,
+    ) -> Result<T, RecvTimeoutError> {
+        self.wait(&mut (), |()| from.try_recv().ok().map(Ok), |()| from.recv_timeout(wait_max))
+    }
+
+    /// Returns the first result of `poll`, or else that of `sleep`. Both may use `state`.
+    pub(crate) fn wait<S: ?Sized, T>(
+        &mut self,
+        state: &mut S,
+        mut poll: impl FnMut(&mut S) -> Option<T>,
+        sleep: impl FnOnce(&mut S) -> T,
+    ) -> T {
+        let began = Instant::now();
+        while self.was_short && *HAS_CORES && began.elapsed() < POLL_MAX {
+            if let Some(found) = poll(state) {
+                return found;
+            }
+            std::thread::yield_now();
+        }
+        let found = sleep(state);
+        self.was_short = began.elapsed() < POLL_MAX;
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_wait_ends_the_polling() {
+        let mut eager = Eager { was_short: true };
+        eager.wait(&mut (), |()| None, |()| std::thread::sleep(POLL_MAX));
+        assert_eq!(eager.wait(&mut (), |()| Some("polled"), |()| "slept"), "slept");
+    }
+}
