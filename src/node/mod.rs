@@ -14,6 +14,7 @@
 //! | `consensus` | the Raft core, the membership, unsaved proposals | proposals that do not go straight to the writer, reads, messages, sync progress, ticks | entries and the commit index to the writer; messages to the links; read indexes |
 //! | `writer` | the log's end, SQLite's write connection, the mark | writes to run; orders to append, apply, install, pin, checkpoint | changed pages to the consensus state; sync progress; outcomes to callers |
 //! | links (in `transport`, two per peer) | the connections to one peer | outgoing messages | responses and delivery failures |
+//! | `answers` | | the results of large entries | each result to its caller |
 //! | `checkpoint` | | | the new mark, after the syncs of one checkpoint |
 //! | `compaction` | obsolete segments of the log, to remove them | | |
 //! | `joining` | the join state | | this node's addresses to peers |

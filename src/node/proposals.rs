@@ -133,8 +133,8 @@ pub(super) struct Made {
 /// The requests of an in-flight entry.
 pub(super) struct Runs {
     pub(super) ran: Vec<Ran>,
-    /// Counts this entry in `Writer::under_way`.
-    pub(super) _under_way: Arc<()>,
+    /// Counts this entry in `Writer::under_way` until it is applied.
+    pub(super) under_way: Option<Arc<()>>,
     /// The memory of the outcomes.
     pub(super) _memory: Held,
 }

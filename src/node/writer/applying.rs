@@ -345,7 +345,7 @@ impl Writer {
     pub(super) fn answer(&self, new: NewEntry, outcomes: Vec<Outcome>) {
         new.end_in_flight(&self.board);
         if let Some(waiting) = new.waiting {
-            waiting.answer(Ok(Answer { index: new.entry.id.index, outcomes }));
+            self.answers.give(waiting, Answer { index: new.entry.id.index, outcomes });
         }
     }
 

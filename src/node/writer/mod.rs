@@ -13,6 +13,7 @@
 //!    `transactions`);
 //! 5. attend: carry out other orders (`upkeep`), and do a slice of a checkpoint (`checkpoints`).
 
+mod answers;
 mod applying;
 mod checkpoints;
 mod detaching;
@@ -43,6 +44,7 @@ use crate::stats::{self, Stat};
 use crate::storage::lock::DirectoryLock;
 use crossbeam_channel::Receiver;
 
+use self::answers::Answers;
 use self::checkpoints::{Checkpoints, Policy};
 use self::detaching::Detaching;
 use self::disk_space::DiskSpace;
@@ -67,6 +69,7 @@ pub(super) struct Writer {
     saver: Arc<Mutex<Saver>>,
     machine: StateMachine,
     board: Arc<Board>,
+    answers: Answers,
     upkeep: Upkeep,
     checkpoints: Checkpoints,
     room: DiskSpace,
@@ -124,6 +127,7 @@ impl Writer {
         let writer = Self {
             saver: Arc::new(Mutex::new(saver)),
             board: Arc::clone(&wires.board),
+            answers: Answers::start(),
             upkeep: Upkeep::new(settings.checkpoint_interval, applied, wires.tasks.clone()),
             checkpoints: Checkpoints::new(policy(settings), applied),
             room: DiskSpace::new(&settings.directory, reserve, settings.disk),

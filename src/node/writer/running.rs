@@ -320,8 +320,8 @@ impl Writer {
             self.board.remove_in_flight(request.bytes);
         }
         let results = ran.iter().map(Ran::bytes).sum();
-        let (_memory, _under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
-        let reply = Reply::Each(Runs { ran, _under_way, _memory });
+        let (_memory, under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
+        let reply = Reply::Each(Runs { ran, under_way: Some(under_way), _memory });
         let allowance = Allowance::Reserve;
         // If the entry is refused, its file must not be deleted under the consensus lock.
         let _kept = staged.as_ref().map(Arc::clone);
