@@ -148,7 +148,11 @@ const CHANGES: Uses = &[
 
 /// Checks that using an accepted file never reports corruption, which would stop every node.
 fn serves(path: &Path, uses: Uses) {
-    let elements = inventory::elements(path).unwrap_or_default();
+    let mut elements = inventory::elements(path).unwrap_or_default();
+    // `rusqlite` panics on a type that is not UTF-8. The server catches that, but the fuzzer cannot.
+    if elements.iter().any(|element| element.sql.contains(char::REPLACEMENT_CHARACTER)) {
+        elements.clear();
+    }
     let settings = WriterSettings { foreign_keys: false };
     let opened = Applier::open(path, settings, Interrupter::default());
     let mut applier = opened.expect("an accepted file opens");

@@ -98,33 +98,43 @@ fn a_schema_row_that_drop_would_miss_is_refused() {
     for (row, change, words) in [
         (2, "tbl_name='x'", r#"(sqlite_autoindex_t_1) has the tbl_name "x" instead of "t""#),
         (2, "tbl_name='u'", r#"tbl_name "u" instead of "t""#),
-        (2, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
         (2, "tbl_name=NULL", "row 2 of sqlite_schema has no text as its tbl_name"),
         (2, "type='trigger'", r#"type "trigger" instead of "index""#),
         (1, "type='TABLE'", r#"type "TABLE" instead of "table""#),
-        (1, "name='T', tbl_name='T'", r#"name "T" instead of "t""#),
-        (1, "sql='CREATE TABLE T(a UNIQUE, b)'", r#"name "t" instead of "T""#),
-        (1, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
         (1, "tbl_name=CAST('t' AS BLOB)", "no text as its tbl_name"),
         (1, "tbl_name='t'||char(0)||'x'", "a NUL in its tbl_name"),
         (1, "sql='CREATE/**/TABLE t(a UNIQUE, b)'", "does not begin with CREATE and a space"),
-        (3, "name='I'", r#"name "I" instead of "i""#),
-        (3, "tbl_name='T'", r#"tbl_name "T" instead of "t""#),
         (3, "rootpage=CAST(rootpage AS BLOB)", "no integer as its rootpage"),
         (
             3,
             "name='sqlite_autoindex_x_1', sql='CREATE INDEX sqlite_autoindex_x_1 ON t(b)'",
             "reserved",
         ),
-        (4, "name='G'", r#"name "G" instead of "g""#),
         (4, "type='Trigger'", r#"type "Trigger" instead of "trigger""#),
-        (5, "tbl_name='V'", r#"tbl_name "V" instead of "v""#),
         (5, "sql='CREATE TEMP VIEW v AS SELECT 1'", "nothing permanent"),
         (8, "rowid=9223372036854775807", "no room for later rows"),
         (8, "sql='CREATE TABLE sqlite_sequence(name,seq,more)'", "other columns"),
         (8, "name='s', tbl_name='s', sql='CREATE TABLE s(a,b)'", "sqlite_sequence is missing"),
     ] {
         assert_refused(&format!("UPDATE sqlite_schema SET {change} WHERE rowid={row}"), words);
+    }
+}
+
+#[test]
+fn a_name_in_another_case_is_a_warning() {
+    for (row, change) in [
+        (1, "name='T'"),
+        (1, "sql='CREATE TABLE T(a UNIQUE, b)'"),
+        (2, "tbl_name='T'"),
+        (3, "name='I'"),
+        (4, "name='G'"),
+        (5, "tbl_name='V'"),
+    ] {
+        let home = folder();
+        let sql = format!("{OBJECTS} UPDATE sqlite_schema SET {change} WHERE rowid={row}");
+        let warnings = load::check(&make(home.path(), &sql), || true).expect(change);
+        let start = format!("row {row} of sqlite_schema");
+        assert!(matches!(&warnings[..], [one] if one.starts_with(&start)), "{warnings:?}");
     }
 }
 
@@ -209,7 +219,10 @@ fn make_latin_1(folder: &Path, sql: &str) -> PathBuf {
 fn a_name_in_latin_1_is_accepted() {
     let home = folder();
     let sql = "CREATE TABLE caf_(a UNIQUE); CREATE INDEX i ON caf_(a)";
-    load::check(&make_latin_1(home.path(), sql), || true).unwrap();
+    let path = make_latin_1(home.path(), sql);
+    load::check(&path, || true).unwrap();
+    let elements = quorlite::db::inventory::elements(&path).unwrap();
+    assert_eq!((elements.len(), elements[0].name.as_str()), (2, "caf\u{fffd}"));
 }
 
 #[test]

@@ -321,3 +321,34 @@ fn shadow_tables_and_schema_damage_are_refused() {
         }
     }
 }
+
+/// Turso writes such files. In plain SQLite, the DROP would corrupt this one.
+#[test]
+fn a_name_in_another_case_holds_up_drop_and_alter_until_a_vacuum() {
+    let server = server();
+    let sql = "CREATE TABLE Users(a); INSERT INTO Users VALUES(1); PRAGMA writable_schema=ON;
+        UPDATE sqlite_schema SET name='users', tbl_name='users'";
+    let file = database::create(&server.scratch().join("case.db"), sql);
+    assert!(server.post_bytes("/db/load", &file).is_success());
+    server.execute(&["INSERT INTO Users VALUES(2)", "CREATE TABLE other(a)"]);
+    for sql in ["DROP TABLE Users", "ALTER TABLE Users ADD b"] {
+        let refused = server.post("/db/execute", &json!([sql])).text();
+        assert!(refused.contains("need a VACUUM first"), "{refused}");
+    }
+    server.execute(&["VACUUM", "ALTER TABLE Users ADD b DEFAULT 5"]);
+    assert_eq!(server.value("SELECT sum(a + b) FROM Users"), json!(13));
+    server.execute(&["DROP TABLE Users"]);
+    assert_eq!(server.value("PRAGMA integrity_check"), json!("ok"));
+}
+
+#[test]
+fn a_name_in_latin_1_is_no_damage_for_the_scrub() {
+    let server = server();
+    let mut file = database::create(&server.scratch().join("latin.db"), "CREATE TABLE caf_(a)");
+    while let Some(at) = file.windows(4).position(|name| name == b"caf_") {
+        file[at + 3] = 0xe9;
+    }
+    assert!(server.post_bytes("/db/load", &file).is_success());
+    let report = server.post_bytes("/scrub?wait", b"").text();
+    assert!(server.is_ready() && server.get("/db/backup").status() == 200, "{report}");
+}

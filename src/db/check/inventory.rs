@@ -86,8 +86,10 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     let damaged = |error: rusqlite::Error| LoadError::Damaged(error.to_string());
     let mut statement = connection.prepare(SCHEMA_SQL).map_err(damaged)?;
     let found = statement.query_map([], |row| {
-        let (kind, name, sql) = (row.get(0)?, row.get(1)?, row.get(3)?);
-        Ok(Element { kind, name, sql, rows: None })
+        let text = |at: usize| -> rusqlite::Result<String> {
+            Ok(String::from_utf8_lossy(row.get_ref(at)?.as_bytes()?).into_owned())
+        };
+        Ok(Element { kind: text(0)?, name: text(1)?, sql: text(3)?, rows: None })
     });
     let mut elements: Vec<Element> =
         found.and_then(Iterator::collect::<rusqlite::Result<_>>).map_err(damaged)?;
@@ -99,6 +101,8 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
             Ok(count) => element.rows = u64::try_from(count).ok(),
             // Its module or content table may be missing. The file is still usable.
             Err(_) if is_virtual => {}
+            // SQL cannot name a table whose name is not UTF-8.
+            Err(_) if element.name.contains(char::REPLACEMENT_CHARACTER) => {}
             Err(error) => return Err(damaged(error)),
         }
     }

@@ -72,9 +72,9 @@ pub(crate) fn examine(
 }
 
 fn verify(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
-    let verdict = soundness::check(path, watch)?;
+    let mut verdict = soundness::check(path, watch)?;
     let connection = watch.open(path)?;
-    schema::check(&connection)?;
+    verdict.warnings.extend(schema::check(&connection)?);
     let foreign = find_table_of_pages(&connection)?;
     foreign.map_or(Ok(verdict), |table| Err(LoadError::OfPages(table)))
 }

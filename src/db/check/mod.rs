@@ -7,7 +7,7 @@ pub mod load;
 mod ownership;
 pub mod rehearse;
 mod scan;
-mod schema;
+pub(super) mod schema;
 pub mod scrub;
 mod soundness;
 mod untrusted;

@@ -5,6 +5,9 @@
 //! the rows by exact comparison. A row that they miss points to freed pages or to a lost table.
 //! The integrity check notices none of this.
 //!
+//! Other programs write names in another case, and such a database works well until then. So it
+//! passes with a warning, and DROP and ALTER are refused until VACUUM has written the rows anew.
+//!
 //! SQLite must already have parsed the schema. Names are bytes, because they need not be UTF-8.
 
 use std::collections::BTreeMap;
@@ -55,14 +58,16 @@ fn key<'e>(kind: &'e str, name: &[u8]) -> (&'e str, Vec<u8>) {
     (if kind == "view" { "table" } else { kind }, name.to_ascii_lowercase())
 }
 
-/// Refuses a schema that ordinary statements would corrupt, with [`LoadError::Damaged`].
-pub(super) fn check(connection: &Connection) -> Result<(), LoadError> {
+/// Refuses a schema that ordinary statements would corrupt, with [`LoadError::Damaged`]. Returns a
+/// warning if only the case of a name is wrong.
+pub(in crate::db) fn check(connection: &Connection) -> Result<Option<String>, LoadError> {
     let sql = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
     let mut statement = connection.prepare(sql)?;
     let list: Vec<_> = statement.query_and_then([], Entry::read)?.collect::<Result<_, _>>()?;
     let mut entries = Entries::new();
+    let mut warning = None;
     for entry in &list {
-        entry.check_alone()?;
+        warning = warning.or(entry.check_alone()?);
         if let Some(first) = entries.insert(key(&entry.kind, &entry.name), entry) {
             return entry.refuse(&format!("repeats the name of row {}", first.rowid));
         }
@@ -73,13 +78,13 @@ pub(super) fn check(connection: &Connection) -> Result<(), LoadError> {
         if !finds.exists((entry.rowid, text(&entry.name), text(&entry.table)))? {
             return entry.refuse("has a name or tbl_name that is not valid UTF-16");
         }
-        entry.check_table(&entries)?;
+        warning = warning.or(entry.check_table(&entries)?);
         entry.check_internal(connection, &entries)?;
         if entry.kind == "table" && entry.root > 0 {
             entry.check_constraints(connection, &entries)?;
         }
     }
-    Ok(())
+    Ok(warning)
 }
 
 impl Entry {
@@ -99,12 +104,12 @@ impl Entry {
     }
 
     /// Checks the columns against the SQL.
-    fn check_alone(&self) -> Result<(), LoadError> {
+    fn check_alone(&self) -> Result<Option<String>, LoadError> {
         if self.rowid > ROWID_MAX {
             return self.refuse("has a rowid that leaves no room for later rows");
         }
         if self.sql.is_empty() {
-            return self.expect("type", &self.kind, "index");
+            return self.expect("type", &self.kind, "index").map(|()| None);
         }
         // ALTER TABLE reports any other beginning as corruption.
         if !self.sql.get(..CREATE.len()).is_some_and(|start| start.eq_ignore_ascii_case(CREATE)) {
@@ -114,7 +119,7 @@ impl Entry {
             return self.refuse("has SQL that creates nothing permanent");
         };
         self.expect("type", &self.kind, kind)?;
-        self.expect("name", &lossy(&self.name), &name)?;
+        let warning = self.compare_name("name", &lossy(&self.name), &name)?;
         if name.to_ascii_lowercase().starts_with(AUTOMATIC) {
             return self.refuse("has a name that is reserved for the index of a constraint");
         }
@@ -123,20 +128,40 @@ impl Entry {
         if !is_root_right {
             return self.refuse(&format!("cannot have the rootpage {}", self.root));
         }
-        Ok(())
+        Ok(warning)
     }
 
     /// Checks `tbl_name`.
-    fn check_table(&self, entries: &Entries<'_>) -> Result<(), LoadError> {
+    fn check_table(&self, entries: &Entries<'_>) -> Result<Option<String>, LoadError> {
         let named = if self.sql.is_empty() { table_of_automatic(&self.name) } else { &self.table };
         let Some(table) = entries.get(&key("table", named)) else {
             return self.refuse("belongs to no table");
         };
         // A trigger has the table's name as its statement spells it. DROP finds it by its own name.
         if self.table == table.name || self.kind == "trigger" {
-            return Ok(());
+            return Ok(None);
         }
-        self.refuse(&instead("tbl_name", &lossy(&self.table), &lossy(&table.name)))
+        let (found, wanted) = (lossy(&self.table), lossy(&table.name));
+        if !self.table.eq_ignore_ascii_case(&table.name) {
+            return self.refuse(&instead("tbl_name", &found, &wanted));
+        }
+        self.compare_name("tbl_name", &found, &wanted)
+    }
+
+    /// Returns a warning if the names differ only in case.
+    fn compare_name(
+        &self,
+        column: &str,
+        found: &str,
+        wanted: &str,
+    ) -> Result<Option<String>, LoadError> {
+        if !found.eq_ignore_ascii_case(wanted) {
+            return self.refuse(&instead(column, found, wanted));
+        }
+        Ok((found != wanted).then(|| {
+            let (rowid, how) = (self.rowid, instead(column, found, wanted));
+            format!("row {rowid} of sqlite_schema {how}, so DROP and ALTER need a VACUUM first")
+        }))
     }
 
     /// Checks that each index of a table has a row. The integrity check cannot tell if the table
@@ -196,7 +221,7 @@ impl Entry {
         if found == wanted { Ok(()) } else { self.refuse(&instead(column, found, wanted)) }
     }
 
-    fn refuse(&self, how: &str) -> Result<(), LoadError> {
+    fn refuse<T>(&self, how: &str) -> Result<T, LoadError> {
         Err(refusal(self.rowid, &format!("({}) {how}", lossy(&self.name).escape_debug())))
     }
 }
@@ -237,8 +262,8 @@ fn instead(column: &str, found: &str, wanted: &str) -> String {
 
 fn refusal(rowid: i64, how: &str) -> LoadError {
     LoadError::Damaged(format!(
-        "row {rowid} of sqlite_schema {how}, so later statements could corrupt the database; in a \
-         copy of the file, correct that row in the sqlite3 shell after `.dbconfig defensive off` \
+        "row {rowid} of sqlite_schema {how}, so later statements could corrupt the database; if \
+         VACUUM does not mend it, correct that row in the sqlite3 shell after `.dbconfig defensive off` \
          and `PRAGMA writable_schema=ON`"
     ))
 }

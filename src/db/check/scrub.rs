@@ -139,7 +139,13 @@ impl Slice {
         self.snapshot.read(|connection| {
             let read = || -> rusqlite::Result<Vec<String>> {
                 let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
-                connection.prepare(sql)?.query_map([], |row| row.get(0))?.collect()
+                // SQL cannot name a table whose name is not UTF-8. Its pages are checked anyway.
+                let name = |row: &rusqlite::Row<'_>| Ok(row.get(0).ok());
+                connection
+                    .prepare(sql)?
+                    .query_map([], name)?
+                    .filter_map(Result::transpose)
+                    .collect()
             };
             let whole = |error: rusqlite::Error| Finding {
                 page: None,

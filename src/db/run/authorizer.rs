@@ -15,6 +15,7 @@ use super::kept::Keeping;
 use super::pragmas::{self, Use};
 use super::refusal::Refusal;
 use super::schema::{self, Schema};
+use crate::db::check;
 use crate::db::legacy::rules;
 use crate::db::sql::part;
 use crate::os::lock;
@@ -80,6 +81,8 @@ pub(in crate::db) struct Guard {
     reshaped: AtomicBool,
     analyzed: AtomicBool,
     unparsed: AtomicBool,
+    /// Once that is known, it holds: SQLite writes exact names.
+    has_exact_names: AtomicBool,
     concern: Mutex<Option<Concern>>,
     /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
     layout: Mutex<BTreeMap<&'static str, String>>,
@@ -201,6 +204,16 @@ impl Guard {
     pub(in crate::db) fn forget_schema(&self, connection: &Keeping) -> Result<()> {
         connection.forget_compiled();
         self.trusting(|| connection.execute_batch("PRAGMA writable_schema=RESET"))
+    }
+
+    /// Fails with the reason if DROP or ALTER would miss a row of the schema.
+    pub(super) fn check_names(&self, connection: &Connection) -> Result<(), String> {
+        if self.is_legacy() || self.has_exact_names.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let checked = self.trusting(|| check::schema::check(connection));
+        self.has_exact_names.store(matches!(checked, Ok(None)), Ordering::Relaxed);
+        checked.unwrap_or_default().map_or(Ok(()), Err)
     }
 
     pub(in crate::db) fn has_virtual_tables(&self) -> bool {
