@@ -32,7 +32,7 @@ impl StateMachine {
         self.base.cache.version().cached() as u64 * self.frame_bytes()
     }
 
-    /// Bytes of the cache's temporary file, which old reads can make large.
+    /// Bytes of the pages in the cache's temporary file. Old reads can hold many.
     pub(crate) fn spilled_bytes(&self) -> u64 {
         self.base.slots.disk_bytes()
     }
@@ -55,11 +55,11 @@ impl StateMachine {
     /// Frees the part of the WAL file behind its last commit. A failed transaction can leave so
     /// much there that the checkpoint has no room. The cache first takes what is reserved for it.
     pub(crate) fn trim_wal(&mut self) -> Result<(), Fault> {
-        let flushed = self.on_base(|_| Ok(()));
+        self.on_base(|_| Ok(()))?;
         self.base.reserved_bytes = 0;
         let used = u64::from(self.position()?.frames) * self.frame_bytes();
         let trimmed = wal::trim(&wal::path_of(&self.marked.database()), used);
-        trimmed.map_err(|error| Fault::unwritable(&error)).and(flushed)
+        trimmed.map_err(|error| Fault::unwritable(&error))
     }
 
     /// Bytes that the WAL file takes on the disk, used or not.

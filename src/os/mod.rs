@@ -22,7 +22,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 pub(crate) use eager::Eager;
 pub(crate) use machine::Machine;
-pub(crate) use worker::{Aside, Sleeper, Worker};
+pub(crate) use worker::{Aside, Assistant, Sleeper, Worker};
 
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;

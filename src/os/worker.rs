@@ -4,7 +4,7 @@ use std::io;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, bounded, unbounded};
 
 /// The handle of a background thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -71,48 +71,58 @@ impl<T> Drop for Worker<T> {
     }
 }
 
-/// One piece of work on a thread of its own. Dropping it waits for the end.
+type Work = Box<dyn FnOnce() + Send>;
+
+/// A thread that does slow work for its owner, one piece after the other. It starts with the first
+/// piece, and ends with this handle.
+#[derive(Debug, Default)]
+pub(crate) struct Assistant(Option<Sender<Work>>);
+
+/// The result of one piece of work. Dropping it waits for the end of that work.
 #[derive(Debug)]
-pub(crate) struct Aside<T> {
-    thread: Option<JoinHandle<()>>,
-    result: Receiver<T>,
+pub(crate) struct Aside<T>(Receiver<T>);
+
+impl Assistant {
+    /// Starts the work. If there can be no other thread, the caller does it now.
+    pub(crate) fn start<T: Send + 'static>(
+        &mut self,
+        name: &'static str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Aside<T> {
+        if self.0.is_none() && !super::patience(Duration::MAX).is_zero() {
+            let (queue, queued) = unbounded::<Work>();
+            let thread = super::spawn(name, move || queued.iter().for_each(|work| work()));
+            self.0 = thread.is_ok().then_some(queue);
+        }
+        let (finish, result) = bounded(1);
+        let work: Work = Box::new(move || drop(finish.send(work())));
+        match &self.0 {
+            Some(queue) => queue.send(work).unwrap_or_else(|unsent| unsent.0()),
+            None => work(),
+        }
+        Aside(result)
+    }
 }
 
-impl<T: Send + 'static> Aside<T> {
-    /// Starts the work. If there can be no other thread, the caller does it now.
-    pub(crate) fn start(name: &'static str, work: impl FnOnce() -> T + Send + 'static) -> Self {
-        let ((give, given), (finish, result)) = (bounded(1), bounded(1));
-        give.send(move || drop(finish.send(work()))).ok();
-        let run = move || given.try_recv().map_or((), |work| work());
-        let may_wait = !super::patience(Duration::MAX).is_zero();
-        let thread = may_wait.then(|| super::spawn(name, run.clone()).ok()).flatten();
-        if thread.is_none() {
-            run();
-        }
-        Self { thread, result }
-    }
-
+impl<T> Aside<T> {
     /// Waits up to `wait_max` for the end of the work, and returns whether it has come.
     pub(crate) fn ends_within(&self, wait_max: Duration) -> bool {
-        let has_ended = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
-        if has_ended || wait_max.is_zero() {
-            return has_ended;
-        }
         let mut waiting = Select::new();
-        waiting.recv(&self.result);
-        waiting.ready_timeout(wait_max).is_ok()
+        waiting.recv(&self.0);
+        waiting.try_ready().is_ok()
+            || (!wait_max.is_zero() && waiting.ready_timeout(wait_max).is_ok())
     }
 
     /// # Panics
     /// If the work has panicked.
     pub(crate) fn wait(self) -> T {
-        self.result.recv().expect("the work beside this thread has no defect")
+        self.0.recv().expect("the work beside this thread has no defect")
     }
 }
 
 impl<T> Drop for Aside<T> {
     fn drop(&mut self) {
-        drop(self.thread.take().map(JoinHandle::join));
+        drop(self.0.recv());
     }
 }
 

@@ -18,7 +18,7 @@ use super::record::{Kind, Place};
 use super::recovery::{self, OpenError, Recovered, Restored};
 use super::segment::{self, Opening, Segment, ZEROS};
 use super::view::Entry;
-use crate::os::{self, Aside};
+use crate::os::{self, Aside, Assistant};
 use crate::raft::{EntryId, HardState, Index, Term};
 use crate::stats::{self, Stat};
 
@@ -92,6 +92,7 @@ pub struct Log {
     has_failed: bool,
     /// The removal of obsolete segments that is under way.
     removing: Option<Aside<io::Result<()>>>,
+    assistant: Assistant,
 }
 
 impl Log {
@@ -127,6 +128,7 @@ impl Log {
             hard_state: restored.hard_state,
             has_failed: false,
             removing: None,
+            assistant: Assistant::default(),
         };
         Ok((log, recovered))
     }
@@ -409,7 +411,7 @@ impl Log {
         let dead: Vec<_> = std::iter::from_fn(|| self.reader.lock().take_dead_segment()).collect();
         if !dead.is_empty() {
             let remove = || dead.into_iter().try_for_each(|dead| durable::remove(&dead.path));
-            self.removing = Some(Aside::start("compaction", remove));
+            self.removing = Some(self.assistant.start("compaction", remove));
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 //!
 //! The file's slots are reused, so they mostly stay in the kernel's cache and spare the device.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -20,6 +21,9 @@ const ENTRY_BYTES: usize = 192;
 /// cache of pages of the usual size.
 const ENTRIES_BYTES_MAX: usize = 8 << 20;
 
+/// The file is cut once this much at its end is free. Steady writes use less again and again.
+const UNUSED_BYTES_MAX: u64 = 64 << 20;
+
 /// The memory of all pages. Old reads keep theirs after a database is replaced, so it is one count.
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -35,8 +39,12 @@ pub(in crate::db) struct Slots {
 struct Spill {
     /// It exists while a slot is in use.
     file: Option<Arc<File>>,
+    /// The slots up to the last one in use.
     count: u32,
-    free: Vec<u32>,
+    /// The lowest is used first, so that the end of the file becomes free.
+    free: BTreeSet<u32>,
+    /// The slots that the file has.
+    length: u32,
 }
 
 /// One version of a page. Dropping it frees its place.
@@ -65,9 +73,10 @@ impl Slots {
         (self.memory_bytes_max / 8 * 7).min(ENTRIES_BYTES_MAX)
     }
 
-    /// Bytes of the temporary file.
+    /// Bytes of the pages in the temporary file.
     pub(in crate::db) fn disk_bytes(&self) -> u64 {
-        self.offset(os::lock(&self.spill).count)
+        let spill = os::lock(&self.spill);
+        self.offset(spill.count) - (spill.free.len() * self.page_bytes) as u64
     }
 
     /// Stores a page. Returns `None` if there is no room for it.
@@ -96,12 +105,28 @@ impl Slots {
             None => Arc::new(durable::unnamed(&self.folder.join("cache"))?),
         };
         spill.file.get_or_insert_with(|| Arc::clone(&file));
-        let slot = spill.free.pop().unwrap_or_else(|| {
+        let slot = spill.free.pop_first().unwrap_or(spill.count);
+        spill.count = spill.count.max(slot + 1);
+        if spill.count > spill.length {
+            spill.length = spill.count;
             stats::add(Stat::WrittenTemporary, self.page_bytes as u64);
-            spill.count += 1;
-            spill.count - 1
-        });
+        }
         Ok((file, slot))
+    }
+
+    fn free_slot(&self, slot: u32) {
+        let spill = &mut *os::lock(&self.spill);
+        spill.free.insert(slot);
+        while spill.count > 0 && spill.free.remove(&(spill.count - 1)) {
+            spill.count -= 1;
+        }
+        if spill.count == 0 {
+            *spill = Spill::default();
+        } else if self.offset(spill.length - spill.count) > UNUSED_BYTES_MAX {
+            spill.length = spill.count;
+            // If this fails, the file only stays larger.
+            spill.file.iter().for_each(|file| drop(file.set_len(self.offset(spill.count))));
+        }
     }
 
     fn offset(&self, slot: u32) -> u64 {
@@ -137,11 +162,31 @@ impl Drop for Page {
     fn drop(&mut self) {
         USED_BYTES.fetch_sub(self.content.memory_bytes(), Ordering::Relaxed);
         if let Content::File(_, slot) = self.content {
-            let mut spill = os::lock(&self.slots.spill);
-            spill.free.push(slot);
-            if spill.free.len() == spill.count as usize {
-                *spill = Spill::default();
-            }
+            self.slots.free_slot(slot);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_shrinks_while_a_page_is_still_in_it() {
+        let (folder, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
+        let slots = Arc::new(Slots::new(folder.path(), page_bytes, 0));
+        let spill = |_| {
+            let (file, slot) = slots.take_slot().unwrap();
+            file.set_len(slots.offset(os::lock(&slots.spill).length)).unwrap();
+            slots.page(Content::File(file, slot))
+        };
+        let mut pages: Vec<Page> = (0..2000).map(spill).collect();
+        let last = pages.pop();
+        pages.clear();
+        assert_eq!(slots.disk_bytes(), page_bytes as u64);
+        let next = spill(0);
+        drop(last);
+        let Content::File(file, 0) = &next.content else { panic!("the first slot is free") };
+        assert_eq!(file.metadata().unwrap().len(), page_bytes as u64);
     }
 }

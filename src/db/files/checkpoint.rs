@@ -67,7 +67,7 @@ pub struct Checkpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
     /// A sync failed: the kernel may have dropped the pages. The process must end.
-    #[error("cannot sync the database: {0}")]
+    #[error("disk I/O error in the sync of a checkpoint: {0}")]
     Sync(io::Error),
     /// SQLite failed, for example on a full disk. The mark on disk is valid. Retry later.
     #[error("cannot checkpoint: {0}")]

@@ -199,7 +199,7 @@ pub(in crate::db) const UNSHARED: ffi::sqlite3_io_methods = ffi::sqlite3_io_meth
     xLock: Some(do_nothing),
     xUnlock: Some(do_nothing),
     xCheckReservedLock: Some(is_reserved),
-    xFileControl: Some(know_nothing),
+    xFileControl: Some(control),
     xSectorSize: Some(sector_size),
     xDeviceCharacteristics: Some(characteristics),
     xShmMap: None,
@@ -220,8 +220,14 @@ unsafe extern "C" fn is_reserved(_: *mut ffi::sqlite3_file, is_reserved: *mut c_
     ffi::SQLITE_OK
 }
 
-unsafe extern "C" fn know_nothing(_: *mut ffi::sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
-    ffi::SQLITE_NOTFOUND
+/// Answers only `PRAGMA mmap_size`.
+unsafe extern "C" fn control(_: *mut ffi::sqlite3_file, what: c_int, value: *mut c_void) -> c_int {
+    if what != ffi::SQLITE_FCNTL_MMAP_SIZE {
+        return ffi::SQLITE_NOTFOUND;
+    }
+    // SAFETY: with this opcode, SQLite passes a pointer to a 64-bit number.
+    unsafe { *value.cast::<i64>() = 0 };
+    ffi::SQLITE_OK
 }
 
 /// SQLite pads its journal to this.

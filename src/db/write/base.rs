@@ -30,7 +30,7 @@ pub(super) const PENDING_BYTE: usize = 1 << 30;
 pub(super) const SCHEMA_COOKIE: Range<usize> = 40..44;
 
 /// Judges the database's new size in bytes, and may refuse it.
-pub(in crate::db) type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
+type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
 
 /// The connection that writes pages. It must drop before its VFS and before the cache's files.
 pub(in crate::db) struct Base {

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
-use super::base::{Base, Changed, CheckSize, Ending, PENDING_BYTE, SCHEMA_COOKIE};
+use super::base::{Base, Changed, Ending, PENDING_BYTE, SCHEMA_COOKIE};
 use super::changes::{Decoder, without_counters};
 use crate::db::cache::{Page, Pages, Version};
 use crate::db::files::wal;
@@ -138,7 +138,6 @@ impl Base {
         &mut self,
         flush: &mut Flush,
         count: usize,
-        check_size: CheckSize<'_>,
     ) -> Result<bool, Fault> {
         let numbers = flush.left.split_off(flush.left.len().saturating_sub(count));
         let mut bytes = vec![0; self.page_bytes()];
@@ -150,6 +149,7 @@ impl Base {
             return Ok(false);
         }
         let ending = Ending { pages: flush.pages, has_first: flush.older.contains_key(&1) };
-        self.end(written.map(|()| ending), check_size).map(|()| true)
+        // These pages are applied. Even if no checkpoint fits now, a backup and the mark need them.
+        self.end(written.map(|()| ending), &|_| Ok(())).map(|()| true)
     }
 }

@@ -16,7 +16,7 @@ use super::run::slices::Slices;
 use super::state_machine::StateMachine;
 use super::write::base::Changed;
 use super::write::holding::Flush;
-use crate::os::{self, Aside};
+use crate::os::{self, Aside, Assistant};
 use crate::storage::durable;
 
 /// A slice writes at least this many pages for each one that entries have changed since the last
@@ -62,6 +62,7 @@ pub(super) struct WriteBack {
     ended: Option<Result<Checkpoint, Fault>>,
     /// Set after a failed checkpoint, whose mark may have to be written before the next transaction.
     pub(super) owed: Option<Standing>,
+    assistant: Assistant,
 }
 
 enum Stage {
@@ -171,8 +172,7 @@ impl StateMachine {
         self.settle()?;
         self.retry_checkpoint()?;
         let Some(mut flush) = self.base.begin_flush()? else { return Ok(()) };
-        let check_size = self.growth_check();
-        self.base.flush_some(&mut flush, usize::MAX, &check_size).map(drop)
+        self.base.flush_some(&mut flush, usize::MAX).map(drop)
     }
 
     /// Like `checkpoint`. Calls `on_marked` before the main file grows, once the log is not needed.
@@ -236,8 +236,8 @@ impl StateMachine {
     ) -> Result<Option<Stage>, Fault> {
         Ok(match stage {
             Stage::Flushing(mut flush, goal) => {
-                let (pages, check_size) = (pages.max(FLUSHED_PAGES_MIN), self.growth_check());
-                let write = |flush| self.base.flush_some(flush, pages, &check_size);
+                let pages = pages.max(FLUSHED_PAGES_MIN);
+                let write = |flush| self.base.flush_some(flush, pages);
                 if !flush.as_mut().map_or(Ok(true), write)? {
                     return Ok(Some(Stage::Flushing(flush, goal)));
                 }
@@ -274,10 +274,10 @@ impl StateMachine {
     }
 
     /// Syncs the WAL and marks it. Freeing the flushed pages takes a while too.
-    fn mark_aside(&self, standing: &Standing, flushed: Option<Flush>) -> Result<Stage, Fault> {
+    fn mark_aside(&mut self, standing: &Standing, flushed: Option<Flush>) -> Result<Stage, Fault> {
         let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
-        Ok(Stage::Marking(Aside::start("checkpoint", move || {
+        Ok(Stage::Marking(self.write_back.assistant.start("checkpoint", move || {
             drop(flushed);
             let read_main = |at, bytes: &mut [u8]| stored.main().read_exact_at(bytes, at).is_ok();
             let draining = durable::sync_gently(stored.wal())
@@ -289,14 +289,14 @@ impl StateMachine {
 
     /// Syncs the main file, and marks it if it is whole.
     fn sync_aside(
-        &self,
+        &mut self,
         standing: &Standing,
         draining: Draining,
         copied: rusqlite::Result<u32>,
     ) -> Stage {
         let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
         let stored = self.base.cache.version().stored;
-        Stage::Syncing(Aside::start("checkpoint", move || {
+        Stage::Syncing(self.write_back.assistant.start("checkpoint", move || {
             let done = durable::sync_gently(stored.main())
                 .map_err(CheckpointError::Sync)
                 .and_then(|()| marked.end(&standing, &draining, copied));

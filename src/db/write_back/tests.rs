@@ -224,6 +224,19 @@ fn a_snapshot_has_what_only_the_cache_had() {
     assert_eq!(snapshot.read(|read| Ok(content(read))).unwrap(), world.expected());
 }
 
+#[test]
+fn the_cache_is_flushed_although_no_checkpoint_fits() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut world = World::new(folder.path(), 64 << 20);
+    world.run("INSERT INTO t(a, b) VALUES(1, zeroblob(3000000))");
+    assert!(world.machine.wal_file_bytes() >= world.machine.cached_bytes().max(3_000_000));
+    let (now, wall_clock) = (os::now(), os::wall_clock());
+    os::simulated::set(Some(os::simulated::Machine { now, wall_clock, free_bytes: 0 }));
+    let flushed = world.machine.trim_wal();
+    os::simulated::set(None);
+    assert_eq!((flushed, content(&of_files(&world.machine))), (Ok(()), world.expected()));
+}
+
 /// An operator's `sqlite3` may do this to the running node's file.
 #[test]
 fn reads_survive_a_checkpoint_by_another_program() {

@@ -26,7 +26,8 @@ const LOG_BYTES_AT_ONCE: u64 = 128 << 20;
 /// Total apply time that triggers an immediate checkpoint, because a restart spends it again.
 const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
 
-/// Size above which a checkpoint truncates the WAL file. Steady writes reuse a smaller one.
+/// Size above which a checkpoint truncates the WAL file. Steady writes reuse a smaller one,
+/// unless it is larger than the free space.
 const WAL_FILE_BYTES_MAX: u64 = 2 * WAL_BYTES_AT_ONCE;
 
 /// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
@@ -338,7 +339,8 @@ impl Writer {
         }
         stats::set_duration(Stat::SnapshotDuration, os::since(began));
         self.troubles = 0;
-        if self.machine.wal_file_bytes() > WAL_FILE_BYTES_MAX {
+        let free_bytes = self.board.writer.room().free_bytes.max(2 * SMALL_BYTES);
+        if self.machine.wal_file_bytes() > WAL_FILE_BYTES_MAX.min(free_bytes) {
             self.machine.shrink_wal()?;
         }
         Ok(checkpoint.complete)
