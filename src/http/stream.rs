@@ -147,6 +147,7 @@ impl Stream {
     /// Resets the slow-client timers for a new response.
     pub(super) fn begin_reply(&mut self) {
         self.pace.begin();
+        self.eager.note_request();
     }
 
     /// Sends all of `parts`, in one write if possible. Fails with `TimedOut` if the client is too

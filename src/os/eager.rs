@@ -3,10 +3,12 @@
 //! Waking a thread on an idle core takes as long as a small request. A lone client that sends one
 //! request after the other pays that several times for each. So a thread polls first if its last
 //! wait was short. A pause in the work thus costs one moment of polling, and an idle node nothing.
+//! Several clients keep the cores awake and need them, so nobody polls then.
 
 use std::io::{self, Read as _};
 use std::net::TcpStream;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
@@ -20,6 +22,10 @@ const POLL_MAX: Duration = Duration::from_micros(150);
 static HAS_CORES: LazyLock<bool> =
     LazyLock::new(|| std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1));
 
+/// The address of the waiter that got the last request, and whether it got the one before too.
+static LAST_CLIENT: AtomicUsize = AtomicUsize::new(0);
+static IS_ALONE: AtomicBool = AtomicBool::new(false);
+
 /// One place at which a thread waits again and again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Eager {
@@ -27,6 +33,12 @@ pub(crate) struct Eager {
 }
 
 impl Eager {
+    /// Records that a request has come to the connection that waits here.
+    pub(crate) fn note_request(&self) {
+        let own = std::ptr::from_ref(self).addr();
+        IS_ALONE.store(LAST_CLIENT.swap(own, Ordering::Relaxed) == own, Ordering::Relaxed);
+    }
+
     /// Reads like `Read::read`.
     pub(crate) fn read(&mut self, socket: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
         let poll = |into: &mut [u8]| match recv(socket, into, RecvFlags::DONTWAIT) {
@@ -53,7 +65,8 @@ impl Eager {
         sleep: impl FnOnce(&mut S) -> T,
     ) -> T {
         let began = Instant::now();
-        while self.was_short && *HAS_CORES && began.elapsed() < POLL_MAX {
+        let polls = self.was_short && IS_ALONE.load(Ordering::Relaxed) && *HAS_CORES;
+        while polls && began.elapsed() < POLL_MAX {
             if let Some(found) = poll(state) {
                 return found;
             }

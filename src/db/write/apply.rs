@@ -26,7 +26,7 @@ use crate::memory;
 use crate::raft::EntryId;
 
 /// A request that changes this many rows is sweeping. Ordinary transactions stay below it.
-const SWEEPING_ROWS: u64 = 100;
+pub(super) const SWEEPING_ROWS: u64 = 100;
 
 /// The same for the rows that one UPDATE or DELETE names, because those are the usual mistakes.
 const SWEEPING_ROWS_AT_ONCE: u64 = 5;

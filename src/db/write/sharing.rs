@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::apply::{Applied, Applier, Committed, Request, Task, has_failed};
+use super::apply::{Applied, Applier, Committed, Request, SWEEPING_ROWS, Task, has_failed};
 use crate::command::{Batch, Statement};
 use crate::db::run::execute::Stop;
 use crate::db::run::fault::Fault;
@@ -62,7 +62,9 @@ impl Applier {
             && !guard.has_virtual_tables()
             && match request {
                 Request::Batch(Task { batch, .. }) => {
-                    !(batch.transaction && guard.is_legacy())
+                    // A long transaction is sweeping, and would only delay those behind it.
+                    let is_long = batch.statements.len() as u64 >= SWEEPING_ROWS;
+                    !(batch.transaction && (is_long || guard.is_legacy()))
                         && batch.statements.iter().all(is_plain)
                 }
                 Request::Call(_, call) => {

@@ -14,6 +14,9 @@ use crate::os;
 /// Fewer callers are answered sooner by the writer itself.
 const CALLERS_MIN: usize = 8;
 
+/// With smaller changes for each caller, the cores are the limit and not the writer.
+const BYTES_PER_CALLER_MIN: usize = 512;
+
 /// The queue of the thread, which ends with it. Each caller has at most one request in it.
 pub(super) struct Answers(Option<Sender<(Runs, Answer)>>);
 
@@ -26,10 +29,11 @@ impl Answers {
         Self((may_wait && os::spawn("answers", answer).is_ok()).then_some(queue))
     }
 
-    pub(super) fn give(&self, waiting: Waiting, answer: Answer) {
+    /// Answers the callers of an entry of so many bytes.
+    pub(super) fn give(&self, waiting: Waiting, answer: Answer, bytes: usize) {
         match (&self.0, waiting) {
             (Some(queue), Waiting { reply: Reply::Each(mut runs), staged: None, .. })
-                if runs.ran.len() >= CALLERS_MIN =>
+                if (CALLERS_MIN..=bytes / BYTES_PER_CALLER_MIN).contains(&runs.ran.len()) =>
             {
                 runs.under_way = None;
                 if let Err(SendError((runs, answer))) = queue.send((runs, answer)) {

@@ -345,7 +345,8 @@ impl Writer {
     pub(super) fn answer(&self, new: NewEntry, outcomes: Vec<Outcome>) {
         new.end_in_flight(&self.board);
         if let Some(waiting) = new.waiting {
-            self.answers.give(waiting, Answer { index: new.entry.id.index, outcomes });
+            let answer = Answer { index: new.entry.id.index, outcomes };
+            self.answers.give(waiting, answer, new.entry.body.len());
         }
     }
 
