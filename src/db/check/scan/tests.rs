@@ -185,7 +185,7 @@ fn compare(files: usize, times: usize) {
                 (Some(_), Err(LoadError::Damaged(_))) => worse += 1,
                 // The integrity check does not compare the rows of the schema with their SQL.
                 (None, Err(LoadError::Damaged(how))) if how.contains("of sqlite_schema") => {
-                    worse += 1
+                    worse += 1;
                 }
                 (Some(_), Ok(Some(_))) => {
                     of_indexes += 1;
