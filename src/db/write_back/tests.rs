@@ -110,7 +110,8 @@ fn open(folder: &Path, memory_bytes: usize) -> StateMachine {
 
 fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
     let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
-    let memory_bytes = if seed.is_multiple_of(2) { 1 << 20 } else { 64 << 20 };
+    // Of 8 MiB, only one is for pages. Other tests in this process draw from the same count.
+    let memory_bytes = if seed.is_multiple_of(2) { 8 << 20 } else { 64 << 20 };
     let mut world = World::new(folder.path(), memory_bytes);
     let mut reader = world.machine.readers.connect();
     let mut old_reads: Vec<(Connection, Content)> = Vec::new();
