@@ -21,7 +21,7 @@ const ENTRY_BYTES: usize = 192;
 /// cache of pages of the usual size.
 const ENTRIES_BYTES_MAX: usize = 8 << 20;
 
-/// The file is cut once this much at its end is free. Steady writes use less again and again.
+/// The file is cut once this much at its end is free. Steady writes soon reuse a smaller part.
 const UNUSED_BYTES_MAX: u64 = 64 << 20;
 
 /// The memory of all pages. Old reads keep theirs after a database is replaced, so it is one count.

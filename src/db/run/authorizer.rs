@@ -81,7 +81,7 @@ pub(in crate::db) struct Guard {
     reshaped: AtomicBool,
     analyzed: AtomicBool,
     unparsed: AtomicBool,
-    /// Once that is known, it holds: SQLite writes exact names.
+    /// Whether the names in the schema were found exact. They stay so, because SQLite writes the rest.
     has_exact_names: AtomicBool,
     concern: Mutex<Option<Concern>>,
     /// The values of the [`Use::Layout`] pragmas that wait for a VACUUM.
@@ -206,14 +206,14 @@ impl Guard {
         self.trusting(|| connection.execute_batch("PRAGMA writable_schema=RESET"))
     }
 
-    /// Fails with the reason if DROP or ALTER would miss a row of the schema.
-    pub(super) fn check_names(&self, connection: &Connection) -> Result<(), String> {
+    /// Describes a row of the schema that DROP or ALTER would miss, if there is one.
+    pub(super) fn inexact_name(&self, connection: &Connection) -> Option<String> {
         if self.is_legacy() || self.has_exact_names.load(Ordering::Relaxed) {
-            return Ok(());
+            return None;
         }
         let checked = self.trusting(|| check::schema::check(connection));
         self.has_exact_names.store(matches!(checked, Ok(None)), Ordering::Relaxed);
-        checked.unwrap_or_default().map_or(Ok(()), Err)
+        checked.unwrap_or_default()
     }
 
     pub(in crate::db) fn has_virtual_tables(&self) -> bool {

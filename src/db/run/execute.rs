@@ -244,8 +244,11 @@ impl Run<'_> {
         if self.access == Access::Read && !reads_only(compiled, sql) {
             return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
         }
-        if self.access == Access::Write && scan::begins_with(sql, &["DROP", "ALTER"]) {
-            self.guard.check_names(self.connection).map_err(Stop::Failed)?;
+        if self.access == Access::Write
+            && scan::begins_with(sql, &["DROP", "ALTER"])
+            && let Some(why) = self.guard.inexact_name(self.connection)
+        {
+            return Err(Stop::Failed(why));
         }
         let bound =
             if self.is_exact { values.bind_exactly(compiled) } else { values.bind(compiled) };

@@ -81,7 +81,7 @@ struct Pace {
 }
 
 impl Pace {
-    /// Both grow without bound as the cache's room shrinks, so the room hardly ever runs out.
+    /// The fuller the cache is, the larger are the slices and the longer the pauses.
     fn of(changed: usize, cached: usize, cached_max: usize) -> Self {
         let urge = (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
         let brakes = changed.saturating_mul((urge - PAGES_PER_CHANGED).saturating_pow(2));
