@@ -51,6 +51,7 @@
 //! | `places` | where backups go: a folder, a command, S3, Google Cloud Storage |
 //! | [`backup`] | scheduled backups, and restore at the first start |
 //! | `archive` | the log between the backups, from which any moment can be restored |
+//! | `encrypt` | encrypts backups in the age format |
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
 //! | `memory` | the memory budget, and who waits for it |
@@ -95,6 +96,7 @@ pub mod config;
 pub mod db;
 mod discovery;
 pub mod duration;
+mod encrypt;
 mod extensions;
 mod fields;
 #[cfg(any(test, fuzzing))]

@@ -70,6 +70,12 @@ pub(crate) trait Place: Send + Sync {
         Ok(bytes)
     }
 
+    /// Lists the files whose names begin with `prefix` and have no `/` behind it, in any order.
+    /// `None` if the place has no way to list. A folder that does not exist has no files.
+    fn list(&self, _prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
+        Ok(None)
+    }
+
     /// Creates or replaces a file. On success it is complete and as durable as the place allows.
     /// A failure leaves no partial file under its name.
     fn put(&self, put: Put<'_>) -> Result<(), PlaceError>;
@@ -122,6 +128,15 @@ pub(crate) struct Metadata {
     pub(super) crc32c: Option<u32>,
 }
 
+/// A file in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Listed {
+    /// The whole name, as [`Place::get`] takes it.
+    pub(crate) name: String,
+    /// When the place received the file, by its own clock, in milliseconds since 1970.
+    pub(crate) stored_at: Option<i64>,
+}
+
 /// One file to store.
 pub(crate) struct Put<'a> {
     pub(crate) name: &'a str,
@@ -141,6 +156,9 @@ pub(crate) enum Content<'a> {
     Catalogue,
     /// A file of the archive. Its name begins with the archive's folder.
     Log,
+    /// A file in a subfolder, like `Log`. The write fails with [`PlaceError::Changed`] if the name
+    /// is taken, as far as the place can tell.
+    Appended,
 }
 
 /// Describes a copy to store.

@@ -20,6 +20,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("outbound", &["os", "proxy", "tls"]),
     ("db", &["command", "memory", "raft", "stats", "storage", "text", "os"]),
     ("stop", &[]),
+    ("encrypt", &["text"]),
     (
         "places",
         &[
@@ -30,15 +31,15 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "archive",
         &[
-            "command", "db", "duration", "fields", "memory", "node", "os", "places", "raft",
-            "stats", "stop", "storage", "text",
+            "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "places",
+            "raft", "stats", "stop", "storage", "text",
         ],
     ),
     (
         "backup",
         &[
-            "archive", "db", "duration", "fields", "memory", "node", "os", "places", "stats",
-            "stop", "storage", "text",
+            "archive", "db", "duration", "encrypt", "fields", "memory", "node", "os", "outbound",
+            "places", "proxy", "tls", "stats", "stop", "storage", "text",
         ],
     ),
     ("http", &["os", "tls"]),
@@ -76,9 +77,11 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "api",
             "archive",
             "auth",
+            "backup",
             "command",
             "db",
             "duration",
+            "encrypt",
             "extensions",
             "manual",
             "memory",
@@ -117,6 +120,7 @@ pub(super) const FENCES: [(&str, &[&str]); 15] = [
         "ureq",
         &[
             "api/forward/",
+            "backup/heartbeat.rs",
             "cdc/",
             "client/connection/",
             "otlp/",
@@ -163,6 +167,7 @@ pub(super) const UNSAFE: &[&str] = &[
 
 /// The allowed dependencies. Listing them here makes each addition a deliberate decision.
 pub(super) const DEPENDENCIES: &[&str] = &[
+    "age",
     "argon2",
     "base64",
     "bcrypt",

@@ -295,7 +295,7 @@ impl Place for Folder {
                 Ok(())
             }
             Content::Catalogue => self.replace(self.unfinished(name), put),
-            Content::Log => self.put_log(put).map_err(|error| {
+            Content::Log | Content::Appended => self.put_log(put).map_err(|error| {
                 PlaceError::Temporary(format!("cannot store {}: {error}", self.locate(name)))
             }),
         }

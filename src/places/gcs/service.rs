@@ -80,7 +80,7 @@ impl Place for Client {
                 let body = whole_document(source, may_replace)?;
                 Upload::new(self, key, asked, "application/json").run(&mut body.as_slice())
             }
-            Content::Log => {
+            Content::Log | Content::Appended => {
                 Upload::new(self, key, asked, BINARY).run(&mut Guarded { source, may_replace })
             }
         }?)

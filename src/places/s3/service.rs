@@ -59,7 +59,7 @@ impl Place for Client {
                 let headers = &[("content-type", "application/json")];
                 self.send(&Call { headers, body, ..Call::new(asked, Method::Put, Some(key)) })?;
             }
-            Content::Log => {
+            Content::Log | Content::Appended => {
                 let object = Object { key, headers: &[], condition: None, bytes: None };
                 Upload { client: self, object, asked }.run(&mut Guarded { source, may_replace })?;
             }

@@ -1,0 +1,189 @@
+//! Reads and makes keys. Files of keys have age's format: a key on each line, and `#` comments.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use age::secrecy::ExposeSecret as _;
+use age::{pq, x25519};
+
+use crate::text;
+
+const PUBLIC_PREFIX: &str = "age1";
+const POST_QUANTUM_PREFIX: &str = "age1pq1";
+const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
+
+/// This many characters tell an owner's keys apart. They are too few to encrypt with.
+const SHORT_LENGTH: usize = 14;
+
+/// Why keys cannot be used. No message repeats a secret key.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error("cannot read the keys in {}: {error}", path.display())]
+    Unreadable { path: PathBuf, error: io::Error },
+    #[error("there is no recipient: give a public key, which quorlite keygen prints")]
+    NoRecipient,
+    #[error(
+        "{0} is no public key of age, or has a typing error. Give a whole key that begins with \
+         age1, as quorlite keygen prints it"
+    )]
+    BadRecipient(String),
+    #[error(
+        "a secret key is given as a recipient. Give its public key, which begins with age1 and \
+         stands in the same file"
+    )]
+    SecretAsRecipient,
+    #[error(
+        "post-quantum recipients (age1pq1) and others cannot be mixed, because the weaker key \
+         would open the file. Use one kind"
+    )]
+    Mixed,
+    #[error("a secret key is given in place of a file. Save it in a file, and name that")]
+    SecretAsPath,
+    #[error(
+        "{} holds no secret key. Name the file that quorlite keygen or age-keygen wrote, with a \
+         line that begins with {SECRET_PREFIX}. If a passphrase protects it, open it with age -d",
+        .0.display()
+    )]
+    NoIdentity(PathBuf),
+    #[error(
+        "the secret key on line {line} of {} is cut short or has a typing error. Take another \
+         copy of it",
+        path.display()
+    )]
+    BadIdentity { path: PathBuf, line: usize },
+}
+
+/// The public keys that a file is encrypted to. There is at least one.
+#[derive(Clone)]
+pub(crate) struct Recipients(pub(super) Arc<[Key<dyn age::Recipient + Send + Sync>]>);
+
+/// The secret keys that are tried on a file. The default has none.
+#[derive(Clone, Default)]
+pub(crate) struct Identities(pub(super) Arc<[Key<dyn age::Identity + Send + Sync>]>);
+
+pub(super) struct Key<K: ?Sized> {
+    public: String,
+    pub(super) key: Box<K>,
+}
+
+impl Recipients {
+    /// Each of `given` is a public key, or the path of a file of them.
+    pub(crate) fn read(given: &[String]) -> Result<Self, KeyError> {
+        let mut keys = Vec::new();
+        for one in given.iter().map(|one| one.trim()) {
+            let is_key =
+                [PUBLIC_PREFIX, SECRET_PREFIX, "ssh-"].iter().any(|it| one.starts_with(it));
+            if one.is_empty() || (is_key && !Path::new(one).is_file()) {
+                keys.push(recipient(one, || format!("\"{one}\""))?);
+                continue;
+            }
+            for (number, line) in lines(&read(Path::new(one))?) {
+                keys.push(recipient(line, || format!("line {number} of {one}"))?);
+            }
+        }
+        keys.sort_by(|one, other| one.public.cmp(&other.public));
+        keys.dedup_by(|one, other| one.public == other.public);
+        let is_strong = |key: &Key<_>| key.public.starts_with(POST_QUANTUM_PREFIX);
+        let first = keys.first().map(is_strong).ok_or(KeyError::NoRecipient)?;
+        if keys.iter().any(|key| is_strong(key) != first) {
+            return Err(KeyError::Mixed);
+        }
+        Ok(Self(keys.into()))
+    }
+
+    /// The beginning of each key, sorted. It may be stored beside the files.
+    pub(crate) fn short_names(&self) -> Vec<String> {
+        self.0.iter().map(|key| key.public.chars().take(SHORT_LENGTH).collect()).collect()
+    }
+}
+
+impl Identities {
+    /// Reads the secret keys of all these files.
+    pub(crate) fn read(paths: &[impl AsRef<Path>]) -> Result<Self, KeyError> {
+        let mut keys = Vec::new();
+        for path in paths.iter().map(AsRef::as_ref) {
+            if path.to_string_lossy().contains(SECRET_PREFIX) {
+                return Err(KeyError::SecretAsPath);
+            }
+            let text = read(path).map_err(|error| match error {
+                KeyError::Unreadable { path, error }
+                    if error.kind() == io::ErrorKind::InvalidData =>
+                {
+                    KeyError::NoIdentity(path)
+                }
+                error => error,
+            })?;
+            let before = keys.len();
+            for (line, key) in lines(&text).filter(|(_, key)| key.starts_with(SECRET_PREFIX)) {
+                let bad = || KeyError::BadIdentity { path: path.to_owned(), line };
+                keys.push(identity(key).ok_or_else(bad)?);
+            }
+            if keys.len() == before {
+                return Err(KeyError::NoIdentity(path.to_owned()));
+            }
+        }
+        Ok(Self(keys.into()))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether one of these keys opens what is encrypted to `recipients`.
+    pub(crate) fn belong_to(&self, recipients: &Recipients) -> bool {
+        self.0.iter().any(|own| recipients.0.iter().any(|other| other.public == own.public))
+    }
+}
+
+/// A new pair of keys.
+pub(crate) struct Generated {
+    pub(crate) public: String,
+    pub(crate) secret: String,
+}
+
+/// Makes a pair of keys. A post-quantum one needs version 1.3 of the program `age`.
+#[expect(deprecated, reason = "the age of most distributions opens only these keys")]
+pub(crate) fn generate(is_post_quantum: bool) -> Generated {
+    let (public, secret) = if is_post_quantum {
+        let key = pq::Identity::generate();
+        (key.to_public().to_string(), key.to_string())
+    } else {
+        let key = x25519::Identity::generate();
+        (key.to_public().to_string(), key.to_string())
+    };
+    Generated { public, secret: secret.expose_secret().to_owned() }
+}
+
+fn read(path: &Path) -> Result<String, KeyError> {
+    text::read(path).map_err(|error| KeyError::Unreadable { path: path.to_owned(), error })
+}
+
+/// The lines that hold a key, with their numbers.
+fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    (1..).zip(text.lines().map(str::trim)).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
+}
+
+#[expect(deprecated, reason = "the age of most distributions knows only X25519")]
+fn recipient(
+    text: &str,
+    name: impl FnOnce() -> String,
+) -> Result<Key<dyn age::Recipient + Send + Sync>, KeyError> {
+    if text.starts_with(SECRET_PREFIX) {
+        Err(KeyError::SecretAsRecipient)
+    } else if let Ok(key) = text.parse::<x25519::Recipient>() {
+        Ok(Key { public: key.to_string(), key: Box::new(key) })
+    } else if let Ok(key) = text.parse::<pq::Recipient>() {
+        Ok(Key { public: key.to_string(), key: Box::new(key) })
+    } else {
+        Err(KeyError::BadRecipient(name()))
+    }
+}
+
+fn identity(text: &str) -> Option<Key<dyn age::Identity + Send + Sync>> {
+    if let Ok(key) = text.parse::<x25519::Identity>() {
+        return Some(Key { public: key.to_public().to_string(), key: Box::new(key) });
+    }
+    let key = text.parse::<pq::Identity>().ok()?;
+    Some(Key { public: key.to_public().to_string(), key: Box::new(key) })
+}

@@ -1,0 +1,17 @@
+//! Encryption of backups in the age format, which the program `age` opens too.
+//!
+//! A *recipient* is a public key, and an *identity* is the secret key that belongs to it. All
+//! cryptography is the crate `age`'s.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `keys` | reading and making keys |
+//! | `stream` | encrypting and decrypting streams |
+
+mod keys;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use keys::{Identities, KeyError, Recipients, generate};
+pub(crate) use stream::{OpenError, START_BYTES, is_encrypted};

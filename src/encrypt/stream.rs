@@ -1,0 +1,220 @@
+//! Encrypts and decrypts streams, a chunk of 64 KiB at a time.
+
+use std::io::{self, BufRead as _, BufReader, Chain, Cursor, Read, Write};
+
+use age::stream::{StreamReader, StreamWriter};
+use age::{DecryptError, Decryptor, Encryptor};
+use crossbeam_channel::{Receiver, Sender, unbounded};
+
+use super::keys::{Identities, Recipients};
+
+const MAGIC: &[u8] = b"age-encryption.org/";
+const ARMOR: &[u8] = b"-----BEGIN AGE ";
+
+/// [`is_encrypted`] needs this much of a file.
+pub(crate) const START_BYTES: usize = MAGIC.len();
+
+/// The size of age's chunks.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The header is held in memory. This is room for 600 post-quantum recipients.
+const HEADER_BYTES_MAX: u64 = 1 << 20;
+
+/// Whether a file that begins with these bytes is in the age format.
+pub(crate) fn is_encrypted(start: &[u8]) -> bool {
+    start.starts_with(MAGIC) || start.starts_with(ARMOR)
+}
+
+/// Why an encrypted file does not open. The words follow its name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("is encrypted. Name the file of its secret key with --identity")]
+    NoIdentity,
+    #[error(
+        "is encrypted to another key. Name the file of that key with --identity. One file can \
+         hold old and new keys"
+    )]
+    WrongIdentity,
+    #[error("is encrypted with a passphrase, or as text. Open it with age -d first")]
+    Foreign,
+    #[error("is encrypted, and is damaged or cut short")]
+    Damaged,
+    #[error("cannot be read: {0}")]
+    Unreadable(io::Error),
+}
+
+impl OpenError {
+    /// Whether an error of a decrypted stream means damage, and not a failure of its source.
+    pub(crate) fn is_damage(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|inner| inner.is::<Damage>())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the encrypted file is damaged or cut short")]
+struct Damage;
+
+impl Recipients {
+    /// Encrypts what is written to the result. Without its `finish`, the file does not open.
+    pub(crate) fn encrypt_into<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
+        let keys = self.0.iter().map(|it| &*it.key as &dyn age::Recipient);
+        let unusable = |_| io::Error::other("cannot encrypt to these recipients: make new keys");
+        Encryptor::with_recipients(keys).map_err(unusable)?.wrap_output(output)
+    }
+
+    /// Returns `source` encrypted.
+    pub(crate) fn encrypt<R: Read>(&self, source: R) -> io::Result<Encrypted<R>> {
+        let (sender, chunks) = unbounded();
+        let writer = Some(self.encrypt_into(Chunks(sender))?);
+        Ok(Encrypted { source, clear: Vec::new(), writer, chunks, chunk: Cursor::default() })
+    }
+}
+
+/// Takes the output of the crate, which encrypts only into a writer that it owns.
+struct Chunks(Sender<Vec<u8>>);
+
+impl Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(bytes.to_vec()).map_err(io::Error::other)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+pub(crate) struct Encrypted<R> {
+    source: R,
+    clear: Vec<u8>,
+    /// `None` after the end of the source.
+    writer: Option<StreamWriter<Chunks>>,
+    chunks: Receiver<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
+}
+
+impl<R: Read> Read for Encrypted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.fill_buf()?.is_empty() {
+            if let Ok(chunk) = self.chunks.try_recv() {
+                self.chunk = Cursor::new(chunk);
+                continue;
+            }
+            let Some(writer) = &mut self.writer else { break };
+            self.clear.resize(CHUNK_BYTES, 0);
+            match self.source.read(&mut self.clear)? {
+                0 => drop(self.writer.take().map(StreamWriter::finish).transpose()?),
+                count => writer.write_all(&self.clear[..count])?,
+            }
+        }
+        self.chunk.read(buffer)
+    }
+}
+
+/// A stream whose first bytes were read, and put back.
+type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
+
+/// The clear content of a file.
+pub(crate) enum Opened<R> {
+    Clear(Peeked<R>),
+    /// `None` after damage, which the crate would report only once.
+    Encrypted(Option<Box<StreamReader<Marked<Peeked<BufReader<R>>>>>>),
+}
+
+impl Identities {
+    /// Decrypts `source` if it is encrypted, and passes it on otherwise. No changed byte is ever
+    /// returned, but damage shows only when it is reached: see [`OpenError::is_damage`].
+    pub(crate) fn open<R: Read>(&self, mut source: R) -> Result<Opened<R>, OpenError> {
+        let mut head = Vec::new();
+        let start = source.by_ref().take(START_BYTES as u64).read_to_end(&mut head);
+        start.map_err(OpenError::Unreadable)?;
+        if head.starts_with(ARMOR) {
+            return Err(OpenError::Foreign);
+        }
+        if !is_encrypted(&head) {
+            return Ok(Opened::Clear(Cursor::new(head).chain(source)));
+        }
+        let mut rest = BufReader::new(source).take(HEADER_BYTES_MAX);
+        let mut line = 0;
+        while !head[line..].starts_with(b"---") {
+            line = head.len();
+            if rest.read_until(b'\n', &mut head).map_err(OpenError::Unreadable)? == 0 {
+                return Err(OpenError::Damaged);
+            }
+        }
+        let source = Marked(Cursor::new(head).chain(rest.into_inner()));
+        let file = Decryptor::new_buffered(source).map_err(|error| self.explain(error))?;
+        if file.is_scrypt() {
+            return Err(OpenError::Foreign);
+        }
+        let keys = self.0.iter().map(|it| &*it.key as &dyn age::Identity);
+        let clear = file.decrypt(keys).map_err(|error| self.explain(error))?;
+        Ok(Opened::Encrypted(Some(Box::new(clear))))
+    }
+
+    fn explain(&self, error: DecryptError) -> OpenError {
+        match error {
+            DecryptError::NoMatchingKeys if self.is_empty() => OpenError::NoIdentity,
+            DecryptError::NoMatchingKeys => OpenError::WrongIdentity,
+            DecryptError::Io(error) => {
+                of_source(error).map_or(OpenError::Damaged, OpenError::Unreadable)
+            }
+            _ => OpenError::Damaged,
+        }
+    }
+}
+
+impl<R> Opened<R> {
+    pub(crate) const fn is_encrypted(&self) -> bool {
+        matches!(self, Self::Encrypted(_))
+    }
+}
+
+impl<R: Read> Read for Opened<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let damage = || io::Error::new(io::ErrorKind::InvalidData, Damage);
+        match self {
+            Self::Clear(source) => source.read(buffer),
+            Self::Encrypted(reader) => {
+                let read = reader.as_mut().ok_or_else(damage)?.read(buffer);
+                read.map_err(|error| {
+                    of_source(error).unwrap_or_else(|| {
+                        *reader = None;
+                        damage()
+                    })
+                })
+            }
+        }
+    }
+}
+
+/// Marks the errors of a source, so that a broken connection is not taken for damage.
+pub(crate) struct Marked<R>(R);
+
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct OfSource(io::Error);
+
+fn mark(error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), OfSource(error))
+}
+
+fn of_source(error: io::Error) -> Option<io::Error> {
+    error.downcast::<OfSource>().ok().map(|marked| marked.0)
+}
+
+impl<R: Read> Read for Marked<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(mark)
+    }
+}
+
+impl<R: io::BufRead> io::BufRead for Marked<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        self.0.fill_buf().map_err(mark)
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.0.consume(count);
+    }
+}

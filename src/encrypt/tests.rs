@@ -1,0 +1,100 @@
+use std::fs;
+use std::io::{self, Read};
+
+use super::*;
+
+fn pair(is_post_quantum: bool) -> (Recipients, Identities) {
+    let keys = generate(is_post_quantum);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, format!("\u{feff}# a comment\r\n\r\n {}\r\n", keys.secret)).unwrap();
+    (Recipients::read(&[keys.public]).unwrap(), Identities::read(&[file]).unwrap())
+}
+
+fn encrypted(recipients: &Recipients, clear: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    recipients.encrypt(clear).unwrap().read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+fn opened(identities: &Identities, source: impl Read) -> Result<Vec<u8>, OpenError> {
+    let mut clear = Vec::new();
+    match identities.open(source)?.read_to_end(&mut clear) {
+        Ok(_) => Ok(clear),
+        Err(error) if OpenError::is_damage(&error) => Err(OpenError::Damaged),
+        Err(error) => Err(OpenError::Unreadable(error)),
+    }
+}
+
+#[test]
+fn every_length_comes_back_with_both_kinds_of_keys() {
+    for (recipients, identities) in [pair(false), pair(true)] {
+        assert!(identities.belong_to(&recipients));
+        for length in [0, 1, 65_535, 65_536, 65_537, 131_072, 200_000] {
+            let clear: Vec<u8> = (0..=250).cycle().take(length).collect();
+            let bytes = encrypted(&recipients, &clear);
+            assert!(is_encrypted(&bytes));
+            assert_eq!(opened(&identities, &bytes[..]).unwrap(), clear);
+            assert_eq!(opened(&identities, &clear[..]).unwrap(), clear);
+        }
+    }
+}
+
+#[test]
+fn no_cut_and_no_changed_bit_passes() {
+    let (recipients, identities) = pair(false);
+    let bytes = encrypted(&recipients, &vec![7; 70_000]);
+    let end_of_chunk = bytes.len() - (70_000 - 65_536) - 16;
+    for at in (START_BYTES..400).chain([end_of_chunk, bytes.len() - 1]) {
+        assert!(matches!(opened(&identities, &bytes[..at]), Err(OpenError::Damaged)), "{at}");
+        let mut changed = bytes.clone();
+        changed[at] ^= 1;
+        let result = opened(&identities, &changed[..]);
+        assert!(matches!(result, Err(OpenError::Damaged | OpenError::WrongIdentity)), "{at}");
+    }
+}
+
+#[test]
+fn a_failing_source_is_no_damage() {
+    struct Broken;
+    impl Read for Broken {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        }
+    }
+    let (recipients, identities) = pair(false);
+    let bytes = encrypted(&recipients, &[7; 2000]);
+    for at in 0..600 {
+        let result = opened(&identities, bytes[..at].chain(Broken));
+        assert!(matches!(result, Err(OpenError::Unreadable(_))), "{at}");
+    }
+}
+
+#[test]
+fn a_missing_key_and_a_wrong_one_are_told_apart() {
+    let ((recipients, _), (_, other)) = (pair(false), pair(false));
+    let bytes = encrypted(&recipients, b"secret");
+    assert!(!other.belong_to(&recipients));
+    assert!(matches!(opened(&other, &bytes[..]), Err(OpenError::WrongIdentity)));
+    assert!(matches!(opened(&Identities::default(), &bytes[..]), Err(OpenError::NoIdentity)));
+}
+
+#[test]
+fn bad_keys_are_refused_without_showing_a_secret() {
+    let keys = generate(false);
+    let refusal = |given: &[&str]| {
+        let given: Vec<String> = given.iter().map(|&one| one.to_owned()).collect();
+        Recipients::read(&given).err().unwrap()
+    };
+    assert!(matches!(refusal(&[]), KeyError::NoRecipient));
+    assert!(matches!(refusal(&[""]), KeyError::BadRecipient(_)));
+    assert!(matches!(refusal(&[&keys.public[..40]]), KeyError::BadRecipient(_)));
+    assert!(matches!(refusal(&[&keys.secret]), KeyError::SecretAsRecipient));
+    assert!(matches!(refusal(&[&keys.public, &generate(true).public]), KeyError::Mixed));
+    assert!(matches!(refusal(&["/no/such/file"]), KeyError::Unreadable { .. }));
+    assert!(matches!(Identities::read(&[&keys.secret]), Err(KeyError::SecretAsPath)));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, &keys.public).unwrap();
+    assert!(matches!(Identities::read(&[&file]), Err(KeyError::NoIdentity(_))));
+    fs::write(&file, format!("#\n{}", &keys.secret[..50])).unwrap();
+    assert!(matches!(Identities::read(&[&file]), Err(KeyError::BadIdentity { line: 2, .. })));
+}
