@@ -5,13 +5,16 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
+use percent_encoding::percent_decode_str;
 use socket2::{SockRef, TcpKeepalive};
 use ureq::config::{AutoHeaderValue, Config, ConfigBuilder};
+use ureq::http::Uri;
 use ureq::typestate::AgentScope;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
 use ureq::{Agent, Error, Timeout};
 
+use crate::auth::Credentials;
 use crate::{os, proxy, tls};
 
 /// The stack of a thread that resolves a name.
@@ -43,6 +46,20 @@ pub(crate) fn node_config() -> ConfigBuilder<AgentScope> {
 /// Creates a client for http and https. Fails if a file of `trust` is unusable.
 pub(crate) fn agent(config: Config, trust: &tls::Trust) -> Result<Agent, tls::Unusable> {
     Ok(Agent::with_parts(config, connector(tls::Layer::new(trust)?), DefaultResolver::default()))
+}
+
+/// Parses a URL with `http://` or `https://`.
+pub(crate) fn web_url(text: &str) -> Option<Uri> {
+    text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")))
+}
+
+/// Builds the header for a URL with a user. ureq would not decode `%40` in a password.
+pub(crate) fn login(url: &Uri) -> Option<String> {
+    let (user, _) = url.authority()?.as_str().rsplit_once('@')?;
+    let (name, password) = user.split_once(':').unwrap_or((user, ""));
+    let [name, password] =
+        [name, password].map(|text| percent_decode_str(text).decode_utf8_lossy());
+    Some(Credentials::header(&name, &password))
 }
 
 /// Connects directly or through a proxy.
@@ -82,4 +99,14 @@ pub(crate) fn dial(
     let probes = TcpKeepalive::new().with_time(keepalive).with_interval(keepalive);
     SockRef::from(&stream).set_tcp_keepalive(&probes)?;
     Ok(stream)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_in_the_url_is_decoded() {
+        assert_eq!(login(&Uri::from_static("http://u:p%40x@host/")).unwrap(), "Basic dTpwQHg=");
+    }
 }

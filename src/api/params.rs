@@ -63,6 +63,7 @@ enum Key {
     Version,
     Path,
     BackupMaxAge,
+    BackupTarget,
     Before,
     At,
     Grep,
@@ -135,6 +136,8 @@ pub(super) struct Params {
     pub(super) key: Option<String>,
     /// How old the last verified backup may be for `/readyz`.
     pub(super) backup_max_age: Option<Duration>,
+    /// The label of the target that `backup_max_age` is about.
+    pub(super) backup_target: Option<String>,
     /// The entry before which a past state ends.
     pub(super) before: Option<u64>,
     /// The time of a past state.
@@ -179,6 +182,7 @@ impl Default for Params {
             wants_node_list: false,
             key: None,
             backup_max_age: None,
+            backup_target: None,
             before: None,
             at: None,
             grep: String::new(),
@@ -255,6 +259,7 @@ impl Params {
             Key::Grep => self.grep = value.into_owned(),
             Key::Version => self.wants_node_list = value == "2",
             Key::Path => self.key = Some(value.into_owned()),
+            Key::BackupTarget => self.backup_target = Some(value.into_owned()),
             Key::BackupMaxAge => {
                 self.backup_max_age = Some(read_duration("backup_max_age", &value)?);
             }
@@ -319,6 +324,7 @@ fn lookup(name: &str) -> Option<Name> {
         "ver" => Name::Key(Key::Version),
         "key" => Name::Key(Key::Path),
         "backup_max_age" => Name::Key(Key::BackupMaxAge),
+        "backup_target" => Name::Key(Key::BackupTarget),
         _ => return None,
     })
 }

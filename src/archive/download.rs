@@ -1,16 +1,16 @@
-//! Unpacks a stored copy into a file, and compares its checksum.
+//! Decrypts and unpacks a stored copy into a file, and compares its checksum.
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
 
 use sha2::{Digest as _, Sha256};
 
+use super::store::ArchiveError;
+use crate::encrypt::{Identities, OpenError};
 use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
 use crate::hex;
-use crate::os;
 use crate::places::Reader;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -26,7 +26,6 @@ const COPY_BYTES: usize = 256 << 10;
 #[error("{why}")]
 pub(crate) struct Unfit {
     pub(crate) why: String,
-    /// Whether the cause is a read error, bad content or a local problem.
     pub(crate) fault: Fault,
 }
 
@@ -34,22 +33,55 @@ pub(crate) struct Unfit {
 pub(crate) enum Fault {
     Reading,
     Content,
+    /// The copy may be sound, but no identity opens it.
+    Key,
     Node,
 }
 
-/// Unpacks a stored copy into `path` and compares its SHA-256.
+impl Unfit {
+    /// The error about the copy that messages call `name`.
+    pub(crate) fn at(self, name: &str) -> ArchiveError {
+        let text = format!("the copy {name}: {self}");
+        match self.fault {
+            Fault::Reading => ArchiveError::Target(text),
+            Fault::Content => ArchiveError::Damaged(text),
+            Fault::Key => ArchiveError::Usage(text),
+            Fault::Node => ArchiveError::Local(text),
+        }
+    }
+}
+
+/// Decrypts and unpacks a stored copy into `path`, and compares its SHA-256.
 pub(crate) fn download(
     stream: Reader,
     path: &Path,
     sha256: Option<String>,
+    identities: &Identities,
     stop: &Stop,
 ) -> Result<u64, Unfit> {
+    let mut counted = Counted { stream, stop: stop.clone(), digest: Sha256::new() };
+    let unpacked = match identities.open(&mut counted) {
+        Ok(clear) => Ok(unpack(clear, path)?),
+        // A changed bit in the header looks like another key. The checksum tells them apart.
+        Err(why @ OpenError::WrongIdentity) if sha256.is_some() => Err(why),
+        Err(why) => return Err(why.into()),
+    };
+    io::copy(&mut counted, &mut io::sink()).map_err(LoadError::from)?;
+    let found = hex::encode(&counted.digest.finalize());
+    if let Some(sha256) = sha256.filter(|sha256| *sha256 != found) {
+        let why = format!(
+            "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in the catalogue"
+        );
+        return Err(Unfit { why, fault: Fault::Content });
+    }
+    Ok(unpacked?)
+}
+
+fn unpack(packed: impl Read, path: &Path) -> Result<u64, Unfit> {
     let own = |why: String| Unfit { why, fault: Fault::Node };
     let failed = |error: io::Error| own(durable::at(path, &error).to_string());
     let folder = path.parent().map(PathBuf::from).unwrap_or_default();
-    let digest = Arc::new(Mutex::new(Sha256::new()));
-    let counted = Counted { stream, stop: stop.clone(), digest: Arc::clone(&digest) };
-    let mut upload = Upload::new(counted, Room { folder, reserve: FREE_BYTES_MIN })?;
+    let mut upload = Upload::new(packed, Room { folder, reserve: FREE_BYTES_MIN })?;
     if upload.kind() != Kind::Database {
         let why = "it is no SQLite database".to_owned();
         return Err(Unfit { why, fault: Fault::Content });
@@ -67,21 +99,27 @@ pub(crate) fn download(
         file.write_all(&buffer[..count]).map_err(failed)?;
         bytes += count as u64;
     }
-    drop(upload);
-    let found = hex::encode(&std::mem::take(&mut *os::lock(&digest)).finalize());
-    if let Some(sha256) = sha256.filter(|sha256| *sha256 != found) {
-        let why = format!(
-            "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in the catalogue"
-        );
-        return Err(Unfit { why, fault: Fault::Content });
-    }
     durable::sync_open(&file, path).map_err(|error| own(error.to_string()))?;
     Ok(bytes)
+}
+
+impl From<OpenError> for Unfit {
+    fn from(error: OpenError) -> Self {
+        let fault = match error {
+            OpenError::Unreadable(_) => Fault::Reading,
+            OpenError::Damaged => Fault::Content,
+            OpenError::NoIdentity | OpenError::WrongIdentity | OpenError::Foreign => Fault::Key,
+        };
+        Self { why: format!("it {error}"), fault }
+    }
 }
 
 impl From<LoadError> for Unfit {
     fn from(error: LoadError) -> Self {
         let fault = match error {
+            LoadError::Read(error) if OpenError::is_damage(&error) => {
+                return OpenError::Damaged.into();
+            }
             LoadError::Read(_) => Fault::Reading,
             LoadError::NoSpace { .. } => Fault::Node,
             _ => Fault::Content,
@@ -94,7 +132,7 @@ impl From<LoadError> for Unfit {
 struct Counted {
     stream: Reader,
     stop: Stop,
-    digest: Arc<Mutex<Sha256>>,
+    digest: Sha256,
 }
 
 impl Read for Counted {
@@ -103,7 +141,7 @@ impl Read for Counted {
             return Err(io::Error::other("the node is stopping"));
         }
         let count = self.stream.read(buffer)?;
-        os::lock(&self.digest).update(&buffer[..count]);
+        self.digest.update(&buffer[..count]);
         stats::add(Stat::DownloadBytes, count as u64);
         Ok(count)
     }

@@ -2,6 +2,9 @@
 //!
 //! The index does not list each file, so it stays small and is rarely written. The last run may
 //! have more files than the index says.
+//!
+//! A leader has two runs. Its last one has the newest entries in *pieces*. The run before it has
+//! the pieces that were merged: its file N holds those from `N * PIECES_MAX` on.
 
 use std::ops::Range;
 
@@ -10,6 +13,12 @@ use serde_json::{Value, json};
 
 use crate::db::start::Start;
 use crate::fields::lenient;
+
+/// Pieces are merged once there are this many. A reader of the newest state fetches each of them.
+pub(super) const PIECES_MAX: u32 = 64;
+
+/// Appended to the name of a run of pieces to form that of its merged files.
+const MERGED: &str = "-m";
 
 /// The file is written with its keys sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -23,6 +32,9 @@ pub(super) struct Index {
     pub(super) breaks: Vec<Break>,
     /// Retention has given up the entries up to this one.
     pub(super) expired: u64,
+    /// Whether the last leader encrypted the log.
+    #[serde(rename = "encrypted", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_encrypted: bool,
 }
 
 /// A copy that entries can be applied to.
@@ -108,6 +120,18 @@ impl Run {
     pub(super) fn file(&self, number: u32) -> String {
         format!("{}-{number:08}", self.name)
     }
+
+    /// The file into which this piece is merged.
+    pub(super) fn merged_file(&self, piece: u32) -> String {
+        format!("{}{MERGED}-{:08}", self.name, piece / PIECES_MAX)
+    }
+
+    /// The pieces that this file may have been merged from; `None` unless it is a merged one.
+    pub(super) fn pieces_of(&self, number: u32) -> Option<Self> {
+        let first = number.checked_mul(PIECES_MAX)?;
+        let name = self.name.strip_suffix(MERGED)?.to_owned();
+        Some(Self { name, files: first..first.saturating_add(PIECES_MAX) })
+    }
 }
 
 impl Index {
@@ -117,14 +141,31 @@ impl Index {
     }
 
     /// The name of a log file, by its position among all of them.
-    pub(super) fn file(&self, mut position: usize) -> Option<String> {
+    pub(super) fn file(&self, position: usize) -> Option<String> {
+        self.find(position).map(|(run, number)| run.file(number))
+    }
+
+    /// The run and the number of a log file.
+    pub(super) fn find(&self, mut position: usize) -> Option<(&Run, u32)> {
         for run in &self.runs {
             match run.files.clone().nth(position) {
-                Some(number) => return Some(run.file(number)),
+                Some(number) => return Some((run, number)),
                 None => position -= run.files.len(),
             }
         }
         None
+    }
+
+    /// Replaces the pieces of the last run by their merged file.
+    pub(super) fn merge_pieces(&mut self) {
+        let Some(Run { name, files }) = self.runs.pop() else { return };
+        let (merged, number) = (format!("{name}{MERGED}"), files.start / PIECES_MAX);
+        match self.runs.last_mut().filter(|run| run.name == merged) {
+            Some(run) => run.files.end = number + 1,
+            None => self.runs.push(Run { name: merged, files: number..number + 1 }),
+        }
+        let next = (number + 1) * PIECES_MAX;
+        self.runs.push(Run { name, files: next..next });
     }
 
     /// Forgets the oldest log file. The last run stays, because its leader may still write.
@@ -151,14 +192,18 @@ impl Index {
         self.breaks.iter().find(|found| from < to && found.last > from && found.first <= to)
     }
 
-    /// The newest copy that waits for its proof, and the copy before it.
-    pub(super) fn unproven(&self, archived: u64) -> Option<&[Base; 2]> {
-        self.bases.array_windows().rfind(|[old, new]| {
-            new.proof == Proof::Untried
-                && old.entry() >= self.expired
+    /// The copies to which the log leads from the copy before, each with that one. Newest first.
+    pub(super) fn provable(&self, archived: u64) -> impl Iterator<Item = &[Base; 2]> {
+        self.bases.array_windows().rev().filter(move |[old, new]| {
+            old.entry() >= self.expired
                 && new.entry() <= archived
                 && self.break_between(old.entry(), new.entry()).is_none()
         })
+    }
+
+    /// The newest copy that waits for its proof, and the copy before it.
+    pub(super) fn unproven(&self, archived: u64) -> Option<&[Base; 2]> {
+        self.provable(archived).find(|[_, new]| new.proof == Proof::Untried)
     }
 
     pub(super) fn to_json(&self) -> Value {

@@ -8,20 +8,26 @@
 //!
 //! The content of a log file is one zstd frame of consecutive entries. Each has its index and term
 //! (8 bytes each), its kind (1), its length (8) and its body. Numbers are little-endian.
+//!
+//! An encrypted log file has version 2. Its content is a line of JSON with its [`Summary`], and
+//! then the frame in the age format.
 
-use std::io::Read as _;
+use std::io::Read;
 
-use crate::command::Command;
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Command, HEAD_LENGTH};
 use crate::raft::{EntryId, EntryKind};
 use crate::storage::Entry;
 
 const MAGIC: &str = "quorlite-archive";
 const VERSION: u32 = 1;
+const VERSION_ENCRYPTED: u32 = 2;
 
 /// Limit on a file, packed or not. The largest request is less than half of it.
 pub(super) const BYTES_MAX: u64 = 1 << 30;
 
-/// The quickest level, because the last file is packed again at every interval.
+/// The quickest level, because the leader packs beside its writes.
 pub(super) const ZSTD_LEVEL: i32 = 1;
 
 /// The position in this list is the kind's number in a file.
@@ -42,23 +48,73 @@ pub(super) enum Defect {
     Newer,
 }
 
+/// What a leader must know of a log file, also without a key. It tells nothing of the data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Summary {
+    pub(super) first: u64,
+    pub(super) last: u64,
+    /// The [`fingerprint`] of the last entry.
+    pub(super) fingerprint: u32,
+    /// The entries that have a detached body.
+    pub(super) bodies: Vec<u64>,
+}
+
+impl Summary {
+    /// Adds the next entry.
+    pub(super) fn push(&mut self, entry: &Entry) {
+        if self.first == 0 {
+            self.first = entry.id.index;
+        }
+        (self.last, self.fingerprint) = (entry.id.index, fingerprint(entry));
+        self.bodies.extend(body_of(entry).map(|_| entry.id.index));
+    }
+}
+
+/// Tells an entry from another one of the same index, by its term, time and random seed.
+pub(super) fn fingerprint(entry: &Entry) -> u32 {
+    let head = entry.body.get(..HEAD_LENGTH).unwrap_or(&entry.body);
+    crc32c::crc32c_append(crc32c::crc32c(&entry.id.term.to_le_bytes()), head)
+}
+
+/// What an envelope holds.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Sealed<'b> {
+    Clear(&'b [u8]),
+    Encrypted(Summary, &'b [u8]),
+}
+
 /// Puts content into an envelope.
-pub(super) fn seal(name: &str, content: &[u8]) -> Vec<u8> {
-    let mut bytes = [format!("{MAGIC} {VERSION} {name}\n").as_bytes(), content].concat();
+pub(super) fn seal(name: &str, content: &Sealed<'_>) -> Vec<u8> {
+    let (head, content) = match content {
+        Sealed::Clear(content) => (format!("{MAGIC} {VERSION} {name}\n"), content),
+        Sealed::Encrypted(summary, content) => {
+            let summary = serde_json::json!(summary);
+            (format!("{MAGIC} {VERSION_ENCRYPTED} {name}\n{summary}\n"), content)
+        }
+    };
+    let mut bytes = [head.as_bytes(), content].concat();
     bytes.extend(trailer(&bytes).into_bytes());
     bytes
 }
 
 /// Checks an envelope and returns its content.
-pub(super) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<&'b [u8], Defect> {
+pub(super) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<Sealed<'b>, Defect> {
     let (sealed, end) = bytes.split_at(bytes.len().saturating_sub(trailer(&[]).len()));
     let line_end = memchr::memchr(b'\n', sealed).filter(|_| end == trailer(sealed).as_bytes());
     let line_end = line_end.ok_or(Defect::Checksum)?;
     let line = String::from_utf8_lossy(&sealed[..line_end]);
-    match line.split(' ').collect::<Vec<_>>()[..] {
-        [MAGIC, version, ..] if version.parse() != Ok(VERSION) => Err(Defect::Newer),
-        [MAGIC, _, own] if own == name => Ok(&sealed[line_end + 1..]),
-        _ => Err(Defect::Misplaced),
+    let content = &sealed[line_end + 1..];
+    let words: Vec<&str> = line.split(' ').collect();
+    let [MAGIC, version, ref own @ ..] = words[..] else { return Err(Defect::Misplaced) };
+    match version.parse() {
+        Ok(VERSION | VERSION_ENCRYPTED) if own != [name] => Err(Defect::Misplaced),
+        Ok(VERSION) => Ok(Sealed::Clear(content)),
+        Ok(VERSION_ENCRYPTED) => {
+            let end = memchr::memchr(b'\n', content).ok_or(Defect::Content)?;
+            let summary = serde_json::from_slice(&content[..end]).map_err(|_| Defect::Content)?;
+            Ok(Sealed::Encrypted(summary, &content[end + 1..]))
+        }
+        _ => Err(Defect::Newer),
     }
 }
 
@@ -77,7 +133,7 @@ pub(super) fn push(content: &mut Vec<u8>, entry: &Entry) {
 }
 
 /// Decodes the packed content of a log file: at least one entry, and all consecutive.
-pub(super) fn entries(packed: &[u8]) -> Option<Vec<Entry>> {
+pub(super) fn entries(packed: impl Read) -> Option<Vec<Entry>> {
     let mut content = Vec::new();
     zstd::Decoder::new(packed).ok()?.take(BYTES_MAX).read_to_end(&mut content).ok()?;
     let (mut rest, mut entries) = (content.as_slice(), Vec::<Entry>::new());
@@ -123,9 +179,9 @@ mod tests {
 
     #[test]
     fn every_change_of_an_envelope_is_noticed() {
-        let sealed = seal("a", b"content");
+        let sealed = seal("a", &Sealed::Clear(b"content"));
         assert!(sealed.starts_with(b"quorlite-archive 1 a\ncontent\ncrc32c "));
-        assert_eq!(unseal("a", &sealed), Ok(&b"content"[..]));
+        assert_eq!(unseal("a", &sealed), Ok(Sealed::Clear(b"content")));
         assert!(unseal("b", &sealed).is_err());
         for bit in 0..8 * sealed.len() {
             let mut changed = sealed.clone();

@@ -4,7 +4,8 @@
 //! 20261218100000_NAME        a copy
 //! NAME.log/timelines         the timelines at this place, one a line
 //! NAME.log/TIMELINE.index    its copies, runs and breaks
-//! NAME.log/RUN-00000000      entries; the last file of a run is replaced until it is full
+//! NAME.log/RUN-00000000      a piece: the entries of one interval
+//! NAME.log/RUN-m-00000000    the entries of up to 64 pieces, which are then removed
 //! NAME.log/TIMELINE.12345    the detached body of entry 12345
 //! ```
 //!
@@ -18,24 +19,30 @@
 //! | `index`, `log_file` | the two formats |
 //! | `store` | reading and writing them at a target |
 //! | `moment` | times as people write them |
+//! | `location`, `choice` | the targets of a configuration; choosing among them |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
 //! | `download` | unpacking a stored copy |
 //! | `requests` | what a revert must know of the log |
 //! | `settings`, `cluster` | the configuration; who may write |
 //! | `own` | opening the archive on the node that writes it |
-//! | `writer`, `thread` | sending and removing entries; when to do so, and the proof |
+//! | `writer`, `expiry` | sending entries; removing them |
+//! | `thread`, `progress` | when to do so, and the proof; what the node must keep |
 //! | `presence` | telling a target that is away from a new one |
 //! | `drain` | completing the archive before the node stops |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
 
+mod choice;
 mod cluster;
 pub(crate) mod download;
 mod drain;
+mod expiry;
 mod index;
+mod location;
 mod log_file;
 mod moment;
 mod own;
 mod presence;
+mod progress;
 mod reader;
 mod rebuild;
 pub(crate) mod requests;
@@ -45,6 +52,10 @@ mod store;
 mod thread;
 mod writer;
 
+pub(crate) use choice::Choice;
+pub(crate) use expiry::prune;
+pub(crate) use location::{Location, parse_targets};
+pub(crate) use progress::Progress;
 pub use cluster::Peers;
 pub(crate) use cluster::{NotLeading, confirm_lead, is_on_duty};
 pub(crate) use index::{Base, stored_start};

@@ -22,8 +22,8 @@ impl SharedStatus {
     pub(crate) fn open(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
         let settings = self.with(|status| status.settings.clone());
         let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
-        let store = Store::new(&settings.kind, settings.sub, stop).map_err(unreadable)?;
-        Archive::choose(&store, Some(timeline), Moment::Latest, stop)
+        let store = Store::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
+        Archive::pick(Archive::all(&store, Some(timeline), stop)?, Moment::Latest)
     }
 }
 

@@ -33,10 +33,10 @@ pub(super) struct Presence {
 impl Presence {
     /// `target` is the target's description, and `folder` the data directory.
     pub(super) fn new(settings: &Settings, target: &str, folder: &Path) -> Self {
-        let mut sub = settings.sub.clone();
+        let mut sub = settings.address.sub.clone();
         let address = json!([target, sub.take("command"), sub.take("endpoint")]);
         let key = hex::encode(&Sha256::digest(address.to_string()));
-        let is_flat = settings.kind == "exec";
+        let is_flat = settings.address.kind == "exec";
         Self { memory: Memory::new(folder, key.clone()), key, is_flat, missed_since: None }
     }
 
@@ -57,7 +57,7 @@ impl Presence {
         prefix: &str,
     ) -> Result<Option<Index>, ArchiveError> {
         let is_own = |name: &String| name.starts_with(prefix);
-        let has_list = store.open(&store.path(TIMELINES))?.is_some();
+        let has_list = store.has(&store.path(TIMELINES))?;
         let listed = store.timelines()?.into_iter().rfind(is_own);
         let remembered = self.memory.get(Fact::Timeline).map(str::to_owned).filter(is_own);
         let Some(timeline) = listed.clone().or(remembered) else { return Ok(None) };
@@ -69,7 +69,7 @@ impl Presence {
         // The list is read again, because the target may have gone since it was first read.
         let is_dropped = has_list
             && listed.is_none()
-            && store.open(&store.path(TIMELINES))?.is_some()
+            && store.has(&store.path(TIMELINES))?
             && !store.timelines()?.contains(&timeline);
         if is_dropped || os::since(*self.missed_since.get_or_insert_with(os::now)) > AWAY_MAX {
             log::error!("{why}: the archive begins a new timeline");

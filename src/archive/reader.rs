@@ -1,19 +1,17 @@
 //! Finds timelines, moments and statements in an archive.
 
 use std::fmt::Display;
-use std::path::Path;
 
 use serde_json::Value;
 
 use super::index::{Base, Index, is_name};
-use super::log_file::{command_of, time_of};
+use super::log_file::{Defect, command_of, time_of};
 use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveError, Flaw, Found, Store};
 use crate::command::history;
-use crate::fields::{ConfigError, Fields, expand};
 use crate::stop::Stop;
 use crate::storage::Entry;
-use crate::{os, text};
+use crate::os;
 
 /// An entry that is further ahead of this machine's clock was dated by a wrong clock.
 const SKEW_MAX_MS: i64 = 600_000;
@@ -28,41 +26,20 @@ pub struct Archive {
     pub(super) reserve: Option<u64>,
     /// Whether a rebuild builds broken indexes anew, instead of failing.
     pub(crate) reindexes: bool,
+    /// Whether it was chosen among several targets.
+    pub(super) has_rivals: bool,
+    /// The archives at the other targets, each with its state for the wanted moment.
+    pub(super) spares: Vec<(Point, Archive)>,
 }
 
 impl Archive {
-    /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
-    /// `timeline`, it takes the one that was being written at the `moment`.
-    pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
-        Self::pick(Self::open_all(file, timeline)?, moment)
+    pub(super) fn new(store: &Store, index: Index, stop: &Stop) -> Self {
+        let (store, stop, spares) = (store.clone(), stop.clone(), Vec::new());
+        Self { store, index, stop, reserve: None, reindexes: false, has_rivals: false, spares }
     }
 
     /// Opens the named timeline, or all that have a copy. There is at least one.
-    pub(crate) fn open_all(file: &Path, timeline: Option<&str>) -> Result<Vec<Self>, ArchiveError> {
-        let stop = Stop::default();
-        let read = || {
-            let text = text::read(file).map_err(ConfigError::rule)?;
-            let value = expand::parse(&text, &|name| std::env::var(name).ok())?;
-            let mut fields = Fields::new("in the file", value)?;
-            Store::new(&fields.word("type")?, fields.object("sub", "in sub")?, &stop)
-        };
-        let store = read().map_err(|why| {
-            let file = file.display();
-            ArchiveError::Usage(format!("cannot use {file} as the file of -auto-backup: {why}"))
-        })?;
-        Self::all(&store, timeline, &stop)
-    }
-
-    pub(crate) fn choose(
-        store: &Store,
-        timeline: Option<&str>,
-        moment: Moment,
-        stop: &Stop,
-    ) -> Result<Self, ArchiveError> {
-        Self::pick(Self::all(store, timeline, stop)?, moment)
-    }
-
-    fn all(store: &Store, timeline: Option<&str>, stop: &Stop) -> Result<Vec<Self>, ArchiveError> {
+    pub(crate) fn all(store: &Store, timeline: Option<&str>, stop: &Stop) -> Result<Vec<Self>, ArchiveError> {
         let names = match timeline {
             Some(name) if is_name(name) => vec![name.to_owned()],
             Some(name) => return Err(ArchiveError::Usage(format!("{name} is no timeline's name"))),
@@ -72,13 +49,10 @@ impl Archive {
         for name in &names {
             match store.index(name)? {
                 Ok(index) if index.bases.is_empty() => {}
-                Ok(index) => all.push(Self {
-                    store: store.clone(),
-                    index,
-                    stop: stop.clone(),
-                    reserve: None,
-                    reindexes: false,
-                }),
+                Ok(index) => all.push(Self::new(store, index, stop)),
+                // A rule of the target has removed the files of an earlier cluster.
+                Err(Flaw::File(_, Defect::Missing))
+                    if names.last() != Some(name) && store.has_versions() => {}
                 Err(why) => {
                     return Err(ArchiveError::Damaged(format!(
                         "{why}. Name another line of {} with --timeline, or give one of the copies \
@@ -99,21 +73,33 @@ impl Archive {
         Ok(all)
     }
 
-    /// Takes the timeline of the moment from those of [`Self::open_all`]. Fails if only the user
+    /// Takes the timeline of the moment from those of [`Self::all`]. Fails if only the user
     /// can tell which one is meant.
-    pub(crate) fn pick(mut all: Vec<Self>, moment: Moment) -> Result<Self, ArchiveError> {
+    pub(super) fn pick(mut all: Vec<Self>, moment: Moment) -> Result<Self, ArchiveError> {
         if all.len() > 1 && matches!(moment, Moment::Before(_)) {
-            return Err(ask_to_choose(&all, "each with entry numbers of its own")?);
+            return Err(Self::ask_to_choose(&all, "each with entry numbers of its own")?);
         }
         for [old, new] in all.array_windows() {
             if old.last_time()? > new.first().time {
-                return Err(ask_to_choose(&all, "and not one after the other")?);
+                return Err(Self::ask_to_choose(&all, "and not one after the other")?);
             }
         }
         let is_later = |it: &mut Self| matches!(moment, Moment::At(at) if it.first().time > at);
         while all.len() > 1 && all.pop_if(is_later).is_some() {}
-        Ok(all.pop().expect("open_all finds one or fails"))
+        Ok(all.pop().expect("a target has one"))
     }
+
+/// Lists the timelines, and says `why` the user must choose one.
+pub(super) fn ask_to_choose(all: &[Self], why: &str) -> Result<ArchiveError, ArchiveError> {
+    let mut lines = String::new();
+    for one in all {
+        let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
+        lines += &format!("\n  {}  from {from} to {to}", one.timeline());
+    }
+    Ok(ArchiveError::Usage(format!(
+        "several clusters have written here, {why}. Choose one with --timeline:{lines}"
+    )))
+}
 
     /// The name of the timeline. Together with an entry it identifies a state.
     pub fn timeline(&self) -> &str {
@@ -166,7 +152,7 @@ impl Archive {
         }
     }
 
-    fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
+    pub(super) fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
         let is_within = |entry: u64, time: Option<i64>| match moment {
             Moment::Latest => true,
             Moment::At(at) => time.is_none_or(|time| time <= at),
@@ -298,7 +284,7 @@ impl Archive {
     }
 
     /// The time of the newest state, as far as it can be read.
-    fn last_time(&self) -> Result<i64, ArchiveError> {
+    pub(super) fn last_time(&self) -> Result<i64, ArchiveError> {
         let copied = self.index.bases.last().map_or(0, |base| base.time);
         for position in (0..self.index.file_count()).rev() {
             let entries = self.store.entries(&self.index, position)?.unwrap_or_default();
@@ -319,18 +305,6 @@ fn from_the_future(entry: u64) -> ArchiveError {
         "entry {entry} is dated in the future, so a clock was wrong and times do not tell the \
          moment. Use --before or --at latest. POST /clock corrects the cluster's time"
     ))
-}
-
-/// Lists the timelines, and says `why` the user must choose one.
-fn ask_to_choose(all: &[Archive], why: &str) -> Result<ArchiveError, ArchiveError> {
-    let mut lines = String::new();
-    for one in all {
-        let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
-        lines += &format!("\n  {}  from {from} to {to}", one.timeline());
-    }
-    Ok(ArchiveError::Usage(format!(
-        "several clusters have written here, {why}. Choose one with --timeline:{lines}"
-    )))
 }
 
 pub(super) fn point_of(base: &Base) -> Point {

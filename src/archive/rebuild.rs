@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use super::download::{Fault, download};
 use super::index::Base;
 use super::log_file::{Defect, body_of, is_load};
-use super::moment::Point;
+use super::moment::{Moment, Point};
 use super::reader::Archive;
 use super::store::{ArchiveError, Flaw, Found};
 use crate::db::load::{self, LoadError};
 use crate::db::{snapshot, start};
+use crate::encrypt::OpenError;
 use crate::node::{Replay, Unapplied};
 use crate::os;
 use crate::places::throttle::Metered;
@@ -64,6 +65,32 @@ impl Archive {
         Err(ArchiveError::Damaged(format!("{why}, and there is no older one. Try a later moment")))
     }
 
+    /// Builds the newest state from the newest copy, and proves that copy if the log leads to it.
+    /// Returns the copy, the state, and the older copy of the proof.
+    pub(crate) fn verify(
+        &self,
+        scratch: &Path,
+    ) -> Result<(String, Point, Option<String>), ArchiveError> {
+        let newest = self.index.bases.last().expect("an open archive has a copy");
+        let (end, _) = self.search(Moment::Latest)?;
+        let mut replay = self.begin(newest, scratch)?.map_err(Flaw::fatal)?;
+        self.follow(&mut replay, end.entry, scratch, &mut drop)?;
+        self.finish(replay)?;
+        empty(scratch).map_err(local)?;
+        // The log that leads to the newest copy may still be on its way.
+        let archived = self.archived()?;
+        let pair = self.index.provable(archived).next();
+        pair.map(|pair| self.prove(pair, scratch)).transpose()?;
+        Ok((newest.name.clone(), end, pair.map(|[old, _]| old.name.clone())))
+    }
+
+    /// The last entry of the log files.
+    fn archived(&self) -> Result<u64, ArchiveError> {
+        let Some(position) = self.index.file_count().checked_sub(1) else { return Ok(0) };
+        let entries = self.store.entries(&self.index, position)?.map_err(Flaw::fatal)?;
+        Ok(entries.last().map_or(0, |entry| entry.id.index))
+    }
+
     /// Checks that the copy `old` and the log give the pages of the copy `new`.
     pub(super) fn prove(&self, [old, new]: &[Base; 2], scratch: &Path) -> Result<(), ArchiveError> {
         let mut replay = self.begin(old, scratch)?.map_err(Flaw::fatal)?;
@@ -83,13 +110,12 @@ impl Archive {
             return Ok(Err(Flaw::MissingCopy(base.name.clone())));
         };
         let copy = scratch.join("copy");
-        if let Err(unfit) = download(stream, &copy, base.sha256.clone(), &self.stop) {
-            let why = Flaw::BadCopy { name: base.name.clone(), why: unfit.why };
-            return match unfit.fault {
-                Fault::Content => Ok(Err(why)),
-                Fault::Reading => Err(ArchiveError::Target(why.to_string())),
-                Fault::Node => Err(local(why)),
-            };
+        let (sha256, keys) = (base.sha256.clone(), &self.store.keys.identities);
+        if let Err(unfit) = download(stream, &copy, sha256, keys, &self.stop) {
+            if unfit.fault != Fault::Content {
+                return Err(unfit.at(&base.name));
+            }
+            return Ok(Err(Flaw::BadCopy { name: base.name.clone(), why: unfit.why }));
         }
         base.start.restore_header(&copy).map_err(local)?;
         let mut replay = Replay::open(&scratch.join("db")).map_err(local)?;
@@ -155,7 +181,7 @@ impl Archive {
         let Some(sha256) = body_of(entry) else {
             return Ok(Err(Flaw::Load));
         };
-        let name = self.store.body_path(self.timeline(), entry);
+        let name = self.store.body_path(self.timeline(), entry.id.index);
         let Some(mut stream) = self.store.open(&name)? else {
             return Ok(Err(Flaw::File(name, Defect::Missing)));
         };
@@ -165,7 +191,15 @@ impl Archive {
             let why = format!("cannot fetch {name}: {error}");
             if os::is_no_room(&error) { local(why) } else { ArchiveError::Target(why) }
         })?;
-        let unpacked = File::open(&packed).and_then(zstd::Decoder::new).map_err(local)?;
+        let clear = match self.store.keys.identities.open(File::open(&packed).map_err(local)?) {
+            Ok(clear) => clear,
+            Err(OpenError::Unreadable(error)) => return Err(local(error)),
+            Err(OpenError::Damaged | OpenError::Foreign) => {
+                return Ok(Err(Flaw::File(name, Defect::Content)));
+            }
+            Err(why) => return Err(ArchiveError::Usage(format!("{name} {why}"))),
+        };
+        let unpacked = zstd::Decoder::new(clear).map_err(local)?;
         let mut body = Metered::new(unpacked, None, self.stop.clone());
         match io::copy(&mut body, &mut File::create(&path).map_err(local)?) {
             Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => Err(local(error)),
@@ -190,6 +224,13 @@ impl Archive {
         durable::sync_file(&database).map_err(local)?;
         Ok(database)
     }
+}
+
+pub(super) fn empty(folder: &Path) -> io::Result<()> {
+    fs::read_dir(folder)?.try_for_each(|found| {
+        let path = found?.path();
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    })
 }
 
 fn reached(replay: &mut Replay) -> Point {

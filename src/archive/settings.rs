@@ -3,7 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::fields::Fields;
+use crate::encrypt::Keys;
+use crate::places::Address;
 
 #[derive(Clone)]
 pub(crate) struct Settings {
@@ -14,12 +15,13 @@ pub(crate) struct Settings {
     pub(crate) expires: bool,
     /// Bytes of disk space to leave free.
     pub(crate) min_free: u64,
-    /// The target's type and settings. The archive's thread has connections of its own.
-    pub(crate) kind: String,
-    pub(crate) sub: Fields,
+    pub(crate) address: Address,
+    pub(crate) keys: Keys,
+    /// Its position among the node's archives.
+    pub(crate) number: usize,
 }
 
-/// Shows no field, because `sub` may hold keys.
+/// Shows no field, because some are secret.
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Settings").finish_non_exhaustive()

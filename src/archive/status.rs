@@ -12,6 +12,8 @@ use crate::{duration, os};
 /// After this many entries, a scheduled copy is taken even if they changed nothing.
 const ENTRIES_WITHOUT_COPY_MAX: u64 = 10_000;
 
+const NO_IDENTITY: &str = "this node has no identity_file: run quorlite verify where the key is";
+
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent messages between threads")]
 pub(crate) struct Status {
@@ -35,9 +37,9 @@ pub(crate) struct Status {
     /// The node has got the signal to stop.
     pub(super) is_stopping: bool,
     /// The stopping leader waits for the archive.
-    pub(super) is_draining: bool,
+    pub(crate) is_draining: bool,
     /// Identifies the target among the nodes.
-    pub(super) key: String,
+    pub(crate) key: String,
     pub(super) lag_max: Duration,
     /// The last entry in the archive.
     pub(crate) archived: u64,
@@ -94,7 +96,7 @@ impl Status {
     }
 
     /// Whether the stored index and log lead to the state after `entry`, or to a later one.
-    pub(super) fn can_restore(&self, entry: u64) -> bool {
+    pub(crate) fn can_restore(&self, entry: u64) -> bool {
         let Some(index) = &self.index else { return false };
         let has_copy = index.bases.last().is_some_and(|base| base.entry() >= needed(index));
         has_copy && self.archived >= entry
@@ -104,8 +106,12 @@ impl Status {
     pub(crate) fn tell_follower(&self, answer: &mut Value) {
         answer["target"] = json!(self.key);
         answer["timeline"] = json!(self.timeline());
-        answer["needs_copy"] = json!(!self.can_restore(0));
-        answer["settling"] = json!(self.is_draining);
+        answer["archived"] = json!(self.archived);
+    }
+
+    /// Whether the node cannot read the log that it writes.
+    pub(crate) fn lacks_identity(&self) -> bool {
+        self.settings.as_ref().is_some_and(|settings| settings.keys.lack_identity())
     }
 
     /// Whether no copy lies behind the last break, so that the newest entries cannot be restored.
@@ -188,7 +194,7 @@ impl Status {
             "lag": duration::print(self.lag()),
             "gaps": self.gaps(),
             "proven": proven.map(|(name, _)| name),
-            "not_proven_because": self.unproven,
+            "not_proven_because": self.lacks_identity().then_some(NO_IDENTITY).or(self.unproven.as_deref()),
             "alarm": self.alarm(),
         })
     }

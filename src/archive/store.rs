@@ -1,12 +1,14 @@
 //! Reads and writes the files of an archive at a target.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::index::{Index, is_name};
-use super::log_file::{self, BYTES_MAX, Defect};
-use crate::fields::{ConfigError, Fields};
-use crate::places::{self, Content, Place, PlaceError, Purpose, Put, Reader};
+use super::log_file::{self, BYTES_MAX, Defect, Sealed, Summary};
+use crate::encrypt::{Keys, OpenError};
+use crate::fields::ConfigError;
+use crate::places::{self, Address, Content, Place, PlaceError, Purpose, Put, Reader, versions};
 use crate::stop::Stop;
 use crate::storage::Entry;
 
@@ -15,6 +17,9 @@ pub(super) const TIMELINES: &str = "timelines";
 
 /// A run ends where this many files in a row are missing. So a lost file is not taken for the end.
 const MISSING_MAX: u32 = 3;
+
+/// An index is read this often at most while its leader merges the pieces that are being counted.
+const INDEX_ATTEMPTS: u32 = 20;
 
 /// Why an archive cannot give what was asked for. Each variant holds a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,23 +61,58 @@ pub(super) type Found<T> = Result<T, Flaw>;
 
 /// The archive's folder at a target.
 #[derive(Clone)]
-pub(crate) struct Store(Arc<dyn Place>);
+pub(crate) struct Store {
+    place: Arc<dyn Place>,
+    pub(super) keys: Keys,
+    pub(super) is_append_only: bool,
+    /// Otherwise a removal is only counted.
+    removes: bool,
+    removals: Arc<AtomicUsize>,
+}
 
 impl Store {
-    pub(crate) fn new(kind: &str, sub: Fields, stop: &Stop) -> Result<Self, ConfigError> {
-        Ok(Self(places::open(kind, sub, Purpose::Archive, stop)?.into()))
+    pub(crate) fn new(address: &Address, keys: Keys, stop: &Stop) -> Result<Self, ConfigError> {
+        let place: Arc<dyn Place> = address.open(Purpose::Archive, stop)?.into();
+        let (is_append_only, removes) = (address.is_append_only, place.can_remove());
+        Ok(Self { place, keys, is_append_only, removes, removals: Arc::default() })
+    }
+
+    pub(crate) fn without_removing(self) -> Self {
+        Self { removes: false, ..self }
+    }
+
+    pub(super) const fn removes(&self) -> bool {
+        self.removes
+    }
+
+    /// How often [`Self::remove`] has succeeded.
+    pub(crate) fn removals(&self) -> usize {
+        self.removals.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        self.place.describe()
+    }
+
+    /// Whether the target is or was append-only, so that files may expire by its own rules.
+    pub(super) fn has_versions(&self) -> bool {
+        versions::has_versions(&*self.place)
     }
 
     pub(super) fn path(&self, name: &str) -> String {
-        format!("{}.log/{name}", self.0.name())
+        format!("{}.log/{name}", self.place.name())
     }
 
-    pub(super) fn body_path(&self, timeline: &str, entry: &Entry) -> String {
-        self.path(&format!("{timeline}.{}", entry.id.index))
+    pub(super) fn body_path(&self, timeline: &str, entry: u64) -> String {
+        self.path(&format!("{timeline}.{entry}"))
     }
 
     pub(super) fn open(&self, path: &str) -> Result<Option<Reader>, ArchiveError> {
-        places::optional(self.0.get(path)).map_err(of_target)
+        Ok(places::optional(self.place.get(path))?)
+    }
+
+    pub(super) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
+        Ok(self.open(path)?.is_some())
     }
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
@@ -86,7 +126,7 @@ impl Store {
     fn parse<T>(
         &self,
         name: &str,
-        parse: impl FnOnce(&[u8]) -> Option<T>,
+        parse: impl FnOnce(Sealed<'_>) -> Option<T>,
     ) -> Result<Found<T>, ArchiveError> {
         let bytes = self.read(name)?;
         let content =
@@ -102,59 +142,149 @@ impl Store {
         Ok(text.lines().filter(|line| is_name(line)).map(str::to_owned).collect())
     }
 
+    /// Reads an index as it is stored.
+    pub(super) fn stored_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+        self.parse(&index_name(timeline), |content| match content {
+            Sealed::Clear(bytes) => Index::parse(timeline, bytes),
+            Sealed::Encrypted(..) => None,
+        })
+    }
+
     /// Reads an index, and adds the files that were written after it.
     pub(super) fn index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
-        let mut index = self.parse(&index_name(timeline), |bytes| Index::parse(timeline, bytes))?;
-        if let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) {
+        let mut index = self.stored_index(timeline)?;
+        for _ in 0..INDEX_ATTEMPTS {
+            let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) else {
+                return Ok(index);
+            };
             let mut number = run.files.end;
             while number < run.files.end.saturating_add(MISSING_MAX) {
-                if self.open(&self.path(&run.file(number)))?.is_some() {
+                if self.has(&self.path(&run.file(number)))? {
                     run.files.end = number + 1;
                 }
                 number += 1;
             }
+            // Pieces that were merged meanwhile would look like the end of the log.
+            let now = self.stored_index(timeline)?;
+            let mut runs = now.iter().flat_map(|now| &now.runs);
+            if runs.any(|now| now.name == run.name && now.files.start == run.files.start) {
+                return Ok(index);
+            }
+            index = now;
         }
-        Ok(index)
+        Err(ArchiveError::Target("the archive changes faster than it is read. Try again".to_owned()))
     }
 
     /// Whether the target has exactly this index.
     pub(super) fn has_index(&self, index: &Index) -> Result<bool, ArchiveError> {
-        let is_it = |bytes: &[u8]| Some(bytes == index.to_json().to_string().as_bytes());
-        Ok(self.parse(&index_name(&index.timeline), is_it)? == Ok(true))
+        Ok(self.stored_index(&index.timeline)?.as_ref() == Ok(index))
     }
 
-    /// Reads the log file at this position. It has at least one entry.
+    /// Reads the log file at this position. It has at least one entry. For a piece that has been
+    /// merged since the index was read, it returns the entries around it too.
     pub(super) fn entries(
         &self,
         index: &Index,
         position: usize,
     ) -> Result<Found<Vec<Entry>>, ArchiveError> {
-        let name = index.file(position).expect("callers count the files");
-        self.parse(&name, log_file::entries)
+        let (run, number) = index.find(position).expect("callers count the files");
+        let found = self.entries_in(&run.file(number))?;
+        if let Err(Flaw::File(_, Defect::Missing)) = found
+            && let Ok(merged) = self.entries_in(&run.merged_file(number))?
+        {
+            return Ok(Ok(merged));
+        }
+        Ok(found)
     }
 
-    pub(super) fn put(&self, name: &str, content: &[u8]) -> Result<(), ArchiveError> {
+    fn entries_in(&self, name: &str) -> Result<Found<Vec<Entry>>, ArchiveError> {
+        let mut locked = None;
+        let entries = self.parse(name, |content| match content {
+            Sealed::Clear(packed) => log_file::entries(packed),
+            Sealed::Encrypted(_, bytes) => match self.keys.identities.open(bytes) {
+                Ok(packed) => log_file::entries(packed),
+                Err(why) => {
+                    locked = Some(why);
+                    None
+                }
+            },
+        })?;
+        match locked {
+            Some(why @ (OpenError::NoIdentity | OpenError::WrongIdentity)) => {
+                Err(ArchiveError::Usage(format!("{} {why}", self.path(name))))
+            }
+            _ => Ok(entries),
+        }
+    }
+
+    /// Describes the log file at this position. That needs no key.
+    pub(super) fn summary(
+        &self,
+        index: &Index,
+        position: usize,
+    ) -> Result<Found<Summary>, ArchiveError> {
+        let name = index.file(position).expect("callers count the files");
+        self.parse(&name, |content| match content {
+            Sealed::Encrypted(summary, _) => Some(summary),
+            Sealed::Clear(packed) => {
+                let mut summary = Summary::default();
+                log_file::entries(packed)?.iter().for_each(|entry| summary.push(entry));
+                Some(summary)
+            }
+        })
+    }
+
+    /// Stores a log file, encrypted if there are recipients.
+    pub(super) fn put_entries(
+        &self,
+        name: &str,
+        packed: &[u8],
+        summary: &Summary,
+    ) -> Result<(), ArchiveError> {
+        let Some(recipients) = &self.keys.recipients else {
+            return self.put(name, &Sealed::Clear(packed));
+        };
+        let mut bytes = Vec::new();
+        recipients.encrypt(packed).and_then(|mut it| it.read_to_end(&mut bytes)).map_err(local)?;
+        self.put(name, &Sealed::Encrypted(summary.clone(), &bytes))
+    }
+
+    /// Stores a detached body, encrypted if there are recipients.
+    pub(super) fn put_body(&self, path: &str, packed: impl Read) -> Result<(), ArchiveError> {
+        self.upload(path, &mut self.keys.protect(packed).map_err(local)?)
+    }
+
+    fn put(&self, name: &str, content: &Sealed<'_>) -> Result<(), ArchiveError> {
         self.upload(&self.path(name), &mut log_file::seal(name, content).as_slice())
     }
 
-    pub(super) fn put_index(&self, index: &Index) -> Result<(), ArchiveError> {
-        self.put(&index_name(&index.timeline), index.to_json().to_string().as_bytes())?;
+    /// `has_new_copy` also renews the list of timelines at an append-only target, or a rule that
+    /// removes old files would remove it.
+    pub(super) fn put_index(&self, index: &Index, has_new_copy: bool) -> Result<(), ArchiveError> {
+        let text = index.to_json().to_string();
+        self.put(&index_name(&index.timeline), &Sealed::Clear(text.as_bytes()))?;
         // Checked every time, because another cluster may have replaced the list.
         let mut timelines = self.timelines()?;
         if !timelines.contains(&index.timeline) {
-            timelines.push(format!("{}\n", index.timeline));
-            self.upload(&self.path(TIMELINES), &mut timelines.join("\n").as_bytes())?;
+            timelines.push(index.timeline.clone());
+        } else if !(has_new_copy && self.is_append_only) {
+            return Ok(());
         }
-        Ok(())
+        self.upload(&self.path(TIMELINES), &mut (timelines.join("\n") + "\n").as_bytes())
     }
 
-    pub(super) fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
+    fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
         let put = Put { name: path, content: Content::Log, source, may_replace: &mut || Ok(()) };
-        self.0.put(put).map_err(of_target)
+        Ok(self.place.put(put)?)
     }
 
-    pub(super) fn remove(&self, path: &str) -> Result<(), ArchiveError> {
-        self.0.remove(path).map_err(of_target)
+    /// Does nothing at a target where others do the removing.
+    pub(crate) fn remove(&self, path: &str) -> Result<(), ArchiveError> {
+        if self.removes {
+            self.place.remove(path)?;
+        }
+        self.removals.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 }
 
@@ -163,8 +293,22 @@ fn index_name(timeline: &str) -> String {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn of_target(error: PlaceError) -> ArchiveError {
-    ArchiveError::Target(error.to_string())
+fn local(error: io::Error) -> ArchiveError {
+    ArchiveError::Local(error.to_string())
+}
+
+impl ArchiveError {
+    /// Whether a file is encrypted and no identity opens it. The released enum has no such variant.
+    pub(crate) fn is_locked(&self) -> bool {
+        let ends = [OpenError::NoIdentity, OpenError::WrongIdentity].map(|why| why.to_string());
+        matches!(self, Self::Usage(text) if ends.iter().any(|end| text.ends_with(end)))
+    }
+}
+
+impl From<PlaceError> for ArchiveError {
+    fn from(error: PlaceError) -> Self {
+        Self::Target(error.to_string())
+    }
 }
 
 impl Flaw {

@@ -15,14 +15,15 @@ use super::cluster::{Peers, is_on_duty};
 use super::drain::{self, Drain};
 use super::index::{Base, Proof};
 use super::presence::Presence;
+use super::progress::Progress;
 use super::reader::Archive;
 use super::settings::Settings;
 use super::status::SharedStatus;
 use super::store::{ArchiveError, Store};
-use super::writer::{WriteError, Writer};
+use super::writer::{WriteError, Writer, is_garbled};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
-use crate::places::{self, Place, Purpose};
+use crate::places::{Place, Purpose};
 use crate::stop::Stop;
 
 /// Maximum interval between checks of leadership and of new copies.
@@ -55,6 +56,16 @@ pub(crate) struct Archiving {
 }
 
 impl Archiving {
+    /// Sends the newest entries without waiting for the interval.
+    pub(crate) fn send_now(&self) {
+        self.worker.wake();
+    }
+
+    /// Whether a wait for this archive is likely to be in vain.
+    pub(crate) fn has_alarm(&self) -> bool {
+        self.drain.status.with(|status| status.alarm().is_some())
+    }
+
     /// Waits until the archive can restore all writes so far, or `is_hurried` says yes.
     pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
         self.drain.wait(&self.worker, is_hurried);
@@ -90,6 +101,11 @@ struct Archiver {
     retry_at: Instant,
     proof: Option<Proving>,
     prove_at: Instant,
+    /// A copy whose proof needs a key that this node lacks.
+    locked: Option<String>,
+    /// The timeline whose index came back garbled. Nothing is sent while it does.
+    garbled: Option<String>,
+    progress: Progress,
 }
 
 /// Starts the thread, if there is an archive. `folder` is the data directory.
@@ -98,6 +114,7 @@ pub(crate) fn start(
     folder: &Path,
     node: &Handle,
     peers: Arc<dyn Peers>,
+    progress: &Progress,
 ) -> io::Result<Option<Archiving>> {
     let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
     let drain = Drain {
@@ -106,7 +123,7 @@ pub(crate) fn start(
         status: status.clone(),
         has_given_up: false,
     };
-    let mut archiver = Archiver::new(settings, status, folder, node, peers)?;
+    let mut archiver = Archiver::new(settings, status, folder, node, peers, progress.clone())?;
     let stop = archiver.stop.clone();
     let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| archiver.run(sleeper))?;
     Ok(Some(Archiving { stop, worker, drain }))
@@ -119,12 +136,12 @@ impl Archiver {
         folder: &Path,
         node: &Handle,
         peers: Arc<dyn Peers>,
+        progress: Progress,
     ) -> io::Result<Self> {
         let (stop, purpose) = (Stop::default(), Purpose::Backup(folder.to_owned()));
-        let target = places::open(&settings.kind, settings.sub.clone(), purpose, &stop)
+        let target = settings.address.open(purpose, &stop).map_err(io::Error::other)?;
+        let store = Store::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
-        let store =
-            Store::new(&settings.kind, settings.sub.clone(), &stop).map_err(io::Error::other)?;
         let presence = Presence::new(&settings, &target.describe(), folder);
         status.with(|status| presence.key().clone_into(&mut status.key));
         Ok(Self {
@@ -142,12 +159,15 @@ impl Archiver {
             retry_at: os::now(),
             proof: None,
             prove_at: os::now(),
+            locked: None,
+            garbled: None,
+            progress,
         })
     }
 
     fn run(&mut self, sleeper: &Sleeper) {
         // A crash may have left it.
-        fs::remove_dir_all(self.folder.join(PROOF_FOLDER)).ok();
+        fs::remove_dir_all(self.proof_folder()).ok();
         loop {
             self.tick();
             let until_due =
@@ -169,6 +189,13 @@ impl Archiver {
             && let Err(why) = self.follow_catalogue()
         {
             log::info!("the last change of the copies is left to the next leader's archive: {why}");
+        }
+    }
+
+    fn proof_folder(&self) -> PathBuf {
+        match self.settings.number {
+            0 => self.folder.join(PROOF_FOLDER),
+            number => self.folder.join(format!("{PROOF_FOLDER}-{number}")),
         }
     }
 
@@ -224,7 +251,7 @@ impl Archiver {
             status.behind_since = (status.archived < applied).then_some(since);
             status.archived
         });
-        self.node.keep_log_after(archived);
+        self.progress.note(self.settings.number, archived, &self.node);
     }
 
     fn follow(&mut self) {
@@ -233,7 +260,8 @@ impl Archiver {
         }
         self.due = os::now() + self.settings.every.max(POLL_EVERY);
         let cluster = self.node.cluster();
-        let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &json!({})));
+        let question = json!({ "target": self.presence.key() });
+        let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &question));
         let Some(Ok(answer)) = answer else { return };
         let is_same_target = answer["target"] == self.presence.key();
         if let Some(timeline) = answer["timeline"].as_str().filter(|_| is_same_target) {
@@ -251,8 +279,7 @@ impl Archiver {
     fn lead(&mut self) -> Result<(), WriteError> {
         if self.writer.is_none() {
             self.target.check()?;
-            let writer = Writer::open(&self.store, &self.node, &mut self.presence, &self.stop)?;
-            (self.writer, self.due) = (Some(writer), os::now());
+            (self.writer, self.due) = (Some(self.open()?), os::now());
         }
         if self.status.with(|status| status.is_doubted) {
             self.writer.as_mut().map_or(Ok(()), Writer::check_index)?;
@@ -260,12 +287,30 @@ impl Archiver {
         }
         // This comes first, because it can make room at a full target.
         let updated = self.update_index();
-        if os::now() >= self.due || self.node.has_unarchived_load() {
+        let archived = self.writer.as_ref().map_or(0, Writer::archived);
+        if os::now() >= self.due || self.node.has_load_after(archived) {
             self.due = os::now() + self.settings.every;
             self.send()?;
         }
         updated?;
         self.start_proof().map_err(WriteError::NoThread)
+    }
+
+    fn open(&mut self) -> Result<Writer, WriteError> {
+        if let Some(timeline) = &self.garbled
+            && is_garbled(&self.store, timeline)?
+        {
+            return Err(WriteError::Garbled(timeline.clone()));
+        }
+        let opened = Writer::open(&self.store, &self.node, &mut self.presence, &self.stop);
+        self.garbled = match &opened {
+            Err(WriteError::Garbled(timeline)) => Some(timeline.clone()),
+            _ => None,
+        };
+        let mut writer = opened?;
+        // The leader before may have ended in the middle of that.
+        writer.remove_pieces();
+        Ok(writer)
     }
 
     /// Sends all entries that are applied now.
@@ -279,7 +324,7 @@ impl Archiver {
             }
             // A disk may have been unmounted, also behind a command. A bucket cannot be, and there
             // the check would cost a request.
-            if free.is_some() || self.settings.kind == "exec" {
+            if free.is_some() || self.settings.address.kind == "exec" {
                 writer.check_index()?;
             }
             writer.send(applied)?;
@@ -305,6 +350,11 @@ impl Archiver {
                 // Retention may have removed the older copy during the proof.
                 Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
                 Err(ArchiveError::Damaged(why)) => writer.note_proof(&pair[1], Proof::Failed(why)),
+                Err(why) if why.is_locked() => {
+                    let why = format!("{} or its log needs a key that identity_file lacks", pair[0].name);
+                    log::warn!("cannot prove the archive: {why}");
+                    (unproven, self.locked) = (Some(why), Some(pair[1].name.clone()));
+                }
                 Err(why) => {
                     log::warn!("cannot prove the archive now: {why}");
                     (unproven, self.prove_at) = (Some(why.into()), os::now() + PROOF_RETRY);
@@ -317,18 +367,19 @@ impl Archiver {
     }
 
     fn start_proof(&mut self) -> io::Result<()> {
-        let is_wanted = self.settings.proves && !self.status.with(|status| status.is_stopping);
+        let is_possible = self.settings.proves && !self.settings.keys.lack_identity();
+        let is_wanted = is_possible && !self.status.with(|status| status.is_stopping);
         let is_due = is_wanted && self.proof.is_none() && os::now() >= self.prove_at;
         let Some(writer) = self.writer.as_ref().filter(|_| is_due) else { return Ok(()) };
         let Some(pair) = writer.index().unproven(writer.archived()) else { return Ok(()) };
-        if !self.status.with(|status| status.lists(&pair[0])) {
+        let is_locked = self.locked.as_ref() == Some(&pair[1].name);
+        if is_locked || !self.status.with(|status| status.lists(&pair[0])) {
             return Ok(());
         }
-        let (store, index, stop) = (self.store.clone(), writer.index().clone(), self.stop.clone());
-        let (folder, copies) = (self.folder.clone(), pair.clone());
+        let (folder, copies) = (self.proof_folder(), pair.clone());
         let needed = (self.status.with(|status| status.newest_bytes) + PROOF_BYTES)
             .saturating_add(self.settings.min_free);
-        let archive = Archive { store, index, stop, reserve: None, reindexes: false };
+        let archive = Archive::new(&self.store, writer.index().clone(), &self.stop);
         let work = move || prove(&archive, &copies, &folder, needed);
         self.proof = Some((os::spawn("proof", work)?, pair.clone()));
         Ok(())
@@ -338,19 +389,19 @@ impl Archiver {
 fn prove(
     archive: &Archive,
     pair: &[Base; 2],
-    data: &Path,
+    scratch: &Path,
     needed: u64,
 ) -> Result<(), ArchiveError> {
     os::yield_priority();
+    let data = scratch.parent().unwrap_or(scratch);
     let local = |error: io::Error| ArchiveError::Local(format!("{}: {error}", data.display()));
     let free = os::free_bytes(data).map_err(local)?;
     if free < needed {
         return Err(local(io::Error::other(format!("{needed} bytes must be free, {free} are"))));
     }
-    let scratch = data.join(PROOF_FOLDER);
-    fs::create_dir(&scratch).map_err(local)?;
-    let proof = archive.prove(pair, &scratch);
-    fs::remove_dir_all(&scratch).map_err(local)?;
+    fs::create_dir(scratch).map_err(local)?;
+    let proof = archive.prove(pair, scratch);
+    fs::remove_dir_all(scratch).map_err(local)?;
     proof
 }
 
@@ -380,11 +431,10 @@ mod tests {
         let (data, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let node = Node::start(&test_settings(data.path())).unwrap();
         let sub = Fields::new("in sub", json!({ "dir": place.path(), "name": "b" })).unwrap();
-        let (every, kind) = (Duration::ZERO, "file".to_owned());
-        let settings = Settings { every, proves: false, expires: true, min_free: 0, kind, sub };
+        let settings = Settings { every: Duration::ZERO, proves: false, expires: true, min_free: 0, address: crate::places::Address::new("file", sub), keys: crate::encrypt::Keys::default(), number: 0 };
         let status = SharedStatus::new(Some(settings.clone()));
         let mut archiver =
-            Archiver::new(settings, &status, data.path(), &node.handle(), Arc::new(Alone)).unwrap();
+            Archiver::new(settings, &status, data.path(), &node.handle(), Arc::new(Alone), Progress::new(1)).unwrap();
         while !is_on_duty(&node.handle()) {
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -2,16 +2,21 @@
 //!
 //! Each step can be repeated after an error. A body is stored before its entry, a run is in the
 //! index before its first file, and a break is in the index before the entries behind it.
+//!
+//! No log file is replaced, because a bucket may keep and bill every version. An entry is sent in
+//! a piece at once, and a second time when the pieces are merged.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
 use super::cluster::{NotLeading, confirm_lead};
-use super::index::{Base, Break, Index, Proof, Run};
-use super::log_file::{self, ZSTD_LEVEL, body_of, is_load};
+use super::expiry;
+use super::index::{Base, Break, Index, PIECES_MAX, Proof, Run};
+use super::log_file::{self, Defect, Summary, ZSTD_LEVEL, body_of, is_load};
 use super::presence::Presence;
-use super::store::{ArchiveError, Store};
+use super::store::{ArchiveError, Flaw, Store};
+use crate::encrypt::WasEncrypted;
 use crate::node::Handle;
 use crate::places::PlaceError;
 use crate::places::throttle::Metered;
@@ -19,7 +24,7 @@ use crate::stop::Stop;
 use crate::storage::Entry;
 use crate::{memory, os};
 
-/// A file is no longer replaced once it has this many unpacked bytes.
+/// Pieces are merged once they have this many unpacked bytes.
 const FULL_BYTES: usize = 1 << 20;
 
 /// A backlog is sent in files of about this size, which bounds the memory of writer and readers.
@@ -50,6 +55,14 @@ pub(super) enum WriteError {
     /// A new writer must continue from the target's index.
     #[error("the index of the archive is gone or was replaced")]
     Orphaned,
+    /// Holds the timeline whose index was stored.
+    #[error(
+        "the target does not give back what was stored there, so nothing more is sent. If \
+         \"command\" encrypts or packs, \"fetch\" must undo that. Or leave it to \"encrypt\""
+    )]
+    Garbled(String),
+    #[error(transparent)]
+    WasEncrypted(#[from] WasEncrypted),
     #[error("the archive has changed while it was read")]
     Unsteady,
     #[error(transparent)]
@@ -63,6 +76,20 @@ pub(super) enum WriteError {
     Local(#[from] io::Error),
     #[error("cannot start a thread: {0}")]
     NoThread(io::Error),
+}
+
+/// Consecutive entries, unpacked.
+#[derive(Clone, Default)]
+struct Content {
+    bytes: Vec<u8>,
+    summary: Summary,
+}
+
+impl Content {
+    fn push(&mut self, entry: &Entry) {
+        log_file::push(&mut self.bytes, entry);
+        self.summary.push(entry);
+    }
 }
 
 pub(super) struct Writer {
@@ -79,8 +106,10 @@ pub(super) struct Writer {
     saved: Index,
     /// The last entry that the target has, or that a recorded gap covers.
     archived: u64,
-    /// The unpacked content of the last file, until it is full.
-    open: Vec<u8>,
+    /// The entries of the last run's pieces.
+    open: Content,
+    /// Whether pieces of the last merged file may still exist.
+    has_merged_pieces: bool,
     /// The value of `index.expired` for which all files are removed.
     cleared: u64,
     /// Copies that the catalogue has forgotten although they exist.
@@ -100,12 +129,15 @@ impl Writer {
         node.wait_applied(APPLY_WAIT_MAX).map_err(WriteError::Node)?;
         let prefix = format!("{}-", node.cluster_name());
         let own = presence.find(store, &prefix)?;
+        let newest = || Some(store.stored_index(&store.timelines().ok()?.pop()?).ok()?.ok()?);
+        store.keys.may_follow(own.clone().or_else(newest).is_some_and(|it| it.is_encrypted))?;
         let resumed = own.map(|index| resume(store, node, index)).transpose()?.flatten();
         let (mut index, archived) = resumed.unwrap_or_else(|| {
             let timeline = format!("{prefix}{:08x}", os::random_u64() >> 32);
             let applied = node.progress().1;
             (Index { timeline, expired: applied, ..Index::default() }, applied)
         });
+        index.is_encrypted = store.keys.recipients.is_some();
         index.runs.retain(|run| !run.files.is_empty());
         let name = format!("{:020}-{:016x}", archived + 1, os::random_u64());
         index.runs.push(Run { name, files: 0..0 });
@@ -120,11 +152,15 @@ impl Writer {
             index,
             saved: Index::default(),
             archived,
-            open: Vec::new(),
+            open: Content::default(),
+            has_merged_pieces: true,
             cleared: 0,
             uncatalogued: BTreeSet::new(),
         };
         writer.save()?;
+        if is_garbled(store, &writer.index.timeline)? {
+            return Err(WriteError::Garbled(writer.index.timeline));
+        }
         presence.remember(&writer.index.timeline);
         Ok(writer)
     }
@@ -176,24 +212,30 @@ impl Writer {
         if confirm_lead(&self.node)? != self.term {
             return Err(WriteError::NewTerm);
         }
-        self.store.put_index(&self.index)?;
+        let newest = |index: &Index| index.bases.last().map(|base| base.name.clone());
+        self.store.put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
         self.saved = self.index.clone();
         Ok(())
     }
 
     /// Stores one file with the next entries up to `last`, or records that they are gone.
     pub(super) fn send(&mut self, last: u64) -> Result<(), WriteError> {
-        let (mut content, mut reached) = (self.open.clone(), self.archived);
+        let (mut all, mut piece) = (self.open.clone(), Summary::default());
         let (step, bytes_max) = (memory::scaled(FULL_BYTES), memory::scaled(FILE_BYTES_MAX));
-        while reached < last && content.len() < bytes_max.max(FULL_BYTES) {
+        let mut reached = self.archived;
+        while reached < last && all.bytes.len() < bytes_max.max(FULL_BYTES) {
             let entries = self.node.applied_entries(reached + 1, step).map_err(WriteError::Node)?;
             let first = entries.first().map_or(last + 1, |entry| entry.id.index);
             if first > reached + 1 {
                 if reached > self.archived {
                     break;
                 }
+                // The entries of a file are consecutive.
+                if !all.bytes.is_empty() {
+                    self.merge(&all)?;
+                }
                 self.note(Break { first: reached + 1, last: first - 1, is_load: false })?;
-                (self.archived, self.open) = (first - 1, Vec::new());
+                self.archived = first - 1;
                 return Ok(());
             }
             for entry in &entries {
@@ -202,20 +244,65 @@ impl Writer {
                 if is_load || !self.send_body(entry)? {
                     self.note(Break { first: reached, last: reached, is_load })?;
                 }
-                log_file::push(&mut content, entry);
+                all.push(entry);
+                piece.push(entry);
             }
         }
-        let packed = zstd::bulk::compress(&content, ZSTD_LEVEL)?;
-        let run = self.index.runs.last_mut().expect("a writer has a run");
-        let number = run.files.end - u32::from(!self.open.is_empty());
-        self.store.put(&run.file(number), &packed)?;
-        run.files.end = number + 1;
-        self.archived = reached;
-        self.open = if content.len() < FULL_BYTES { content } else { Vec::new() };
+        let run = self.run().clone();
+        if all.bytes.len() >= FULL_BYTES || run.files.len() >= PIECES_MAX as usize {
+            return self.merge(&all);
+        }
+        self.put(&run.file(run.files.end), &all.bytes[self.open.bytes.len()..], &piece)?;
+        self.run().files.end += 1;
+        (self.archived, self.open) = (reached, all);
         // The first file is recorded at once, so that its loss does not look like an idle cluster.
         let is_first = self.saved.runs.last().is_some_and(|run| run.files.end == 0);
         let is_due = self.index.file_count() >= self.saved.file_count() + FILES_PER_INDEX;
         if is_first || is_due { self.save() } else { Ok(()) }
+    }
+
+    fn run(&mut self) -> &mut Run {
+        self.index.runs.last_mut().expect("a writer has a run")
+    }
+
+    fn put(&mut self, name: &str, bytes: &[u8], summary: &Summary) -> Result<(), WriteError> {
+        let stored = self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
+        // The file may have arrived after all. Then its name cannot be used again.
+        self.is_orphaned |= stored.is_err() && self.store.is_append_only;
+        Ok(stored?)
+    }
+
+    /// Stores `all` as the file that replaces the pieces. It counts once the index names it.
+    fn merge(&mut self, all: &Content) -> Result<(), WriteError> {
+        self.remove_pieces();
+        let run = self.run().clone();
+        self.put(&run.merged_file(run.files.start), &all.bytes, &all.summary)?;
+        let before = self.index.clone();
+        self.index.merge_pieces();
+        if let Err(why) = self.save() {
+            self.index = before;
+            self.is_orphaned |= self.store.is_append_only;
+            return Err(why);
+        }
+        (self.archived, self.open) = (all.summary.last, Content::default());
+        self.has_merged_pieces = !run.files.is_empty();
+        self.remove_pieces();
+        Ok(())
+    }
+
+    /// Removes the pieces of the last merged file. A failure must not hold up the log.
+    pub(super) fn remove_pieces(&mut self) {
+        if !std::mem::take(&mut self.has_merged_pieces) || !self.store.removes() {
+            return;
+        }
+        let is_merged = |run: &&Run| !run.files.is_empty() && run.pieces_of(0).is_some();
+        let Some(run) = self.saved.runs.iter().rfind(is_merged) else { return };
+        // A later leader could have read an index that still names the pieces.
+        if confirm_lead(&self.node).is_ok_and(|term| term == self.term)
+            && let Err(why) = expiry::remove_pieces(&self.store, run, run.files.end - 1)
+        {
+            log::warn!("small files of the log stay, although they were merged: {why}");
+        }
     }
 
     /// Stores an entry's detached body, if it has one. Returns false if the node has lost it.
@@ -223,9 +310,12 @@ impl Writer {
         let Some(sha256) = body_of(entry) else { return Ok(true) };
         let Some(file) = self.node.open_body(&sha256) else { return Ok(false) };
         let mut body = Metered::new(file, None, self.stop.clone());
-        let packed = zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL);
-        let path = self.store.body_path(&self.index.timeline, entry);
-        self.store.upload(&path, &mut packed?)?;
+        let path = self.store.body_path(&self.index.timeline, entry.id.index);
+        if self.store.is_append_only && self.store.has(&path)? {
+            io::copy(&mut body, &mut io::sink())?;
+        } else {
+            self.store.put_body(&path, zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL)?)?;
+        }
         Ok(body.finish()?.1 == sha256)
     }
 
@@ -259,7 +349,7 @@ impl Writer {
             }
         }
         for name in &(&names(&self.index.bases) - &names(copies)) - &self.uncatalogued {
-            if self.store.open(&name)?.is_some() {
+            if self.store.has(&name)? {
                 self.uncatalogued.insert(name);
             } else {
                 self.index.forget_base(&name, retired);
@@ -278,44 +368,33 @@ impl Writer {
         }
     }
 
-    /// Removes some files that hold only expired entries. The last file always stays.
+    /// Removes some files that hold only expired entries.
     pub(super) fn remove_expired(&mut self) -> Result<(), WriteError> {
         let expired = self.saved.expired;
         if self.cleared == expired {
             return Ok(());
         }
-        let (mut position, mut removed) = (0, 0);
-        while position + 1 < self.index.file_count() && removed < REMOVED_AT_ONCE {
-            position += 1;
-            // A file that cannot be read goes with the next expired one.
-            let Ok(entries) = self.store.entries(&self.index, position - 1)? else { continue };
-            if entries.iter().any(|entry| entry.id.index > expired) {
-                break;
-            }
-            for entry in entries.iter().filter(|entry| body_of(entry).is_some()) {
-                self.store.remove(&self.store.body_path(&self.index.timeline, entry))?;
-            }
-            for _ in 0..std::mem::take(&mut position) {
-                let name = self.index.file(0).expect("it was just read");
-                self.store.remove(&self.store.path(&name))?;
-                self.index.forget_first_file();
-                removed += 1;
-            }
-        }
-        if removed < REMOVED_AT_ONCE {
+        // Where others remove the files, each step would only cost a version of the index.
+        let most = if self.store.removes() { REMOVED_AT_ONCE } else { usize::MAX };
+        if expiry::remove_expired(&self.store, &mut self.index, expired, most)? < most {
             self.cleared = expired;
         }
         self.save()
     }
 }
 
+/// Whether the target returns something else than an index under its name.
+pub(super) fn is_garbled(store: &Store, timeline: &str) -> Result<bool, ArchiveError> {
+    Ok(matches!(store.stored_index(timeline)?, Err(Flaw::File(_, Defect::Checksum))))
+}
+
 /// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.
 fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u64)>, WriteError> {
     let mut last = None;
     for position in (0..index.file_count()).rev() {
-        match store.entries(&index, position)? {
-            Ok(mut entries) => {
-                last = entries.pop();
+        match store.summary(&index, position)? {
+            Ok(summary) => {
+                last = Some(summary);
                 break;
             }
             Err(why) => log::error!("{why}: its entries are sent again if this node has them"),
@@ -325,14 +404,15 @@ fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u
     if store.index(&index.timeline)?.as_ref() != Ok(&index) {
         return Err(WriteError::Unsteady);
     }
-    let archived = last.as_ref().map_or(index.expired, |last| last.id.index);
+    let archived = last.as_ref().map_or(index.expired, |file| file.last);
     let newest = index.bases.last().map_or(0, Base::entry).max(archived);
     let own = node
         .applied_entries(archived, 0)
         .map_err(WriteError::Node)?
         .into_iter()
         .find(|own| own.id.index == archived);
-    if newest > node.progress().1 || own.zip(last).is_some_and(|(own, last)| own != last) {
+    let differs = |(own, file): (Entry, Summary)| log_file::fingerprint(&own) != file.fingerprint;
+    if newest > node.progress().1 || own.zip(last).is_some_and(differs) {
         log::warn!("this cluster's data was set back: the archive begins a new timeline");
         return Ok(None);
     }

@@ -1,4 +1,4 @@
-//! The status of automatic backups, for `/status`, `/metrics` and `/readyz`.
+//! The status of the backups to one target, for `/status`, `/metrics` and `/readyz`.
 //!
 //! The backup thread writes it, and any thread may read it. Ages of copies that this process took
 //! or confirmed use the monotonic clock. Ages read from the catalogue use the wall clock.
@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Map, Value, json};
 
 use super::catalogue::{Catalogue, Entry, Log, moment};
-use super::watch::{Doubt, Watch};
-use crate::archive::{self, Archive, ArchiveError, Base, SharedStatus, Status};
+use super::config::Plan;
+use super::watch::{Doubt, Lookup, Watch};
+use crate::archive::{Base, SharedStatus, Status};
 use crate::duration;
 use crate::os;
-use crate::stop::Stop;
 
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -22,17 +22,29 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 const OTHERS: &str = "another cluster writes to this place, or has copies there: this cluster never \
     removes them; give each cluster its own location, and delete unneeded copies by hand";
 
-/// The status of automatic backups. Clones are cheap and share their state.
+/// What a node cannot do with an encrypted archive.
+const NO_IDENTITY: &str = "the proof after each copy, and the past in the console and under \
+    /db/archive. Run quorlite verify on a machine that has the key";
+
+/// Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct Board {
+pub(super) struct TargetBoard {
     state: Arc<Mutex<State>>,
     pub(super) archive: SharedStatus,
 }
 
 #[derive(Debug, Default)]
 struct State {
+    label: String,
     destination: String,
     interval: String,
+    /// The beginning of each recipient's key.
+    encrypted_to: Vec<String>,
+    has_identity: bool,
+    is_append_only: bool,
+    heartbeat_error: Option<String>,
+    /// Number of copies that are not encrypted.
+    clear: usize,
     newest: Option<Entry>,
     newest_age: Age,
     spent: Duration,
@@ -54,6 +66,21 @@ struct State {
     /// The result of the last lookup of the newest copy.
     doubt: Option<Doubt>,
     watch: Arc<Watch>,
+}
+
+impl State {
+    fn warning(&self) -> Option<String> {
+        let others = (self.others > 0).then(|| OTHERS.to_owned());
+        let clear = (self.clear > 0 && !self.encrypted_to.is_empty()).then(|| {
+            format!(
+                "{} older copies and their log are not encrypted: remove them, or wait until keep \
+                 has done so",
+                self.clear
+            )
+        });
+        let all = [self.shrunk.clone(), others, clear, self.heartbeat_error.clone()];
+        all.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
+    }
 }
 
 /// How old a copy is.
@@ -105,14 +132,22 @@ pub struct Gauges {
     pub kept: usize,
 }
 
-impl Board {
-    pub(super) fn new(
-        destination: String,
-        interval: String,
-        log: Option<archive::Settings>,
-    ) -> Self {
-        let state = State { destination, interval, ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), archive: SharedStatus::new(log) }
+impl TargetBoard {
+    pub(super) fn new(destination: String, plan: &Plan) -> Self {
+        let state = State {
+            label: plan.label.clone(),
+            destination,
+            interval: plan.rhythm(),
+            encrypted_to: plan.keys.short_names(),
+            has_identity: !plan.keys.identities.is_empty(),
+            is_append_only: plan.is_append_only,
+            ..State::default()
+        };
+        Self { state: Arc::new(Mutex::new(state)), archive: SharedStatus::new(plan.log.clone()) }
+    }
+
+    pub(super) fn label(&self) -> String {
+        self.with(|state| state.label.clone())
     }
 
     fn with<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
@@ -124,32 +159,19 @@ impl Board {
         self.archive.with(access)
     }
 
-    /// Whether the configuration asks for an archive.
-    pub fn has_archive(&self) -> bool {
-        self.archive(|_| true)
-    }
-
-    /// The name of the timeline that this node writes, once it has a copy.
-    pub fn timeline(&self) -> Result<String, ArchiveError> {
-        self.archive.timeline()
-    }
-
-    /// Reads a timeline from the configured target. `stop` ends all work on the result.
-    pub fn open_archive(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
-        self.archive.open(timeline, stop)
-    }
-
     /// Says why the archive does not protect the newest writes, or the newest copy does not count.
-    pub fn alarm(&self) -> Option<String> {
+    pub(super) fn alarm(&self) -> Option<String> {
         let doubt = || self.with(|state| state.doubt.as_ref().map(Doubt::to_string));
         self.archive(|log| log.alarm()).or_else(doubt)
     }
 
-    /// Brings [`Self::alarm`] up to date with the target, if that answers quickly.
-    pub(crate) fn check_newest(&self) {
-        if !self.is_running() {
-            self.watch().ask();
-        }
+    /// Begins to bring [`Self::alarm`] up to date with the target.
+    pub(super) fn check_newest(&self) -> Option<Lookup> {
+        if self.is_running() { None } else { self.watch().ask() }
+    }
+
+    pub(super) fn heartbeat_failed(&self, why: Option<String>) {
+        self.with(|state| state.heartbeat_error = why);
     }
 
     pub(super) fn watch(&self) -> Arc<Watch> {
@@ -172,11 +194,6 @@ impl Board {
 
     fn is_running(&self) -> bool {
         self.with(|state| state.running_since.is_some())
-    }
-
-    /// The archive's names, help texts and values for `/metrics`.
-    pub fn archive_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
-        self.archive(|log| log.gauges())
     }
 
     /// Updates the status from a freshly read catalogue.
@@ -208,6 +225,8 @@ impl Board {
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
             state.others = catalogue.others.len();
+            let all = catalogue.taken().chain(&catalogue.others);
+            state.clear = all.filter(|copy| copy.encrypted_to.is_empty()).count();
         });
     }
 
@@ -265,12 +284,12 @@ impl Board {
     }
 
     /// Time since the database last matched the newest verified copy.
-    pub fn verified_age(&self) -> Option<Duration> {
+    pub(super) fn verified_age(&self) -> Option<Duration> {
         self.with(|state| state.verified_age.now())
     }
 
     /// The current values for `/metrics`.
-    pub fn gauges(&self) -> Gauges {
+    pub(super) fn gauges(&self) -> Gauges {
         let verified_age = self.verified_age();
         self.with(|state| Gauges {
             last_upload_bytes: state.last_upload_bytes,
@@ -282,9 +301,10 @@ impl Board {
     }
 
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
-    pub fn status(&self) -> Value {
+    pub(super) fn status(&self) -> Value {
         let verified_age = self.verified_age();
-        let log = self.archive(|log| Some(log.to_json()));
+        let (log, alarm) = (self.archive(|log| Some(log.to_json())), self.alarm());
+        let is_blind = self.archive(|log| log.lacks_identity());
         self.with(|state| {
             let newest = state.newest.as_ref();
             let time = newest.map_or(NEVER.to_owned(), |newest| moment(newest.taken_at));
@@ -303,10 +323,19 @@ impl Board {
             put("running_since", json!(state.running_since.map(moment)));
             put("next_due", json!(state.next_due.map(moment)));
             put("verified_age", json!(verified_age.map(duration::print)));
-            let others = (state.others > 0).then(|| OTHERS.to_owned());
-            let warnings: Vec<String> = state.shrunk.clone().into_iter().chain(others).collect();
             put("others", json!(state.others));
-            put("warning", json!((!warnings.is_empty()).then(|| warnings.join("; "))));
+            put("warning", json!(state.warning()));
+            put("label", json!(state.label));
+            put("alarm", json!(alarm));
+            put("append_only", json!(state.is_append_only));
+            if !state.encrypted_to.is_empty() {
+                let encrypt = json!({
+                    "recipients": state.encrypted_to,
+                    "has_identity": state.has_identity,
+                    "off_without_identity": is_blind.then_some(NO_IDENTITY),
+                });
+                put("encrypt", encrypt);
+            }
             if let Some(newest) = newest {
                 put("last_name", json!(newest.name));
                 put("last_verified", json!(newest.is_verified));

@@ -2,19 +2,27 @@
 //!
 //! rqlite's fields: `version`, `type`, `interval`, `no_compress`, `timestamp`, `vacuum`, `sub`.
 //! Extensions: `schedule`, `keep`, `verify`, `min_free`, `max_rate`, `compress`, `log`, `prove`,
-//! and type `exec`.
+//! `encrypt`, `append_only`, `heartbeat`, `label`, and type `exec`. The file may also be a list of
+//! such objects.
 //! Unknown fields are rejected, so that a typo cannot silently disable a backup.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde_json::Value;
+
+use super::heartbeat::Heartbeat;
 use super::keep::Keep;
 use super::schedule::Schedule;
 use super::target::{Context, Target};
 use crate::archive::{self, Store};
+use crate::encrypt::{Identities, Keys, Recipients};
+use crate::places::{Address, PlaceKind, Purpose};
 use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields};
+use crate::stop::Stop;
 use crate::{duration, text};
 
 /// The newest supported version of the format.
@@ -57,6 +65,12 @@ pub(super) struct Plan {
     /// Upload limit in bytes per second.
     pub(super) max_rate: Option<u64>,
     pub(super) log: Option<archive::Settings>,
+    pub(super) keys: Keys,
+    /// Whether nothing at the target is replaced or removed by this node.
+    pub(super) is_append_only: bool,
+    pub(super) heartbeat: Option<Heartbeat>,
+    /// The target's name in `/status`, `/metrics` and `/readyz`.
+    pub(super) label: String,
 }
 
 /// Why the file of a flag cannot be used.
@@ -103,63 +117,86 @@ pub(super) fn read_file<T>(
         .map_err(|error| FileError::Invalid { flag, error })
 }
 
-/// Reads what the files of backups and of restores share. Returns the type and the other fields.
-pub(super) fn begin(text: &str, lookup: Lookup<'_>) -> Result<(String, Fields), ConfigError> {
-    let mut fields = Fields::new("in the file", expand::parse(text, lookup)?)?;
-    if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
-        return Err(ConfigError::rule("invalid version"));
-    }
-    Ok((fields.word("type")?, fields))
+/// Parses the targets of a file of backups or of restores.
+pub(super) fn each<T>(
+    text: &str,
+    lookup: Lookup<'_>,
+    mut parse: impl FnMut(Fields) -> Result<T, ConfigError>,
+) -> Result<Vec<T>, ConfigError> {
+    archive::parse_targets(expand::parse(text, lookup)?, |mut fields| {
+        if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
+            return Err(ConfigError::rule("invalid version"));
+        }
+        parse(fields)
+    })
 }
 
-pub(super) fn read(path: &Path, context: &Context) -> Result<(Plan, Target), FileError> {
-    read_file("auto-backup", path, |text, lookup| parse(text, lookup, context))
+pub(super) fn read(path: &Path, folder: &Path) -> Result<Vec<(Plan, Target)>, FileError> {
+    read_file("auto-backup", path, |text, lookup| parse(text, lookup, folder))
 }
 
+/// Returns at least one target.
 pub(super) fn parse(
     text: &str,
     lookup: Lookup<'_>,
-    context: &Context,
-) -> Result<(Plan, Target), ConfigError> {
-    let (kind, mut fields) = begin(text, lookup)?;
+    folder: &Path,
+) -> Result<Vec<(Plan, Target)>, ConfigError> {
+    let context = || Context { folder: folder.to_owned(), stop: Stop::default() };
+    let mut all = each(text, lookup, |fields| parse_one(fields, &context()))?;
+    let (mut labels, mut places, mut archives) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let commands = all.iter().filter(|(_, it)| it.place.kind() == PlaceKind::Command).count();
+    for (number, (plan, target)) in (1..).zip(&mut all) {
+        if plan.label.is_empty() {
+            plan.label = format!("{number}");
+        }
+        if !labels.insert(plan.label.clone()) || !places.insert(target.key().to_owned()) {
+            return Err(ConfigError::Rule(format!(
+                "target {number} has the label or the location of an earlier one: give it its own"
+            )));
+        }
+        if let Some(log) = &mut plan.log {
+            log.number = archives;
+            archives += 1;
+        }
+        if commands > 1 {
+            target.keep_catalogue_apart();
+        }
+    }
+    Ok(all)
+}
+
+fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), ConfigError> {
+    let kind = fields.word("type")?;
+    let has_log = fields.clone().take("log").is_some();
     let mut plan = Plan {
         due: due(&mut fields)?,
         pack: pack(&mut fields)?,
         timestamp: fields.flag("timestamp")?.unwrap_or(false),
         vacuum: fields.flag("vacuum")?.unwrap_or(false),
         verify: fields.flag("verify")?.unwrap_or(true),
-        keep: fields.take("keep").map(Keep::parse).transpose()?,
+        keep: keep(&mut fields, has_log)?,
         min_free: fields.bytes("min_free")?.unwrap_or(MIN_FREE_DEFAULT),
         max_rate: fields.bytes("max_rate")?.filter(|rate| *rate > 0),
         log: None,
+        keys: keys(&mut fields)?,
+        is_append_only: fields.flag("append_only")?.unwrap_or(false),
+        heartbeat: fields.text("heartbeat")?.map(|url| Heartbeat::new(&url)).transpose()?,
+        label: label(&mut fields)?,
     };
-    let sub = fields.object("sub", "in sub")?;
-    let target = Target::new(&kind, sub.clone(), context)?;
-    match (fields.duration("log")?, fields.flag("prove")?) {
-        (None, None) => {}
-        (None, Some(_)) => {
-            return Err(ConfigError::rule("prove needs a log to prove: add \"log\": \"10s\""));
-        }
-        (Some(every), _) if every < LOG_EVERY_MIN => {
-            return Err(ConfigError::rule(
-                "log is too short: give a duration with its unit, such as \"10s\"",
-            ));
-        }
-        (Some(every), proves) => {
-            fit_to_log(&mut plan)?;
-            Store::new(&kind, sub.clone(), &context.stop)?;
-            let (proves, expires, min_free) =
-                (proves.unwrap_or(true), plan.keep.is_some(), plan.min_free);
-            plan.log = Some(archive::Settings { every, proves, expires, min_free, kind, sub });
-        }
+    let address = Address::new(&kind, fields.object("sub", "in sub")?);
+    let address = Address { is_append_only: plan.is_append_only, ..address };
+    let target = Target::new(&address, context)?;
+    if plan.is_append_only {
+        check_append_only(&plan, &address, context)?;
     }
+    plan.log = log(&mut fields, &plan, address, context)?;
     fields.finish()?;
     if plan.keep.is_some() && !plan.timestamp {
         return Err(ConfigError::rule(
             "keep needs \"timestamp\": true, or each copy replaces the one before",
         ));
     }
-    if plan.keep.is_some() && !target.place.can_remove() {
+    if plan.keep.is_some() && !plan.is_append_only && !target.place.can_remove() {
         return Err(ConfigError::rule(
             "keep needs a way to remove copies: give sub a \"remove\" command",
         ));
@@ -167,8 +204,95 @@ pub(super) fn parse(
     Ok((plan, target))
 }
 
+pub(super) fn keep(fields: &mut Fields, has_log: bool) -> Result<Option<Keep>, ConfigError> {
+    let keep = fields.take("keep").map(Keep::parse).transpose()?;
+    // With one copy, the moment before a mistake would be gone as soon as the next is taken.
+    Ok(keep.map(|keep| if has_log { Keep { count: keep.count.max(2), ..keep } } else { keep }))
+}
+
+fn label(fields: &mut Fields) -> Result<String, ConfigError> {
+    let label = fields.text("label")?.unwrap_or_default();
+    let is_plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let wrong = || ConfigError::wrong("label", "in the file", "a word of letters, digits, - and _");
+    is_plain.then_some(label).ok_or_else(wrong)
+}
+
+fn keys(fields: &mut Fields) -> Result<Keys, ConfigError> {
+    let mut fields = match fields.take("encrypt") {
+        None => return Ok(Keys::default()),
+        Some(Value::Bool(false)) => return Ok(Keys { is_turned_off: true, ..Keys::default() }),
+        Some(value) => Fields::new("in encrypt", value).map_err(|_| {
+            ConfigError::wrong("encrypt", "in the file", "like {\"recipients\": [\"age1...\"]}")
+        })?,
+    };
+    let given = fields.take("recipients").unwrap_or_default();
+    let given = if given.is_string() { Value::Array(vec![given]) } else { given };
+    let identity_file = fields.text("identity_file")?;
+    fields.finish()?;
+    let given: Vec<String> = serde_json::from_value(given)
+        .map_err(|_| ConfigError::wrong("recipients", "in encrypt", "a list of public keys"))?;
+    let recipients = Recipients::read(&given).map_err(ConfigError::rule)?;
+    let identities = Identities::read(identity_file.as_slice()).map_err(ConfigError::rule)?;
+    if !identities.is_empty() && !identities.belong_to(&recipients) {
+        return Err(ConfigError::rule(
+            "no key in identity_file belongs to one of the recipients, so it could not open the \
+             new files. Add the new secret key to it, or leave identity_file out",
+        ));
+    }
+    Ok(Keys { recipients: Some(recipients), identities, is_turned_off: false })
+}
+
+fn check_append_only(plan: &Plan, address: &Address, context: &Context) -> Result<(), ConfigError> {
+    if !plan.timestamp {
+        return Err(ConfigError::rule(
+            "append_only needs \"timestamp\": true, or each copy replaces the one before",
+        ));
+    }
+    if !address.can_list() || address.open(Purpose::Archive, &context.stop).is_err() {
+        return Err(ConfigError::rule(
+            "append_only needs ways to read and list files: give sub a \"fetch\" command, and a \
+             \"list\" command that prints their names",
+        ));
+    }
+    Ok(())
+}
+
+fn log(
+    fields: &mut Fields,
+    plan: &Plan,
+    address: Address,
+    context: &Context,
+) -> Result<Option<archive::Settings>, ConfigError> {
+    match (fields.duration("log")?, fields.flag("prove")?) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => {
+            Err(ConfigError::rule("prove needs a log to prove: add \"log\": \"10s\""))
+        }
+        (Some(every), _) if every < LOG_EVERY_MIN => Err(ConfigError::rule(
+            "log is too short: give a duration with its unit, such as \"10s\"",
+        )),
+        (Some(_), Some(true)) if plan.keys.lack_identity() => Err(ConfigError::rule(
+            "prove needs identity_file in encrypt. Add it, or leave prove out and run quorlite \
+             verify where the key is",
+        )),
+        (Some(every), proves) => {
+            check_for_log(plan)?;
+            Store::new(&address, Keys::default(), &context.stop)?;
+            Ok(Some(archive::Settings {
+                every,
+                proves: proves.unwrap_or(true),
+                expires: plan.keep.is_some() || plan.is_append_only,
+                min_free: plan.min_free,
+                address,
+                keys: plan.keys.clone(),
+                number: 0,
+            }))
+        }
+    }
+}
+
 /// Makes sure that the copies suit an archive.
-fn fit_to_log(plan: &mut Plan) -> Result<(), ConfigError> {
+fn check_for_log(plan: &Plan) -> Result<(), ConfigError> {
     if !plan.timestamp {
         return Err(ConfigError::rule(
             "log needs \"timestamp\": true, or each copy would erase the past",
@@ -178,10 +302,6 @@ fn fit_to_log(plan: &mut Plan) -> Result<(), ConfigError> {
         return Err(ConfigError::rule(
             "log cannot be applied to vacuumed copies: leave out vacuum",
         ));
-    }
-    if let Some(keep) = &mut plan.keep {
-        // With one copy, the moment before a mistake would be gone as soon as the next is taken.
-        keep.count = keep.count.max(2);
     }
     Ok(())
 }

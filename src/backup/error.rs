@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use crate::archive::NotLeading;
 use crate::db::load::LoadError;
+use crate::encrypt::WasEncrypted;
 use crate::places::PlaceError;
 
 /// The timetable decides when the next attempt is made. In the variants, `target` is a description.
@@ -14,6 +15,8 @@ pub(super) enum BackupError {
     Place(#[from] PlaceError),
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
+    #[error(transparent)]
+    WasEncrypted(#[from] WasEncrypted),
     /// The node cannot read its database.
     #[error("{0}")]
     Node(String),

@@ -1,17 +1,23 @@
 //! Fuzz targets for configurations and catalogues.
 
+use std::path::Path;
+
 use super::catalogue::Catalogue;
 use super::config::{self, Due};
 use super::restore::config as restore;
-use super::target::Context;
 use crate::stop::Stop;
 
 pub(crate) fn configuration(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let lookup = |name: &str| (name == "HOME").then(|| "a\"b$HOME".to_owned());
-    let context = Context { folder: "/data".into(), stop: Stop::default() };
-    if let Ok((plan, target)) = config::parse(text, &lookup, &context) {
-        assert!(plan.keep.is_none() || plan.timestamp && target.place.can_remove(), "keep removes");
+    // A recipient may name any file, also one that never ends.
+    let is_endless = text.contains("dev") || text.contains("proc") || text.contains('\\');
+    if is_endless && text.to_ascii_lowercase().contains("encrypt") {
+        return;
+    }
+    for (plan, target) in config::parse(text, &lookup, Path::new("/data")).unwrap_or_default() {
+        let is_removed = target.place.can_remove() || plan.is_append_only;
+        assert!(plan.keep.is_none() || plan.timestamp && is_removed, "keep removes");
         assert!(!target.name().contains('/'), "a copy's name is plain: {:?}", target.name());
         match plan.due {
             Due::Every(interval) => assert!(!interval.is_zero(), "backups without a pause"),
@@ -21,7 +27,7 @@ pub(crate) fn configuration(data: &[u8]) {
             }
         }
     }
-    restore::parse(text, &lookup, &context.stop).map(drop).ok();
+    restore::parse(text, &lookup, &Stop::default()).map(drop).ok();
 }
 
 pub(crate) fn catalogue(data: &[u8]) {

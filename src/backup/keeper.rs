@@ -1,7 +1,8 @@
 //! A catalogue stored in every node's data directory. The highest sequence number wins.
 //!
 //! The real destination of a command is unknown, so the leader keeps the catalogue and sends it to
-//! the other nodes. A changed command counts as a new target and starts a new catalogue.
+//! the other nodes. A changed command counts as a new target and starts a new catalogue. Of
+//! several commands, each has a file of its own.
 
 use std::fs;
 use std::io;
@@ -29,6 +30,12 @@ impl Keeper {
         Self(folder.join(FILE_NAME))
     }
 
+    /// The keeper for one of several commands. `place` is a SHA-256.
+    fn apart(&self, place: &str) -> Self {
+        let short: String = place.chars().filter(char::is_ascii_hexdigit).take(16).collect();
+        Self(self.0.with_file_name(format!("auto-backups-{short}.json")))
+    }
+
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
         match fs::read(&self.0) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -40,6 +47,13 @@ impl Keeper {
     /// Handles another node's request. Stores the catalogue in it unless the local one is newer,
     /// and returns the local one.
     pub fn answer(&self, question: &Value) -> Value {
+        match question["apart"]["place"].as_str() {
+            Some(place) => json!({ "apart": self.apart(place).exchange(&question["apart"]) }),
+            None => self.exchange(question),
+        }
+    }
+
+    fn exchange(&self, question: &Value) -> Value {
         let mut known = parsed(self.read().ok().flatten().as_deref());
         let sent = question.get("catalogue").map(|value| value.to_string().into_bytes());
         if let Some(sent) = parsed(sent.as_deref())
@@ -65,12 +79,14 @@ pub(super) struct Replicated {
     /// Identifies the command that stores the copies.
     place: String,
     peers: Option<Arc<dyn Peers>>,
+    /// Whether there are other commands beside this one.
+    pub(super) is_apart: bool,
 }
 
 impl Replicated {
     pub(super) fn new(own: Keeper, name: &str, command: &Value) -> Self {
         let place = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
-        Self { own, place, peers: None }
+        Self { own, place, peers: None, is_apart: false }
     }
 
     pub(super) fn attach(&mut self, peers: Arc<dyn Peers>) {
@@ -80,12 +96,17 @@ impl Replicated {
     /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
     /// its sequence number is kept, because the current target has no copies yet.
     pub(super) fn newest(&self) -> io::Result<Option<Vec<u8>>> {
-        let own = self.own.read()?;
-        let answers = self.ask_all(&json!({}));
+        let is_own = |bytes: &Vec<u8>| {
+            parsed(Some(bytes)).is_some_and(|known| known.place.as_ref() == Some(&self.place))
+        };
+        // The configuration may have had another number of commands before.
+        let before = self.keeper(!self.is_apart).read()?.filter(is_own);
+        let own = self.keeper(self.is_apart).read()?;
+        let answers = self.ask_all(json!({}));
         let others = answers.iter().map(|answer| answer["catalogue"].to_string().into_bytes());
         let sequence = |bytes: &Vec<u8>| parsed(Some(bytes)).map(|known| known.sequence);
         // `max_by_key` picks the last of equal items, so the local catalogue wins ties.
-        let newest = others.chain(own).max_by_key(sequence);
+        let newest = others.chain(before).chain(own).max_by_key(sequence);
         let newest = newest.filter(|bytes| bytes != b"null");
         let Some(known) = parsed(newest.as_deref()) else { return Ok(newest) };
         if known.place.as_ref().is_none_or(|place| *place == self.place) {
@@ -102,13 +123,26 @@ impl Replicated {
     pub(super) fn save(&self, catalogue: &[u8]) -> io::Result<()> {
         let catalogue = Catalogue::parse(catalogue).map_err(io::Error::other)?;
         let catalogue = Catalogue { place: Some(self.place.clone()), ..catalogue };
-        durable::replace(&self.own.0, &catalogue.to_bytes())?;
-        drop(self.ask_all(&json!({ "catalogue": catalogue.to_json() })));
+        durable::replace(&self.keeper(self.is_apart).0, &catalogue.to_bytes())?;
+        drop(self.ask_all(json!({ "catalogue": catalogue.to_json() })));
         Ok(())
     }
 
+    fn keeper(&self, is_apart: bool) -> Keeper {
+        if is_apart { self.own.apart(&self.place) } else { self.own.clone() }
+    }
+
     /// Asks all other nodes at once; nodes that do not answer are left out.
-    fn ask_all(&self, question: &Value) -> Vec<Value> {
+    fn ask_all(&self, mut question: Value) -> Vec<Value> {
+        if !self.is_apart {
+            return self.ask_each(&question);
+        }
+        question["place"] = json!(self.place);
+        let answers = self.ask_each(&json!({ "apart": question }));
+        answers.iter().map(|answer| answer["apart"].clone()).collect()
+    }
+
+    fn ask_each(&self, question: &Value) -> Vec<Value> {
         let Some(peers) = &self.peers else { return Vec::new() };
         let others = peers.others();
         std::thread::scope(|scope| {

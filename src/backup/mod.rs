@@ -1,7 +1,7 @@
 //! Automatic backups on a schedule, and automatic restore at the first start.
 //!
-//! A *copy* is one stored backup, and a *target* is where copies go. The `backup` thread takes
-//! copies only on the leader. Scheduling and retention are pure code. The module `places` does the
+//! A *copy* is one stored backup, and a *target* is where copies go. Each target has a `backup`
+//! thread, which takes copies only on the leader. Scheduling and retention are pure code. The module `places` does the
 //! I/O, and `archive` keeps the log between the copies.
 //!
 //! | file | purpose |
@@ -9,25 +9,32 @@
 //! | `config` | the configuration file of `-auto-backup` |
 //! | `timetable`, `schedule` | when the next backup is due |
 //! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
+//! | `current` | whether the newest copy still serves |
 //! | `stage` | copying, verifying and compressing |
 //! | `origin` | the database that is copied |
 //! | `catalogue`, `keep` | the list of copies and their states; which ones stay |
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
 //! | `restore` | loading a copy into a new cluster |
-//! | `board`, `error` | status and metrics; why a backup fails |
+//! | `verify`, `prune` | checking and thinning a target from another machine |
+//! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
+//! | `error` | why a backup fails |
 //! | `released` | the interfaces of earlier releases |
 
 mod board;
+mod boards;
 mod catalogue;
 mod config;
+mod current;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod heartbeat;
 mod keep;
 mod keeper;
 mod listing;
 mod origin;
+mod prune;
 mod released;
 mod restore;
 mod retention;
@@ -37,6 +44,7 @@ mod stage;
 mod target;
 mod thread;
 mod timetable;
+mod verify;
 mod watch;
 
 #[cfg(test)]
@@ -49,7 +57,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-pub use board::{Board, Gauges};
+pub use board::Gauges;
+pub use boards::Board;
+pub(crate) use prune::{Pruning, prune};
+pub(crate) use verify::{Verified, verify};
 pub use keeper::Keeper;
 #[doc(hidden)]
 pub use released::{Source, Target, open_source, open_target};
@@ -65,65 +76,70 @@ pub use crate::archive::{Archive, ArchiveError, Moment, Point, Step, local_time,
 pub use crate::places::{Copy, Seen};
 pub use crate::stop::Stop;
 
-use crate::archive;
+use crate::archive::{self, Progress};
 use crate::node::Handle;
+use board::TargetBoard;
 use config::Plan;
 use run::Runner;
+use thread::Running;
 
 /// Automatic backups that are configured but not started.
 pub struct Configured {
-    plan: Plan,
-    target: target::Target,
-    context: Context,
+    targets: Vec<(Plan, target::Target)>,
     board: Board,
 }
 
 impl Configured {
     /// Reads the configuration. `folder` is the data directory.
     pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
-        let context = Context { folder: folder.to_owned(), stop: Stop::default() };
-        let (plan, target) = config::read(path, &context).map_err(|error| error.to_string())?;
-        let board = Board::new(target.describe(), plan.rhythm(), plan.log.clone());
-        Ok(Self { plan, target, context, board })
+        let targets = config::read(path, folder).map_err(|error| error.to_string())?;
+        let boards = targets.iter().map(|(plan, target)| TargetBoard::new(target.describe(), plan));
+        Ok(Self { board: Board::new(boards.collect()), targets })
     }
 
-    /// The status that the backup thread will update.
+    /// The status that the backup threads will update.
     pub fn board(&self) -> Board {
         self.board.clone()
     }
 
-    pub(crate) const fn has_archive(&self) -> bool {
-        self.plan.log.is_some()
+    pub(crate) fn archives(&self) -> usize {
+        self.board.archives().count()
     }
 
-    /// The memory that an upload holds at once.
+    /// The memory that the uploads to all targets hold at once.
     pub(crate) fn part_bytes(&self) -> u64 {
-        self.target.place.part_bytes()
+        self.targets.iter().map(|(_, target)| target.place.part_bytes()).sum()
     }
 
-    /// Makes the node keep its whole log until the archive knows which part it needs.
+    /// Makes the node keep its whole log until the archives know which part they need.
     pub fn keep_log(&self, node: &Handle) {
-        if self.has_archive() {
+        if self.board.has_archive() {
             node.keep_log_after(0);
         }
     }
 
-    /// Probes the target and starts the backup thread. Fails only if the thread cannot be spawned.
-    pub fn start(mut self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
-        self.target.attach(Arc::clone(&peers));
-        if let Err(why) = self.target.place.probe() {
-            log::warn!("automatic backups have nowhere to go yet: {why}");
-            self.board.failed(&why);
+    /// Probes the targets and starts their threads. Fails only if a thread cannot be spawned.
+    #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
+    pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
+        let (progress, mut threads) = (Progress::new(self.archives()), Thread(Vec::new()));
+        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets()) {
+            target.attach(Arc::clone(&peers));
+            if let Err(why) = target.place.probe() {
+                log::warn!("automatic backups have nowhere to go yet: {why}");
+                board.failed(&why);
+            }
+            let (folder, peers) = (&target.context.folder, Arc::clone(&peers));
+            let archiving = archive::start(&board.archive, folder, &node, peers, &progress)?;
+            let runner = Runner::new(plan, target, Box::new(node.clone()), board.clone());
+            threads.0.push(Running::start(runner, archiving)?);
         }
-        let archiving = archive::start(&self.board.archive, &self.context.folder, &node, peers)?;
-        let runner = Runner::new(self.plan, self.target, Box::new(node), self.context, self.board);
-        thread::start(runner, archiving)
+        Ok(threads)
     }
 }
 
 /// Tells a node that has just started whether an archive needs its log.
 pub(crate) fn prepare_log(backups: Option<&Configured>, node: &Handle) {
-    node.recover_unarchived(backups.is_some_and(Configured::has_archive));
+    node.recover_unarchived(backups.map_or(0, Configured::archives));
     if let Some(backups) = backups {
         backups.keep_log(node);
     }
@@ -131,17 +147,30 @@ pub(crate) fn prepare_log(backups: Option<&Configured>, node: &Handle) {
 
 /// Handles a peer's request: exchanges catalogues and reports the last verified backup's age.
 pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
-    let mut answer = keeper.answer(question);
-    if let Some(board) = board {
+    let mut answer = report(board, question);
+    if let (Value::Object(all), Value::Object(more)) = (&mut answer, keeper.answer(question)) {
+        all.extend(more);
+    }
+    answer
+}
+
+/// Reports the state of the target with the `label` in the question, or of all targets.
+pub(crate) fn report(board: Option<&Board>, question: &Value) -> Value {
+    let mut answer = json!({ "archived": null, "configured": board.is_some() });
+    let board = match question["label"].as_str() {
+        Some(label) => board.and_then(|board| board.only(label)),
+        None => board.cloned(),
+    };
+    if let Some(board) = &board {
         if question["look"] == true {
             board.check_newest();
         }
-        board.archive(|log| log.tell_follower(&mut answer));
+        board.tell_follower(question["target"].as_str(), &mut answer);
     }
-    answer["configured"] = json!(board.is_some());
-    answer["alarm"] = json!(board.and_then(Board::alarm));
-    answer["archived"] = json!(board.and_then(|board| board.archive(|log| Some(log.archived))));
-    let age = board.and_then(Board::verified_age);
+    answer["has_target"] = json!(board.is_some());
+    answer["alarm"] = json!(board.as_ref().and_then(Board::alarm));
+    answer["stalest"] = json!(board.as_ref().and_then(Board::stalest));
+    let age = board.and_then(|board| board.verified_age());
     answer["verified_age_ms"] = json!(age.map(|age| u64::try_from(age.as_millis()).ok()));
     answer
 }

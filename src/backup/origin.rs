@@ -24,8 +24,9 @@ pub(super) trait Origin: Send {
     /// Whether the database is known to be damaged.
     fn is_damaged(&self) -> bool;
 
-    /// Pins a snapshot of the database without blocking writes.
-    fn pin(&self) -> Result<Content, BackupError>;
+    /// Pins a snapshot of the database without blocking writes. After a load, the `archive` with
+    /// this number gets the database as the load left it.
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError>;
 }
 
 impl Origin for Handle {
@@ -53,7 +54,7 @@ impl Origin for Handle {
         self.damage().is_some()
     }
 
-    fn pin(&self) -> Result<Content, BackupError> {
-        self.take_loaded().map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
+    fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
+        archive.and_then(|archive| self.take_loaded_for(archive)).map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
     }
 }

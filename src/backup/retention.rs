@@ -2,6 +2,10 @@
 //!
 //! Nothing is removed or forgotten unless the target shows the newest copy and answers every
 //! lookup. A target that is away can look empty, and its copies may be the only ones.
+//!
+//! At an append-only target, others remove the copies, and the leader only forgets them.
+
+use std::collections::BTreeSet;
 
 use super::catalogue::{Catalogue, Entry};
 use super::error::BackupError;
@@ -13,13 +17,17 @@ impl Runner {
     /// Removes expired copies. Failed removals are retried next time.
     pub(super) fn clear_old(&mut self, catalogue: &mut Catalogue) {
         self.has_failed_removal = false;
-        let Some(keep) = self.plan.keep else { return };
-        // Only the open archive knows which copies it needs.
-        if keep.removable(catalogue).is_empty() || self.board.archive(|log| log.is_closed()) {
-            return;
-        }
         let mut removed = Vec::new();
-        if let Err(why) = self.remove_old(keep, catalogue, &mut removed) {
+        let cleared = match self.plan.keep {
+            // Only the open archive knows which copies it needs.
+            _ if self.board.archive(|log| log.is_closed()) => return,
+            _ if self.plan.is_append_only => self.find_pruned(catalogue, &mut removed),
+            Some(keep) if !keep.removable(catalogue).is_empty() => {
+                self.remove_old(keep, catalogue, &mut removed)
+            }
+            Some(_) | None => return,
+        };
+        if let Err(why) = cleared {
             log::warn!("cannot remove old backups yet: {why}");
             self.has_failed_removal = true;
         }
@@ -70,6 +78,35 @@ impl Runner {
                 continue;
             }
             removed.push(name.clone());
+        }
+        Ok(())
+    }
+
+    /// Adds the copies that `prune` or a rule of the target has removed to `removed`.
+    fn find_pruned(
+        &mut self,
+        catalogue: &Catalogue,
+        removed: &mut Vec<String>,
+    ) -> Result<(), BackupError> {
+        let Some(newest) = catalogue.newest() else { return Ok(()) };
+        // One listing serves for all copies. There are many if nobody prunes.
+        let Some(files) = self.target.place.list("")? else { return Ok(()) };
+        let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
+        if !stored.contains(&newest.name) {
+            return Ok(());
+        }
+        let expired = self.plan.keep.map(|keep| keep.removable(catalogue)).unwrap_or_default();
+        let mut is_oldest = true;
+        for copy in catalogue.taken() {
+            if stored.contains(&copy.name) || self.target.find(&copy.name)? != Found::Absent {
+                is_oldest = false;
+                continue;
+            }
+            // The log around a copy that was merely lost must stay, to stand in for it.
+            let is_retired = is_oldest || expired.contains(&copy);
+            if !(is_retired && self.board.archive(|log| log.refuses_removal(&copy.name))) {
+                removed.push(copy.name.clone());
+            }
         }
         Ok(())
     }

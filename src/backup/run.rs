@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use super::board::Board;
+use super::board::TargetBoard;
 use super::catalogue::{Catalogue, Entry, Log, moment};
 use super::config::{Pack, Plan};
 use super::error::BackupError;
@@ -44,7 +44,7 @@ pub(super) struct Runner {
     pub(super) origin: Box<dyn Origin>,
     pub(super) folder: PathBuf,
     pub(super) stop: Stop,
-    pub(super) board: Board,
+    pub(super) board: TargetBoard,
     /// The catalogue as last read or saved, for targets that cannot return it.
     pub(super) known: Option<Catalogue>,
     /// New versions, by name, of copies whose version changed but whose digest still matches.
@@ -74,10 +74,9 @@ impl Runner {
         plan: Plan,
         target: Target,
         origin: Box<dyn Origin>,
-        context: Context,
-        board: Board,
+        board: TargetBoard,
     ) -> Self {
-        let Context { folder, stop } = context;
+        let Context { folder, stop } = target.context.clone();
         let (known, proven, sent_tag, staged) = (None, BTreeMap::new(), None, None);
         Self {
             plan,
@@ -104,6 +103,8 @@ impl Runner {
     }
 
     fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<Outcome, BackupError> {
+        let newest = catalogue.newest().or(catalogue.others.last());
+        self.plan.keys.may_follow(newest.is_some_and(|copy| !copy.encrypted_to.is_empty()))?;
         let has_foreign_copies = self.has_foreign_copies(catalogue)?;
         if has_foreign_copies != Some(false) && self.origin.is_empty()? {
             return if has_foreign_copies.is_some() {
@@ -120,12 +121,12 @@ impl Runner {
             if is_extra {
                 self.update(catalogue, |catalogue| catalogue.confirm(&now))?;
             }
-            if is_extra || self.has_failed_removal {
+            if is_extra || self.has_failed_removal || self.plan.is_append_only {
                 self.clear_old(catalogue);
             }
             return Ok(self.skip(catalogue, &now));
         }
-        let content = self.origin.pin()?;
+        let content = self.origin.pin(self.plan.log.as_ref().map(|log| log.number))?;
         let began = Instant::now();
         // Remove expired copies first, so that they do not make the disk space check fail.
         self.clear_old(catalogue);
@@ -190,42 +191,6 @@ impl Runner {
         })
     }
 
-    /// Whether the newest copy is current, still stored, and verified if the plan requires it.
-    fn is_unchanged(&mut self, catalogue: &Catalogue, tag: &str) -> Result<bool, BackupError> {
-        match catalogue.newest().filter(|newest| newest.tag == tag) {
-            Some(newest) => self.is_good(newest),
-            None => Ok(false),
-        }
-    }
-
-    fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
-        Ok((copy.is_verified || !self.plan.verify) && self.is_stored(copy)?)
-    }
-
-    /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
-    pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, BackupError> {
-        let is_there = match self.target.find(&copy.name)? {
-            Found::Unknown => return Ok(true),
-            Found::Absent => false,
-            Found::Bytes(bytes) => bytes == copy.stored_bytes,
-        };
-        if !is_there || copy.version.is_none() {
-            return Ok(is_there);
-        }
-        let Some(version) = self.target.version(&copy.name)? else { return Ok(true) };
-        if copy.version.as_ref() == Some(&version) || self.proven.get(&copy.name) == Some(&version)
-        {
-            return Ok(true);
-        }
-        // Some file systems shift modification times when the time zone changes.
-        let found = self.target.place.digest(&copy.name)?;
-        let is_it = found.is_some() && found == copy.stored_sha256;
-        if is_it {
-            self.proven.insert(copy.name.clone(), version);
-        }
-        Ok(is_it)
-    }
-
     /// Stages the content. Reuses the file of a failed attempt if it is current, to limit disk
     /// wear.
     fn staged(&mut self, content: Content, catalogue: &Catalogue) -> Result<Staged, BackupError> {
@@ -271,8 +236,10 @@ impl Runner {
         staged: &mut Staged,
         catalogue: &mut Catalogue,
     ) -> Result<Entry, BackupError> {
-        let (mut source, stored_bytes) = staged.source(self.plan.pack)?;
-        self.check_room(catalogue, stored_bytes, staged.bytes)?;
+        let (source, packed_bytes) = staged.source(self.plan.pack)?;
+        let (mut source, encrypted_to) = (self.plan.keys.protect(source)?, self.plan.keys.short_names());
+        let stored_bytes = packed_bytes.filter(|_| encrypted_to.is_empty());
+        self.check_room(catalogue, packed_bytes, staged.bytes)?;
         check_leads(&*self.origin, self.term)?;
         let seen = if self.plan.timestamp {
             Seen::Absent
@@ -295,7 +262,8 @@ impl Runner {
             stored_sha256: None,
             version: None,
             is_verified: staged.is_verified,
-            tables: staged.tables.clone(),
+            tables: if encrypted_to.is_empty() { staged.tables.clone() } else { BTreeMap::new() },
+            encrypted_to,
             packed: self.plan.pack.name().to_owned(),
             log: log.map(|(timeline, start)| Log { timeline, start }),
             is_extra: self.board.archive(|log| log.is_unscheduled),
@@ -327,7 +295,7 @@ impl Runner {
         let stored_sha256 = Some(stored_sha256);
         let taken = Entry { is_taken: true, stored_bytes, stored_sha256, version, ..begun };
         self.warn_if_shrunk(catalogue, &taken);
-        let is_kept = self.plan.keep.is_some();
+        let is_kept = self.plan.keep.is_some() || self.plan.is_append_only;
         self.update(catalogue, |now| {
             now.finish(taken.clone());
             if !is_kept {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _};
 use std::path::Path;
+use std::sync::Mutex;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
@@ -23,6 +24,9 @@ use crate::storage::durable::{self, Temporary};
 
 /// zstd's default compression level.
 const ZSTD_LEVEL: i32 = 3;
+
+/// Targets copy in turn, or each would count on the same free space.
+static COPYING: Mutex<()> = Mutex::new(());
 
 /// A copy that is ready to be sent.
 pub(super) struct Staged {
@@ -114,8 +118,10 @@ pub(super) fn stage(
             start,
         });
     }
+    let turn = os::lock(&COPYING);
     check_room(&snapshot, plan, folder)?;
     let scratch = copy(snapshot, plan, folder, stop)?;
+    drop(turn);
     let verified = if plan.verify { verify(&scratch, stop)? } else { None };
     let (is_verified, tables) = (verified.is_some(), verified.unwrap_or_default());
     let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
@@ -128,7 +134,7 @@ pub(super) fn stage(
 
 /// Writes the copy to a file, and vacuums it if the plan says so.
 fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Result<Temporary> {
-    let scratch = temporary(folder, "auto-backup")?;
+    let scratch = temporary(folder, &format!("auto-backup-{}", plan.label))?;
     copy::copy(&snapshot, &scratch, goes_on(stop))?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
@@ -136,7 +142,7 @@ fn copy(snapshot: Snapshot, plan: &Plan, folder: &Path, stop: &Stop) -> io::Resu
     if !plan.vacuum {
         return Ok(scratch);
     }
-    let vacuumed = temporary(folder, "auto-backup-vacuumed")?;
+    let vacuumed = temporary(folder, &format!("auto-vacuum-{}", plan.label))?;
     copy::vacuum_into(&scratch, &vacuumed, goes_on(stop))?;
     count(&vacuumed)?;
     Ok(vacuumed)

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::keeper::{Keeper, Replicated};
 use crate::archive::Peers;
-use crate::fields::{ConfigError, Fields};
+use crate::fields::ConfigError;
 use crate::places::memory::{Fact, Memory};
 use crate::places::{
-    self, CATALOGUE, Content, Copy, MayReplace, Place, PlaceError, PlaceKind, Purpose, Put, Seen,
+    self, Address, CATALOGUE, Content, Copy, MayReplace, Place, PlaceError, PlaceKind, Purpose, Put, Seen,
 };
 use crate::stop::Stop;
 
@@ -35,7 +35,10 @@ pub enum Found {
 
 pub(super) struct Target {
     pub(super) place: Box<dyn Place>,
+    pub(super) context: Context,
     home: Home,
+    /// Equal for two configurations of one location.
+    key: String,
 }
 
 /// Where the catalogue is kept.
@@ -51,11 +54,14 @@ enum Home {
 }
 
 impl Target {
-    pub(super) fn new(kind: &str, sub: Fields, context: &Context) -> Result<Self, ConfigError> {
-        let command = sub.clone().take("command").unwrap_or_default();
-        let place =
-            places::open(kind, sub, Purpose::Backup(context.folder.clone()), &context.stop)?;
+    pub(super) fn new(address: &Address, context: &Context) -> Result<Self, ConfigError> {
+        let mut sub = address.sub.clone();
+        let command = sub.take("command").unwrap_or_default();
+        let place = address.open(Purpose::Backup(context.folder.clone()), &context.stop)?;
+        let key = format!("{} {command} {:?}", place.describe().replace("/,", ","), sub.take("endpoint"));
         let home = match place.kind() {
+            // Whoever prunes it must find the catalogue there.
+            PlaceKind::Command if address.is_append_only => Home::Folder,
             PlaceKind::Folder => Home::Folder,
             PlaceKind::Bucket => Home::Bucket {
                 memory: Memory::new(&context.folder, place.describe()),
@@ -65,7 +71,18 @@ impl Target {
                 Home::Nodes(Replicated::new(Keeper::new(&context.folder), place.name(), &command))
             }
         };
-        Ok(Self { place, home })
+        Ok(Self { place, context: context.clone(), home, key })
+    }
+
+    pub(super) fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// For one of several commands, so that the nodes keep a catalogue for each.
+    pub(super) fn keep_catalogue_apart(&mut self) {
+        if let Home::Nodes(catalogue) = &mut self.home {
+            catalogue.is_apart = true;
+        }
     }
 
     pub(super) fn describe(&self) -> String {

@@ -1,12 +1,12 @@
-//! The `backup` thread: watches the clocks and leadership, and takes a backup when one is due.
+//! The `backup` thread of a target: watches the clocks and leadership, and takes a backup when one is due.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::select;
 
-use super::board::Board;
-use super::catalogue::Catalogue;
+use super::board::TargetBoard;
+use super::catalogue::{Catalogue, Entry};
 use super::run::{Outcome, Runner};
 use super::timetable::{Now, Timetable};
 use crate::archive::Archiving;
@@ -23,8 +23,11 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The same while the archive is being opened. No write can be restored before the first copy.
 const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// The running thread; dropping this ends it.
-pub struct Thread {
+/// The running threads; dropping this ends them.
+pub struct Thread(pub(super) Vec<Running>);
+
+/// The threads of one target.
+pub(super) struct Running {
     stop: Stop,
     worker: Worker,
     /// It stops after the backups, so that it sees what they did last.
@@ -32,18 +35,25 @@ pub struct Thread {
 }
 
 impl Thread {
-    /// Cancels the running backup without waiting for it.
+    /// Cancels the running backups without waiting for them.
     pub fn begin_stop(&mut self) {
-        self.stop.set();
-        self.worker.begin_stop();
+        self.0.iter_mut().for_each(Running::begin_stop);
     }
 
-    /// Prepares the stop. With an archive, it waits until that can restore all writes so far, or
-    /// `is_hurried` says yes. Without one, it cancels the running backup.
+    /// Prepares the stop. It waits until each archive can restore all writes so far, or
+    /// `is_hurried` says yes. It cancels the running backups to other targets.
     pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
-        match &mut self.archiving {
-            Some(archiving) => archiving.drain(is_hurried),
-            None => self.begin_stop(),
+        self.0.iter_mut().filter(|it| it.archiving.is_none()).for_each(Running::begin_stop);
+        let mut archives: Vec<_> = self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
+        archives.iter().for_each(|archive| archive.send_now());
+        // A supervisor may end the node while it waits for a target that is away.
+        archives.sort_by_cached_key(|archive| archive.has_alarm());
+        let mut was_hurried = false;
+        for archive in archives {
+            archive.drain(&mut || {
+                was_hurried |= is_hurried();
+                was_hurried
+            });
         }
     }
 }
@@ -54,16 +64,26 @@ impl Drop for Thread {
     }
 }
 
-pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<Thread> {
-    let stop = runner.stop.clone();
-    let work = move |sleeper: &Sleeper| Timed::new(runner).run(sleeper);
-    Ok(Thread { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
+impl Running {
+    pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<Self> {
+        let stop = runner.stop.clone();
+        let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(runner.board.clone()));
+        let heartbeat = heartbeat.transpose()?;
+        let work = move |sleeper: &Sleeper| Timed { heartbeat, ..Timed::new(runner) }.run(sleeper);
+        Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
+    }
+
+    fn begin_stop(&mut self) {
+        self.stop.set();
+        self.worker.begin_stop();
+    }
 }
 
 /// A runner with its timetable.
 pub(super) struct Timed {
     pub(super) runner: Runner,
-    board: Board,
+    board: TargetBoard,
+    heartbeat: Option<Worker>,
     table: Timetable,
     began: Instant,
     is_leading: bool,
@@ -78,7 +98,7 @@ impl Timed {
         let (board, began) = (runner.board.clone(), os::now());
         let now = now(began);
         let table = Timetable::new(runner.plan.due.clone(), now);
-        Self { board, runner, table, began, is_leading: false, zero: zero(now), taken: None }
+        Self { board, heartbeat: None, runner, table, began, is_leading: false, zero: zero(now), taken: None }
     }
 
     fn run(&mut self, sleeper: &Sleeper) {
@@ -114,7 +134,7 @@ impl Timed {
         }
         // After a failure, the timetable decides when to try again.
         let is_needed = self.board.archive(|log| !log.has_backup_failed && log.needs_copy());
-        let is_lost = self.board.lost().is_some()
+        let is_lost = (self.board.lost().is_some() || self.runner.has_new_keys())
             && self.board.gauges().failures == 0
             && !self.board.archive(|log| log.is_closed());
         let is_scheduled = self.table.is_due(self.now());
@@ -180,6 +200,14 @@ impl Timed {
         }
     }
 
+    /// Calls the heartbeat's URL, unless the copy has a broken index or the archive is in trouble.
+    fn beat(&self) {
+        let is_sound = |copy: Entry| copy.is_verified || !self.runner.plan.verify;
+        if self.board.newest().is_some_and(is_sound) && self.board.alarm().is_none() {
+            self.heartbeat.iter().for_each(Worker::wake);
+        }
+    }
+
     /// An unscheduled backup leaves the timetable alone, or frequent loads would put it off.
     fn take_one(&mut self, is_scheduled: bool) {
         let now = self.now();
@@ -199,6 +227,7 @@ impl Timed {
                     self.table.succeeded(self.now());
                 }
                 self.board.succeeded();
+                self.beat();
             }
             // Retry soon, because the first tables may be created at any moment.
             Ok(Outcome::Empty) => {

@@ -45,18 +45,26 @@ impl Default for Watch {
 }
 
 impl Watch {
-    /// Asks for a lookup, unless one was asked for just now, and waits briefly for it.
-    pub(super) fn ask(&self) {
+    /// Asks for a lookup, unless one was asked for just now.
+    pub(super) fn ask(&self) -> Option<Lookup> {
         let mut asked_at = lock(&self.asked_at);
         if asked_at.is_some_and(|at| os::since(at) < POLL_EVERY) {
-            return;
+            return None;
         }
         *asked_at = Some(os::now());
-        drop(asked_at);
         let (running, done) = bounded(0);
-        if self.ask.try_send(running).is_ok() {
-            done.recv_timeout(WAIT_MAX).ok();
-        }
+        self.ask.try_send(running).ok().map(|()| Lookup(done))
+    }
+}
+
+/// A lookup that was asked for.
+pub(super) struct Lookup(Receiver<()>);
+
+/// Waits briefly for these lookups.
+pub(super) fn wait(lookups: Vec<Lookup>) {
+    let deadline = Instant::now() + WAIT_MAX;
+    for Lookup(done) in lookups {
+        done.recv_deadline(deadline).ok();
     }
 }
 

@@ -3,13 +3,11 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use ureq::Agent;
 use ureq::http::{StatusCode, Uri};
 
-use crate::auth::Credentials;
 use crate::fields::ConfigError;
 use crate::places::command::{self, CommandError};
 use crate::stop::Stop;
@@ -43,11 +41,7 @@ impl Endpoint {
         trust: &tls::Trust,
         timeout: Duration,
     ) -> Result<Self, ConfigError> {
-        let url = url
-            .parse::<Uri>()
-            .ok()
-            .filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-        let url = url.ok_or_else(|| {
+        let url = outbound::web_url(url).ok_or_else(|| {
             ConfigError::rule(
                 "the endpoint must be \"stdout\", \"exec\", or a URL with http:// or https://",
             )
@@ -82,7 +76,7 @@ impl Endpoint {
         match self {
             Self::Http { agent, url } => {
                 let mut request = agent.post(url).content_type("application/json");
-                if let Some(login) = login(url) {
+                if let Some(login) = outbound::login(url) {
                     request = request.header("Authorization", login);
                 }
                 let (head, body) = request.send(line)?.into_parts();
@@ -105,15 +99,6 @@ fn explain(error: &ureq::Error) -> String {
     }
 }
 
-/// Builds the header for a URL with a user. ureq would not decode `%40` in a password.
-fn login(url: &Uri) -> Option<String> {
-    let (user, _) = url.authority()?.as_str().rsplit_once('@')?;
-    let (name, password) = user.split_once(':').unwrap_or((user, ""));
-    let [name, password] =
-        [name, password].map(|text| percent_decode_str(text).decode_utf8_lossy());
-    Some(Credentials::header(&name, &password))
-}
-
 /// Writes a whole line, also to a pipe that the parent has made non-blocking.
 fn print(mut line: &[u8]) -> Result<(), Errno> {
     let stdout = io::stdout();
@@ -127,14 +112,4 @@ fn print(mut line: &[u8]) -> Result<(), Errno> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_password_in_the_url_is_decoded() {
-        assert_eq!(login(&Uri::from_static("http://u:p%40x@host/")).unwrap(), "Basic dTpwQHg=");
-    }
 }

@@ -14,8 +14,10 @@ use super::reindex::Broken;
 use super::session::Session;
 use super::terminal::{Terminal, warn};
 use super::{inspect, witness};
-use crate::archive::{Archive, ArchiveError, Moment, Point, Step};
+use crate::archive::{Archive, ArchiveError, Choice, Location, Moment, Point, Step};
+use crate::fields::Fields;
 use crate::os;
+use crate::stop::Stop;
 use crate::storage::copies;
 
 /// The variable that stands in for `--from`.
@@ -72,29 +74,29 @@ impl Origin {
         std::env::var_os(VARIABLE).is_some()
     }
 
-    fn open_all(&self) -> Result<Vec<Archive>, Failure> {
-        let file = self.from.clone().or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
-        let file = file.ok_or_else(|| {
-            Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
-        })?;
-        Ok(Archive::open_all(&file, self.timeline.as_deref())?)
+    fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
+        let targets = targets(self.from.as_deref(), session)?;
+        let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
+        Ok(Choice::open(&locations, self.timeline.as_deref(), &Stop::default(), &mut warn)?)
     }
 
     /// Opens the timeline that the live cluster writes, if it is at this place.
     pub(super) fn open_live(&self, session: &mut Session) -> Result<Option<Archive>, Failure> {
-        Ok(witness::own(&self.open_all()?, &mut session.client).cloned())
+        let mut choice = self.open_all(session)?;
+        let is_there = witness::prefer_own(&mut choice, &mut session.client);
+        Ok(is_there.then(|| choice.pick(Moment::Latest, &mut warn)).transpose()?)
     }
 
     pub(super) fn open(&self, moment: Moment, session: &mut Session) -> Result<Archive, Failure> {
-        let all = self.open_all()?;
+        let mut choice = self.open_all(session)?;
         // An entry's number comes from the history of the live cluster.
-        if all.len() > 1
+        if choice.timelines().count() > 1
             && matches!(moment, Moment::Before(_))
-            && let Some(own) = witness::own(&all, &mut session.client)
+            && witness::prefer_own(&mut choice, &mut session.client)
         {
-            return Ok(own.clone());
+            return Ok(choice.pick(moment, &mut warn)?);
         }
-        let archive = Archive::pick(all, moment)?;
+        let archive = choice.pick(moment, &mut warn)?;
         if self.timeline.is_none()
             && let Some(others) = archive.others()
         {
@@ -110,7 +112,7 @@ impl Origin {
         let left_out = before.map(|entry| changes_of(&state.archive, entry)).transpose()?;
         let left_out = left_out.unwrap_or_default();
         let end = if is_end { ", where the archive ends" } else { "" };
-        session.terminal.remark(format_args!("the state after {}{end}", state.point));
+        session.terminal.remark(format_args!("the state after {}{}{end}", state.point, state.archive.origin()));
         name_shared(&left_out);
         state.unarchived = before.filter(|_| left_out.is_empty());
         Ok(state)
@@ -129,6 +131,18 @@ impl Origin {
         let is_named = self.timeline.is_some();
         Ok((State { archive, point, terminal, is_named, unarchived: None }, is_end))
     }
+}
+
+/// Reads the targets in the file of `--from`, each with its other fields.
+pub(super) fn targets(
+    from: Option<&Path>,
+    session: &Session,
+) -> Result<Vec<(Location, Fields)>, Failure> {
+    let file = from.map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
+    let file = file.ok_or_else(|| {
+        Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
+    })?;
+    Ok(Location::read(&file, session.identity_files())?)
 }
 
 /// The statements of one entry, as far as the archive has them.
@@ -191,16 +205,15 @@ impl State {
 
     /// Builds the database in a temporary folder within `folder`. Returns its file and that folder.
     pub(super) fn build(&self, folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
-        let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
+        let (path, scratch) = scratch_in(folder)?;
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
-        let make = || DirBuilder::new().mode(FOLDER_MODE).create(&path);
-        let (scratch, ()) = Unfinished::made(&path, make).map_err(failed)?;
         let (waiting, last) = (self.terminal.waiting("fetching the copy"), self.point.entry);
-        let built = self.archive.rebuild(last, &path, &mut |step| match step {
+        let tell = &mut |step| match step {
             Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
             Step::Reached(at) => waiting.say(format!("at {at}, {} to go", last - at.entry)),
-        });
+        };
+        let built = self.archive.rebuild_anywhere(self.point, &path, tell, &mut warn);
         let built = built.map_err(|error| match error {
             ArchiveError::Local(why) => ArchiveError::Local(format!(
                 "cannot build the state in {}: {why}. Nothing was changed. Make room there, or \
@@ -232,9 +245,10 @@ impl State {
     }
 
     /// Returns the database from the user's cache, and builds it there first if needed. Without a
-    /// cache, it also returns the temporary folder that holds the file.
+    /// cache, it also returns the temporary folder that holds the file. What needs a key is not
+    /// cached, because it would stay there in clear.
     pub(super) fn cached(&self) -> Result<(PathBuf, Option<Unfinished>), Failure> {
-        let Some(folder) = cache() else {
+        let Some(folder) = cache().filter(|_| !self.archive.has_keys()) else {
             let (file, scratch) = self.build(&inspect::scratch_folder())?;
             return Ok((file, Some(scratch)));
         };
@@ -249,6 +263,15 @@ impl State {
         fs::File::open(&file).and_then(|used| used.set_modified(now)).map_err(failed)?;
         Ok((file, None))
     }
+}
+
+/// Creates a private temporary folder within `folder`.
+pub(super) fn scratch_in(folder: &Path) -> Result<(PathBuf, Unfinished), Failure> {
+    let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
+    let failed = |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+    let make = || DirBuilder::new().mode(FOLDER_MODE).create(&path);
+    let (scratch, ()) = Unfinished::made(&path, make).map_err(failed)?;
+    Ok((path, scratch))
 }
 
 /// Creates the cache's folder, if the user has a place for one.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::connection::{Client, Effect};
 use super::failure::Failure;
-use crate::archive::Archive;
+use crate::archive::{Archive, Choice};
 use crate::command::history::is_between;
 
 /// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
@@ -21,13 +21,13 @@ fn get(target: &str, client: &mut Client) -> Result<Value, Failure> {
 pub(super) fn is_of(page: &Value, archive: &Archive) -> bool {
     // Older servers do not name their timeline, but its first millisecond tells it from others.
     let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
-    page["timeline"].as_str().map_or(page["oldest"] == oldest, |name| name == archive.timeline())
+    let is_listed = page["timelines"].as_array().is_some_and(|all| all.contains(&json!(archive.timeline())));
+    is_listed || page["timeline"].as_str().map_or(page["oldest"] == oldest, |name| name == archive.timeline())
 }
 
-/// Finds the timeline that the cluster writes.
-pub(super) fn own<'a>(all: &'a [Archive], client: &mut Client) -> Option<&'a Archive> {
-    let page = page(1, client).ok()?;
-    all.iter().find(|archive| is_of(&page, archive))
+/// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has none.
+pub(super) fn prefer_own(choice: &mut Choice, client: &mut Client) -> bool {
+    page(1, client).is_ok_and(|page| choice.prefer(|archive| is_of(&page, archive)))
 }
 
 /// Whether the cluster of this archive confirms that nothing was written after `entry`, up to
@@ -42,7 +42,8 @@ pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Cl
     {
         match page["next"].as_u64() {
             Some(older) if older > entry => next = older,
-            Some(_) | None => return true,
+            // A leader without the key sees only its own log.
+            Some(_) | None => return page["locked"]["entry"].as_u64() <= Some(entry),
         }
     }
     false

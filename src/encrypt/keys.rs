@@ -1,6 +1,6 @@
 //! Reads and makes keys. Files of keys have age's format: a key on each line, and `#` comments.
 
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -61,6 +61,49 @@ pub(crate) struct Recipients(pub(super) Arc<[Key<dyn age::Recipient + Send + Syn
 /// The secret keys that are tried on a file. The default has none.
 #[derive(Clone, Default)]
 pub(crate) struct Identities(pub(super) Arc<[Key<dyn age::Identity + Send + Sync>]>);
+
+/// The keys of a target.
+#[derive(Clone, Default)]
+pub(crate) struct Keys {
+    /// `None`: new files are stored in clear.
+    pub(crate) recipients: Option<Recipients>,
+    pub(crate) identities: Identities,
+    /// The operator has asked for clear files, so they may follow encrypted ones.
+    pub(crate) is_turned_off: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the newest files at this target are encrypted, so nothing is sent in clear. Add \"encrypt\" \
+     to the file of -auto-backup on this node, or set \"encrypt\": false"
+)]
+pub(crate) struct WasEncrypted;
+
+impl Keys {
+    /// Returns `source` as it is to be stored.
+    pub(crate) fn protect<'a>(&self, source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+        Ok(match &self.recipients {
+            Some(recipients) => Box::new(recipients.encrypt(source)?),
+            None => Box::new(source),
+        })
+    }
+
+    /// Fails if clear files would follow encrypted ones although nobody has asked for that.
+    pub(crate) fn may_follow(&self, was_encrypted: bool) -> Result<(), WasEncrypted> {
+        let is_unset = self.recipients.is_none() && !self.is_turned_off;
+        if was_encrypted && is_unset { Err(WasEncrypted) } else { Ok(()) }
+    }
+
+    /// Whether new files cannot be opened with these keys.
+    pub(crate) fn lack_identity(&self) -> bool {
+        self.recipients.is_some() && self.identities.is_empty()
+    }
+
+    /// See [`Recipients::short_names`]. Empty without encryption.
+    pub(crate) fn short_names(&self) -> Vec<String> {
+        self.recipients.as_ref().map(Recipients::short_names).unwrap_or_default()
+    }
+}
 
 pub(super) struct Key<K: ?Sized> {
     public: String,

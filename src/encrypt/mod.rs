@@ -13,5 +13,5 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use keys::{Identities, KeyError, Recipients, generate};
+pub(crate) use keys::{Identities, KeyError, Keys, Recipients, WasEncrypted, generate};
 pub(crate) use stream::{OpenError, START_BYTES, is_encrypted};

@@ -15,7 +15,7 @@ use super::ConfigError;
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Names of fields that hold commands, at any depth.
-const COMMANDS: [&str; 3] = ["command", "fetch", "remove"];
+const COMMANDS: [&str; 4] = ["command", "fetch", "list", "remove"];
 
 /// How to expand `${NAME}` when it is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,10 @@
 //! the database, so the log must be cut there. The entries up to the load then wait in a log of
 //! their own, in `raft/unarchived/LOAD`. The leader pins the loaded database for the next backup.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -46,7 +47,10 @@ struct State {
     archived: Option<Index>,
     /// The oldest first.
     saved: Vec<Saved>,
-    loaded: VecDeque<(Instant, Snapshot)>,
+    /// For each archive.
+    loaded: BTreeMap<usize, VecDeque<(Instant, Snapshot)>>,
+    /// The number of archives beyond the first.
+    more_archives: usize,
 }
 
 /// Entries that a load has cut off the log. Their detached bodies are in the same folder.
@@ -69,10 +73,11 @@ impl Unarchived {
     }
 
     /// Takes over the logs that an earlier process has saved. Without an archive it removes them.
-    pub(super) fn recover(&self, bodies: &Bodies, has_archive: bool) {
+    pub(super) fn recover(&self, bodies: &Bodies, archives: usize) {
+        lock(&self.0).more_archives = archives.saturating_sub(1);
         let Ok(found) = fs::read_dir(home(bodies)) else { return };
         for folder in found.flatten().map(|found| found.path()) {
-            match has_archive.then(|| Log::open(&folder, OPTIONS)) {
+            match (archives > 0).then(|| Log::open(&folder, OPTIONS)) {
                 Some(Ok((log, _))) => lock(&self.0).saved.push(Saved::of(&folder, &log)),
                 Some(Err(_)) => {
                     log::warn!("{} is unreadable: the archive gets a gap", folder.display());
@@ -120,8 +125,9 @@ impl Unarchived {
         }
     }
 
-    pub(super) fn has_saved(&self) -> bool {
-        !lock(&self.0).saved.is_empty()
+    /// The last entry of the saved logs.
+    pub(super) fn last_saved(&self) -> Option<Index> {
+        lock(&self.0).saved.last().map(|saved| saved.log.last().index)
     }
 
     /// Opens the detached body of a saved entry.
@@ -136,19 +142,27 @@ impl Unarchived {
         logs.iter().filter_map(read).find(|entries| !entries.is_empty())
     }
 
-    pub(super) fn set_loaded(&self, snapshot: Snapshot) {
-        let loaded = &mut lock(&self.0).loaded;
+    /// The numbers of the archives.
+    pub(super) fn archives(&self) -> RangeInclusive<usize> {
+        0..=lock(&self.0).more_archives
+    }
+
+    pub(super) fn set_loaded(&self, archive: usize, snapshot: Snapshot) {
+        let mut state = lock(&self.0);
+        let loaded = state.loaded.entry(archive).or_default();
         loaded.truncate(LOADED_MAX - 1);
         loaded.push_back((os::now(), snapshot));
     }
 
-    pub(super) fn take_loaded(&self) -> Option<Snapshot> {
-        lock(&self.0).loaded.pop_front().map(|(_, snapshot)| snapshot)
+    pub(super) fn take_loaded(&self, archive: usize) -> Option<Snapshot> {
+        lock(&self.0).loaded.get_mut(&archive)?.pop_front().map(|(_, snapshot)| snapshot)
     }
 
     /// Releases the pinned databases that no backup will take.
     pub(super) fn expire(&self, is_leading: bool) {
-        lock(&self.0).loaded.retain(|(at, _)| is_leading && os::since(*at) < LOADED_AGE_MAX);
+        for loaded in lock(&self.0).loaded.values_mut() {
+            loaded.retain(|(at, _)| is_leading && os::since(*at) < LOADED_AGE_MAX);
+        }
     }
 }
 

@@ -1,18 +1,19 @@
 //! The places that keep backups and archives: a folder, a command, an S3 or a GCS bucket.
 //!
-//! A [`Place`] stores named files and has no policy. [`open`] makes every one of them. All bytes of
-//! copies and logs go in through [`Place::put`] and come out through [`Place::get`], so a wrapper
-//! that `open` adds sees each of them.
+//! A [`Place`] stores named files and has no policy. An [`Address`] opens one.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `place`, `error` | the interface; its errors |
+//! | `address` | the settings of a place |
+//! | `versions` | lists at a place where no file may be replaced |
 //! | `folder` | a folder on a local or network disk |
 //! | `command` | an operator's commands, and running them |
 //! | `s3`, `gcs`, `bucket` | the two object stores; what they share |
 //! | `memory` | facts about a place that survive restarts |
 //! | `throttle` | counting, hashing and pacing a stream |
 
+mod address;
 mod bucket;
 pub(crate) mod command;
 mod error;
@@ -24,7 +25,9 @@ pub(crate) mod memory;
 mod place;
 mod s3;
 pub(crate) mod throttle;
+pub(crate) mod versions;
 
+pub(crate) use address::Address;
 pub(crate) use bucket::SILENCE_MAX;
 pub(crate) use error::{PlaceError, optional};
 #[cfg(test)]

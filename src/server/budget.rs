@@ -69,7 +69,7 @@ pub(super) fn install(config: &Config, extras: &Extras, parts: &Parts) -> Result
 
 fn needs(config: &Config, extras: &Extras, parts: &Parts) -> Needs {
     let backups = parts.backups.as_ref();
-    let archive = backups.filter(|backups| backups.has_archive()).map_or(0, |_| ARCHIVE_BYTES);
+    let archive = backups.map_or(0, |backups| backups.archives() as u64 * ARCHIVE_BYTES);
     let hash = parts.users.as_ref().map_or(0, |users| users.hash_bytes());
     Needs {
         bytes: extras.memory_bytes_max,

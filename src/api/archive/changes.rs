@@ -38,14 +38,20 @@ fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
         (changes, last, is_in_log) = api.node.history(last).map_err(Failure::InResults)?;
         is_in_log &= changes.into_iter().all(|change| page.take(change));
     }
+    let mut locked = None;
     if last > 0 && page.next.is_none() {
-        archive.history_from(Some(last), &mut |change| match change {
+        let read = archive.history_from(Some(last), &mut |change| match change {
             Ok(change) => page.take(change),
             Err(why) => {
                 gaps.push(why);
                 true
             }
-        })?;
+        });
+        match read {
+            // A client that has the key still learns whose timeline this is.
+            Err(why) if why.is_locked() => locked = Some(json!({ "entry": last, "why": past::LOCKED })),
+            read => read?,
+        }
     }
     let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
     Ok(json!({
@@ -54,6 +60,8 @@ fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
         "gaps": gaps,
         "oldest": oldest,
         "timeline": archive.timeline(),
+        "timelines": board.timelines(),
+        "locked": locked,
     }))
 }
 

@@ -36,6 +36,9 @@ use crate::stop::Stop;
 const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \
     -auto-backup on every node";
 
+pub(super) const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
+    client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";
+
 const NO_MOMENT: &str = "name one moment: before=ENTRY, at=TIME or at=latest";
 
 const OUTDATED: &str = "this is not the state that was shown, because the archive has changed; \
@@ -224,6 +227,7 @@ impl From<ArchiveError> for Failure {
             text.split(' ').filter(|it| !it.starts_with("--timeline=")).collect();
         let text = words.join(" ").replace("with --before ", "with before=");
         match error {
+            _ if error.is_locked() => Self::Text(409, LOCKED.to_owned()),
             ArchiveError::Usage(_) => Self::Text(400, text),
             ArchiveError::Target(_) => Self::NotDone(text),
             ArchiveError::Damaged(_) => Self::Text(500, text),

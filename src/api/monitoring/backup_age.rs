@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::api::Api;
-use crate::backup::Board;
+use crate::backup;
 use crate::duration;
 use crate::os;
 
@@ -19,8 +19,9 @@ const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
 /// Timeout for a request to another node.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// The age of the last verified backup, or the reason it is unknown.
-type Age = Result<Duration, NoRecentBackup>;
+/// The age of the last verified backup, or the reason it is unknown. Of several targets, it is that
+/// of the one with this label.
+type Age = (Result<Duration, NoRecentBackup>, Option<String>);
 
 /// Why the check fails.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -38,54 +39,61 @@ pub(in crate::api) enum NoRecentBackup {
     NotConfigured,
     #[error("there is no verified backup of known age")]
     NoneVerified,
+    #[error("the file of -auto-backup has no target with the label {0}")]
+    NoTarget(String),
+    #[error("target {0}: {1}")]
+    At(String, Box<Self>),
     #[error("there is no leader to ask")]
     NoLeader,
     #[error("cannot get the backup age from the leader: {0}")]
     Unanswered(String),
 }
 
-/// The leader's cached response and the time it arrived.
+/// The leader's cached response, the time it arrived, and the label that was asked for.
 #[derive(Default)]
-pub(in crate::api) struct LastAnswer(Mutex<Option<(Instant, Age)>>);
+pub(in crate::api) struct LastAnswer(Mutex<Option<(Instant, Option<String>, Age)>>);
 
 impl Api {
-    /// Checks that the last verified backup is at most `age_max` old.
-    pub(in crate::api) fn check_backup_age(&self, age_max: Duration) -> Result<(), NoRecentBackup> {
-        let age = self.backup_age()?;
-        if age <= age_max { Ok(()) } else { Err(NoRecentBackup::TooOld { age, age_max }) }
+    /// Checks that the last verified backup is at most `age_max` old, at the target with this
+    /// label or at each one.
+    pub(in crate::api) fn check_backup_age(
+        &self,
+        age_max: Duration,
+        label: Option<&str>,
+    ) -> Result<(), NoRecentBackup> {
+        let (age, stalest) = self.backup_age(label);
+        let why = match age {
+            Ok(age) if age <= age_max => return Ok(()),
+            Ok(age) => NoRecentBackup::TooOld { age, age_max },
+            Err(why) => why,
+        };
+        Err(match stalest {
+            Some(label) => NoRecentBackup::At(label, Box::new(why)),
+            None => why,
+        })
     }
 
-    fn backup_age(&self) -> Age {
+    fn backup_age(&self, label: Option<&str>) -> Age {
+        let question = json!({ "look": true, "label": label });
         if self.node.is_leader() {
-            let board = self.settings.backups.as_ref();
-            board.inspect(|board| board.check_newest());
-            if let Some(alarm) = board.and_then(Board::alarm) {
-                return Err(NoRecentBackup::Alarm(alarm));
-            }
-            let age = board.map(Board::verified_age);
-            return named(age.is_some(), age.flatten());
+            return age_in(&backup::report(self.settings.backups.as_ref(), &question), label);
         }
         let mut last = os::lock(&self.last_backup_answer.0);
-        if let Some((since, answer)) = &*last
+        if let Some((since, asked, (age, stalest))) = &*last
             && since.elapsed() < ANSWER_AGE_MAX
+            && asked.as_deref() == label
         {
-            return answer.clone().map(|age| age + since.elapsed());
+            return (age.clone().map(|age| age + since.elapsed()), stalest.clone());
         }
-        let answer = self.ask_backup_age();
-        *last = Some((Instant::now(), answer.clone()));
-        answer
+        let age = self.ask_leader(&question).map_or_else(|why| (Err(why), None), |it| age_in(&it, label));
+        *last = Some((Instant::now(), label.map(str::to_owned), age.clone()));
+        age
     }
 
-    fn ask_backup_age(&self) -> Age {
+    fn ask_leader(&self, question: &Value) -> Result<Value, NoRecentBackup> {
         let cluster = self.node.cluster();
         let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
-        let answer = self.ask_node(&leader.raft_address, "backups", &json!({ "look": true }));
-        let answer = answer.map_err(NoRecentBackup::Unanswered)?;
-        if let Some(alarm) = answer["alarm"].as_str() {
-            return Err(NoRecentBackup::Alarm(alarm.to_owned()));
-        }
-        let age = answer["verified_age_ms"].as_u64().map(Duration::from_millis);
-        named(answer["configured"] == true, age)
+        self.ask_node(&leader.raft_address, "backups", question).map_err(NoRecentBackup::Unanswered)
     }
 
     /// Sends `POST /node/<name>` to another node and returns its JSON response.
@@ -94,9 +102,17 @@ impl Api {
     }
 }
 
-fn named(is_configured: bool, age: Option<Duration>) -> Age {
-    if !is_configured {
-        return Err(NoRecentBackup::NotConfigured);
-    }
-    age.ok_or(NoRecentBackup::NoneVerified)
+/// Reads the leader's report.
+fn age_in(report: &Value, label: Option<&str>) -> Age {
+    let refusal = match (report["alarm"].as_str(), label) {
+        (Some(alarm), _) => NoRecentBackup::Alarm(alarm.to_owned()),
+        _ if report["configured"] != true => NoRecentBackup::NotConfigured,
+        (_, Some(label)) if report["has_target"] != true => NoRecentBackup::NoTarget(label.to_owned()),
+        _ => {
+            let age = report["verified_age_ms"].as_u64().map(Duration::from_millis);
+            let stalest = report["stalest"].as_str().map(str::to_owned);
+            return (age.ok_or(NoRecentBackup::NoneVerified), stalest);
+        }
+    };
+    (Err(refusal), None)
 }

@@ -77,12 +77,15 @@ pub(super) struct Entry {
     pub(super) version: Option<String>,
     #[serde(rename = "verified", default, deserialize_with = "lenient")]
     pub(super) is_verified: bool,
-    /// Row count of each table; empty if the copy was not verified.
+    /// Row count of each table; empty if the copy is encrypted or was not verified.
     #[serde(default, deserialize_with = "row_counts")]
     pub(super) tables: BTreeMap<String, u64>,
     /// Name of the compression format.
     #[serde(default, deserialize_with = "lenient")]
     pub(super) packed: String,
+    /// The beginning of each recipient's key. Empty if the copy is not encrypted.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Vec::is_empty")]
+    pub(super) encrypted_to: Vec<String>,
     #[serde(flatten)]
     pub(super) log: Option<Log>,
     /// Taken outside the timetable, after a load or a gap. It does not count for `keep`.
@@ -100,7 +103,7 @@ pub(super) struct Log {
 
 impl Entry {
     /// The name of the copy's cluster, from the tag `CLUSTER-TERM-INDEX`.
-    fn cluster(&self) -> &str {
+    pub(super) fn cluster(&self) -> &str {
         self.tag.rsplitn(3, '-').nth(2).unwrap_or_default()
     }
 }
@@ -118,12 +121,26 @@ pub(super) struct Catalogue {
 }
 
 /// A copy to restore from.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) name: String,
     pub(super) cluster: String,
     /// SHA-256 of the stored file.
     pub(super) sha256: Option<String>,
+    pub(super) taken_at: Option<i64>,
+    /// The term and index of its last entry.
+    pub(super) entry: (u64, u64),
+}
+
+impl Candidate {
+    /// Whether it is a better choice than a copy at another target. Within a cluster, the entries
+    /// decide, because a clock may have been wrong.
+    pub(super) fn beats(&self, other: &Self) -> bool {
+        if self.cluster == other.cluster && !self.cluster.is_empty() {
+            return self.entry > other.entry;
+        }
+        self.taken_at > other.taken_at
+    }
 }
 
 /// Why a catalogue cannot be parsed.
@@ -169,8 +186,13 @@ impl Catalogue {
             if !candidates.iter().any(|known| known.name == entry.name) {
                 // If a replacement was begun, the file may be the old copy or the new one.
                 let sha256 = entry.stored_sha256.clone().filter(|_| !begun.contains(&&entry.name));
-                let cluster = entry.cluster().to_owned();
-                candidates.push(Candidate { name: entry.name.clone(), cluster, sha256 });
+                candidates.push(Candidate {
+                    name: entry.name.clone(),
+                    cluster: entry.cluster().to_owned(),
+                    sha256,
+                    taken_at: Some(entry.taken_at),
+                    entry: (entry.term, entry.index),
+                });
             }
         }
         Ok(candidates)

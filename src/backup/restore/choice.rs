@@ -29,8 +29,7 @@ impl Choice {
         let mut left = VecDeque::from(candidates);
         if !left.iter().any(|candidate| candidate.name == plain) {
             // Try it last, because it may be older than the timestamped copies.
-            let (name, cluster) = (plain.to_owned(), String::new());
-            left.push_back(Candidate { name, cluster, sha256: None });
+            left.push_back(Candidate { name: plain.to_owned(), ..Candidate::default() });
         }
         Ok(Self { plain: plain.to_owned(), left })
     }

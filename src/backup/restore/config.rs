@@ -1,12 +1,15 @@
 //! Parses the `-auto-restore` file: rqlite's format, plus the types `file` and `exec`.
+//!
+//! The file may be a list of targets. A moment in one of them holds for all.
 
 use std::path::Path;
 use std::time::Duration;
 
 use super::source::Candidates;
-use crate::archive::{Moment, Store, TimeError};
+use crate::archive::{Location, Moment, Store, TimeError};
 use crate::backup::config::{self, FileError};
-use crate::fields::ConfigError;
+use crate::encrypt::Keys;
+use crate::fields::{ConfigError, Fields};
 use crate::fields::expand::Lookup;
 use crate::stop::Stop;
 
@@ -23,10 +26,10 @@ pub(in crate::backup) struct Plan {
 /// The database to restore.
 pub(super) enum Wanted {
     /// The newest good copy.
-    Copy(Candidates),
+    Copy(Vec<Candidates>),
     /// A moment of an archive, on the named timeline. A time that seems to be in the future must
     /// not keep a node with data from starting, so its error waits until the moment is needed.
-    Moment(Store, Option<String>, Result<Moment, TimeError>),
+    Moment(Vec<Location>, Option<String>, Result<Moment, TimeError>),
 }
 
 /// Reads the file and expands variables from the process environment.
@@ -39,23 +42,65 @@ pub(in crate::backup) fn parse(
     lookup: Lookup<'_>,
     stop: &Stop,
 ) -> Result<Plan, ConfigError> {
-    let (kind, mut fields) = config::begin(text, lookup)?;
-    // An idle timeout. In rqlite it limits the total time, which large databases exceed.
-    let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
-    let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
-    let sub = fields.object("sub", "in sub")?;
-    let moment = match (fields.text("at")?, fields.count("before")?) {
-        (Some(_), Some(_)) => return Err(ConfigError::rule("at and before exclude each other")),
-        (Some(at), None) => Some(Moment::read(&at)),
-        (None, before) => before.map(|entry| Ok(Moment::Before(entry))),
-    };
-    let timeline = if moment.is_some() { fields.text("timeline")? } else { None };
-    fields.finish()?;
-    let wanted = match moment {
-        Some(moment) => Wanted::Moment(Store::new(&kind, sub, stop)?, timeline, moment),
-        None => Wanted::Copy(Candidates::new(&kind, sub, timeout, stop)?),
+    let targets = config::each(text, lookup, |fields| Target::parse(fields, stop))?;
+    let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
+    let timeline = targets.iter().find_map(|target| target.timeline.clone());
+    let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
+    moments.dedup();
+    let wanted = match &moments[..] {
+        [] => {
+            let open = |target: Target| Candidates::new(target.location, target.timeout, stop);
+            Wanted::Copy(targets.into_iter().map(open).collect::<Result<_, _>>()?)
+        }
+        [moment] => {
+            let moment = match moment {
+                Asked::At(time) => Moment::read(time),
+                Asked::Before(entry) => Ok(Moment::Before(*entry)),
+            };
+            Wanted::Moment(targets.into_iter().map(|it| it.location).collect(), timeline, moment)
+        }
+        _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
     };
     Ok(Plan { wanted, continues_on_failure })
+}
+
+/// One object of the file.
+struct Target {
+    location: Location,
+    timeout: Duration,
+    continues_on_failure: bool,
+    moment: Option<Asked>,
+    timeline: Option<String>,
+}
+
+#[derive(Clone, PartialEq)]
+enum Asked {
+    At(String),
+    Before(u64),
+}
+
+impl Target {
+    fn parse(mut fields: Fields, stop: &Stop) -> Result<Self, ConfigError> {
+        let location = Location::take(&mut fields)?;
+        // An idle timeout. In rqlite it limits the total time, which large databases exceed.
+        let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
+        let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
+        let moment = match (fields.text("at")?, fields.count("before")?) {
+            (Some(_), Some(_)) => return Err(ConfigError::rule("at and before exclude each other")),
+            (at, before) => at.map(Asked::At).or(before.map(Asked::Before)),
+        };
+        let timeline = if moment.is_some() { fields.text("timeline")? } else { None };
+        if fields.take("encrypt").is_some() {
+            return Err(ConfigError::rule(
+                "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
+            ));
+        }
+        fields.finish()?;
+        if moment.is_some() {
+            Store::new(&location.address, Keys::default(), stop)?;
+        }
+        Ok(Self { location, timeout, continues_on_failure, moment, timeline })
+    }
 }
 
 #[cfg(test)]

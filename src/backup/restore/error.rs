@@ -2,10 +2,11 @@
 
 use std::io;
 
-use crate::archive::download::Unfit;
+use crate::archive::download::{Fault, Unfit};
 use crate::archive::{ArchiveError, TimeError};
 use crate::backup::catalogue::Unreadable;
 use crate::backup::config::FileError;
+use crate::encrypt::KeyError;
 use crate::places::PlaceError;
 
 #[derive(Debug, thiserror::Error)]
@@ -14,6 +15,8 @@ pub(crate) enum RestoreError {
     Config(#[from] FileError),
     #[error(transparent)]
     Time(#[from] TimeError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error(transparent)]
     Place(#[from] PlaceError),
     #[error(
@@ -28,13 +31,25 @@ pub(crate) enum RestoreError {
          file. For a copy with a timestamp, give its whole name as \"name\" in sub"
     )]
     NothingFetched(String),
-    #[error("the copy at {place}: {unfit}")]
+    #[error("the copy at {place}: {}", as_fields(&unfit.why))]
     Unfit { place: String, unfit: Unfit },
     #[error("{}", as_fields(&.0.to_string()))]
     Archive(#[from] ArchiveError),
     /// The data directory is locked, full or broken.
     #[error(transparent)]
     Local(#[from] io::Error),
+}
+
+impl RestoreError {
+    /// Whether a key is missing, wrong or unusable. The backups may well be sound then.
+    pub(super) fn is_about_key(&self) -> bool {
+        match self {
+            Self::Unfit { unfit, .. } => unfit.fault == Fault::Key,
+            Self::Key(_) => true,
+            Self::Archive(error) => error.is_locked(),
+            _ => false,
+        }
+    }
 }
 
 /// Turns advice about the client's options into advice about the configuration.
@@ -46,5 +61,6 @@ pub(super) fn as_fields(text: &str) -> String {
     let text = text.split(' ').map(field).collect::<Vec<_>>().join(" ");
     text.replace("--before", "\"before\":")
         .replace("--at latest", "\"at\": \"latest\"")
+        .replace("--identity", "\"identity_file\"")
         .replace("--timeline", "\"timeline\"")
 }

@@ -32,9 +32,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use self::config::Wanted;
-use self::error::{RestoreError, as_fields};
+pub(super) use self::error::RestoreError;
+use self::error::as_fields;
 use self::source::Candidates;
-use crate::archive::{Archive, Moment, Step};
+use crate::archive::{Choice, Location, Moment, Step};
 use crate::node::Handle;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -122,15 +123,10 @@ impl Restore {
         let may_wait =
             joins && matches!(plan.wanted, Wanted::Moment(..)) && !plan.continues_on_failure;
         let fetched = match plan.wanted {
-            Wanted::Copy(mut source) => self.fetch_copy(&mut source, stop),
-            Wanted::Moment(store, timeline, moment) => {
-                moment.map_err(RestoreError::from).and_then(|moment| {
-                    self.rebuild(
-                        &Archive::choose(&store, timeline.as_deref(), moment, stop)?,
-                        moment,
-                    )
-                })
-            }
+            Wanted::Copy(sources) => self.fetch_copy(sources, stop),
+            Wanted::Moment(locations, timeline, moment) => moment
+                .map_err(RestoreError::from)
+                .and_then(|moment| self.rebuild(&locations, timeline.as_deref(), moment, stop)),
         };
         match fetched {
             Ok(()) => {
@@ -147,7 +143,7 @@ impl Restore {
             Err(why) => {
                 stats::add(Stat::DownloadsFailed, 1);
                 remove(&self.folder)?;
-                if !plan.continues_on_failure || stop.is_set() {
+                if !plan.continues_on_failure || why.is_about_key() || stop.is_set() {
                     return Err(why);
                 }
                 log::error!("auto-restore: {why}; the node starts empty (continue_on_failure)");
@@ -156,25 +152,33 @@ impl Restore {
         }
     }
 
-    fn fetch_copy(&self, source: &mut Candidates, stop: &Stop) -> Result<(), RestoreError> {
-        log::info!("auto-restore: fetching {}", source.describe());
-        let (bytes, place) = (fetch::fetch(source, &self.copy(), stop)?, source.describe());
+    fn fetch_copy(&self, sources: Vec<Candidates>, stop: &Stop) -> Result<(), RestoreError> {
+        sources.iter().for_each(|it| log::info!("auto-restore: fetching {}", it.describe()));
+        let (bytes, place) = fetch::fetch(sources, &self.copy(), stop)?;
         log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
         Ok(())
     }
 
-    fn rebuild(&self, archive: &Archive, moment: Moment) -> Result<(), RestoreError> {
+    fn rebuild(
+        &self,
+        locations: &[Location],
+        timeline: Option<&str>,
+        moment: Moment,
+        stop: &Stop,
+    ) -> Result<(), RestoreError> {
+        locations.iter().try_for_each(|location| location.identities().map(drop))?;
+        let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
+        let archive = Choice::open(locations, timeline, stop, warn)?.pick(moment, warn)?;
         let (point, _) = archive.locate(moment)?;
-        if let Some(others) = archive.others() {
-            log::warn!("auto-restore: {}", as_fields(&others));
-        }
-        log::info!("auto-restore: building the state after {point} from the archive");
+        archive.others().into_iter().for_each(&mut *warn);
+        log::info!("auto-restore: building the state after {point} from the archive{}", archive.origin());
         let scratch = self.folder.join(SCRATCH);
         sweep(&scratch).and_then(|()| durable::create_folder(&scratch))?;
-        let built = archive.rebuild(point.entry, &scratch, &mut |step| match step {
+        let tell = &mut |step| match step {
             Step::Skipped(why) => log::error!("{why}; an older one is tried"),
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
-        })?;
+        };
+        let built = archive.rebuild_anywhere(point, &scratch, tell, warn)?;
         durable::rename(&built, &self.copy())?;
         Ok(sweep(&scratch)?)
     }

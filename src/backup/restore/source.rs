@@ -4,24 +4,29 @@ use std::time::Duration;
 
 use super::choice::Choice;
 use super::error::RestoreError;
-use crate::fields::{ConfigError, Fields};
-use crate::places::{self, CATALOGUE, Place, PlaceError, PlaceKind, Purpose, Reader};
+use crate::archive::Location;
+use crate::backup::catalogue::Candidate;
+use crate::fields::ConfigError;
+use crate::places::{self, CATALOGUE, Place, PlaceError, PlaceKind, Purpose, Reader, versions};
 use crate::stop::Stop;
 
 pub(in crate::backup) struct Candidates {
+    pub(super) location: Location,
     place: Box<dyn Place>,
     /// The copies that are left, once the catalogue has been read.
     choice: Option<Choice>,
+    /// A command whose catalogue was with the nodes, so that only the configured name is known.
+    is_single: bool,
 }
 
 impl Candidates {
     pub(in crate::backup) fn new(
-        kind: &str,
-        sub: Fields,
+        location: Location,
         timeout: Duration,
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
-        Ok(Self { place: places::open(kind, sub, Purpose::Restore(timeout), stop)?, choice: None })
+        let place = location.address.open(Purpose::Restore(timeout), stop)?;
+        Ok(Self { location, place, choice: None, is_single: false })
     }
 
     /// How the log names the current copy.
@@ -30,25 +35,36 @@ impl Candidates {
         self.place.locate(chosen.map_or(self.place.name(), |candidate| &candidate.name))
     }
 
+    /// The best copy that is left. It may turn out to be missing.
+    pub(super) fn best(&mut self) -> Result<Option<Candidate>, RestoreError> {
+        if self.choice.is_none() {
+            let is_command = self.place.kind() == PlaceKind::Command;
+            self.is_single = is_command && !versions::has_versions(&*self.place);
+            self.choice = Some(self.choose()?);
+        }
+        Ok(self.choice.as_ref().and_then(Choice::first).cloned())
+    }
+
+    /// Opens the [best](Self::best) copy as it is stored, or passes it over if it is missing.
+    pub(super) fn open_best(&mut self, best: &Candidate) -> Result<Option<Reader>, RestoreError> {
+        match places::optional(self.place.get(&best.name))? {
+            None if self.is_single => Err(RestoreError::NothingFetched(best.name.clone())),
+            None => {
+                self.choice.iter_mut().for_each(Choice::pass_missing);
+                Ok(None)
+            }
+            opened => Ok(opened),
+        }
+    }
+
     /// Opens the best copy that exists, as it is stored.
     pub(in crate::backup) fn open(&mut self) -> Result<Option<Reader>, RestoreError> {
-        if self.place.kind() == PlaceKind::Command {
-            // The catalogue was with the nodes, so only the configured name is known.
-            let name = self.place.name();
-            let copy = places::optional(self.place.get(name))?;
-            return copy.map(Some).ok_or_else(|| RestoreError::NothingFetched(name.to_owned()));
-        }
-        let mut choice = self.choice.take().map_or_else(|| self.choose(), Ok)?;
-        let mut opened = None;
-        while let Some(candidate) = choice.first() {
-            opened = places::optional(self.place.get(&candidate.name))?;
-            if opened.is_some() {
-                break;
+        while let Some(best) = self.best()? {
+            if let Some(opened) = self.open_best(&best)? {
+                return Ok(Some(opened));
             }
-            choice.pass_missing();
         }
-        self.choice = Some(choice);
-        Ok(opened)
+        Ok(None)
     }
 
     /// The expected SHA-256 of the stream that was opened last, if known.
@@ -60,14 +76,15 @@ impl Candidates {
     /// (`is_unreadable`) a bucket gives no other, because the newest copy may well be intact.
     pub(in crate::backup) fn pass_over(&mut self, is_unreadable: bool) -> bool {
         let may_be_intact = is_unreadable && self.place.kind() == PlaceKind::Bucket;
-        !may_be_intact && self.choice.as_mut().is_some_and(Choice::pass_over)
+        !may_be_intact && !self.is_single && self.choice.as_mut().is_some_and(Choice::pass_over)
     }
 
     fn choose(&self) -> Result<Choice, RestoreError> {
         let name = self.place.name();
         let file = format!("{name}{CATALOGUE}");
-        let catalogue = match self.place.read(&file) {
-            Ok(bytes) => Some(bytes),
+        let read = if self.is_single { Ok(None) } else { self.place.read(&file).map(Some) };
+        let catalogue = match read {
+            Ok(bytes) => bytes,
             // The keys may allow reading only the copy.
             Err(PlaceError::Missing(why) | PlaceError::Denied(why)) => {
                 log::debug!("{why}");

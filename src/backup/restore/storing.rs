@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::{Restore, USED};
-use crate::fields::{Fields, expand};
+use crate::archive::Location;
+use crate::fields::Fields;
 use crate::places::command;
-use crate::text;
 
 /// Words that give away a command that stores: it gets these variables, or saves its input.
 const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
@@ -26,10 +26,12 @@ impl Restore {
         backup: Option<&Path>,
         directory: &Path,
     ) -> Result<(), StoringCommand> {
-        let Some((words, false)) = command_in(file) else { return Ok(()) };
-        let is_same = backup.and_then(command_in).is_some_and(|(storing, _)| storing == words);
+        let storing = backup.map(commands_in).unwrap_or_default();
         let has_sign = |word: &String| SIGNS_OF_STORING.iter().any(|sign| word.contains(sign));
-        if !is_same && !words.iter().any(has_sign) {
+        let stores = |(words, has_fetch): &(Vec<String>, bool)| {
+            !has_fetch && (storing.iter().any(|it| it.0 == *words) || words.iter().any(has_sign))
+        };
+        if !commands_in(file).iter().any(stores) {
             return Ok(());
         }
         if USED.iter().any(|name| directory.join(name).exists()) {
@@ -40,9 +42,11 @@ impl Restore {
     }
 }
 
-/// The `command` of a configuration, and whether it has `fetch`. Its own parser reports errors.
-fn command_in(file: &Path) -> Option<(Vec<String>, bool)> {
-    let value = expand::parse(&text::read(file).ok()?, &|name| std::env::var(name).ok()).ok()?;
-    let mut sub = Fields::new("in the file", value).ok()?.object("sub", "in sub").ok()?;
-    Some((command::parse("command", sub.take("command")).ok()??, sub.take("fetch").is_some()))
+/// Each `command` of a configuration, and whether it has `fetch`. Its own parser reports errors.
+fn commands_in(file: &Path) -> Vec<(Vec<String>, bool)> {
+    let command = |mut sub: Fields| {
+        Some((command::parse("command", sub.take("command")).ok()??, sub.take("fetch").is_some()))
+    };
+    let targets = Location::read(file, &[]).unwrap_or_default();
+    targets.into_iter().filter_map(|(target, _)| command(target.address.sub)).collect()
 }

@@ -49,13 +49,18 @@ impl Handle {
     }
 
     /// Takes over the entries that a load had cut off the log before the start, or drops them.
-    pub(crate) fn recover_unarchived(&self, has_archive: bool) {
-        self.inner.board.unarchived().recover(&self.inner.loads.bodies(), has_archive);
+    pub(crate) fn recover_unarchived(&self, archives: usize) {
+        self.inner.board.unarchived().recover(&self.inner.loads.bodies(), archives);
     }
 
     /// Whether the archive lacks entries that a load has cut off the log.
     pub fn has_unarchived_load(&self) -> bool {
-        self.inner.board.unarchived().has_saved()
+        self.has_load_after(0)
+    }
+
+    /// Like [`Self::has_unarchived_load`], for one archive that ends at `archived`.
+    pub(crate) fn has_load_after(&self, archived: Index) -> bool {
+        self.inner.board.unarchived().last_saved().is_some_and(|last| last > archived)
     }
 
     /// The undelivered change events, if the node captures changes.
@@ -70,7 +75,12 @@ impl Handle {
 
     /// Takes the database as a recent load left it, if the node has pinned one for the archive.
     pub fn take_loaded(&self) -> Option<Content> {
-        let snapshot = self.inner.board.unarchived().take_loaded()?;
+        self.take_loaded_for(0)
+    }
+
+    /// Like [`Self::take_loaded`], for one of several archives.
+    pub(crate) fn take_loaded_for(&self, archive: usize) -> Option<Content> {
+        let snapshot = self.inner.board.unarchived().take_loaded(archive)?;
         let standing = snapshot.standing();
         let tag = self.inner.backups.content_tag(standing.changed, standing.changed_seed);
         Some(Content { snapshot, tag })

@@ -196,10 +196,12 @@ impl Writer {
             self.board.writer.room().free_bytes.saturating_sub(self.room.free_bytes_min()) / 2;
         unarchived.save(&log, id.index, &self.saver().bodies.claims().folder(), room);
         if unarchived.archived().is_some() && self.board.consensus.is_leading() {
-            let connection = snapshot::connect(&self.machine.readers().path());
-            match connection.and_then(|connection| self.machine.pin(connection)) {
-                Ok(snapshot) => unarchived.set_loaded(snapshot),
-                Err(fault) => log::warn!("cannot pin the loaded database for a backup: {fault}"),
+            for archive in unarchived.archives() {
+                let connection = snapshot::connect(&self.machine.readers().path());
+                match connection.and_then(|connection| self.machine.pin(connection)) {
+                    Ok(snapshot) => unarchived.set_loaded(archive, snapshot),
+                    Err(fault) => log::warn!("cannot pin the loaded database for a backup: {fault}"),
+                }
             }
         }
         self.compact(id, 0);

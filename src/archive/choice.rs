@@ -1,0 +1,147 @@
+//! Chooses among the archives at several targets.
+//!
+//! Each target has timelines of its own. The best one reaches the wanted moment, or ends last.
+
+use std::cmp::Reverse;
+use std::path::{Path, PathBuf};
+
+use super::location::Location;
+use super::moment::{Moment, Point};
+use super::reader::Archive;
+use super::rebuild::{Step, empty};
+use super::store::ArchiveError;
+use crate::stop::Stop;
+
+/// Takes a sentence about a target that is passed over or chosen.
+pub(crate) type Tell<'a> = &'a mut dyn FnMut(String);
+
+/// The timelines of each target that answers. There is at least one.
+pub(crate) struct Choice {
+    targets: Vec<Vec<Archive>>,
+    is_list: bool,
+}
+
+impl Choice {
+    /// Opens the named timeline, or all that have a copy. Fails only if no target has one.
+    pub(crate) fn open(
+        locations: &[Location],
+        timeline: Option<&str>,
+        stop: &Stop,
+        warn: Tell<'_>,
+    ) -> Result<Self, ArchiveError> {
+        let (mut targets, mut failures) = (Vec::new(), Vec::new());
+        for (number, location) in (1..).zip(locations) {
+            match location.store(stop).and_then(|store| Archive::all(&store, timeline, stop)) {
+                Ok(all) => targets.push(all),
+                Err(why) => failures.push((number, why)),
+            }
+        }
+        let last = failures.pop_if(|_| targets.is_empty());
+        // A timeline is at one target only.
+        for (number, why) in failures.iter().filter(|_| timeline.is_none() || last.is_some()) {
+            warn(format!("target {number} is left out, and may have a later state: {why}"));
+        }
+        last.map_or(Ok(Self { targets, is_list: locations.len() > 1 }), |(_, why)| Err(why))
+    }
+
+    pub(crate) fn timelines(&self) -> impl Iterator<Item = &Archive> {
+        self.targets.iter().flatten()
+    }
+
+    /// Leaves out the other timelines if there is a wanted one, and returns whether there is.
+    pub(crate) fn prefer(&mut self, is_wanted: impl Fn(&Archive) -> bool) -> bool {
+        let has_one = self.timelines().any(&is_wanted);
+        self.targets.iter_mut().for_each(|all| all.retain(|it| !has_one || is_wanted(it)));
+        self.targets.retain(|all| !all.is_empty());
+        has_one
+    }
+
+    /// Takes the timeline that has the best state for `moment`.
+    pub(crate) fn pick(self, moment: Moment, warn: Tell<'_>) -> Result<Archive, ArchiveError> {
+        let picked = self.targets.into_iter().map(|all| Archive::pick(all, moment));
+        let mut picked = picked.collect::<Result<Vec<_>, _>>()?;
+        if picked.len() == 1 {
+            return Ok(Archive { has_rivals: self.is_list, ..picked.remove(0) });
+        }
+        if matches!(moment, Moment::Before(_))
+            && picked.iter().any(|archive| archive.cluster() != picked[0].cluster())
+        {
+            return Err(Archive::ask_to_choose(&picked, "each with entry numbers of its own")?);
+        }
+        let mut found: Vec<_> = picked.into_iter().map(|it| (it.search(moment), it)).collect();
+        // An archive that ends before the moment may lack writes. One that is still being written
+        // may soon have the moment.
+        found.sort_by_cached_key(|(state, archive)| {
+            Reverse(match state {
+                Ok((at, is_end)) => (true, !is_end, at.time, at.entry),
+                Err(_) => (false, false, archive.last_time().unwrap_or(0), 0),
+            })
+        });
+        let (state, mut best) = found.remove(0);
+        for (other_state, other) in found {
+            match other_state {
+                Ok((point, _)) => best.spares.push((point, other)),
+                Err(why) if state.is_ok() => warn(format!("{} is left out: {why}", other.place())),
+                Err(_) => {}
+            }
+        }
+        Ok(Archive { has_rivals: true, ..best })
+    }
+}
+
+impl Archive {
+    /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
+    /// `timeline`, it takes the one that was being written at the `moment`.
+    pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
+        let locations: Vec<_> = Location::read(file, &[])?.into_iter().map(|it| it.0).collect();
+        let warn = &mut |text| log::warn!("{text}");
+        Choice::open(&locations, timeline, &Stop::default(), warn)?.pick(moment, warn)
+    }
+
+    /// How messages name its target.
+    pub(crate) fn place(&self) -> String {
+        self.store.describe()
+    }
+
+    /// Says which of several targets this is from. Empty if there is only one.
+    pub(crate) fn origin(&self) -> String {
+        if self.has_rivals { format!(" at {}", self.place()) } else { String::new() }
+    }
+
+    /// Whether it was opened with an identity.
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.store.keys.identities.is_empty()
+    }
+
+    fn cluster(&self) -> Option<&str> {
+        Some(self.timeline().rsplit_once('-')?.0)
+    }
+
+    /// Like [`Self::rebuild`], but turns to another target that has the same state if this one
+    /// fails.
+    pub(crate) fn rebuild_anywhere(
+        &self,
+        point: Point,
+        scratch: &Path,
+        tell: &mut dyn FnMut(Step),
+        warn: Tell<'_>,
+    ) -> Result<PathBuf, ArchiveError> {
+        let mut built = self.rebuild(point.entry, scratch, tell);
+        for (reached, spare) in &self.spares {
+            let why = match &built {
+                Ok(_) | Err(ArchiveError::Local(_)) => break,
+                Err(why) => why,
+            };
+            if *reached != point || spare.cluster() != self.cluster() {
+                let (place, timeline) = (spare.place(), spare.timeline());
+                warn(format!("{place} has the state after {reached}: get it with --timeline={timeline}"));
+                continue;
+            }
+            warn(format!("{why}; {} is tried instead", spare.place()));
+            empty(scratch).map_err(|error| ArchiveError::Local(error.to_string()))?;
+            let spare = Self { reserve: self.reserve, reindexes: self.reindexes, ..spare.clone() };
+            built = spare.rebuild(point.entry, scratch, tell);
+        }
+        built
+    }
+}

@@ -1,0 +1,88 @@
+//! The targets in a file of `-auto-backup` or `-auto-restore`, as far as a reader needs them.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::store::{ArchiveError, Store};
+use crate::encrypt::{Identities, KeyError, Keys};
+use crate::fields::{ConfigError, Fields, expand};
+use crate::places::Address;
+use crate::stop::Stop;
+use crate::text;
+
+/// Each target costs threads, memory and a copy of the database on the disk.
+const TARGETS_MAX: usize = 8;
+
+/// A target to read from.
+#[derive(Clone)]
+pub(crate) struct Location {
+    pub(crate) address: Address,
+    /// They are read only when needed, so that a key can leave the machine after a restore.
+    pub(crate) identity_files: Vec<PathBuf>,
+}
+
+/// Parses a configuration, which is one target or a list of them.
+pub(crate) fn parse_targets<T>(
+    value: Value,
+    mut parse: impl FnMut(Fields) -> Result<T, ConfigError>,
+) -> Result<Vec<T>, ConfigError> {
+    let Value::Array(list) = value else {
+        return Ok(vec![parse(Fields::new("in the file", value)?)?]);
+    };
+    if !(1..=TARGETS_MAX).contains(&list.len()) {
+        return Err(ConfigError::Rule(format!("the list must have 1 to {TARGETS_MAX} targets")));
+    }
+    let parse = |(number, value)| {
+        Fields::new("in the file", value)
+            .and_then(&mut parse)
+            .map_err(|why| ConfigError::Rule(format!("target {number}: {why}")))
+    };
+    (1..).zip(list).map(parse).collect()
+}
+
+impl Location {
+    /// Reads all targets of a file, each with its other fields. If `identity_files` are given,
+    /// they replace those that the file names.
+    pub(crate) fn read(
+        file: &Path,
+        identity_files: &[PathBuf],
+    ) -> Result<Vec<(Self, Fields)>, ArchiveError> {
+        let one = |mut fields: Fields| {
+            let mut location = Self::take(&mut fields)?;
+            if let Some(Ok(mut keys)) = fields.take("encrypt").map(|it| Fields::new("in encrypt", it)) {
+                location.identity_files.extend(keys.text("identity_file")?.map(PathBuf::from));
+            }
+            if !identity_files.is_empty() {
+                location.identity_files = identity_files.to_vec();
+            }
+            Ok((location, fields))
+        };
+        let read = || {
+            let text = text::read(file).map_err(ConfigError::rule)?;
+            parse_targets(expand::parse(&text, &|name| std::env::var(name).ok())?, one)
+        };
+        read().map_err(|why| {
+            let file = file.display();
+            ArchiveError::Usage(format!("cannot use {file} as the file of -auto-backup: {why}"))
+        })
+    }
+
+    /// Takes the fields `type`, `sub` and `identity_file`.
+    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
+        let address = Address::take(fields)?;
+        let identity_files = fields.text("identity_file")?.map(PathBuf::from).into_iter().collect();
+        Ok(Self { address, identity_files })
+    }
+
+    pub(crate) fn identities(&self) -> Result<Identities, KeyError> {
+        Identities::read(&self.identity_files)
+    }
+
+    pub(crate) fn store(&self, stop: &Stop) -> Result<Store, ArchiveError> {
+        let identities = self.identities().map_err(|why| ArchiveError::Usage(why.to_string()))?;
+        let keys = Keys { identities, ..Keys::default() };
+        Store::new(&self.address, keys, stop)
+            .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
+    }
+}

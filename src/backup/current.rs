@@ -1,0 +1,55 @@
+//! Decides whether the newest copy at a target still serves.
+
+use super::catalogue::{Catalogue, Entry};
+use super::error::BackupError;
+use super::run::{Runner, now};
+use super::target::Found;
+
+/// An append-only target gets a new copy of an unchanged database after 23 hours. A rule of the
+/// target that removes old files would otherwise remove the last one.
+const RENEW_MS: i64 = 23 * 3_600_000;
+
+impl Runner {
+    /// Whether the newest copy is current, still stored, and verified if the plan requires it.
+    pub(super) fn is_unchanged(&mut self, catalogue: &Catalogue, tag: &str) -> Result<bool, BackupError> {
+        match catalogue.newest().filter(|newest| newest.tag == tag) {
+            Some(newest) => self.is_good(newest),
+            None => Ok(false),
+        }
+    }
+
+    pub(super) fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
+        let may_expire = self.plan.is_append_only && now().saturating_sub(copy.taken_at) > RENEW_MS;
+        let suits = copy.encrypted_to == self.plan.keys.short_names() && !may_expire;
+        Ok(suits && (copy.is_verified || !self.plan.verify) && self.is_stored(copy)?)
+    }
+
+    /// Whether the newest copy was made for other recipients, or for none.
+    pub(super) fn has_new_keys(&self) -> bool {
+        self.board.newest().is_some_and(|copy| copy.encrypted_to != self.plan.keys.short_names())
+    }
+
+    /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
+    pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, BackupError> {
+        let is_there = match self.target.find(&copy.name)? {
+            Found::Unknown => return Ok(true),
+            Found::Absent => false,
+            Found::Bytes(bytes) => bytes == copy.stored_bytes,
+        };
+        if !is_there || copy.version.is_none() {
+            return Ok(is_there);
+        }
+        let Some(version) = self.target.version(&copy.name)? else { return Ok(true) };
+        if copy.version.as_ref() == Some(&version) || self.proven.get(&copy.name) == Some(&version)
+        {
+            return Ok(true);
+        }
+        // Some file systems shift modification times when the time zone changes.
+        let found = self.target.place.digest(&copy.name)?;
+        let is_it = found.is_some() && found == copy.stored_sha256;
+        if is_it {
+            self.proven.insert(copy.name.clone(), version);
+        }
+        Ok(is_it)
+    }
+}

@@ -1,0 +1,224 @@
+//! Keeps the lists of a target at a place where no file may be replaced.
+//!
+//! The catalogue, the timelines and each index change over time. At an append-only place, each
+//! change is a new file, and the highest number counts:
+//!
+//! ```text
+//! NAME.catalogue.json        NAME.versions/catalogue.0000000001
+//! NAME.log/timelines         NAME.versions/timelines.0000000001
+//! NAME.log/TIMELINE.index    NAME.versions/TIMELINE.index.0000000001
+//! ```
+//!
+//! Everybody looks for versions first, so a reader need not be told what kind of place it reads.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::error::PlaceError;
+use super::place::{CATALOGUE, Content, Listed, Metadata, Place, PlaceKind, Put, Reader};
+
+pub(super) struct Versioned {
+    place: Box<dyn Place>,
+    is_append_only: bool,
+    as_of: Option<i64>,
+    /// The place cannot be listed, and has shown no first version.
+    is_plain: AtomicBool,
+}
+
+impl Versioned {
+    pub(super) fn new(place: Box<dyn Place>, is_append_only: bool, as_of: Option<i64>) -> Self {
+        Self { place, is_append_only, as_of, is_plain: AtomicBool::new(false) }
+    }
+
+    /// The common beginning of the versions of a file; `None` unless it is a list.
+    fn prefix(&self, name: &str) -> Option<String> {
+        let rest = name.strip_prefix(self.place.name())?;
+        let is_list = |name: &&str| *name == "timelines" || name.ends_with(".index");
+        let list = match rest {
+            CATALOGUE => "catalogue",
+            _ => rest.strip_prefix(".log/").filter(is_list)?,
+        };
+        Some(format!("{}{list}.", folder(&*self.place)))
+    }
+
+    /// Lists the versions with their numbers, the oldest first.
+    fn versions(&self, prefix: &str) -> Result<BTreeMap<u64, Listed>, PlaceError> {
+        let why = match self.place.list(prefix) {
+            Ok(Some(files)) => {
+                let number = |file: &Listed| file.name.strip_prefix(prefix)?.parse().ok();
+                return Ok(files.into_iter().filter_map(|it| Some((number(&it)?, it))).collect());
+            }
+            Ok(None) => "sub has no \"list\" command".to_owned(),
+            Err(error @ PlaceError::Temporary(_)) => return Err(error),
+            Err(error) => error.to_string(),
+        };
+        // The plain file would be outdated. It is removed before the first version is.
+        let has_versions = || self.place.stat(&numbered(prefix, 1)).is_ok();
+        if self.is_append_only || !self.is_plain.load(Ordering::Relaxed) && has_versions() {
+            return Err(PlaceError::Final(format!(
+                "{} is append-only, and cannot be used without listing its files: {why}",
+                self.describe()
+            )));
+        }
+        self.is_plain.store(true, Ordering::Relaxed);
+        Ok(BTreeMap::new())
+    }
+
+    /// The name under which the current content of a file is stored.
+    fn current(&self, name: &str) -> Result<String, PlaceError> {
+        let Some(prefix) = self.prefix(name) else { return Ok(name.to_owned()) };
+        let mut versions = self.versions(&prefix)?.into_values();
+        let newest = versions.rfind(|file| is_known_at(file, self.as_of));
+        Ok(newest.map_or_else(|| name.to_owned(), |file| file.name))
+    }
+}
+
+fn folder(place: &dyn Place) -> String {
+    format!("{}.versions/", place.name())
+}
+
+fn numbered(prefix: &str, number: u64) -> String {
+    format!("{prefix}{number:010}")
+}
+
+fn is_known_at(file: &Listed, time: Option<i64>) -> bool {
+    time.is_none_or(|time| file.stored_at.is_some_and(|stored_at| stored_at <= time))
+}
+
+/// Whether the lists at this place have versions.
+pub(crate) fn has_versions(place: &dyn Place) -> bool {
+    place.list(&folder(place)).is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
+}
+
+/// Names the files that a version of the time `as_of` has replaced, in the order of their removal.
+pub(crate) fn outdated(place: &dyn Place, as_of: Option<i64>) -> Result<Vec<String>, PlaceError> {
+    let (folder, own) = (folder(place), place.name());
+    let mut lists = BTreeMap::<_, BTreeMap<u64, _>>::new();
+    let files = place.list(&folder)?.unwrap_or_default();
+    for file in files.iter().filter(|file| is_known_at(file, as_of)) {
+        if let Some((list, number)) = file.name[folder.len()..].rsplit_once('.')
+            && let Ok(number) = number.parse()
+        {
+            lists.entry(list).or_default().insert(number, file.name.clone());
+        }
+    }
+    let mut names = Vec::new();
+    for (list, mut versions) in lists {
+        let plain = match list {
+            "catalogue" => format!("{own}{CATALOGUE}"),
+            _ => format!("{own}.log/{list}"),
+        };
+        if place.list(&plain)?.into_iter().flatten().any(|file| file.name == plain) {
+            names.push(plain);
+        }
+        versions.pop_last();
+        names.extend(versions.into_values());
+    }
+    Ok(names)
+}
+
+impl Place for Versioned {
+    fn kind(&self) -> PlaceKind {
+        self.place.kind()
+    }
+
+    fn name(&self) -> &str {
+        self.place.name()
+    }
+
+    fn locate(&self, name: &str) -> String {
+        self.place.locate(name)
+    }
+
+    fn describe(&self) -> String {
+        self.place.describe()
+    }
+
+    fn can_remove(&self) -> bool {
+        !self.is_append_only && self.place.can_remove()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.place.free_bytes()
+    }
+
+    fn part_bytes(&self) -> u64 {
+        self.place.part_bytes()
+    }
+
+    fn probe(&self) -> Result<(), PlaceError> {
+        self.place.probe()
+    }
+
+    fn check(&self) -> Result<(), PlaceError> {
+        self.place.check()
+    }
+
+    fn stat(&self, name: &str) -> Result<Metadata, PlaceError> {
+        self.place.stat(&self.current(name)?)
+    }
+
+    fn version(&self, name: &str) -> Result<Option<String>, PlaceError> {
+        self.place.version(name)
+    }
+
+    fn digest(&self, name: &str) -> Result<Option<String>, PlaceError> {
+        self.place.digest(name)
+    }
+
+    fn get(&self, name: &str) -> Result<Reader, PlaceError> {
+        self.place.get(&self.current(name)?)
+    }
+
+    fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
+        self.place.read(&self.current(name)?)
+    }
+
+    fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
+        self.place.list(prefix)
+    }
+
+    fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
+        let Put { name, content, source, may_replace } = put;
+        let Some(prefix) = self.prefix(name) else {
+            let is_new = self.is_append_only && matches!(content, Content::Log);
+            let content = if is_new { Content::Appended } else { content };
+            return self.place.put(Put { name, content, source, may_replace });
+        };
+        let older = self.versions(&prefix)?;
+        if older.is_empty() && !self.is_append_only {
+            return self.place.put(Put { name, content, source, may_replace });
+        }
+        let next = numbered(&prefix, older.keys().last().map_or(1, |last| last.saturating_add(1)));
+        self.place.put(Put { name: &next, content: Content::Appended, source, may_replace })?;
+        if self.can_remove() {
+            // The version before stays for a reader that has just listed it.
+            let stale = older.values().rev().skip(1).rev().map(|file| file.name.as_str());
+            let removed = [name].into_iter().chain(stale).try_for_each(|it| self.place.remove(it));
+            removed.unwrap_or_else(|why| log::debug!("an old version of a list stays: {why}"));
+        }
+        Ok(())
+    }
+
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
+        // The next version takes nothing away.
+        if self.prefix(name).is_some() && (self.is_append_only || self.current(name)? != name) {
+            return Ok(());
+        }
+        self.place.set_aside(name, kept_as)
+    }
+
+    fn discard(&self, name: &str) -> Result<(), PlaceError> {
+        self.place.discard(name)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), PlaceError> {
+        if !self.is_append_only {
+            return self.place.remove(name);
+        }
+        match super::optional(self.place.stat(name))? {
+            Some(_) => Err(PlaceError::Final(format!("{} is append-only", self.describe()))),
+            None => Ok(()),
+        }
+    }
+}
