@@ -1,7 +1,7 @@
 //! The type `exec`: an operator's commands, such as `age`, `rclone` or `ssh`.
 //!
 //! A file is stored if `command` reads all of its stdin and exits with status 0. `fetch` prints a
-//! file, or nothing if there is none. `remove` removes one.
+//! file, or nothing if there is none. `remove` removes one. `list` prints the names of all.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -15,6 +15,7 @@ mod program;
 mod shell;
 mod stderr;
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::time::Duration;
 
@@ -23,15 +24,21 @@ use serde_json::Value;
 pub(crate) use self::program::CommandError;
 use self::program::{Cause, Program, Variables};
 use super::error::{PlaceError, optional};
-use super::place::{Content, Guarded, Metadata, Place, PlaceKind, Purpose, Put, Reader};
+use super::place::{Content, Guarded, Listed, Metadata, Place, PlaceKind, Purpose, Put, Reader};
 use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
 
 /// The default name of copies.
 const NAME_DEFAULT: &str = "quorlite.sqlite";
 
+/// Appended to the name of copies, these are the subfolders whose files get flat names.
+const SUBFOLDERS: [&str; 2] = [".log", ".versions"];
+
 /// Default time that a command may stall. A hung command must not block all later backups.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
+
+/// Ends the output of a `list` that never ends. It is enough for a million long paths.
+const LIST_BYTES_MAX: u64 = 256 << 20;
 
 const NO_COMMAND: &str = "command is missing in sub";
 
@@ -45,12 +52,14 @@ pub(super) struct Commands {
     command: Option<Program>,
     fetch: Option<Program>,
     remove: Option<Program>,
+    list: Option<Program>,
 }
 
 impl Commands {
     pub(super) fn new(mut sub: Fields, purpose: Purpose, stop: &Stop) -> Result<Self, ConfigError> {
         let command = parse("command", sub.take("command"))?;
         let fetch = parse("fetch", sub.take("fetch"))?;
+        let list = parse("list", sub.take("list"))?;
         let (mut remove, mut name, mut timeout) = (None, None, TIMEOUT_DEFAULT);
         let mut prints_copy = false;
         match purpose {
@@ -67,10 +76,10 @@ impl Commands {
         if command.is_none() && (prints_copy || matches!(purpose, Purpose::Backup(_))) {
             return Err(ConfigError::rule(NO_COMMAND));
         }
-        let [command, fetch, remove] = [command, fetch, remove]
+        let [command, fetch, remove, list] = [command, fetch, remove, list]
             .map(|words| words.map(|words| Program { words, timeout, stop: stop.clone() }));
         let name = name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
-        Ok(Self { name, purpose, command, fetch, remove })
+        Ok(Self { name, purpose, command, fetch, remove, list })
     }
 
     /// The command that prints the one copy of a restore without `fetch`.
@@ -83,6 +92,18 @@ impl Commands {
     fn variable(&self, name: &str) -> (&'static str, String) {
         let flat = name.strip_prefix(&self.name).map(|rest| rest.replace('/', "."));
         ("QUORLITE_BACKUP_NAME", flat.map_or(name.to_owned(), |rest| self.name.clone() + &rest))
+    }
+
+    /// The name of the file in a line of `list`. It undoes [`Self::variable`].
+    fn listed(&self, line: &str) -> Option<String> {
+        let last = line.rsplit('/').next().filter(|last| !last.is_empty())?;
+        // The configured name may have folders of its own.
+        let base = self.name.rsplit('/').next()?;
+        let Some(rest) = last.strip_prefix(base) else { return Some(last.to_owned()) };
+        let nested = SUBFOLDERS.iter().find_map(|folder| {
+            Some(format!("{folder}/{}", rest.strip_prefix(folder)?.strip_prefix('.')?))
+        });
+        Some(format!("{}{}", self.name, nested.as_deref().unwrap_or(rest)))
     }
 }
 
@@ -136,6 +157,27 @@ impl Place for Commands {
                  print nothing and succeed)"
             ))),
         }
+    }
+
+    fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
+        // A restore without `fetch` can read only one file.
+        let Some(list) = self.list.as_ref().filter(|_| self.printing().is_none()) else {
+            return Ok(None);
+        };
+        let mut output = Vec::new();
+        let read = read_from(list, &[])?.take(LIST_BYTES_MAX).read_to_end(&mut output);
+        read.map_err(|error| PlaceError::Temporary(format!("cannot list the files: {error}")))?;
+        if output.len() as u64 == LIST_BYTES_MAX {
+            let text = format!("{} prints too much: let it list only one folder", list.name());
+            return Err(PlaceError::Final(text));
+        }
+        let output = String::from_utf8_lossy(&output);
+        let names: BTreeSet<_> = output.lines().filter_map(|line| self.listed(line)).collect();
+        let is_wanted =
+            |name: &String| name.strip_prefix(prefix).is_some_and(|it| !it.contains('/'));
+        let files =
+            names.into_iter().filter(is_wanted).map(|name| Listed { name, stored_at: None });
+        Ok(Some(files.collect()))
     }
 
     fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {

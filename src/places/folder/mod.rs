@@ -23,11 +23,11 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use self::disk::Disk;
-use super::error::PlaceError;
+use super::error::{PlaceError, optional};
 use super::place::{
     CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceKind, Purpose, Put, Reader, Seen,
 };
-use super::throttle;
+use super::{Listed, throttle};
 use crate::fields::{ConfigError, Fields};
 use crate::os;
 use crate::stats::{self, Stat};
@@ -43,6 +43,9 @@ const PROBE: &str = "touch";
 
 /// rqlite's name for the file that describes the newest copy.
 const METADATA: &str = "METADATA.json";
+
+/// Appended to the name of copies to form the subfolder of an append-only target.
+const VERSIONS: &str = ".versions";
 
 /// Permissions of copies, which are as sensitive as the database.
 const MODE: u32 = 0o600;
@@ -131,12 +134,12 @@ impl Folder {
         let unfinished = Temporary::new(unfinished);
         let _lock = self.write(&unfinished, source)?;
         may_replace()?;
-        if let Content::Copy(_, seen) = content {
-            self.check_alone(name)?;
-            naming::rename_over(seen, &unfinished, &self.path(name))?;
-        } else {
-            copies::rename(&unfinished, &self.path(name))?;
-        }
+        let seen = match content {
+            Content::Copy(_, seen) => self.check_alone(name).map(|()| seen)?,
+            Content::Appended => &Seen::Absent,
+            Content::Catalogue | Content::Log => &Seen::Unknown,
+        };
+        naming::rename_over(seen, &unfinished, &self.path(name))?;
         unfinished.keep();
         Ok(())
     }
@@ -158,6 +161,10 @@ impl Folder {
 
     /// A failure is not fatal: the copy is stored, and only rqlite uses the metadata.
     fn write_metadata(&self, copy: &Copy) {
+        // Nothing is overwritten at an append-only target.
+        if self.path(&format!("{}{VERSIONS}", self.name)).is_dir() {
+            return;
+        }
         let metadata = json!({
             "id": copy.index.to_string(),
             "timestamp": copy.taken_at,
@@ -173,7 +180,11 @@ impl Folder {
 
     fn put_log(&self, put: Put<'_>) -> Result<(), PlaceError> {
         if let Some(folder) = self.path(put.name).parent().filter(|folder| !folder.exists()) {
-            DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder)?;
+            match DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder) {
+                // Another writer was faster.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                made => made?,
+            }
             copies::share_folder(folder, &self.folder);
             copies::sync_folder_of(folder)?;
         }
@@ -186,13 +197,38 @@ impl Folder {
         let path = self.path(name);
         let is_restore = matches!(self.purpose, Purpose::Restore(_));
         let opened = if is_restore { File::open(&path) } else { open(&path) };
-        opened.map_err(|error| {
-            // An archive must not take a disk that is away for the end of the log.
-            let is_missing = error.kind() == io::ErrorKind::NotFound
-                && (self.purpose != Purpose::Archive || self.folder.is_dir());
-            let text = self.unreadable(name, &error);
-            if is_missing { PlaceError::Missing(text) } else { PlaceError::Temporary(text) }
-        })
+        opened.map_err(|error| self.read_error(name, &error))
+    }
+
+    fn read_error(&self, name: &str, error: &io::Error) -> PlaceError {
+        // An archive must not take a disk that is away for the end of the log.
+        let is_missing = error.kind() == io::ErrorKind::NotFound
+            && (self.purpose != Purpose::Archive || self.folder.is_dir());
+        let text = self.unreadable(name, error);
+        if is_missing { PlaceError::Missing(text) } else { PlaceError::Temporary(text) }
+    }
+
+    /// Lists the regular files of a subfolder, which is empty or ends with a slash.
+    fn files(&self, subfolder: &str, start: &str) -> io::Result<Vec<Listed>> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(self.path(subfolder))? {
+            let entry = entry?;
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            if !name.starts_with(start) || name.starts_with(UNFINISHED) {
+                continue;
+            }
+            match entry.metadata() {
+                Ok(file) if file.is_file() => {
+                    let time = jiff::Timestamp::try_from(file.modified()?).ok();
+                    let stored_at = time.map(jiff::Timestamp::as_millisecond);
+                    files.push(Listed { name: format!("{subfolder}{name}"), stored_at });
+                }
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                // It is no file, or was removed meanwhile.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(files)
     }
 
     fn unreadable(&self, name: &str, error: &io::Error) -> String {
@@ -285,6 +321,17 @@ impl Place for Folder {
         Ok(bytes)
     }
 
+    fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
+        let (subfolder, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
+        let files = self.files(subfolder, start).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                PlaceError::Denied(self.unreadable(subfolder, &error))
+            }
+            _ => self.read_error(subfolder, &error),
+        });
+        Ok(Some(optional(files)?.unwrap_or_default()))
+    }
+
     fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
         let name = put.name;
         match put.content {
@@ -296,7 +343,9 @@ impl Place for Folder {
             }
             Content::Catalogue => self.replace(self.unfinished(name), put),
             Content::Log | Content::Appended => self.put_log(put).map_err(|error| {
-                PlaceError::Temporary(format!("cannot store {}: {error}", self.locate(name)))
+                let text = format!("cannot store {}: {error}", self.locate(name));
+                let is_taken = matches!(error, PlaceError::Changed(_));
+                if is_taken { PlaceError::Changed(text) } else { PlaceError::Temporary(text) }
             }),
         }
     }

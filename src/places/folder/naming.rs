@@ -38,16 +38,18 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Pla
         return Ok(copies::rename(from, to)?);
     }
     let _lock = to.parent().and_then(lock);
-    if version(to)?.map_or(Seen::Absent, Seen::Marked) != *seen {
+    let taken = || {
         let name = to.file_name().unwrap_or_default().to_string_lossy();
-        return Err(PlaceError::Changed(format!(
-            "another copy has taken the name {name} meanwhile"
-        )));
+        PlaceError::Changed(format!("another copy has taken the name {name} meanwhile"))
+    };
+    if version(to)?.map_or(Seen::Absent, Seen::Marked) != *seen {
+        return Err(taken());
     }
     if *seen == Seen::Absent {
         match copies::rename_new(from, to) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(taken()),
             // Some file systems have only the plain rename.
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists && from.exists() => {}
+            Err(_) if from.exists() => {}
             renamed => return Ok(renamed?),
         }
     }

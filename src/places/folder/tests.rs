@@ -3,7 +3,6 @@
 use rustix::fs::Mode;
 
 use super::*;
-use crate::places::optional;
 
 fn folder(path: &Path) -> Result<Folder, ConfigError> {
     let sub = Fields::new("in sub", json!({ "dir": path, "name": "b.gz" }))?;

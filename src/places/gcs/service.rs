@@ -5,17 +5,18 @@ use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{Client, JSON};
 use super::settings::encode;
-use super::upload::Upload;
+use super::upload::{ABSENT, Upload};
 use crate::fields::whole;
 use crate::places::bucket::{
-    Answer, Failure, JOIN_MAX, Kind, Request, Rest, download, read_whole, whole_document,
+    Answer, Failure, JOIN_MAX, Kind, Page, Request, Rest, download, list, read_whole,
+    whole_document,
 };
 use crate::places::place::{Content, Copy, Guarded, Metadata, Place, PlaceKind, Put, Reader, Seen};
-use crate::places::{PlaceError, optional};
+use crate::places::{Listed, PlaceError, optional};
 
 /// rqlite's metadata field for the Raft index of a copy.
 const INDEX_FIELD: &str = "rqlite-auto-backup-id";
@@ -69,6 +70,10 @@ impl Place for Client {
         Ok(Metadata { bytes: whole(&object["size"]), version, crc32c: None })
     }
 
+    fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
+        Ok(Some(list(&self.settings.keys, prefix, |token| self.page(prefix, token))?))
+    }
+
     fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
         let Put { name, content, source, may_replace } = put;
         let (key, asked) = &self.settings.keys.request("store", name);
@@ -81,7 +86,9 @@ impl Place for Client {
                 Upload::new(self, key, asked, "application/json").run(&mut body.as_slice())
             }
             Content::Log | Content::Appended => {
-                Upload::new(self, key, asked, BINARY).run(&mut Guarded { source, may_replace })
+                let mut upload = Upload::new(self, key, asked, BINARY);
+                upload.generation = matches!(content, Content::Appended).then_some(ABSENT);
+                upload.run(&mut Guarded { source, may_replace })
             }
         }?)
     }
@@ -120,6 +127,16 @@ impl Client {
         self.send_once(&Request { url: &url, headers: &[("range", range)], ..request })
     }
 
+    fn page(&self, prefix: &str, token: Option<&str>) -> Result<Page, Failure> {
+        let (start, asked) = self.settings.keys.request("list", prefix);
+        let url = self.settings.list_url(&start, token);
+        let page = self.ask(&Request::new(&asked, "GET", &url))?;
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let items = page["items"].as_array().into_iter().flatten();
+        let objects = items.filter_map(|it| Some((text(&it["name"])?, text(&it["timeCreated"]))));
+        Ok(Page { objects: objects.collect(), next: text(&page["nextPageToken"]) })
+    }
+
     /// Uses a conditional write, because the upload completes some time after `source` has ended.
     fn put_copy(
         &self,
@@ -130,12 +147,12 @@ impl Client {
     ) -> Result<(), Failure> {
         let asked = self.settings.keys.asked("store", key);
         let mut upload = Upload::new(self, key, &asked, BINARY);
-        upload.resource["metadata"] =
-            json!({INDEX_FIELD: copy.index.to_string(), "quorlite-tag": copy.tag});
+        upload.resource["metadata"][INDEX_FIELD] = json!(copy.index.to_string());
+        upload.resource["metadata"]["quorlite-tag"] = json!(copy.tag);
         upload.bytes = copy.bytes;
         upload.generation = match seen {
             Seen::Unknown => None,
-            Seen::Absent => Some("0"),
+            Seen::Absent => Some(ABSENT),
             Seen::Marked(generation) => Some(generation),
         };
         upload.run(source)

@@ -72,6 +72,13 @@ impl Settings {
         format!("{}/o/{}", self.bucket_url(), encode(key))
     }
 
+    /// Asks for few fields, so that a page of long keys fits into a response.
+    pub(super) fn list_url(&self, prefix: &str, token: Option<&str>) -> String {
+        let (prefix, fields) = (encode(prefix), encode("items(name,timeCreated),nextPageToken"));
+        let page = token.map(|token| format!("&pageToken={}", encode(token))).unwrap_or_default();
+        format!("{}/o?delimiter=%2F&prefix={prefix}&fields={fields}{page}", self.bucket_url())
+    }
+
     pub(super) fn rewrite_url(&self, from: &str, to: &str) -> String {
         format!("{}/rewriteTo/b/{}/o/{}", self.object_url(from), encode(&self.bucket), encode(to))
     }

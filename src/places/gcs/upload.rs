@@ -18,6 +18,12 @@ use crate::places::bucket::{Failure, Kind, Request, check_total, fill, reserve};
 /// The bytes that are held in memory. Google demands a multiple of 256 KiB and recommends 8 MiB.
 pub(super) const CHUNK_BYTES: u64 = 8 << 20;
 
+/// The generation of a name that holds no object.
+pub(super) const ABSENT: &str = "0";
+
+/// The metadata that tells the object of one upload from all others.
+const TOKEN_FIELD: &str = "quorlite-upload";
+
 /// An object to create.
 pub(super) struct Upload<'a> {
     client: &'a Client,
@@ -27,7 +33,7 @@ pub(super) struct Upload<'a> {
     content_type: &'a str,
     /// The object's description in the JSON API.
     pub(super) resource: Value,
-    /// The only generation that may be replaced. "0" demands that there is none.
+    /// The only generation that may be replaced.
     pub(super) generation: Option<&'a str>,
     /// The length, if known in advance.
     pub(super) bytes: Option<u64>,
@@ -59,12 +65,30 @@ impl<'a> Upload<'a> {
         asked: &'a str,
         content_type: &'a str,
     ) -> Self {
-        let resource = json!({"name": key, "contentType": content_type});
+        let metadata = json!({TOKEN_FIELD: os::random_name()});
+        let resource = json!({"name": key, "contentType": content_type, "metadata": metadata});
         Self { client, key, asked, content_type, resource, generation: None, bytes: None }
     }
 
     /// Uploads all of `source`.
     pub(super) fn run(&self, source: &mut dyn Read) -> Result<(), Failure> {
+        let Err(failure) = self.send(source) else { return Ok(()) };
+        // An account that may not overwrite can get a 403 for a name that is taken.
+        let may_be_taken = failure.kind == Kind::Denied && self.generation == Some(ABSENT);
+        if failure.kind != Kind::Changed && !may_be_taken {
+            return Err(failure);
+        }
+        match self.client.resource(self.asked, self.key) {
+            // An earlier attempt has succeeded although its response was lost.
+            Ok(it) if it["metadata"][TOKEN_FIELD] == self.resource["metadata"][TOKEN_FIELD] => {
+                Ok(())
+            }
+            Ok(_) => Err(Failure { kind: Kind::Changed, ..failure }),
+            Err(_) => Err(failure),
+        }
+    }
+
+    fn send(&self, source: &mut dyn Read) -> Result<(), Failure> {
         let _memory = reserve(CHUNK_BYTES)?;
         let mut chunk = Chunk::default();
         self.refill(&mut chunk, source)?;
@@ -101,22 +125,8 @@ impl<'a> Upload<'a> {
         let (url, kind) =
             (self.url("multipart"), format!("multipart/related; boundary={boundary}"));
         let request = Request::new(self.asked, "POST", &url);
-        match self.client.ask(&Request {
-            headers: &[("content-type", &kind)],
-            body: &body,
-            ..request
-        }) {
-            // An earlier attempt may have succeeded although its response was lost.
-            Err(failure) if failure.kind == Kind::Changed => {
-                match self.client.resource(self.asked, self.key) {
-                    Ok(object) if object["metadata"] == resource["metadata"] => {
-                        self.check(&object, bytes, &checksum).or(Err(failure))
-                    }
-                    Ok(_) | Err(_) => Err(failure),
-                }
-            }
-            object => self.check(&object?, bytes, &checksum),
-        }
+        let request = Request { headers: &[("content-type", &kind)], body: &body, ..request };
+        self.check(&self.client.ask(&request)?, bytes, &checksum)
     }
 
     /// Starts a resumable upload and returns its URL.

@@ -12,9 +12,11 @@ use base64::engine::general_purpose::STANDARD;
 use md5::{Digest as _, Md5};
 use rusty_s3::{Method, signing};
 
+use super::copy::SOURCE_HEADER;
 use super::credentials::Credentials;
 use super::failure;
 use super::settings::Settings;
+use super::xml::Element;
 use crate::fields::{ConfigError, Fields};
 use crate::os;
 use crate::places::Purpose;
@@ -86,12 +88,33 @@ impl Client {
         self.wire.retry(|| self.send_once(call))
     }
 
+    pub(super) fn head(&self, key: &str) -> Result<Answer, Failure> {
+        self.send(&Call::new(&self.settings.keys.asked("look at", key), Method::Head, Some(key)))
+    }
+
+    /// Sends a request once and reads its XML. A late error arrives in the body of a 200 response.
+    pub(super) fn ask_once(&self, call: &Call<'_>) -> Result<Element, Failure> {
+        let answer = self.send_once(call)?;
+        let (status, headers) = (answer.status, answer.headers.clone());
+        let _watch = (!call.patience.is_zero()).then(|| self.wire.end_with_node());
+        let text = answer.whole_text(call.asked)?;
+        match Element::parse(text.trim()) {
+            Some(root) if root.name() == "Error" => {
+                Err(failure::of_answer(call.asked, status, &headers, &text))
+            }
+            Some(root) => Ok(root),
+            None => Err(Failure::transient(format!("{}: its answer was cut short", call.asked))),
+        }
+    }
+
     /// Sends a request once. An unsuccessful status is an error.
     pub(super) fn send_once(&self, call: &Call<'_>) -> Result<Answer, Failure> {
         let credentials = self.settings.credentials()?;
         let digest = STANDARD.encode(Md5::digest(call.body));
         let mut headers = call.headers.to_vec();
-        if !call.body.is_empty() {
+        // A bucket with object lock demands the digest of an empty object too.
+        let is_copy = headers.iter().any(|(name, _)| *name == SOURCE_HEADER);
+        if !call.body.is_empty() || call.method == Method::Put && !is_copy {
             let at = headers.partition_point(|(name, _)| *name < "content-md5");
             headers.insert(at, ("content-md5", &digest));
         }

@@ -8,6 +8,9 @@ use ureq::http::HeaderMap;
 use super::xml::Element;
 use crate::places::bucket::{Failure, Kind, printable};
 
+/// The code for a conditional write that has met another write.
+pub(super) const CONFLICT: &str = "ConditionalRequestConflict";
+
 /// An error response, read from its status, headers and XML body.
 pub(super) fn of_answer(asked: &str, status: u16, headers: &HeaderMap, body: &str) -> Failure {
     let error = Element::parse(body).filter(|root| root.name() == "Error");
@@ -26,16 +29,17 @@ fn kind(status: u16, code: &str, message: &str) -> Kind {
         (_, "RequestTimeout" | "SlowDown" | "InternalError" | "ServiceUnavailable") => {
             Kind::Transient
         }
+        (_, CONFLICT | "OperationAborted") => Kind::Transient,
         // Retrying cannot help, even though the status is 5xx.
         (501, _) | (_, "NotImplemented" | "NotSupported" | "UnsupportedHeader") => {
             Kind::Unsupported
         }
         (400, _) if disowns_conditions(message) => Kind::Unsupported,
         (408 | 429 | 500..=599, _) => Kind::Transient,
-        (403, "" | "AccessDenied") => Kind::Denied,
+        (403, "") | (_, "AccessDenied") => Kind::Denied,
         (404, "NoSuchBucket") => Kind::NoBucket,
         (404, _) => Kind::Missing,
-        (412, _) => Kind::Changed,
+        (412, _) | (_, "PreconditionFailed") => Kind::Changed,
         _ => Kind::Final,
     }
 }
@@ -110,6 +114,8 @@ mod tests {
             (400, "RequestTimeout", "", Kind::Transient, "(400)"),
             (503, "SlowDown", "", Kind::Transient, "Why"),
             (501, "NotImplemented", "", Kind::Unsupported, "Why"),
+            (409, CONFLICT, "", Kind::Transient, "Why"),
+            (200, "PreconditionFailed", "", Kind::Changed, "Why"),
             (412, "PreconditionFailed", "", Kind::Changed, "Why"),
         ] {
             let failure = of(status, code, more);

@@ -5,10 +5,13 @@ use std::io::Read;
 use rusty_s3::Method;
 
 use super::client::{Call, Client};
+use super::copy::COPY_BYTES_MAX;
 use super::upload::{Object, Upload};
-use crate::places::bucket::{Answer, Failure, Kind, Rest, download, read_whole, whole_document};
+use crate::places::bucket::{
+    Answer, Failure, Kind, Page, Rest, download, list, read_whole, whole_document,
+};
 use crate::places::place::{Content, Copy, Guarded, Metadata, Place, PlaceKind, Put, Reader, Seen};
-use crate::places::{PlaceError, optional};
+use crate::places::{Listed, PlaceError, optional};
 
 /// rqlite's metadata header for the Raft index of a copy.
 const INDEX_HEADER: &str = "x-amz-meta-x-rqlite-auto-backup-id";
@@ -43,8 +46,11 @@ impl Place for Client {
     }
 
     fn stat(&self, name: &str) -> Result<Metadata, PlaceError> {
-        let (key, asked) = self.settings.keys.request("look at", name);
-        Ok(metadata(&self.send(&Call::new(&asked, Method::Head, Some(&key)))?))
+        Ok(metadata(&self.head(&self.settings.keys.key(name))?))
+    }
+
+    fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
+        Ok(Some(list(&self.settings.keys, prefix, |token| self.page(prefix, token))?))
     }
 
     fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
@@ -60,30 +66,24 @@ impl Place for Client {
                 self.send(&Call { headers, body, ..Call::new(asked, Method::Put, Some(key)) })?;
             }
             Content::Log | Content::Appended => {
-                let object = Object { key, headers: &[], condition: None, bytes: None };
-                Upload { client: self, object, asked }.run(&mut Guarded { source, may_replace })?;
+                let is_new = matches!(content, Content::Appended);
+                let seen = if is_new { &Seen::Absent } else { &Seen::Unknown };
+                let upload = Upload::new(self, Object { key, headers: &[], seen }, asked);
+                upload.run(&mut Guarded { source, may_replace })?;
             }
         }
         Ok(())
     }
 
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
-        let (from, asked) = self.settings.keys.request("keep a copy of", name);
-        let (source, to) = (self.settings.copy_source(&from), self.settings.keys.key(kept_as));
-        let headers = &[("x-amz-copy-source", source.as_str())];
-        let answer = self.send(&Call { headers, ..Call::new(&asked, Method::Put, Some(&to)) })?;
-        // The status is sent before the copy is made, so the body may still hold an error.
-        let text = answer.whole_text(&asked)?;
-        if text.contains("<Error>") {
-            return Err(PlaceError::Final(format!("{asked}: {text}")));
-        }
-        Ok(())
+        let keys = &self.settings.keys;
+        Ok(self.copy(&keys.key(name), &keys.key(kept_as), COPY_BYTES_MAX)?)
     }
 
     fn discard(&self, name: &str) -> Result<(), PlaceError> {
         let key = &self.settings.keys.key(name);
-        let object = Object { key, headers: &[], condition: None, bytes: None };
-        Upload { client: self, object, asked: "" }.remove_leftovers();
+        let object = Object { key, headers: &[], seen: &Seen::Unknown };
+        Upload::new(self, object, "").remove_leftovers();
         Ok(())
     }
 
@@ -102,6 +102,25 @@ impl Client {
         self.send_once(&Call { headers: &[("if-match", version), ("range", range)], ..call })
     }
 
+    /// Asks for no `encoding-type`, because some services confirm it and then do not encode.
+    fn page(&self, prefix: &str, token: Option<&str>) -> Result<Page, Failure> {
+        let (start, asked) = self.settings.keys.request("list", prefix);
+        let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
+        query.extend([("delimiter", "/"), ("list-type", "2"), ("prefix", &start)]);
+        let call = Call { query: &query, ..Call::new(&asked, Method::Get, None) };
+        let root = self.wire.retry(|| self.ask_once(&call))?;
+        let is_last = root.value("IsTruncated") != Some("true");
+        let next = root.exact("NextContinuationToken").filter(|next| !is_last && !next.is_empty());
+        if root.name() != "ListBucketResult" || !is_last && next.is_none() {
+            let why = "the answer is not one of ListObjectsV2; check the endpoint";
+            return Err(Failure::of_ours(format!("{asked}: {why}")));
+        }
+        let objects = root.all("Contents").filter_map(|object| {
+            Some((object.exact("Key")?.to_owned(), object.value("LastModified").map(str::to_owned)))
+        });
+        Ok(Page { objects: objects.collect(), next: next.map(str::to_owned) })
+    }
+
     /// Uses a conditional write, because the upload completes some time after `source` has ended.
     fn put_copy(
         &self,
@@ -111,19 +130,14 @@ impl Client {
         source: &mut dyn Read,
     ) -> Result<(), Failure> {
         let asked = self.settings.keys.asked("store", key);
-        let condition = match seen {
-            Seen::Unknown => None,
-            Seen::Absent => Some(("if-none-match", "*")),
-            Seen::Marked(tag) => Some(("if-match", tag.as_str())),
-        };
         let index = copy.index.to_string();
         let headers = [
             ("content-type", "application/octet-stream"),
             ("x-amz-meta-quorlite-tag", copy.tag.as_str()),
             (INDEX_HEADER, index.as_str()),
         ];
-        let object = Object { key, headers: &headers, condition, bytes: copy.bytes };
-        let upload = Upload { client: self, object, asked: &asked };
+        let object = Object { key, headers: &headers, seen };
+        let upload = Upload { bytes: copy.bytes, ..Upload::new(self, object, &asked) };
         let bytes = upload.run(source)?;
         // If the object cannot be inspected, as with create-only keys, trust the successful upload.
         // The service has verified its checksums.

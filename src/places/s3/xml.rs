@@ -58,10 +58,15 @@ impl Element {
         &self.name
     }
 
-    /// The text of the first child of this name.
+    /// The text of the first child of this name, without the spaces around it.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
+        self.exact(name).map(str::trim)
+    }
+
+    /// Like [`Self::value`], for a key, which may begin or end with a space.
+    pub(super) fn exact(&self, name: &str) -> Option<&str> {
         let child = self.children.iter().find(|child| child.name == name);
-        child.map(|child| child.text.trim())
+        child.map(|child| child.text.as_str())
     }
 
     /// All children of this name.

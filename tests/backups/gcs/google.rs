@@ -15,6 +15,9 @@ pub(super) const EMAIL: &str = "backups@example.invalid";
 /// All chunks of an upload but the last are multiples of this.
 const QUANTUM: usize = 256 << 10;
 
+/// Pages are short, so that most listings have several.
+const PAGE_OBJECTS: usize = 3;
+
 type Pairs = BTreeMap<String, String>;
 
 pub(super) struct Request {
@@ -94,6 +97,7 @@ impl Google {
                 Reply::error(404, "notFound", "The specified bucket does not exist.")
             }
             ("GET", ["api", "copies"]) => Reply::error(403, "forbidden", "No storage.buckets.get."),
+            ("GET", ["api", "copies", "o"]) => self.list(&query),
             (_, ["api", "copies", "o", key, ..]) if !self.objects.contains_key(&decode(key)) => {
                 Reply::new(404, "No such object")
             }
@@ -120,6 +124,7 @@ impl Google {
     pub(super) fn insert(&mut self, mut resource: Value, bytes: Vec<u8>) -> Value {
         self.counter += 1;
         resource["generation"] = json!(self.counter.to_string());
+        resource["timeCreated"] = json!(self.now().to_string());
         resource["size"] = json!(bytes.len().to_string());
         resource["crc32c"] = json!(checksum(&bytes));
         let object = Object { resource: resource.clone(), bytes };
@@ -127,12 +132,32 @@ impl Google {
         resource
     }
 
+    fn now(&self) -> jiff::Timestamp {
+        let now = i64::try_from(quorlite::os::wall_clock().as_millis()).expect("it fits");
+        jiff::Timestamp::from_millisecond(now + self.seconds_ahead * 1000).expect("a time")
+    }
+
+    /// The token of a page is its first key.
+    fn list(&self, query: &Pairs) -> Reply {
+        assert_eq!(query["delimiter"], "/", "one folder is listed");
+        let is_in =
+            |key: &str| key.strip_prefix(&query["prefix"]).is_some_and(|it| !it.contains('/'));
+        let first = query.get("pageToken").cloned().unwrap_or_default();
+        let mut objects = self.objects.range(first..).filter(|(key, _)| is_in(key));
+        let items: Vec<_> =
+            objects.by_ref().take(PAGE_OBJECTS).map(|(_, it)| &it.resource).collect();
+        let mut page = if items.is_empty() { json!({}) } else { json!({"items": items}) };
+        if let Some((next, _)) = objects.next() {
+            page["nextPageToken"] = json!(next);
+        }
+        Reply::json(&page)
+    }
+
     fn grant(&mut self, request: &Request) -> Reply {
         assert_eq!(request.headers["content-type"], "application/x-www-form-urlencoded", "a form");
         let form = pairs(&String::from_utf8_lossy(&request.body));
         assert_eq!(form["grant_type"], "urn:ietf:params:oauth:grant-type:jwt-bearer", "the grant");
-        let now = i64::try_from(quorlite::os::wall_clock().as_secs()).expect("it fits");
-        let now = jiff::Timestamp::from_second(now + self.seconds_ahead).expect("a time");
+        let now = self.now();
         let refuse = |why: &str| {
             Reply::new(400, json!({"error": "invalid_grant", "error_description": why}).to_string())
                 .with(&now.strftime("date: %a, %d %b %Y %T GMT").to_string())
