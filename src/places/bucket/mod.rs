@@ -13,6 +13,8 @@ mod download;
 mod failure;
 mod keys;
 mod listing;
+#[cfg(test)]
+pub(super) mod script;
 mod wire;
 
 pub(super) use buffer::{check_total, fill, reserve, whole_document};

@@ -261,6 +261,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn listed_names_get_their_folders_back() {
+        let list = |command: Option<&str>, prefix| {
+            let mut sub = json!({"name": "db", "fetch": "true"});
+            command.into_iter().for_each(|command| sub["list"] = json!(command));
+            let sub = Fields::new("in sub", sub).unwrap();
+            let files =
+                Commands::new(sub, Purpose::Archive, &Stop::default()).unwrap().list(prefix);
+            files.map(|it| it.map(|it| it.into_iter().map(|file| file.name).collect::<Vec<_>>()))
+        };
+        let all = Some(r"printf 'db.log.1.gz\r\n/a/db.versions.c.2\n\nfolder/\n1_db\ndb.logs\ndb'");
+        for (prefix, expected) in [
+            ("", &["1_db", "db", "db.logs"][..]),
+            ("db.log/", &["db.log/1.gz"]),
+            ("db.versions/c.", &["db.versions/c.2"]),
+            ("db.versions/i.", &[]),
+        ] {
+            assert_eq!(list(all, prefix).unwrap().unwrap(), expected);
+        }
+        assert_eq!(list(None, ""), Ok(None));
+        assert!(matches!(list(Some("echo db; false"), ""), Err(PlaceError::Temporary(_))));
+    }
+
+    #[test]
     fn a_command_is_words_or_a_text_for_a_shell() {
         let words = |value| parse("command", Some(value));
         assert_eq!(words(json!("a | b")).unwrap().unwrap().last().unwrap(), "a | b");

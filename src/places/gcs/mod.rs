@@ -17,6 +17,8 @@ mod client;
 pub(super) mod failure;
 mod service;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod upload;
 
 pub(super) use client::Client;

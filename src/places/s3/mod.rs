@@ -23,6 +23,8 @@ pub(super) mod fuzz;
 mod parts;
 mod service;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod upload;
 mod xml;
 
