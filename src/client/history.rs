@@ -1,5 +1,6 @@
 //! `history`: the statements that changed the database, newest first.
 
+use std::cell::Cell;
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
@@ -9,7 +10,7 @@ use super::past::Origin;
 use super::session::Session;
 use super::terminal::warn;
 use crate::archive::{Archive, Moment, local_time, parse_time};
-use crate::command::history::{CUT, is_partial};
+use crate::command::history::{CUT, LEFT_OUT, is_partial};
 
 /// Characters of a statement that a line shows. `--json` shows all.
 const SHOWN_MAX: usize = 200;
@@ -45,6 +46,9 @@ pub(super) struct History {
     json: bool,
     #[command(flatten)]
     origin: Origin,
+    /// Whether a search has passed a write whose parameters it could not see.
+    #[arg(skip)]
+    has_passed_unseen: Cell<bool>,
 }
 
 impl History {
@@ -158,6 +162,18 @@ impl History {
         let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
         let matches = self.grep.iter().all(holds) && self.table.iter().all(|it| names(sql, it));
         if !matches && !is_partial(sql) {
+            if self.grep.is_some()
+                && self.table.iter().all(|it| names(sql, it))
+                && hides_written_values(change)
+                && !self.has_passed_unseen.replace(true)
+            {
+                session.output.flush()?;
+                warn(format_args!(
+                    "--grep may miss writes, because the log lacks their parameters, as in entry \
+                     {}; --table NAME lists them",
+                    change["entry"]
+                ));
+            }
             return Ok(false);
         }
         let time = local_time(change["unix_ms"].as_i64().unwrap_or(0));
@@ -181,6 +197,13 @@ impl History {
         write_line(&mut session.output, [&entry, &time, user.unwrap_or("-"), &rows, &text])?;
         Ok(true)
     }
+}
+
+/// Whether a statement has changed rows, and the log keeps none of its parameters.
+fn hides_written_values(change: &Value) -> bool {
+    change["parameters"] == json!([[LEFT_OUT]])
+        && change["rows"].as_u64() > Some(0)
+        && change["rolled_back"] != true
 }
 
 /// Names the requests of an entry that `--before` leaves out, if there are several.

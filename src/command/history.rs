@@ -13,6 +13,10 @@ pub(crate) const CUT: &str = " -- the log keeps only the beginning of this reque
 /// Stands between queued requests that became one. To a JSON parser it is only a comma.
 pub(crate) const JOINT: &[u8] = b"\r,";
 
+/// In an array of its own, it stands for the values that an entry does not keep. No request has such
+/// a parameter, and older releases show it as one.
+pub(crate) const LEFT_OUT: &str = "left out";
+
 /// Stands for a script of which the entry keeps nothing.
 const SCRIPT: &str = "-- a file of SQL was run";
 
@@ -60,6 +64,7 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
         let succeeded: Vec<bool> = outcomes.iter().map(Option::is_some).collect();
         let undone = rolled_back(&statements, &succeeded);
         for (place, (sql, parameters)) in statements.into_iter().take(run).enumerate() {
+            let is_redacted = parameters.last().is_some_and(|last| last[0] == LEFT_OUT);
             let mut change = json!({
                 "entry": index,
                 "unix_ms": stamp.unix_milliseconds,
@@ -69,6 +74,9 @@ pub(crate) fn by_request(index: u64, body: &[u8]) -> Vec<Vec<Value>> {
                 "sql": sql,
                 "parameters": parameters,
             });
+            if is_redacted {
+                change["left_out"] = json!(true);
+            }
             if undone[place] {
                 change["rolled_back"] = json!(true);
             }

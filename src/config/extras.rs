@@ -12,6 +12,8 @@ use super::arguments::Arguments;
 pub(crate) struct Extras {
     /// The default of `PRAGMA recursive_triggers`.
     pub(crate) recursive_triggers: bool,
+    /// Whether log entries keep the parameters of statements that changed the database.
+    pub(crate) keeps_parameters: bool,
     /// The memory budget; `None` derives it from the machine.
     pub(crate) memory_bytes_max: Option<u64>,
     /// Whether `-http-max-conns` was given, and so does not follow from the budget.
@@ -28,6 +30,7 @@ impl Extras {
         let Arguments { values, named, .. } = Arguments::read(given)?;
         Ok(Self {
             recursive_triggers: values.switch("recursive-triggers"),
+            keeps_parameters: !values.switch("history-no-parameters"),
             memory_bytes_max: Some(values.count("memory-max")).filter(|bytes| *bytes > 0),
             names_connections: named.contains(&"http-max-conns"),
             idle_max: values.span("tx-idle-timeout").if_positive(),

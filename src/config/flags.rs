@@ -162,6 +162,11 @@ pub(super) const TOPICS: &[Topic] = &[
         flags: &[
             Flag("auto-backup", File, "Configuration file for automatic backups"),
             Flag("auto-restore", File, "Configuration file for restoring a backup at first start"),
+            Flag(
+                "history-no-parameters",
+                Switch(false),
+                "Keep no parameters of statements in the log and the archive",
+            ),
             Flag("backup-max", Count(16), "Maximum concurrent backup downloads"),
             Flag(
                 "backup-wal-max",

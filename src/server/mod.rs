@@ -64,6 +64,7 @@ pub fn run_with_flags(
 ) -> Result<(), ServerError> {
     let extras = Extras::from_arguments(arguments).map_err(|failure| ServerError(failure.text))?;
     db::connection::set_recursive_triggers(extras.recursive_triggers);
+    db::redact::set_keeps_parameters(extras.keeps_parameters);
     serve(config, &extras)
 }
 

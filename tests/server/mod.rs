@@ -29,6 +29,7 @@ mod room;
 mod same_log;
 mod scrub;
 mod seams;
+mod secrets;
 mod small_box;
 mod sqlite;
 mod supervised;

@@ -144,6 +144,7 @@ impl Reader {
     pub(super) fn run<'r>(&'r self, counts: &'r Cell<Counts>) -> Run<'r> {
         Run {
             recorder: None,
+            trail: None,
             connection: &self.connection,
             guard: &self.guard,
             access: Access::Read,

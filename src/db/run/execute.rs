@@ -3,7 +3,7 @@
 //! Reads and writes share this code and differ only in the fields of [`Run`]. It produces
 //! rqlite-compatible results and must not depend on requests, batches or the log.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rusqlite::config::DbConfig;
@@ -17,6 +17,7 @@ use super::kept::Keeping;
 use super::outcome::{Columns, StatementResult};
 use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
+use super::trail::Trail;
 use super::{compile, raw};
 use crate::command::Statement;
 use crate::db::capture::Recorder;
@@ -97,6 +98,8 @@ pub(in crate::db) struct Run<'c> {
     pub(in crate::db) before_each: &'c dyn Fn(),
     /// Set if changed rows are captured.
     pub(in crate::db) recorder: Option<(&'c Recorder, &'c Writer)>,
+    /// Set if a log entry records the SQL.
+    pub(in crate::db) trail: Option<&'c RefCell<Trail>>,
 }
 
 impl Run<'_> {
@@ -161,6 +164,7 @@ impl Run<'_> {
         }
         let (compiled, concern) = self.compile(sql)?;
         let Some(mut compiled) = compiled else {
+            self.trail.inspect(|trail| trail.borrow_mut().note(sql, false, 0));
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         };
         let result = self.compiled(&mut compiled, sql, values, sink)?;
@@ -266,6 +270,7 @@ impl Run<'_> {
         }
         (self.before_each)();
         let was_open = !self.connection.is_autocommit();
+        let total = self.connection.total_changes();
         self.guard.run(true);
         let mut step = || self.step(compiled, sql, sink);
         let result = match self.recorder {
@@ -283,7 +288,22 @@ impl Run<'_> {
                 Ok(_) | Err(Stop::Failed(_) | Stop::Lost) => Stop::Lost,
             });
         }
+        if let Some(trail) = self.trail.filter(|_| result.is_ok()) {
+            self.follow(&mut trail.borrow_mut(), compiled, sql, total);
+        }
         result
+    }
+
+    /// Notes a statement that has succeeded. `total` is the connection's count of rows before it,
+    /// which includes those of triggers.
+    fn follow(&self, trail: &mut Trail, compiled: &rusqlite::Statement<'_>, sql: &str, total: u64) {
+        let may_write = !compiled.readonly() && compiled.is_explain() == 0;
+        let has_written =
+            may_write && (self.connection.total_changes() != total || !scan::counts_changes(sql));
+        trail.note(sql, has_written, compiled.parameter_count());
+        if self.connection.is_autocommit() {
+            trail.settle();
+        }
     }
 
     /// Runs a bound statement to its end.

@@ -27,4 +27,5 @@ mod series;
 mod shortage;
 pub(super) mod slices;
 pub(crate) mod stepping;
+pub(crate) mod trail;
 pub(super) mod vfs;

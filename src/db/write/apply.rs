@@ -1,7 +1,7 @@
 //! Runs write requests. Each statement commits on its own, unless its request asks for a
 //! transaction. `sharing` puts requests into one transaction where clients cannot tell.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::time::Instant;
 
@@ -20,6 +20,7 @@ use crate::db::run::instruction_limit::{Ended, Interrupter};
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::rows::Held;
 use crate::db::run::schema_size::SchemaSize;
+use crate::db::run::trail::Trail;
 use crate::db::run::{raw, schema};
 use crate::db::sql::scan;
 use crate::memory;
@@ -77,6 +78,8 @@ pub struct Applied {
 pub(super) struct Committed {
     /// It is empty after a session's call that belongs in no entry.
     pub(super) applied: Vec<Applied>,
+    /// One for each of `applied`: see [`Trail::finish`].
+    pub(super) trails: Vec<Option<Box<Trail>>>,
     /// The results of those that are calls.
     pub(super) called: Vec<Called>,
     /// Whether it is one request, which has changed the schema or many rows.
@@ -93,6 +96,7 @@ pub struct Applier {
     /// A session's setting, if the connection still has that one.
     pub(super) lent_foreign_keys: Option<bool>,
     pub(super) served: Served,
+    pub(super) trail: RefCell<Trail>,
     /// Bytes of the rows that the request's statements have returned so far.
     held_bytes: Cell<u64>,
     /// Whether one of them has updated or deleted many rows.
@@ -130,6 +134,7 @@ impl Applier {
             foreign_keys,
             lent_foreign_keys: None,
             served: Served::default(),
+            trail: RefCell::default(),
             held_bytes: Cell::new(0),
             has_swept: Cell::new(false),
             counts: Cell::default(),
@@ -193,7 +198,8 @@ impl Applier {
             fail_last(&mut outcomes, LEFT_OPEN);
         }
         let applied = vec![Applied { outcomes, foreign_keys: self.foreign_keys }];
-        Ok(Committed { applied, called: Vec::new(), is_sweeping })
+        let trails = vec![self.trail.get_mut().finish()];
+        Ok(Committed { applied, trails, called: Vec::new(), is_sweeping })
     }
 
     /// Whether the request has changed the schema or many rows so far.
@@ -223,6 +229,7 @@ impl Applier {
             self.rollback()?;
         } else if let Err(error) = self.commit() {
             self.rollback()?;
+            self.trail.get_mut().roll_back();
             match fault::classify(&error) {
                 Verdict::Outcome(message) => fail_last(&mut outcomes, &message),
                 Verdict::Fault(fault) => return Err(fault),
@@ -246,6 +253,7 @@ impl Applier {
             // Recompile statements whose authorization depends on the guard's state.
             keep_compiled: is_enclosed || !scan::must_run_alone(&statement.sql),
             before_each: &|| self.writer.meter.start(shared.unwrap_or(batch.instructions_max)),
+            trail: Some(&self.trail),
             ..self.run(rows, is_enclosed)
         };
         let mut held = Held::after(self.held_bytes.get());
@@ -260,8 +268,18 @@ impl Applier {
         };
         self.note_rows(&statement.sql, total);
         let outcome = Outcome { result, seconds: Some(started.elapsed().as_secs_f64()) };
+        self.end_text(statement, !has_failed(&outcome));
         memory::keep(outcome.bytes()).map_err(|short| Stop::Fault(Fault::short_of(short)))?;
         Ok(outcome)
+    }
+
+    /// Notes the end of a text that the entry records.
+    pub(super) fn end_text(&self, statement: &Statement, has_succeeded: bool) {
+        let mut trail = self.trail.borrow_mut();
+        if !has_succeeded && !self.is_in_transaction() {
+            trail.roll_back();
+        }
+        trail.end_text(statement, has_succeeded);
     }
 
     /// Notes whether a statement was sweeping. `total` is the connection's count of rows before it.
@@ -298,6 +316,7 @@ impl Applier {
             counts: &self.counts,
             before_each: &|| (),
             recorder: self.place.recorder().zip(Some(&self.writer)),
+            trail: None,
         }
     }
 
@@ -305,6 +324,7 @@ impl Applier {
     pub(super) fn start(&self, stamp: Stamp) {
         self.held_bytes.set(0);
         self.has_swept.set(false);
+        self.trail.borrow_mut().start();
         self.writer.clock.set(stamp.unix_milliseconds);
         self.writer.generator.seed(stamp.seed);
         self.writer.counters.start(&self.writer.connection);
@@ -434,7 +454,11 @@ impl Applier {
 
     /// Ends the transaction, if SQLite has not done so by itself.
     pub(super) fn rollback(&self) -> Result<(), Fault> {
-        if self.writer.connection.is_autocommit() { Ok(()) } else { self.own("ROLLBACK") }
+        if self.writer.connection.is_autocommit() {
+            return Ok(());
+        }
+        self.trail.borrow_mut().roll_back();
+        self.own("ROLLBACK")
     }
 
     fn own(&self, sql: &str) -> Result<(), Fault> {

@@ -157,8 +157,9 @@ impl Applier {
         let is_logged =
             called.end == End::Committed || (called.end != End::Open && !call.continues);
         let applied = Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys };
-        let applied = if is_logged { vec![applied] } else { Vec::new() };
-        Ok(Committed { applied, called: vec![called], is_sweeping })
+        let (applied, trails) =
+            is_logged.then(|| (applied, self.trail.get_mut().finish())).into_iter().unzip();
+        Ok(Committed { applied, trails, called: vec![called], is_sweeping })
     }
 
     /// Runs a call's only write in a shared transaction. Returns `None` if it must run alone.
@@ -189,7 +190,8 @@ impl Applier {
         self.run(RowsOf::All, false).set_pragmas(&call.context)?;
         for sql in &call.opening {
             let statement = Statement::plain(sql);
-            self.run(RowsOf::All, false).text(&statement)?;
+            Run { trail: Some(&self.trail), ..self.run(RowsOf::All, false) }.text(&statement)?;
+            self.end_text(&statement, true);
             self.served.note(&statement, Some(0));
         }
         Ok(())
@@ -242,6 +244,7 @@ impl Applier {
             keep_compiled: step.kind.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
             before_each: &|| self.writer.meter.start(limit),
+            trail: Some(&self.trail),
             ..self.run(RowsOf::All, false)
         };
         let Called { context, results, .. } = called;
@@ -262,6 +265,9 @@ impl Applier {
         if !is_read && !matches!(step.kind, Kind::Describe | Kind::Invalid(_)) {
             let rows = if let Done::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
             self.served.note(&step.statement, rows);
+            self.end_text(&step.statement, rows.is_some());
+        } else {
+            self.trail.get_mut().skip_text();
         }
         Ok(done)
     }

@@ -19,6 +19,7 @@ use crate::command::{Pages, Stamp};
 use crate::db::capture::{Recorder, Wanted};
 use crate::db::run::connection::{WriterSettings, writer_bytes};
 use crate::db::run::fault::Fault;
+use crate::db::run::trail::Trail;
 use crate::db::state_machine::StateMachine;
 use crate::memory::{self, Job, Short};
 use crate::os;
@@ -48,6 +49,8 @@ pub(in crate::db) enum Part {
 pub struct Drafted {
     /// One result per request run. Later requests are not run once the entry is large enough.
     pub applied: Vec<Applied>,
+    /// One for each of `applied`. It is `None` if all values of the request were written.
+    pub(crate) trails: Vec<Option<Box<Trail>>>,
     /// The checksums of the database before and after.
     pub checksums: (u64, u64),
     /// Whether anything has changed.
@@ -174,7 +177,7 @@ impl StateMachine {
         // The earlier calls of an open transaction had jobs of their own.
         let owed = os::lock(&self.drafting()?.draft).written_memory();
         memory::charge(owed).map_err(Fault::short_of)?;
-        let (mut applied, mut called) = (Vec::new(), Vec::new());
+        let (mut applied, mut trails, mut called) = (Vec::new(), Vec::new(), Vec::new());
         let mut runs_alone = vec![false; requests.len()];
         while applied.len() < requests.len() {
             let next = applied.len()..requests.len().min(applied.len() + TASKS_AT_ONCE);
@@ -184,17 +187,22 @@ impl StateMachine {
             let committed = committed.inspect_err(|_| self.drafting = None)?;
             called.extend(committed.called);
             if committed.applied.is_empty() || (sets_apart && committed.is_sweeping) {
-                let parts = [(applied, Part::Kept), (committed.applied, Part::All)].into_iter();
-                let parts = parts.filter(|(applied, _)| !applied.is_empty());
-                let parts = parts.map(|(applied, part)| self.drafted(applied, part));
+                let parts = [
+                    (applied, trails, Part::Kept),
+                    (committed.applied, committed.trails, Part::All),
+                ];
+                let parts = parts.into_iter().filter(|(applied, ..)| !applied.is_empty());
+                let parts =
+                    parts.map(|(applied, trails, part)| self.drafted(applied, trails, part));
                 return Ok((parts.collect::<Result<_, _>>()?, called));
             }
             applied.extend(committed.applied);
+            trails.extend(committed.trails);
             if self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64 {
                 break;
             }
         }
-        Ok((vec![self.drafted(applied, Part::All)?], called))
+        Ok((vec![self.drafted(applied, trails, Part::All)?], called))
     }
 
     /// Runs a SQL script of any size atomically in the draft.
@@ -209,10 +217,15 @@ impl StateMachine {
         let outcome = self.drafting()?.applier.apply_script(stamp, &mut file);
         let outcome = outcome.inspect_err(|_| self.drafting = None)?;
         let foreign_keys = self.drafting()?.applier.foreign_keys();
-        self.drafted(vec![Applied { outcomes: vec![outcome], foreign_keys }], Part::All)
+        self.drafted(vec![Applied { outcomes: vec![outcome], foreign_keys }], vec![None], Part::All)
     }
 
-    fn drafted(&mut self, applied: Vec<Applied>, part: Part) -> Result<Drafted, Fault> {
+    fn drafted(
+        &mut self,
+        applied: Vec<Applied>,
+        trails: Vec<Option<Box<Trail>>>,
+        part: Part,
+    ) -> Result<Drafted, Fault> {
         let (mut changes, step, has_changes) = self.take_changes(part)?;
         let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).room_needed();
         let recorder = self.drafting()?.applier.place.recorder();
@@ -229,6 +242,7 @@ impl StateMachine {
         let room_needed = applied_bytes + grown_bytes;
         Ok(Drafted {
             applied,
+            trails,
             checksums,
             has_changes,
             room_needed,

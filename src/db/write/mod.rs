@@ -8,6 +8,7 @@ pub(super) mod draft;
 pub mod drafting;
 pub(super) mod holding;
 pub(super) mod place;
+pub(crate) mod redact;
 mod resize;
 mod script;
 mod sharing;

@@ -118,6 +118,7 @@ impl Applier {
                 return Ok(Sharing::Refused(place..place + 1));
             };
             committed.applied.push(Applied { outcomes, foreign_keys: self.foreign_keys });
+            committed.trails.push(self.trail.get_mut().finish());
             committed.is_sweeping = self.is_sweeping();
             if committed.is_sweeping {
                 break;

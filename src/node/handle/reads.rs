@@ -15,6 +15,7 @@ use crate::command::{Statement, Work};
 use crate::db::outcome::Receiver;
 use crate::db::previous::Previous;
 use crate::db::readers::{self, Gone, QueryOptions};
+use crate::db::redact;
 use crate::node::board::{Board, NotApplied};
 use crate::node::messages::Event;
 use crate::node::requests::{Freshness, Level, ProposeError, Query, ReadError};
@@ -212,9 +213,9 @@ impl Handle {
     }
 }
 
-/// Formats a strong read's statements for the log, without their parameters.
+/// Formats a strong read's statements for the log, without their parameters and literals.
 fn describe(statements: &[Statement]) -> String {
-    let texts: Vec<&str> = statements.iter().map(|statement| statement.sql.as_str()).collect();
+    let texts: Vec<String> = statements.iter().map(|it| redact::idle_sql(&it.sql)).collect();
     serde_json::json!(texts).to_string()
 }
 

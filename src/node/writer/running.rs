@@ -14,11 +14,14 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::Writer;
+use crate::command::history::CUT;
 use crate::command::{Asked, Command, PagesEntry, Stamp};
 use crate::db::apply::{self, Applied, Task};
 use crate::db::drafting::Drafted;
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
+use crate::db::redact;
+use crate::db::trail::Trail;
 use crate::memory;
 use crate::node::flaw::{Flaw, planted};
 use crate::node::legacy::{self, Route};
@@ -377,12 +380,14 @@ fn changes_in_entry_max() -> u64 {
 
 /// Builds the entry for a batch.
 fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
-    let Drafted { applied, checksums, has_changes, event_bytes, .. } = drafted;
+    let Drafted { applied, trails, checksums, has_changes, event_bytes, .. } = drafted;
     let returns_rows = |request: &Request| match &request.job {
         Job::Batch(batch) => batch.returns_rows,
         Job::Script(_) | Job::Call(_) => false,
     };
-    let asked: Vec<Asked> = requests.iter().zip(&applied).map(asked).collect();
+    let all = requests.iter().zip(&applied).zip(trails);
+    let asked: Vec<Asked> =
+        all.map(|((request, applied), trail)| asked(request, applied, trail.as_deref())).collect();
     let entry = PagesEntry {
         stamp: requests.last().map(|request| request.stamp).unwrap_or_default(),
         checksums,
@@ -404,7 +409,7 @@ fn build_entry(requests: Vec<Request>, drafted: Drafted, kept: &Kept) -> Made {
 }
 
 /// Summarizes a request and its row counts for people who inspect the log.
-fn asked((request, applied): (&Request, &Applied)) -> Asked {
+fn asked(request: &Request, applied: &Applied, trail: Option<&Trail>) -> Asked {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
         StatementResult::Written { rows_affected, .. } => Some(*rows_affected),
@@ -412,22 +417,31 @@ fn asked((request, applied): (&Request, &Applied)) -> Asked {
             rows.values.len().checked_div(rows.columns.len()).map(|rows| rows as u64)
         }
     };
-    let outcomes = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
-    let payload = match &request.job {
-        Job::Batch(_) => Asked::recorded(&request.payload),
-        Job::Script(staged) => beginning_of(staged),
-        Job::Call(errand) => return errand.take_asked(),
+    let outcomes: Vec<_> = applied.outcomes.iter().take(Asked::OUTCOMES_MAX).map(rows).collect();
+    let Asked { payload, outcomes } = match &request.job {
+        Job::Batch(_) => Asked { payload: Asked::recorded(&request.payload), outcomes },
+        Job::Script(staged) => {
+            let redact = if outcomes.contains(&None) { redact::idle_sql } else { redact::script };
+            Asked { payload: beginning_of(staged, redact), outcomes }
+        }
+        Job::Call(errand) => errand.take_asked(),
     };
-    Asked { payload, outcomes }
+    Asked { payload: redact::request(payload, trail), outcomes }
 }
 
 /// Returns the start of a script as a JSON array, for the log entry.
-fn beginning_of(staged: &Staged) -> Vec<u8> {
+fn beginning_of(staged: &Staged, redact: fn(&str) -> String) -> Vec<u8> {
     let mut beginning = Vec::new();
     let read = File::open(staged.path())
         .and_then(|file| file.take(SCRIPT_BYTES_SHOWN).read_to_end(&mut beginning));
     if let Err(error) = read {
         log::warn!("cannot read the script to quote it in its log entry: {error}");
     }
-    json!([String::from_utf8_lossy(&beginning)]).to_string().into_bytes()
+    let sql = String::from_utf8_lossy(&beginning);
+    let mut shown = redact(&sql);
+    // Otherwise the length shows the cut.
+    if shown.len() != sql.len() && beginning.len() as u64 == SCRIPT_BYTES_SHOWN {
+        shown.push_str(CUT);
+    }
+    json!([shown]).to_string().into_bytes()
 }

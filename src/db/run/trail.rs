@@ -1,0 +1,147 @@
+//! Follows which statements of a request have left something in the database.
+//!
+//! A text is one element of a request, and may hold several statements. Every write passes through
+//! here, so a statement that changes rows is only counted.
+
+use crate::command::{Asked, Parameters, Statement};
+use crate::db::sql::{part, scan};
+
+/// What became of the texts of one request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Trail {
+    /// For each statement that has succeeded, whether it has had an effect that lasts.
+    effects: Vec<bool>,
+    texts: Vec<Text>,
+    /// The parameters that the statements of the running text have taken.
+    taken: usize,
+    /// The statements before this place are committed.
+    settled: usize,
+    /// The open savepoints, each with its place among the statements.
+    savepoints: Vec<(String, usize)>,
+    has_idle: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Text {
+    /// The place behind its last statement.
+    end: usize,
+    taken: usize,
+    has_succeeded: bool,
+}
+
+/// What became of one text. The default stands for a text that never ran.
+#[derive(Clone, Copy, Default)]
+pub(in crate::db) struct Fate<'t> {
+    effects: &'t [bool],
+    has_succeeded: bool,
+    /// How many values its statements have taken.
+    pub(in crate::db) taken: usize,
+}
+
+impl Fate<'_> {
+    /// Every statement has had an effect.
+    pub(in crate::db) const WRITTEN: Self =
+        Self { effects: &[], has_succeeded: true, taken: usize::MAX };
+
+    /// Whether the statement at this place of the text has left nothing in the database.
+    pub(in crate::db) fn is_idle(self, place: usize) -> bool {
+        !self.effects.get(place).unwrap_or(&self.has_succeeded)
+    }
+}
+
+impl Trail {
+    /// Begins a request, and keeps the memory.
+    pub(in crate::db) fn start(&mut self) {
+        self.effects.clear();
+        self.texts.clear();
+        self.savepoints.clear();
+        (self.taken, self.settled, self.has_idle) = (0, 0, false);
+    }
+
+    /// Notes a statement that has succeeded, and has taken this many values.
+    pub(super) fn note(&mut self, sql: &str, has_written: bool, taken: usize) {
+        let has_effect = has_written || self.follow_control(sql);
+        if self.texts.len() < Asked::OUTCOMES_MAX {
+            self.effects.push(has_effect);
+        }
+        self.taken += taken;
+    }
+
+    /// Follows a statement that steers the others. Returns false for any other.
+    fn follow_control(&mut self, sql: &str) -> bool {
+        if !scan::begins_with(sql, &["SAVEPOINT", "RELEASE", "ROLLBACK"]) {
+            return scan::is_blank(sql)
+                || scan::begins_with(sql, &["BEGIN", "COMMIT", "END"])
+                || part::foreign_keys(sql).is_some();
+        }
+        // The longest form is ROLLBACK TRANSACTION a TO SAVEPOINT b.
+        let name = scan::words(sql, 6).pop().unwrap_or_default();
+        let found = self.savepoints.iter().rposition(|(own, _)| own.eq_ignore_ascii_case(name));
+        if scan::begins_with(sql, &["SAVEPOINT"]) {
+            self.savepoints.push((name.to_owned(), self.effects.len()));
+        } else if scan::begins_with(sql, &["RELEASE"]) {
+            self.savepoints.truncate(found.unwrap_or(0));
+        } else if let Some(at) = found.filter(|_| scan::has_word(sql, "TO")) {
+            self.undo_from(self.savepoints[at].1);
+            self.savepoints.truncate(at + 1);
+        } else {
+            self.roll_back();
+        }
+        true
+    }
+
+    /// Notes that no transaction is open after a statement that has succeeded.
+    pub(super) fn settle(&mut self) {
+        self.settled = self.effects.len();
+        self.savepoints.clear();
+    }
+
+    /// Notes that whatever was not committed is gone.
+    pub(in crate::db) fn roll_back(&mut self) {
+        self.undo_from(self.settled);
+        self.settle();
+    }
+
+    fn undo_from(&mut self, place: usize) {
+        let undone = self.effects.get_mut(place..).unwrap_or_default();
+        self.has_idle |= !undone.is_empty();
+        undone.fill(false);
+    }
+
+    /// Ends a text that the request's entry records.
+    pub(in crate::db) fn end_text(&mut self, statement: &Statement, has_succeeded: bool) {
+        let taken = std::mem::take(&mut self.taken);
+        if self.texts.len() == Asked::OUTCOMES_MAX {
+            return;
+        }
+        let given = match &statement.parameters {
+            Parameters::Positional(values) => values.len(),
+            Parameters::Named(names) => names.len(),
+            Parameters::Mixed { names, values } => names.len() + values.len(),
+        };
+        let effects = &self.effects[self.start_of(self.texts.len())..];
+        self.has_idle |= !has_succeeded || given > taken || effects.contains(&false);
+        self.texts.push(Text { end: self.effects.len(), taken, has_succeeded });
+    }
+
+    /// Ends a text that the entry does not record.
+    pub(in crate::db) fn skip_text(&mut self) {
+        self.effects.truncate(self.start_of(self.texts.len()));
+        (self.taken, self.settled) = (0, self.settled.min(self.effects.len()));
+    }
+
+    /// Ends a request. Returns `None` if every value of it has gone into a lasting write.
+    pub(in crate::db) fn finish(&mut self) -> Option<Box<Self>> {
+        self.has_idle.then(|| Box::new(std::mem::take(self)))
+    }
+
+    pub(in crate::db) fn fate(&self, place: usize) -> Fate<'_> {
+        self.texts.get(place).map_or_else(Fate::default, |&Text { end, taken, has_succeeded }| {
+            Fate { effects: &self.effects[self.start_of(place)..end], has_succeeded, taken }
+        })
+    }
+
+    fn start_of(&self, text: usize) -> usize {
+        self.texts[..text].last().map_or(0, |before| before.end)
+    }
+}

@@ -1,0 +1,184 @@
+//! Takes the values that never reached the database out of what a log entry records of a request.
+//!
+//! Such a value may be a password that was only compared. Parameters give way to a mark, and
+//! literals to `?`. The order and the number of the texts stay, because outcomes refer to them.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::{Deserializer, Value, json};
+
+use crate::command::history::LEFT_OUT;
+use crate::command::split_user;
+use crate::db::run::trail::{Fate, Trail};
+use crate::db::sql::lexer::{Kind, Token, Tokens};
+use crate::db::sql::scan;
+use crate::db::sql::splitter::Splitter;
+
+/// A cut may fall into the escape of a letter, which has at most this many bytes.
+const ESCAPE_BYTES_MAX: usize = r"\ud83d\ude00".len();
+
+static KEEPS_PARAMETERS: AtomicBool = AtomicBool::new(true);
+
+/// Says whether entries keep the parameters of statements that have changed the database.
+pub(crate) fn set_keeps_parameters(keeps: bool) {
+    KEEPS_PARAMETERS.store(keeps, Ordering::Relaxed);
+}
+
+/// Redacts a recorded request, which may be cut short. Without a trail, all of it was written.
+pub(crate) fn request(payload: Vec<u8>, trail: Option<&Trail>) -> Vec<u8> {
+    let keeps = KEEPS_PARAMETERS.load(Ordering::Relaxed);
+    if keeps && trail.is_none() {
+        return payload;
+    }
+    let (json, user) = payload.split_at(split_user(&payload).0.len());
+    let fate = |place| {
+        let mut fate = trail.map_or(Fate::WRITTEN, |trail| trail.fate(place));
+        fate.taken = if keeps { fate.taken } else { 0 };
+        fate
+    };
+    let mut redacted = array(json, fate);
+    redacted.extend_from_slice(user);
+    redacted
+}
+
+/// Redacts SQL that has changed nothing.
+pub(crate) fn idle_sql(sql: &str) -> String {
+    without_literals(sql, |_, _| true)
+}
+
+/// Redacts a script that has succeeded.
+pub(crate) fn script(sql: &str) -> String {
+    without_literals(sql, |_, piece| scan::is_query(piece) && !scan::changes_rows(piece))
+}
+
+/// Copies what stands between the texts, because it tells queued requests apart.
+fn array<'t>(mut rest: &[u8], fate: impl Fn(usize) -> Fate<'t>) -> Vec<u8> {
+    let (mut redacted, mut place) = (Vec::with_capacity(rest.len()), 0);
+    while let [b'[' | b',', element @ ..] = rest.trim_ascii_start()
+        && !element.starts_with(b"]")
+    {
+        redacted.extend_from_slice(&rest[..rest.len() - element.len()]);
+        let mut values = Deserializer::from_slice(element).into_iter();
+        let parts = match values.next() {
+            Some(Ok(Value::Array(parts))) => parts,
+            Some(Ok(sql)) => vec![sql],
+            Some(Err(_)) | None => return [redacted, cut_text(element, fate(place))].concat(),
+        };
+        let (whole, behind) = element.split_at(values.byte_offset());
+        let sql = parts.first().and_then(Value::as_str).unwrap_or_default();
+        // An empty text is dropped before the request runs.
+        let own = if sql.is_empty() { Fate::default() } else { fate(place) };
+        place += usize::from(!sql.is_empty());
+        match text(sql, parts.get(1..).unwrap_or_default(), own) {
+            Some(text) => redacted.extend(text.to_string().into_bytes()),
+            None => redacted.extend_from_slice(whole),
+        }
+        rest = behind;
+    }
+    redacted.extend_from_slice(rest);
+    redacted
+}
+
+/// Returns `None` if nothing is left out.
+fn text(sql: &str, parameters: &[Value], fate: Fate<'_>) -> Option<Value> {
+    let mut taken = fate.taken;
+    let shown = without_literals(sql, |place, piece| {
+        // Several statements may share a value, so one that is idle costs the text all of them.
+        if fate.is_idle(place) && Tokens::of(piece).any(is_variable) {
+            taken = 0;
+        }
+        fate.is_idle(place)
+    });
+    let kept = bound(sql, parameters, taken);
+    (shown != sql || kept != parameters)
+        .then(|| [json!(shown)].into_iter().chain(kept).chain([json!([LEFT_OUT])]).collect())
+}
+
+/// The values that the SQL has taken. A request may give more.
+fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
+    let mut kept = if taken == 0 { Vec::new() } else { parameters.to_vec() };
+    for names in kept.iter_mut().filter_map(Value::as_object_mut) {
+        let variables = Tokens::of(sql).filter(|token| is_variable(*token));
+        let used: BTreeSet<&str> = variables.flat_map(|it| [it.text, &it.text[1..]]).collect();
+        names.retain(|name, _| used.contains(name.as_str()));
+        taken = taken.saturating_sub(names.len());
+    }
+    kept.retain(|value| value.is_object() || taken.checked_sub(1).map(|it| taken = it).is_some());
+    kept
+}
+
+/// Redacts the text in which the record ends. It keeps no parameters.
+fn cut_text(element: &[u8], fate: Fate<'_>) -> Vec<u8> {
+    let element = element.trim_ascii_start();
+    let string = element.strip_prefix(b"[").unwrap_or(element);
+    let shown = |sql: &str| without_literals(sql, |place, _| fate.is_idle(place));
+    if let Some(Ok(sql)) = Deserializer::from_slice(string).into_iter::<String>().next() {
+        return json!([shown(&sql), [LEFT_OUT]]).to_string().into_bytes();
+    }
+    let closed = |cut| {
+        let open = &string[..string.len().saturating_sub(cut)];
+        serde_json::from_slice::<String>(&[open, b"\""].concat()).ok()
+    };
+    let sql = (0..ESCAPE_BYTES_MAX).find_map(closed).unwrap_or_default();
+    let mut open = json!(shown(&sql)).to_string().into_bytes();
+    open.pop();
+    open
+}
+
+/// Puts `?` for the strings, blobs and numbers of each statement that `is_idle`.
+fn without_literals(sql: &str, mut is_idle: impl FnMut(usize, &str) -> bool) -> String {
+    let (mut shown, mut rest) = (String::with_capacity(sql.len()), sql);
+    for (place, piece) in Splitter::pieces(sql).into_iter().enumerate() {
+        let Some((before, behind)) = rest.split_once(piece) else { break };
+        shown.push_str(before);
+        // A savepoint's name may be a string, and the history needs it.
+        if is_idle(place, piece) && !scan::begins_with(piece, &["SAVEPOINT", "RELEASE", "ROLLBACK"])
+        {
+            shown.extend(Tokens::of(piece).map(masked));
+        } else {
+            shown.push_str(piece);
+        }
+        rest = behind;
+    }
+    shown.extend(Tokens::of(rest).map(masked));
+    shown
+}
+
+fn masked(token: Token<'_>) -> &str {
+    let is_literal = matches!(token.kind, Kind::Text | Kind::Value) && !is_variable(token);
+    if is_literal { "?" } else { token.text }
+}
+
+fn is_variable(token: Token<'_>) -> bool {
+    token.kind == Kind::Value && !token.text.starts_with(|first: char| first.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_cut_anywhere_keeps_no_value() {
+        let json = r#" [ "SELECT 'QQ\ud83d\ude00QQ', 77", ["", "QQ"], ["a ?", "QQ", {"b": 77}]]"#;
+        for length in 0..=json.len() {
+            let redacted = array(&json.as_bytes()[..length], |_| Fate::default());
+            assert!(!redacted.iter().any(|byte| b"Q7".contains(byte)), "{length}");
+            let is_whole = serde_json::from_slice::<Value>(&redacted).is_ok();
+            assert_eq!(is_whole, length == json.len(), "{length}");
+        }
+    }
+
+    #[test]
+    fn queued_requests_stay_apart() {
+        let redacted = array(b"[\"a\"\r,[\"b ?\",1]\r, \"c\"]", |_| Fate::default());
+        assert_eq!(redacted, b"[\"a\"\r,[\"b ?\",[\"left out\"]]\r, \"c\"]");
+    }
+
+    #[test]
+    fn a_script_keeps_the_literals_of_its_writes() {
+        let sql = "INSERT INTO t VALUES('a;', 1);\n-- b\nSELECT 'c', 2.5, ?1, \"d\"; SELECT 'e";
+        let expected = "INSERT INTO t VALUES('a;', 1);\n-- b\nSELECT ?, ?, ?1, \"d\"; SELECT ?";
+        assert_eq!(script(sql), expected);
+    }
+}
