@@ -100,6 +100,20 @@ fn what_was_rolled_back_or_never_ran_is_left_out() {
     assert_eq!(server.value("SELECT count(*) FROM t"), 2);
 }
 
+/// SQLite writes such a transaction to free pages before it ends, and does not restore those.
+#[test]
+fn a_large_transaction_that_fails_changes_no_page() {
+    let server = start(&[]);
+    server.execute(&["CREATE TABLE u AS SELECT zeroblob(9000000) a", "DELETE FROM u"]);
+    let (before, history) = (server.get("/db/backup").body, server.get("/db/history").json());
+    let large = json!(["INSERT INTO u VALUES(replace(hex(zeroblob(1400000)), '00', ?))", "SECRET"]);
+    server.post("/db/execute?transaction", &json!([large, "nonsense"]));
+    assert!(server.get("/db/backup").body == before);
+    assert_eq!(server.get("/db/history").json()["changes"], history["changes"]);
+    server.execute(&["INSERT INTO u VALUES(zeroblob(9000000))"]);
+    assert_eq!(server.value("PRAGMA integrity_check"), "ok");
+}
+
 #[test]
 fn a_transaction_across_requests_keeps_what_it_committed() {
     let server = start(&[]);

@@ -23,8 +23,8 @@ use crate::db::run::schema_size::SchemaSize;
 use crate::db::run::trail::Trail;
 use crate::db::run::{raw, schema};
 use crate::db::sql::scan;
-use crate::memory;
 use crate::raft::EntryId;
+use crate::{memory, os};
 
 /// A request that changes this many rows is sweeping. Ordinary transactions stay below it.
 pub(super) const SWEEPING_ROWS: u64 = 100;
@@ -227,15 +227,24 @@ impl Applier {
         let mut outcomes = outcomes.map_err(Stop::into_fault)?;
         if outcomes.last().is_some_and(has_failed) {
             self.rollback()?;
+            self.forget_written();
         } else if let Err(error) = self.commit() {
             self.rollback()?;
             self.trail.get_mut().roll_back();
+            self.forget_written();
             match fault::classify(&error) {
                 Verdict::Outcome(message) => fail_last(&mut outcomes, &message),
                 Verdict::Fault(fault) => return Err(fault),
             }
         }
         Ok(outcomes)
+    }
+
+    /// A rollback of a whole request leaves its data in free pages, which must not reach its entry.
+    pub(super) fn forget_written(&self) {
+        if let Place::Draft(files, _) = &self.place {
+            os::lock(&files.draft).forget_written();
+        }
     }
 
     /// Runs one statement and times it. In a shared transaction, `shared` is its instruction limit.

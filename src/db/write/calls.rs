@@ -12,7 +12,6 @@ use rusqlite::config::DbConfig;
 use serde_json::json;
 
 use super::apply::{Applied, Applier, Committed};
-use super::place::Place;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::connection::Writer;
 use crate::db::run::execute::{RowsOf, Run, Stop};
@@ -21,7 +20,7 @@ use crate::db::run::instruction_limit::{Ended, IsGone};
 use crate::db::run::stepping::Results;
 use crate::db::session::{Context, Done, Failure, Kind, Step, Temporary};
 use crate::db::sql::scan;
-use crate::{memory, os};
+use crate::memory;
 
 /// The pragma that SQLite turns off at the end of each transaction.
 const DEFER: &str = "defer_foreign_keys";
@@ -148,11 +147,8 @@ impl Applier {
         if called.end != End::Open {
             self.leave(&mut called)?;
         }
-        // A rollback leaves its data in free pages, which must not reach the call's entry.
-        if let (Place::Draft(files, _), End::RolledBack | End::Aborted, false) =
-            (&self.place, called.end, call.continues)
-        {
-            os::lock(&files.draft).forget_written();
+        if matches!(called.end, End::RolledBack | End::Aborted) && !call.continues {
+            self.forget_written();
         }
         let is_logged =
             called.end == End::Committed || (called.end != End::Open && !call.continues);
