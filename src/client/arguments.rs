@@ -8,6 +8,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use super::failure::STATUSES;
 use super::hashing::HashPassword;
 use super::history::History;
+use super::keygen::Keygen;
 use super::{backup, bench, connection, diff, node, restore, revert, sql};
 use crate::manual;
 
@@ -83,6 +84,8 @@ pub(super) enum Command {
     Repair(node::Repair),
     /// Hash a password for the server's file of users
     HashPassword(HashPassword),
+    /// Make a key for encrypted backups
+    Keygen(Keygen),
     /// Measure a server's speed
     Bench(bench::Arguments),
     /// The interactive shell; the default on a terminal

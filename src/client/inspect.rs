@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
+use super::private;
 use super::terminal::{Progress, Terminal};
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, LoadError, Verdict};
@@ -104,7 +105,11 @@ fn check_in(
 }
 
 /// Returns `TMPDIR`, or else prefers `/var/tmp` as SQLite does, because `/tmp` may be in memory.
+/// Once something was decrypted, it is the private folder in there.
 pub(super) fn scratch_folder() -> PathBuf {
+    if let Some(folder) = private::entered() {
+        return folder;
+    }
     let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|folder| folder.is_dir());
     let usual = || Some(PathBuf::from("/var/tmp")).filter(|folder| folder.is_dir());
     named.or_else(usual).unwrap_or_else(std::env::temp_dir)

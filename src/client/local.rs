@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::connection::{Body, Call, Effect, Patience};
+use super::decrypt;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
 use super::interrupt::Unfinished;
@@ -16,7 +17,6 @@ use super::past::{Origin, State};
 use super::reindex::{self, Broken};
 use super::session::Session;
 use super::sidecar::Sidecar;
-use super::terminal::Terminal;
 use crate::archive::Moment;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
@@ -51,7 +51,7 @@ impl Local {
             Some(("before", entry)) => entry.parse().map(Moment::Before).map_err(|_| {
                 format!("\"{entry}\" is no entry: quorlite history lists their numbers")
             }),
-            _ => return Local::verified(argument, Broken::Reindex, session.terminal),
+            _ => return Local::verified(argument, Broken::Reindex, session),
         };
         Local::past(&origin.locate(moment.map_err(Failure::usage)?, session)?)
     }
@@ -62,21 +62,34 @@ impl Local {
         Ok(Local { name: state.point.to_string(), path, scratch: scratch.into_iter().collect() })
     }
 
-    /// Opens a database or a dump, packed or not, and checks it as a restore does.
+    /// Opens a database or a dump, packed, encrypted or not, and checks it as a restore does.
     pub(super) fn verified(
         path: &Path,
         broken: Broken,
-        terminal: Terminal,
+        session: &Session,
     ) -> Result<Local, Failure> {
-        refuse_stream(path)?;
-        Sidecar::proven(path, terminal)?;
-        reindex::check(&path.display().to_string(), path, broken, terminal).map(Local::of)
+        Local::file(path, session, |name, clear| {
+            Sidecar::proven(clear, session.terminal)?;
+            reindex::check(name, clear, broken, session.terminal)
+        })
     }
 
     /// Like `verified`, but does not read every page, so a small query of a large file is quick.
-    pub(super) fn unverified(path: &Path, terminal: Terminal) -> Result<Local, Failure> {
+    pub(super) fn unverified(path: &Path, session: &Session) -> Result<Local, Failure> {
+        Local::file(path, session, |name, clear| inspect::skim(name, clear, session.terminal))
+    }
+
+    fn file(
+        path: &Path,
+        session: &Session,
+        check: impl FnOnce(&str, &Path) -> Result<Found, Failure>,
+    ) -> Result<Local, Failure> {
         refuse_stream(path)?;
-        inspect::skim(&path.display().to_string(), path, terminal).map(Local::of)
+        let copy = decrypt::file(path, session)?;
+        let clear = copy.as_ref().map_or(path, Unfinished::path);
+        let mut local = Local::of(check(&path.display().to_string(), clear)?);
+        local.scratch.extend(copy);
+        Ok(local)
     }
 
     /// Copies the leader's database into a temporary file.

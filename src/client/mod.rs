@@ -20,6 +20,8 @@
 //! | `sql_text`   | normalises the encoding and line endings of SQL files           |
 //! | `screen`     | standard output, escaped for terminals                          |
 //! | `inspect`    | identifies and verifies local files                             |
+//! | `decrypt`    | decrypts a backup into a temporary file                         |
+//! | `private`    | the folder for such clear copies                                |
 //! | `terminal`   | colours, progress, messages                                     |
 //! | `interrupt`  | signal handling and temporary files                             |
 //! | `sql`        | query, execute, script, schema, tables, import                  |
@@ -35,6 +37,7 @@
 //! | `local`      | a backup or the live database as a plain SQLite file            |
 //! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub |
 //! | `hashing`    | hash-password                                                   |
+//! | `keygen`     | keygen                                                          |
 //! | `bench`      | benchmarks                                                      |
 //! | `sidecar`    | the metadata file beside a backup                               |
 //! | `shell`      | the interactive shell                                           |
@@ -43,18 +46,21 @@ mod arguments;
 mod backup;
 mod bench;
 mod connection;
+mod decrypt;
 mod diff;
 mod failure;
 mod hashing;
 mod history;
 mod inspect;
 mod interrupt;
+mod keygen;
 mod local;
 mod manual;
 mod node;
 mod output;
 mod parts;
 mod past;
+mod private;
 mod reindex;
 mod restore;
 mod results;
@@ -75,6 +81,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use rustix::fs::FlockOperation;
 
 use self::arguments::{Arguments, Command};
 use self::connection::{Client, Settings};
@@ -88,6 +95,12 @@ use crate::manual as pages;
 /// Runs the client. `given` is the command line, starting with the program name.
 pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     let given: Vec<OsString> = given.into_iter().collect();
+    if let [_, first, folder] = &given[..]
+        && first == private::SWEEP
+    {
+        private::sweep(folder.as_ref(), FlockOperation::LockExclusive);
+        return ExitCode::SUCCESS;
+    }
     let arguments = match Arguments::try_parse_from(&given) {
         Ok(arguments) => arguments,
         Err(error) if !error.use_stderr() => {
@@ -113,6 +126,7 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let performed = perform(arguments);
+    private::leave();
     interrupt::unwatch();
     match performed {
         Ok(()) => ExitCode::SUCCESS,
@@ -132,7 +146,9 @@ fn end(failure: &Failure) -> ExitCode {
 fn perform(arguments: Arguments) -> Result<(), Failure> {
     interrupt::watch().map_err(|error| Failure::local("cannot wait for signals", &error))?;
     let mut output = Screen::new(io::stdout().lock());
-    if let Some(text) = arguments.command.as_ref().map(text_of).transpose()?.flatten() {
+    let terminal = Terminal { is_quiet: arguments.quiet };
+    let text = arguments.command.as_ref().map(|command| text_of(command, terminal));
+    if let Some(text) = text.transpose()?.flatten() {
         output.write_all(&text)?;
         return Ok(output.flush()?);
     }
@@ -141,9 +157,8 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
     }
     extensions::load_for_client()
         .map_err(|why| Failure::usage(format!("QUORLITE_EXTENSIONS: {why}")))?;
-    let terminal = Terminal { is_quiet: arguments.quiet };
     let client = Client::new(Settings::from(&arguments.connection, terminal)?)?;
-    let session = &mut Session { client, terminal, output };
+    let session = &mut Session::new(client, terminal, output);
     match arguments.command {
         None => shell::run_default(arguments.batch, session),
         Some(command) => dispatch(command, session),
@@ -152,11 +167,12 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
 }
 
 /// Runs a command that needs no server, and so must not prompt for the connection's password.
-fn text_of(command: &Command) -> Result<Option<Vec<u8>>, Failure> {
+fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Failure> {
     match command {
         Command::Completions(asked) => Ok(Some(asked.text())),
         Command::Man => Ok(Some(manual::page()?)),
         Command::HashPassword(asked) => Ok(Some(asked.text()?)),
+        Command::Keygen(asked) => Ok(Some(asked.text(terminal)?)),
         Command::Query(_)
         | Command::Execute(_)
         | Command::Script(_)
@@ -213,6 +229,8 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Bench(asked) => asked.run(session),
         Command::Shell => shell::run(session),
         // Printed already, without a session.
-        Command::Completions(_) | Command::Man | Command::HashPassword(_) => Ok(()),
+        Command::Completions(_) | Command::Man | Command::HashPassword(_) | Command::Keygen(_) => {
+            Ok(())
+        }
     }
 }

@@ -1,10 +1,14 @@
 //! The context that every command of the client receives.
 
+use std::cell::OnceCell;
 use std::io::StdoutLock;
+use std::path::PathBuf;
 
 use super::connection::Client;
+use super::failure::Failure;
 use super::screen::Screen;
 use super::terminal::Terminal;
+use crate::encrypt::Identities;
 
 /// The state shared by all commands.
 pub(super) struct Session {
@@ -12,4 +16,29 @@ pub(super) struct Session {
     pub(super) terminal: Terminal,
     /// Standard output; data only.
     pub(super) output: Screen<StdoutLock<'static>>,
+    identities: OnceCell<Identities>,
+}
+
+impl Session {
+    pub(super) fn new(
+        client: Client,
+        terminal: Terminal,
+        output: Screen<StdoutLock<'static>>,
+    ) -> Session {
+        Session { client, terminal, output, identities: OnceCell::new() }
+    }
+
+    /// The files of `--identity`.
+    pub(super) fn identity_files(&self) -> &[PathBuf] {
+        &self.client.settings().identity_files
+    }
+
+    /// The secret keys. They are read when first needed, and only once, as a file may be a pipe.
+    pub(super) fn identities(&self) -> Result<&Identities, Failure> {
+        if let Some(identities) = self.identities.get() {
+            return Ok(identities);
+        }
+        let identities = Identities::read(self.identity_files())?;
+        Ok(self.identities.get_or_init(|| identities))
+    }
 }

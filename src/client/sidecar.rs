@@ -146,6 +146,11 @@ impl Sidecar {
         self.0["etag"].as_str().filter(|tag| tag.bytes().all(|byte| byte.is_ascii_graphic()))
     }
 
+    /// The short names of the keys that the backup is encrypted to. Empty if it is clear.
+    pub(super) fn recipients(&self) -> Vec<&str> {
+        self.0["recipients"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+    }
+
     pub(super) fn raft_index(&self) -> Option<u64> {
         self.0["raft_index"].as_u64()
     }

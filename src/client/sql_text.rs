@@ -5,7 +5,12 @@
 
 use std::io::{self, Read};
 
+use crate::encrypt;
 use crate::text::Utf8;
+
+/// Completes the phrase "the file is ...".
+pub(super) const ENCRYPTED: &str = "encrypted: load a backup with \"quorlite restore --identity \
+                                    KEY FILE\", or pipe the file through \"age -d -i KEY\"";
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -17,6 +22,8 @@ pub(super) struct SqlText<R> {
     chunk: Vec<u8>,
     /// The read position in `chunk`.
     at: usize,
+    /// The first bytes, as far as they tell an encrypted file.
+    start: Vec<u8>,
 }
 
 /// The lexer state until the line ending is detected, and then that line ending.
@@ -40,7 +47,8 @@ enum State {
 
 impl<R: Read> SqlText<R> {
     pub(super) fn new(source: R) -> SqlText<R> {
-        SqlText { source: Utf8::new(source), state: State::Plain, chunk: Vec::new(), at: 0 }
+        let source = Utf8::new(source);
+        SqlText { source, state: State::Plain, chunk: Vec::new(), at: 0, start: Vec::new() }
     }
 
     /// Reads the next chunk, which is empty at the end of input.
@@ -55,6 +63,12 @@ impl<R: Read> SqlText<R> {
                     (self.chunk, self.state) = (vec![b'\r'], State::EndInNewline);
                 }
                 return Ok(());
+            }
+            self.start.extend(self.chunk.iter().take(encrypt::START_BYTES - self.start.len()));
+            if encrypt::is_encrypted(&self.start) {
+                self.chunk.clear();
+                let what = format!("the file is {ENCRYPTED}");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
             if self.chunk.contains(&0) {
                 let what =

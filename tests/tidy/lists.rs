@@ -18,7 +18,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("duration", &[]),
     ("fields", &["duration", "size"]),
     ("outbound", &["auth", "os", "proxy", "tls"]),
-    ("db", &["command", "memory", "raft", "stats", "storage", "text", "os"]),
+    ("db", &["command", "encrypt", "memory", "raft", "stats", "storage", "text", "os"]),
     ("stop", &[]),
     ("encrypt", &["text"]),
     (
@@ -66,8 +66,8 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "archive", "auth", "backup", "command", "db", "duration", "http", "memory", "node",
-            "stats", "stop", "os", "outbound", "text", "tls",
+            "archive", "auth", "backup", "command", "db", "duration", "encrypt", "http", "memory",
+            "node", "stats", "stop", "os", "outbound", "text", "tls",
         ],
     ),
     ("auth", &["memory", "os", "text"]),

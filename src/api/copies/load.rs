@@ -16,6 +16,7 @@ use crate::api::sql::statements::form;
 use crate::db::scan::disallowed_pragma;
 use crate::db::splitter::Splitter;
 use crate::db::upload::{judge_length, may_be_file};
+use crate::encrypt::is_encrypted;
 use crate::http::{Reply, Request};
 use crate::node::{Accept, Answer, LoadError, ProposeError};
 use crate::stats::{self, Stat};
@@ -83,7 +84,8 @@ pub(in crate::api) fn boot(api: &Api, request: &mut Request<'_>, params: &Params
     if start.len() < BOOT_BYTES_MIN {
         return reply::text(503, "EOF");
     }
-    if !may_be_file(&start) {
+    // The node words the refusal of an encrypted file.
+    if !may_be_file(&start) && !is_encrypted(&start) {
         return reply::text(400, "invalid SQLite data");
     }
     match take(api, request, &start, Accept::File) {

@@ -17,6 +17,7 @@ use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::db::upload;
+use crate::encrypt::is_encrypted;
 
 /// Bytes read to detect the file type.
 const START_BYTES: u64 = 100;
@@ -180,11 +181,11 @@ fn reason(
     }
 }
 
-/// Whether the file starts like a database, gzip or a dump. True if it is unreadable.
+/// Whether the file starts like a database, gzip, a dump or age. True if it is unreadable.
 fn may_hold_database(path: &Path) -> bool {
     let mut start = Vec::new();
     let read = File::open(path).and_then(|file| file.take(START_BYTES).read_to_end(&mut start));
-    read.is_err() || upload::may_be_file(&start) || is_dump(&start)
+    read.is_err() || upload::may_be_file(&start) || is_dump(&start) || is_encrypted(&start)
 }
 
 /// Hard-links `old` to `new`, or renames it if linking fails. Never overwrites another file.

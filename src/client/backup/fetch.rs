@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::io::{Seek as _, Write as _};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -12,12 +13,15 @@ use serde_json::{Value, json};
 use super::delta::Base;
 use super::download::{self, Broken, Copied};
 use super::run::FileOrder;
+use super::seal::Sealer;
 use super::source::Form;
 use super::tag::cluster_in;
 use super::target::Part;
 use crate::client::connection::{Answer, Body, Call, Client, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
+use crate::client::{decrypt, private};
+use crate::encrypt::Recipients;
 use crate::os;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
@@ -60,6 +64,7 @@ pub(super) struct Request<'a> {
     pub(super) client: &'a mut Client,
     pub(super) terminal: Terminal,
     pub(super) form: &'a Form,
+    pub(super) recipients: Option<&'a Recipients>,
     /// Whether `--max-age` was given.
     pub(super) is_bounded: bool,
     pub(super) target: String,
@@ -159,7 +164,7 @@ impl Request<'_> {
             if answer.status == 304 {
                 return Ok(None);
             }
-            part.check_target(&order.place.target(taken_at), self.form)?;
+            self.check_target(part, &order.place.target(taken_at))?;
             let head = self.head(&answer, taken_at);
             match self.fill(part, &mut answer, order) {
                 Ok(copied) => return Ok(Some((head, copied))),
@@ -178,6 +183,18 @@ impl Request<'_> {
         }
     }
 
+    /// Fails if the backup must not get the name `target`.
+    pub(super) fn check_target(&self, part: &Part, target: &Path) -> Result<(), Failure> {
+        if self.recipients.is_none() && decrypt::is_encrypted(target) {
+            return Err(Failure::usage(format!(
+                "{} is encrypted, and a clear copy would replace it: use backup --recipient KEY, \
+                 or another name, or remove the file",
+                target.display()
+            )));
+        }
+        part.check_target(target, self.form)
+    }
+
     fn fill(
         &self,
         part: &mut Part,
@@ -186,11 +203,19 @@ impl Request<'_> {
     ) -> Result<Copied, Broken> {
         let path = part.path().to_owned();
         let failed = |error| Failure::local(format!("cannot write {}", path.display()), &error);
-        let file = &mut part.file;
+        part.sealer = None;
+        let Part { file, sealer, .. } = part;
         let emptied = file.set_len(0).and_then(|()| file.rewind());
         emptied.map_err(|error| Broken::Failed(failed(error)))?;
         let room = |bytes: u64| check_room(order, bytes);
         room(answer.length().unwrap_or(0)).map_err(Broken::Failed)?;
+        if let Some(recipients) = self.recipients {
+            let clear = order.verify.then(|| private::make_file(answer.length().unwrap_or(0)));
+            let clear = clear.transpose().map_err(Broken::Failed)?;
+            let output = file.try_clone().map_err(|error| Broken::Failed(failed(error)))?;
+            let started = Sealer::start(recipients, output, Some(&path), clear);
+            *sealer = Some(started.map_err(Broken::Failed)?);
+        }
         let mut unchecked = 0;
         let mut write = |piece: &[u8]| {
             unchecked += piece.len() as u64;
@@ -198,12 +223,17 @@ impl Request<'_> {
                 room(0)?;
                 unchecked = 0;
             }
-            file.write_all(piece).map_err(failed)
+            match sealer {
+                Some(sealer) => sealer.write(piece),
+                None => file.write_all(piece).map_err(failed),
+            }
         };
-        match &self.base {
+        let copied = match &self.base {
             Some(base) => self.patch(base, answer, order, &mut write),
             None => download::copy(answer, self.form, self.terminal, &mut write),
-        }
+        }?;
+        sealer.as_mut().map_or(Ok(()), Sealer::end).map_err(Broken::Failed)?;
+        Ok(copied)
     }
 
     fn head(&self, answer: &Answer, taken_at: Timestamp) -> Head {

@@ -11,6 +11,7 @@
 //! | delta     | builds the backup from an old one                |
 //! | target    | the destination, its lock and the temporary file |
 //! | pipe      | standard output and pipes as the destination     |
+//! | seal      | encrypts the backup                              |
 //! | aside     | preserves files that must not be overwritten     |
 //! | publish   | renames the backup into place                    |
 //! | recover   | restores sidecars after a killed run             |
@@ -37,6 +38,7 @@ mod recover;
 mod report;
 mod retention;
 mod run;
+mod seal;
 mod source;
 mod tag;
 mod target;

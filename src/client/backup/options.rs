@@ -11,6 +11,7 @@ use super::target::Place;
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::values::{BadValue, read_duration, read_size};
+use crate::encrypt::Recipients;
 
 /// Options shared by backup and dump.
 #[derive(Debug, clap::Args)]
@@ -18,6 +19,9 @@ struct Options {
     /// Compress the copy with gzip
     #[arg(long)]
     compress: bool,
+    /// Encrypt the copy to this public key, or to those in this file; may be repeated
+    #[arg(long = "recipient", value_name = "KEY|FILE")]
+    recipients: Vec<String>,
     /// The node that makes the copy: the leader, any (the node you connect to), or the node at URL.
     /// By default the request is forwarded to the leader
     #[arg(long, value_name = "leader|any|URL")]
@@ -65,6 +69,9 @@ new cluster: the last copy of the old one is then kept as FILE.of-another-cluste
 on standard error says so, also with --quiet. A database of unknown origin is kept as
 FILE.of-unknown-origin-DATE, a copy that was written to since as FILE.changed-DATE. Only you remove
 these files.
+
+With --recipient the copy is encrypted in the age format; \"quorlite keygen\" makes a key. The check
+reads a private clear copy in TMPDIR. A clear backup never replaces an encrypted one.
 
   3  no node was reached, or the transfer broke off twice
   4  there is no leader, or the node's copy may be staler than --max-age, or may lack
@@ -145,6 +152,7 @@ pub(in crate::client) fn to_file(
         from: None,
         age_max: None,
         may_be_incomplete: false,
+        recipients: None,
         output: Output::File(file),
     };
     run::run(&order, session)
@@ -164,6 +172,11 @@ impl Backup {
         };
         if self.delta && (self.fmt == Format::Sql || stream_at(output).is_some()) {
             let text = "--delta builds on an old database file: use -o FILE, and no --fmt sql";
+            return Err(Failure::usage(text));
+        }
+        if self.delta && !self.options.recipients.is_empty() {
+            let text =
+                "--delta builds on a clear old copy, and --recipient leaves none: omit --delta";
             return Err(Failure::usage(text));
         }
         let mut order = self.options.order(form, output)?;
@@ -204,13 +217,25 @@ impl Options {
             from: self.from.clone(),
             age_max: self.max_age,
             may_be_incomplete: self.incomplete,
+            recipients: self.recipients()?,
             output,
         })
     }
 
+    /// Reads the keys and tries them, so that a bad one fails before anything is written.
+    fn recipients(&self) -> Result<Option<Recipients>, Failure> {
+        if self.recipients.is_empty() {
+            return Ok(None);
+        }
+        let recipients = Recipients::read(&self.recipients)?;
+        recipients.encrypt_into(io::sink()).map_err(|why| Failure::usage(why.to_string()))?;
+        Ok(Some(recipients))
+    }
+
     fn stream(&self, form: &Form, output: Output) -> Result<Output, Failure> {
         let is_terminal = matches!(output, Output::Stdout) && io::stdout().is_terminal();
-        if (form.compress || form.format != Format::Sql) && is_terminal {
+        let is_text = form.format == Format::Sql && !form.compress && self.recipients.is_empty();
+        if !is_text && is_terminal {
             let text = "a copy is no text for a terminal: -o FILE, or send it elsewhere";
             return Err(Failure::usage(text));
         }

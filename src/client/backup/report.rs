@@ -51,7 +51,7 @@ impl Request<'_> {
             Format::Delete => "delete",
             Format::Sql => "sql",
         };
-        Sidecar::new(json!({
+        let mut object = json!({
             "name": target.file_name().map(|name| name.to_string_lossy()),
             "bytes": copied.bytes,
             "sha256": hex::encode(&copied.sha256),
@@ -67,7 +67,13 @@ impl Request<'_> {
             "sequence": sequence,
             "node": head.node,
             "duration_seconds": seconds(*took),
-        }))
+        });
+        if let Some(recipients) = self.recipients {
+            object["recipients"] = json!(recipients.short_names());
+            // The names are part of the secret.
+            object["tables"] = Value::Null;
+        }
+        Sidecar::new(object)
     }
 
     pub(super) fn report(
@@ -82,11 +88,12 @@ impl Request<'_> {
             done.copied.transferred.map(|bytes| format!("{} transferred, ", DecimalBytes(bytes)));
         let took = Duration::from_millis(u64::try_from(done.took.as_millis()).unwrap_or(u64::MAX));
         self.terminal.remark(format!(
-            "{}: {}, {}{}{}, {}{}",
+            "{}: {}, {}{}{}{}, {}{}",
             done.target.display(),
             DecimalBytes(done.copied.bytes),
             delta.unwrap_or_default(),
             index.unwrap_or_default(),
+            if self.recipients.is_some() { "encrypted, " } else { "" },
             if order.verify && done.index_damage.is_none() { "verified" } else { "not verified" },
             Span::from(took),
             in_words(pruning),

@@ -1,6 +1,9 @@
 //! One backup, from the request to its report.
 
+use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -9,19 +12,22 @@ use serde_json::json;
 use super::aside::Old;
 use super::delta::Base;
 use super::download::{self, Broken};
-use super::fetch::{ATTEMPTS, Request, cut, no_such_table};
+use super::fetch::{ATTEMPTS, Request, check_room, cut, no_such_table};
 use super::pipe;
 use super::report::{Done, in_words, print};
 use super::retention::{Backups, Pruning};
+use super::seal::{self, Sealer};
 use super::source::{Form, Format, Origin};
 use super::tag::cluster_in;
 use super::target::{Folder, Part, Place};
 use crate::client::failure::{Failure, Status};
-use crate::client::inspect;
+use crate::client::inspect::{self, Found};
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
-use crate::client::terminal::Terminal;
+use crate::client::terminal::{Terminal, warn};
+use crate::client::{decrypt, private};
 use crate::db::upload::Kind;
+use crate::encrypt::Recipients;
 use crate::os;
 use crate::storage::{copies, durable};
 
@@ -32,6 +38,7 @@ pub(super) struct Order {
     pub(super) age_max: Option<Duration>,
     /// Whether the copy may lack acknowledged writes.
     pub(super) may_be_incomplete: bool,
+    pub(super) recipients: Option<Recipients>,
     pub(super) output: Output,
 }
 
@@ -79,21 +86,28 @@ impl Order {
 
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.
 pub(super) fn run(order: &Order, session: &mut Session) -> Result<(), Failure> {
-    let Session { client, terminal, output } = session;
+    let Session { client, terminal, output, .. } = session;
     let named = order.from.as_ref().map(|from| from.client(client.settings())).transpose()?;
     let mut named = named.flatten();
     let mut request = Request {
         client: named.as_mut().unwrap_or(client),
         terminal: *terminal,
         form: &order.form,
+        recipients: order.recipients.as_ref(),
         is_bounded: order.age_max.is_some(),
         level: order.from.as_ref().and_then(Origin::level),
         target: order.request(),
         base: None,
     };
     match &order.output {
-        Output::Stdout => request.stream(output),
-        Output::Pipe(path) => request.stream(&mut pipe::open(path)?).map_err(|mut failure| {
+        Output::Stdout if order.recipients.is_some() => {
+            request.pour(io::stdout().as_fd().try_clone_to_owned()?.into())
+        }
+        Output::Stdout => {
+            request.stream(&mut |piece| Ok(output.write_all(piece)?))?;
+            Ok(output.flush()?)
+        }
+        Output::Pipe(path) => request.pour(pipe::open(path)?).map_err(|mut failure| {
             if failure.text.is_empty() {
                 failure.text = format!("the reader of {} ended before the copy", path.display());
             }
@@ -104,28 +118,44 @@ pub(super) fn run(order: &Order, session: &mut Session) -> Result<(), Failure> {
 }
 
 impl Request<'_> {
+    /// Streams the backup into `output`, encrypted if there are recipients.
+    fn pour(&mut self, mut output: File) -> Result<(), Failure> {
+        let Some(recipients) = self.recipients else {
+            return self.stream(&mut |piece| Ok(output.write_all(piece)?));
+        };
+        let mut sealer = Sealer::start(recipients, output, None, None)?;
+        self.stream(&mut |piece| sealer.write(piece))?;
+        sealer.end()?;
+        sealer.wait().map(drop)
+    }
+
     /// Writes the backup as it arrives. Retries only if nothing was written yet.
-    fn stream(&mut self, output: &mut impl Write) -> Result<(), Failure> {
+    fn stream(
+        &mut self,
+        write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         self.check_tables()?;
         // A progress bar would mix with the output on a terminal.
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
         for attempt in 1.. {
             let mut answer = self.ask(None)?;
-            let mut write = |piece: &[u8]| Ok(output.write_all(piece)?);
-            match download::copy(&mut answer, self.form, terminal, &mut write) {
+            match download::copy(&mut answer, self.form, terminal, write) {
                 Ok(_) => break,
                 Err(Broken::Cut(0, _)) if attempt < ATTEMPTS => {}
                 Err(Broken::Cut(_, why) | Broken::Misfit(why)) => return Err(cut(&why)),
                 Err(Broken::Failed(failure)) => return Err(failure),
             }
         }
-        Ok(output.flush()?)
+        Ok(())
     }
 
     /// Writes the backup to a file.
     fn keep(&mut self, order: &FileOrder, output: &mut impl Write) -> Result<(), Failure> {
         let began = Instant::now();
+        if self.recipients.is_some() && order.verify {
+            seal::prepare_check(order.place.folder())?;
+        }
         let mut part = order.place.begin()?;
         order.place.recover_sidecars(self.terminal);
         let known = if order.if_changed {
@@ -133,6 +163,8 @@ impl Request<'_> {
         } else {
             None
         };
+        let names = self.recipients.map(Recipients::short_names).unwrap_or_default();
+        let known = known.filter(|(_, sidecar)| sidecar.recipients() == names);
         let etag = known.as_ref().and_then(|(_, sidecar)| sidecar.etag());
         if order.delta {
             match Base::find(&order.place, self.form) {
@@ -140,25 +172,38 @@ impl Request<'_> {
                 Err(why) => self.give_up_delta(why),
             }
         }
-        let Some((head, copied)) = self.download(&mut part, order, etag)? else {
+        let Some((head, mut copied)) = self.download(&mut part, order, etag)? else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
             return self.unchanged(order, &path, &sidecar, output);
         };
         let target = order.place.target(head.taken_at);
         // Hash the old file before taking the lock.
         let (mut old, index_damage) = self.examine(&part, order, &target, head.cluster())?;
+        if let Some(mut sealer) = part.sealer.take() {
+            copied = sealer.wait()?;
+            // The clear copy may be on the same disk.
+            drop(sealer);
+            check_room(order, 0)?;
+        }
         let folder = Folder::lock(order.place.folder());
         if old.has_changed() {
             old = Old::examine(&target, head.cluster(), self.terminal);
         }
         let cluster = head.cluster().map(str::to_owned);
-        let sequence = Backups::read(&order.place)?.next_sequence();
+        let backups = Backups::read(&order.place)?;
+        let sequence = backups.next_sequence();
         let done = Done { target, head, copied, sequence, took: began.elapsed(), index_damage };
         let sidecar = self.describe(order, &done);
-        part.check_target(&done.target, self.form)?;
+        self.check_target(&part, &done.target)?;
         let kept = part.publish(&order.place, &folder, &old, &done.target, &sidecar)?;
         drop(folder);
         done.warn_of_indexes();
+        if let Some(last) = backups.newest_path().filter(|_| self.recipients.is_none())
+            && decrypt::is_encrypted(&last)
+        {
+            let (last, new) = (last.display(), done.target.display());
+            warn(format_args!("{last} is encrypted, but {new} is not: is --recipient missing?"));
+        }
         let mut pruning = Pruning::default();
         let pruned = self.prune(order, cluster.as_deref(), &mut pruning);
         if !copies::can_sync(order.place.folder()) {
@@ -228,9 +273,14 @@ impl Request<'_> {
     /// are. Such a copy is worth keeping, because it has all rows.
     fn verify(&self, part: &Part, order: &FileOrder) -> Result<Option<String>, Failure> {
         let bad = |text: String| Failure::new(Status::BadFile, text);
-        let scratch = order.place.make_scratch()?;
-        let found =
-            inspect::check_leaving(part.path(), scratch.path(), order.free_min, self.terminal);
+        let (found, _scratch) = match part.sealer.as_ref().and_then(Sealer::clear_path) {
+            Some(clear) => (self.check_privately(clear, order), None),
+            None => {
+                let scratch = order.place.make_scratch()?;
+                let (path, folder) = (part.path(), scratch.path());
+                (inspect::check_leaving(path, folder, order.free_min, self.terminal), Some(scratch))
+            }
+        };
         let found = found.map_err(|failure| match failure.status {
             Status::BadFile => bad(format!("the copy is bad: {failure}")),
             _ => failure,
@@ -254,6 +304,19 @@ impl Request<'_> {
             Some(name) => Err(no_such_table(name)),
             None => Ok(found.index_damage),
         }
+    }
+
+    /// Checks the clear copy of an encrypted backup, far from the target.
+    fn check_privately(&self, clear: &Path, order: &FileOrder) -> Result<Found, Failure> {
+        let folder = private::enter()?;
+        let disk = |path: &Path| path.metadata().ok().map(|found| found.dev());
+        let free_min = if disk(&folder) == disk(order.place.folder()) { order.free_min } else { 0 };
+        inspect::check_leaving(clear, &folder, free_min, self.terminal).map_err(|mut failure| {
+            if failure.status == Status::LocalFile {
+                failure.text += "; set TMPDIR to a folder with room";
+            }
+            failure
+        })
     }
 
     /// Applies `--keep` to this cluster's backups and records the result in `pruning`.

@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use super::claim::{self, Names};
 use super::names::{Pattern, mentions_fields};
+use super::seal::Sealer;
 use super::source::{Form, Format};
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
@@ -50,6 +51,8 @@ pub(super) struct Part {
     /// Declared before `file`, so that the path is removed while the lock is still held.
     pub(super) unfinished: Unfinished,
     pub(super) file: File,
+    /// Writes `file`, if the backup is encrypted.
+    pub(super) sealer: Option<Sealer>,
 }
 
 /// A folder lock that serialises publishing and pruning. The temporary file's lock excludes no
@@ -189,7 +192,7 @@ impl Place {
             };
             if claim::keep(&file, unfinished.path()).map_err(|error| failed(&error))? {
                 self.unfinished(SCRATCH).clear();
-                return Ok(Part { unfinished, file });
+                return Ok(Part { unfinished, file, sealer: None });
             }
             // The other run removes the file.
             unfinished.forget();

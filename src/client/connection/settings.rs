@@ -58,6 +58,9 @@ pub(in crate::client) struct Arguments {
     /// Request timeout, except for database transfers and rows that keep coming [default: 30s]
     #[arg(short = 't', long, global = true, value_name = "DURATION", value_parser = read_duration)]
     pub(super) http_timeout: Option<Duration>,
+    /// The file of a secret key that opens encrypted backups; may be repeated
+    #[arg(long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub(super) identity: Vec<PathBuf>,
 }
 
 /// `name` or `name:password`. `Debug` hides the password.
@@ -89,6 +92,8 @@ pub(in crate::client) struct Settings {
     pub(in crate::client) ca_cert: Option<PathBuf>,
     /// Certificate and key.
     pub(in crate::client) identity: Option<(PathBuf, PathBuf)>,
+    /// The files of the secret keys for encrypted backups.
+    pub(in crate::client) identity_files: Vec<PathBuf>,
     /// Timeout of a whole request. [`Duration::MAX`] disables it.
     pub(in crate::client) timeout: Duration,
     /// Receives failover messages.
@@ -163,6 +168,7 @@ impl Arguments {
             client_cert: this.client_cert.or(weaker.client_cert),
             client_key: this.client_key.or(weaker.client_key),
             http_timeout: this.http_timeout.or(weaker.http_timeout),
+            identity: if this.identity.is_empty() { weaker.identity } else { this.identity },
         }
     }
 
@@ -220,6 +226,7 @@ impl Settings {
             insecure: given.insecure,
             ca_cert: given.ca_cert,
             identity,
+            identity_files: given.identity,
             timeout: match given.http_timeout {
                 None => TIMEOUT,
                 Some(Duration::ZERO) => Duration::MAX,
@@ -259,6 +266,7 @@ impl Settings {
             insecure: false,
             ca_cert: None,
             identity: None,
+            identity_files: Vec::new(),
             timeout: TIMEOUT,
             terminal: Terminal { is_quiet: true },
         }

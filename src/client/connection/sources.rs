@@ -1,11 +1,12 @@
 //! Reads settings from the environment and the configuration file.
 //!
-//! | variable        | holds                                           |
-//! |-----------------|-------------------------------------------------|
-//! | QUORLITE_HOST   | `http://host:port` or `host:port`               |
-//! | RQLITE_HOST     | `http://host:port`, if QUORLITE_HOST is not set |
-//! | QUORLITE_USER   | `user:password`                                 |
-//! | QUORLITE_CONFIG | the configuration file; empty for none          |
+//! | variable          | holds                                           |
+//! |-------------------|-------------------------------------------------|
+//! | QUORLITE_HOST     | `http://host:port` or `host:port`               |
+//! | RQLITE_HOST       | `http://host:port`, if QUORLITE_HOST is not set |
+//! | QUORLITE_USER     | `user:password`                                 |
+//! | QUORLITE_IDENTITY | files of secret keys, separated by colons       |
+//! | QUORLITE_CONFIG   | the configuration file; empty for none          |
 //!
 //! The file holds one connection option per line, in command-line syntax. Paths are relative to the
 //! file. If it sets `--host`, its credentials are meant only for the hosts that it names.
@@ -96,6 +97,8 @@ fn from_environment(given: &Arguments) -> Result<Arguments, Failure> {
     if !given.has_password() {
         found.user = read("QUORLITE_USER")?.map(Into::into);
     }
+    let files = env::var_os("QUORLITE_IDENTITY").unwrap_or_default();
+    found.identity = env::split_paths(&files).filter(|file| !file.as_os_str().is_empty()).collect();
     Ok(found)
 }
 
@@ -182,6 +185,9 @@ fn parse(text: &str, path: &Path) -> Result<Arguments, Failure> {
         &mut found.client_key,
     ] {
         *named = named.take().map(|named| folder.join(named));
+    }
+    for named in &mut found.identity {
+        *named = folder.join(&named);
     }
     Ok(found)
 }

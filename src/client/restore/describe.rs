@@ -23,6 +23,7 @@ pub(super) struct Description<'a> {
     pub(super) sidecar: Option<&'a Sidecar>,
     /// The file's modification time. `None` for a stream.
     pub(super) modified: Option<String>,
+    pub(super) is_encrypted: bool,
     pub(super) live: Option<&'a Live>,
 }
 
@@ -41,9 +42,10 @@ impl Description<'_> {
             writeln!(output, "{label:LABEL_WIDTH$}{value}")
         };
         let packed = if self.found.is_packed { ", gzip" } else { "" };
+        let encrypted = if self.is_encrypted { ", encrypted" } else { "" };
         let kind = if is_database { "SQLite database" } else { "SQL text" };
         line("file", &self.name)?;
-        line("kind", &format_args!("{kind}{packed}"))?;
+        line("kind", &format_args!("{kind}{packed}{encrypted}"))?;
         line("bytes", &self.found.bytes)?;
         if is_database {
             line("pages", &format_args!("{} of {} bytes", form.pages, form.page_bytes))?;
@@ -127,6 +129,7 @@ impl Description<'_> {
             "file": self.name,
             "kind": if is_database { "database" } else { "sql" },
             "compressed": self.found.is_packed,
+            "encrypted": self.is_encrypted,
             "bytes": self.found.bytes,
             "pages": of_database(json!(form.pages)),
             "page_bytes": of_database(json!(form.page_bytes)),
@@ -187,6 +190,9 @@ impl Description<'_> {
         };
         if self.found.is_packed {
             checks.insert(0, "gzip");
+        }
+        if self.is_encrypted {
+            checks.insert(0, "decryption");
         }
         if self.sidecar.is_some() {
             checks.push("digest of the sidecar");

@@ -51,7 +51,8 @@ pub(super) use upload::transfer;
 /// Help text below the options of `restore`.
 const RESTORE_HELP: &str = "\
 A SQLite file replaces the database of the whole cluster; SQL text is run in it, which adds to what
-is there. All of it is done or nothing. Either may be packed with gzip.
+is there. All of it is done or nothing. Either may be packed with gzip, and
+encrypted (--identity).
 
 The file is checked before anything is sent: every page and index, or every statement, and against
 the sidecar FILE.json of a backup. Then the server checks it too. An invalid file changes nothing.
@@ -69,7 +70,7 @@ goes on.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
 pub(super) struct Restore {
-    /// The file; `-` is standard input, which only the server checks
+    /// The file; `-` is standard input, which only the server checks unless it is encrypted
     #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before"])]
     #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
     file: Option<PathBuf>,
@@ -193,15 +194,16 @@ impl Restore {
                 yes,
                 json,
             };
-            let mut local = Local::verified(file, self.broken(), session.terminal)?;
+            let mut local = Local::verified(file, self.broken(), session)?;
             local.name = name;
             return tables.restore(&local, session);
         }
         let source = Source::of(file)?.named(name);
         if self.dry_run {
-            return self.describe(&source, session);
+            return self.describe(source, session);
         }
         let is_stdin = source.is_stdin();
+        let source = source.decrypted(!self.common.no_verify, session)?;
         let spooled = (self.reindex && matches!(source, Source::Stream(_))).then(|| spool(&source));
         let spooled = spooled.transpose()?;
         let source = source.replaced(spooled.as_ref().map(Unfinished::path))?;
@@ -220,8 +222,13 @@ impl Restore {
         self.common.report(&source, &done, session)
     }
 
-    fn describe(&self, source: &Source, session: &mut Session) -> Result<(), Failure> {
+    fn describe(&self, source: Source, session: &mut Session) -> Result<(), Failure> {
         let name = source.name();
+        let modified = match &source {
+            Source::File(kept) => describe::modified(kept.path()),
+            Source::Stream(_) => None,
+        };
+        let source = &source.decrypted(true, session)?;
         let (path, _spooled) = match source {
             Source::File(kept) => (kept.path().to_owned(), None),
             Source::Stream(_) => {
@@ -229,8 +236,10 @@ impl Restore {
                 (spooled.path().to_owned(), Some(spooled))
             }
         };
-        let is_file = matches!(source, Source::File(_));
-        let sidecar = if is_file { Sidecar::proven(&path, session.terminal)? } else { None };
+        let sidecar = match source.clear() {
+            Some(clear) => clear.sidecar.clone(),
+            None => Sidecar::proven(&path, session.terminal)?,
+        };
         let found = reindex::check(&name, &path, self.broken(), session.terminal).map_err(hint)?;
         let elements = found.elements()?;
         let live = if self.offline { None } else { Some(live::ask(&mut session.client)) };
@@ -244,7 +253,8 @@ impl Restore {
             found: &found,
             elements: &elements,
             sidecar: sidecar.as_ref(),
-            modified: describe::modified(&path).filter(|_| is_file),
+            modified,
+            is_encrypted: source.clear().is_some(),
             live: live.as_ref(),
         };
         if self.common.json {
@@ -260,13 +270,15 @@ impl Restore {
 impl Boot {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let source = Source::of(&self.file)?;
+        let is_stdin = source.is_stdin();
+        let source = source.decrypted(!self.common.no_verify, session)?;
         let found = self.common.verify(&source, Broken::Refuse, session)?;
         if found.as_ref().is_some_and(|found| found.kind != Kind::Database) {
             let text =
                 format!("{}: a node boots from SQLite files only; use restore", source.name());
             return Err(Failure::new(Status::BadFile, text));
         }
-        let kind = self.common.confirm(&source, source.is_stdin(), found, session)?;
+        let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
         let way = Way { target: "boot", verb: "booted from" };
         let Sent { answer, bytes } =

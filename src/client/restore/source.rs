@@ -8,7 +8,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::client::connection::Opened;
+use crate::client::decrypt;
 use crate::client::failure::Failure;
+use crate::client::interrupt::Unfinished;
+use crate::client::session::Session;
+use crate::client::sidecar::Sidecar;
+use crate::encrypt;
 
 /// A file, or a stream.
 pub(in crate::client) enum Source {
@@ -24,6 +29,15 @@ pub(in crate::client) struct Kept {
     /// Held open so that the inode number is not reused.
     _file: File,
     mark: Mark,
+    /// Set if this is the temporary copy of an encrypted source.
+    clear: Option<Box<Clear>>,
+}
+
+/// The temporary copy of an encrypted source.
+pub(super) struct Clear {
+    _copy: Unfinished,
+    /// The sidecar that the encrypted file matches.
+    pub(super) sidecar: Option<Sidecar>,
 }
 
 /// Metadata that changes if the file is replaced or modified.
@@ -69,7 +83,8 @@ impl Source {
         let name = path.display().to_string();
         if found.is_file() {
             let mark = Mark::of(&found);
-            return Ok(Source::File(Kept { path: path.to_owned(), name, _file: file, mark }));
+            let path = path.to_owned();
+            return Ok(Source::File(Kept { path, name, _file: file, mark, clear: None }));
         }
         Ok(Source::Stream(Stream::new(name, false, Box::new(file))))
     }
@@ -86,6 +101,39 @@ impl Source {
     pub(super) fn replaced(self, copy: Option<&Path>) -> Result<Source, Failure> {
         let name = self.name();
         copy.map_or(Ok(self), |copy| Ok(Source::of(copy)?.named(name)))
+    }
+
+    /// Replaces an encrypted source by a clear copy. With `verify`, a file must match its sidecar.
+    pub(in crate::client) fn decrypted(
+        self,
+        verify: bool,
+        session: &Session,
+    ) -> Result<Source, Failure> {
+        let name = self.name();
+        let unreadable =
+            |error| Failure::local(format!("cannot read {name}, nothing was changed"), &error);
+        if !encrypt::is_encrypted(&self.start(encrypt::START_BYTES as u64).map_err(unreadable)?) {
+            return Ok(self);
+        }
+        let sidecar = match &self {
+            Source::File(kept) if verify => decrypt::sidecar(&kept.path, session)?,
+            Source::File(_) | Source::Stream(_) => None,
+        };
+        let (reader, bytes) = self.open().map_err(unreadable)?;
+        let copy = decrypt::copy(&name, reader, bytes, session)?;
+        let mut source = self.replaced(Some(copy.path()))?;
+        if let Source::File(kept) = &mut source {
+            kept.clear = Some(Box::new(Clear { _copy: copy, sidecar }));
+        }
+        Ok(source)
+    }
+
+    /// What is known of the encrypted source that this one replaces.
+    pub(super) fn clear(&self) -> Option<&Clear> {
+        match self {
+            Source::File(kept) => kept.clear.as_deref(),
+            Source::Stream(_) => None,
+        }
     }
 
     /// The name used in messages.

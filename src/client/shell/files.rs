@@ -48,7 +48,7 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> Outcome {
 pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to boot with")?;
-    let (source, start) = source(&path)?;
+    let (source, start) = source(&path, shell.session)?;
     if start != SQLITE_MAGIC {
         let text = format!("{} is not a valid SQLite file", path.display());
         return Err(Failure::new(Status::BadFile, text).into());
@@ -112,12 +112,11 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Outc
 }
 
 /// Opens the input and peeks at its first bytes.
-fn source(path: &Path) -> Result<(Source, Vec<u8>), Failure> {
-    let opened = Source::at(path).and_then(|source| {
-        let start = source.start(SQLITE_MAGIC.len() as u64)?;
-        Ok((source, start))
-    });
-    opened.map_err(|error| Failure::local(path.display(), &error))
+fn source(path: &Path, session: &Session) -> Result<(Source, Vec<u8>), Failure> {
+    let unreadable = |error| Failure::local(path.display(), &error);
+    let source = Source::at(path).map_err(unreadable)?.decrypted(true, session)?;
+    let start = source.start(SQLITE_MAGIC.len() as u64).map_err(unreadable)?;
+    Ok((source, start))
 }
 
 /// Uploads `source` followed by `tail`.
@@ -132,7 +131,7 @@ fn send(
 }
 
 fn load(shell: &mut Shell<'_>, path: &Path) -> Outcome {
-    let (source, start) = source(path)?;
+    let (source, start) = source(path, shell.session)?;
     let is_text = !upload::may_be_file(&start);
     let tail = if is_text { foreign_keys(shell)? } else { Vec::new() };
     let answer = send(shell, "db/load", &source, &tail)?.worded(|line, text| match text {

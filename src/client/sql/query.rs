@@ -57,7 +57,7 @@ impl Query {
         let state = self.past.locate(session)?;
         let local = match (&self.file, &state) {
             (_, Some(state)) => Some(Local::past(state)?),
-            (Some(file), None) => Some(Local::unverified(file, session.terminal)?),
+            (Some(file), None) => Some(Local::unverified(file, session)?),
             (None, None) => None,
         };
         let parts = match &local {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::encrypt::is_encrypted;
+
 /// Number of leading bytes needed to recognise a format.
 pub(super) const HEAD_BYTES: usize = 512;
 
@@ -27,18 +29,27 @@ const ARCHIVES: &[Archive] = &[
     Archive { at: 0, mark: b"BZh", name: "packed by bzip2", command: "bzip2 -d FILE" },
 ];
 
+/// Its marks are those of [`is_encrypted`].
+const ENCRYPTED: Archive =
+    Archive { at: 0, mark: b"", name: "encrypted", command: "age -d -i KEY FILE" };
+
 impl Archive {
     /// Detects the format from a file's first bytes.
     pub(super) fn of(head: &[u8]) -> Option<Archive> {
         let has = |archive: &&Archive| {
             head.get(archive.at..).is_some_and(|rest| rest.starts_with(archive.mark))
         };
-        ARCHIVES.iter().find(has).copied()
+        ARCHIVES.iter().find(has).copied().or(is_encrypted(head).then_some(ENCRYPTED))
     }
 }
 
 impl fmt::Display for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == ENCRYPTED {
+            let Archive { name, command, .. } = self;
+            let client = "quorlite restore --identity KEY FILE";
+            return write!(f, "{name}: load it with `{client}`, or send the output of `{command}`");
+        }
         write!(f, "{}: unpack it with `{}`, and send the extracted file", self.name, self.command)
     }
 }

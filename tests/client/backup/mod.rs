@@ -3,6 +3,7 @@
 mod clusters;
 mod crashes;
 mod deltas;
+mod encrypted;
 mod lies;
 mod loads;
 mod options;

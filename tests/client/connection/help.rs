@@ -8,7 +8,7 @@ use crate::support::server::{Server, free_port};
 
 use super::run;
 
-const COMMANDS: [&str; 27] = [
+const COMMANDS: [&str; 28] = [
     "query",
     "execute",
     "script",
@@ -32,6 +32,7 @@ const COMMANDS: [&str; 27] = [
     "scrub",
     "repair",
     "hash-password",
+    "keygen",
     "bench",
     "shell",
     "completions",

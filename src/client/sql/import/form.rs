@@ -12,6 +12,8 @@ use super::lines::Lines;
 use super::options::Import;
 use crate::client::failure::{Failure, Status};
 use crate::client::sql::source::{self, Source};
+use crate::client::sql_text::ENCRYPTED;
+use crate::encrypt::is_encrypted;
 use crate::text::Utf8;
 
 /// Bytes used for detection. More rarely help.
@@ -62,7 +64,8 @@ pub(super) fn open(import: &Import, source: Source) -> Result<Opened, Failure> {
     let mut bytes = Vec::new();
     let read = text.by_ref().take(SAMPLE_BYTES).read_to_end(&mut bytes);
     read.map_err(|error| source::unreadable(&name, &error))?;
-    if let Some((_, what)) = OTHERS.iter().find(|(start, _)| bytes.starts_with(start)) {
+    let other = OTHERS.iter().find(|(start, _)| bytes.starts_with(start)).map(|(_, what)| *what);
+    if let Some(what) = other.or(is_encrypted(&bytes).then_some(ENCRYPTED)) {
         return Err(Failure::new(Status::BadFile, format!("{name} is {what}")));
     }
     if import.separator.is_none() && !import.tsv {

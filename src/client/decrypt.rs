@@ -1,0 +1,92 @@
+//! Decrypts a backup into a private temporary file.
+//!
+//! Damage shows only when it is reached. So the whole file is decrypted before any of it is used.
+
+use std::fs::File;
+use std::io::{self, Read, Write as _};
+use std::path::Path;
+
+use super::failure::{Failure, Status};
+use super::interrupt::Unfinished;
+use super::local::unwritable;
+use super::private;
+use super::session::Session;
+use super::sidecar::Sidecar;
+use crate::encrypt::{self, KeyError, OpenError};
+
+/// The size of age's chunks.
+const COPY_BYTES: usize = 64 << 10;
+
+/// Whether `path` is a regular file that can be read and is encrypted.
+pub(super) fn is_encrypted(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let read = |file: File| file.take(encrypt::START_BYTES as u64).read_to_end(&mut start);
+    path.is_file() && File::open(path).and_then(read).is_ok() && encrypt::is_encrypted(&start)
+}
+
+/// Checks an encrypted file against its sidecar, and decrypts it. Returns `None` for other files.
+pub(super) fn file(path: &Path, session: &Session) -> Result<Option<Unfinished>, Failure> {
+    if !is_encrypted(path) {
+        return Ok(None);
+    }
+    let name = path.display().to_string();
+    let unreadable = |error| unopened(&name, &OpenError::Unreadable(error));
+    let file = File::open(path).map_err(unreadable)?;
+    let bytes = file.metadata().map_err(unreadable)?.len();
+    sidecar(path, session)?;
+    copy(&name, file, Some(bytes), session).map(Some)
+}
+
+/// Call this before [`copy`], where a changed header would look like a wrong key.
+pub(super) fn sidecar(path: &Path, session: &Session) -> Result<Option<Sidecar>, Failure> {
+    // Without a key, the failure need not wait until a large file is hashed.
+    if session.identities()?.is_empty() {
+        Ok(None)
+    } else {
+        Sidecar::proven(path, session.terminal)
+    }
+}
+
+/// Decrypts all of `source`, which has `bytes` if they are known.
+pub(super) fn copy(
+    name: &str,
+    source: impl Read,
+    bytes: Option<u64>,
+    session: &Session,
+) -> Result<Unfinished, Failure> {
+    let mut clear = session.identities()?.open(source).map_err(|error| unopened(name, &error))?;
+    let (mut file, copy) = private::make_file(bytes.unwrap_or(0))?;
+    let progress = session.terminal.progress("decrypting", bytes);
+    let mut buffer = vec![0; COPY_BYTES];
+    loop {
+        let count = match clear.read(&mut buffer) {
+            Ok(0) => return Ok(copy),
+            Ok(count) => count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) if OpenError::is_damage(&error) => {
+                return Err(unopened(name, &OpenError::Damaged));
+            }
+            Err(error) => return Err(unopened(name, &OpenError::Unreadable(error))),
+        };
+        file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
+        progress.add(count as u64);
+    }
+}
+
+/// The failure for an encrypted file that does not open.
+pub(super) fn unopened(name: &str, error: &OpenError) -> Failure {
+    let (status, way) = match error {
+        OpenError::NoIdentity | OpenError::WrongIdentity => (Status::Usage, ""),
+        OpenError::Foreign => (Status::BadFile, ""),
+        OpenError::Damaged => (Status::BadFile, ". Nothing of it was used. Take another copy"),
+        OpenError::Unreadable(_) => (Status::LocalFile, ""),
+    };
+    Failure::new(status, format!("{name} {error}{way}"))
+}
+
+impl From<KeyError> for Failure {
+    fn from(error: KeyError) -> Failure {
+        let is_local = matches!(error, KeyError::Unreadable { .. });
+        Failure::new(if is_local { Status::LocalFile } else { Status::Usage }, error.to_string())
+    }
+}

@@ -1,0 +1,258 @@
+//! Encrypted backups: keys, the stock `age` as the judge, every reader, and bad input.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Stalled, assert_described, fill, folder, names, sidecar, text};
+use crate::client::program::{Call, Ran, command, quorlite, quorlite_alone};
+use crate::support::eventually;
+use crate::support::server::Server;
+use crate::support::skipping::skip;
+
+const SECRET: &str = "swordfish-in-clear";
+
+/// A server with a secret, the key `key`, and the folders `out` and `tmp`.
+struct Scene {
+    server: Server,
+    public: String,
+}
+
+impl Scene {
+    fn new() -> Scene {
+        let server = Server::fresh();
+        fill(&server, 600);
+        server
+            .execute(&["CREATE TABLE vault(a)", &format!("INSERT INTO vault VALUES('{SECRET}')")]);
+        folder(&server, "out");
+        folder(&server, "tmp");
+        let public = keygen(server.scratch(), "key");
+        Scene { server, public }
+    }
+
+    /// `KEY` in `line` stands for the public key.
+    fn call(&self, line: &str) -> Call {
+        let line = line.replace("KEY", &self.public);
+        let words: Vec<&str> = line.split_whitespace().collect();
+        quorlite(&self.server, &words).environment("TMPDIR", text(&self.at("tmp")))
+    }
+
+    fn run(&self, line: &str) -> Ran {
+        let ran = self.call(line).run();
+        assert_eq!(names(&self.at("tmp")), [""; 0], "{line} leaves nothing");
+        ran
+    }
+
+    /// Runs a shell command in which `q` is the client. Returns its output.
+    fn shell(&self, line: &str) -> Vec<u8> {
+        let (program, node) = (crate::client::program::PROGRAM, self.server.http());
+        let line = format!("q() {{ {program} -H {node} \"$@\"; }}; set -o pipefail; {line}");
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &line]).env("KEY", &self.public).env("QUORLITE_CONFIG", "");
+        let output = bash.current_dir(self.server.scratch()).output().expect("bash starts");
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        output.stdout
+    }
+
+    fn at(&self, name: &str) -> std::path::PathBuf {
+        self.server.scratch().join(name)
+    }
+
+    fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.at(name)).expect("the file is there")
+    }
+
+    fn secrets(&self) -> Value {
+        self.server.value("SELECT count(*) FROM vault")
+    }
+}
+
+fn keygen(home: &Path, name: &str) -> String {
+    quorlite_alone(home, &["keygen", "-o", name]).run().expect().trim_end().to_owned()
+}
+
+fn holds(bytes: &[u8], word: &str) -> bool {
+    bytes.windows(word.len()).any(|window| window == word.as_bytes())
+}
+
+#[test]
+fn a_key_is_private_and_never_overwritten() {
+    let home = tempfile::tempdir().unwrap();
+    let run = |words: &[&str]| quorlite_alone(home.path(), words).run();
+    let public = keygen(home.path(), "key");
+    let path = home.path().join("key");
+    let saved = fs::read_to_string(&path).unwrap();
+    assert!(saved.contains(&format!("\n# public key: {public}\nAGE-SECRET-KEY-1")), "its format");
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    run(&["keygen", "-o", "key"]).fails(8, "use another name");
+    assert_eq!(fs::read_to_string(&path).unwrap(), saved);
+    let ran = run(&["keygen", "--post-quantum"]);
+    assert!(ran.stderr.starts_with("Public key: age1pq1"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("beside the backups"), "{}", ran.stderr);
+    assert!(ran.expect().contains("\nAGE-SECRET-KEY-PQ-1"), "the key is printed");
+}
+
+#[test]
+fn the_program_age_opens_every_form() {
+    if Command::new("age").arg("--version").output().is_err() {
+        return skip("age is not installed");
+    }
+    let scene = Scene::new();
+    assert_eq!(scene.shell("age-keygen -y key"), format!("{}\n", scene.public).as_bytes());
+    scene.shell("age-keygen -o theirs && age-keygen -y theirs > list");
+    let database = scene.server.get("/db/backup").body;
+    let dump = scene.server.get("/db/backup?fmt=sql").body;
+    for (line, expected) in [
+        ("q backup $R out/a && age -d -i key out/a", &database),
+        ("q backup $R --no-verify out/b && age -d -i theirs out/b", &database),
+        ("q backup $R --compress out/c && age -d -i key out/c | gunzip", &database),
+        ("q backup $R -o - | age -d -i key", &database),
+        ("q backup $R -o >(age -d -i key)", &database),
+        ("q dump $R | age -d -i theirs", &dump),
+        ("q dump $R -o out/d && age -d -i key out/d", &dump),
+    ] {
+        let opened = scene.shell(&format!("R=\"--recipient $KEY --recipient list\"; {line}"));
+        assert!(opened == *expected, "{line}");
+    }
+    scene.shell("q backup - | age -R list > x && q restore --identity theirs x");
+    scene.shell("q dump | age -a -R list > armored");
+    scene.run("restore --identity theirs armored").fails(7, "age -d");
+}
+
+#[test]
+fn the_target_reveals_nothing_and_retention_needs_no_secret_key() {
+    let scene = Scene::new();
+    let dump = "dump vault --if-changed --exit-unchanged -o out/a";
+    scene.run(dump).expect();
+    let other = keygen(scene.server.scratch(), "other");
+    for recipients in ["--recipient KEY".to_owned(), format!("--recipient KEY --recipient {other}")]
+    {
+        scene.run(&format!("{dump} {recipients}")).expect();
+        scene.run(&format!("{dump} {recipients}")).fails(10, "unchanged");
+    }
+    assert_eq!(names(&scene.at("out")), ["a", "a.json"]);
+    for file in [scene.read("out/a"), scene.read("out/a.json")] {
+        assert!(!holds(&file, SECRET) && !holds(&file, "vault"), "something is in clear");
+    }
+    assert_described(&scene.at("out/a"), "encrypted");
+    assert_eq!(sidecar(&scene.at("out/a")).unwrap()["verified"], true);
+    let before = scene.read("out/a");
+    scene.run(dump).fails(2, "a clear copy would replace it");
+    assert!(scene.read("out/a") == before, "it stays");
+
+    let stranger = Server::fresh();
+    let target = scene.at("out/a");
+    let ran = quorlite(&stranger, &["backup", "--recipient", &other, text(&target)]).run();
+    assert!(ran.stderr.contains("a.of-another-cluster-"), "{}", ran.stderr);
+
+    let series = folder(&scene.server, "series");
+    for old in ["1999", "2000"] {
+        scene.run(&format!("backup --recipient KEY series/{old}")).expect();
+    }
+    scene.run("backup --recipient KEY --keep 1 series/%Y").expect();
+    assert_eq!(names(&series).len(), 2, "{:?}", names(&series));
+}
+
+#[test]
+fn every_reader_takes_an_identity() {
+    let scene = Scene::new();
+    scene.run("backup --recipient KEY out/a").expect();
+    scene.run("backup --recipient KEY --compress out/z").expect();
+    keygen(scene.server.scratch(), "other");
+    for (line, input) in [
+        ("restore out/a", Vec::new()),
+        ("restore out/z --reindex", Vec::new()),
+        ("restore out/a --delta", Vec::new()),
+        ("restore out/a --no-verify", Vec::new()),
+        ("restore out/z --table vault", Vec::new()),
+        ("restore -", scene.read("out/z")),
+        ("boot out/a", Vec::new()),
+        ("--batch", b".restore out/a\n".to_vec()),
+        ("--batch", b".boot out/a\n".to_vec()),
+    ] {
+        scene.server.execute(&["DELETE FROM vault"]);
+        scene.call(&format!("{line} --identity other --identity key")).input(input).run().expect();
+        assert_eq!((scene.secrets(), names(&scene.at("tmp")).len()), (json!(1), 0), "{line}");
+    }
+    let query = scene.call("query --in out/z").input("SELECT * FROM vault");
+    assert!(query.environment("QUORLITE_IDENTITY", "other:key").run().expect().contains(SECRET));
+    fs::write(scene.at("out/config"), "--identity=../key\n").unwrap();
+    let diff = scene.call("diff --json out/a out/z").environment("QUORLITE_CONFIG", "out/config");
+    assert!(diff.run().expect().contains("\"equal\":true"), "they are equal");
+    let report = scene.run("--identity key restore --dry-run out/a").expect();
+    assert!(report.contains("database, encrypted") && report.contains("says a.json"), "{report}");
+}
+
+#[test]
+fn bad_keys_and_damaged_files_change_nothing() {
+    let scene = Scene::new();
+    for (line, status, words) in [
+        ("--recipient KEYx", 2, "typing error"),
+        ("--recipient key", 2, "a secret key is given"),
+        ("--recipient missing", 8, "cannot read the keys"),
+        ("--recipient KEY --delta", 2, "omit --delta"),
+    ] {
+        scene.run(&format!("backup out/a {line}")).fails(status, words);
+    }
+    let inside = scene.call("backup --recipient KEY out/a").environment("TMPDIR", "out");
+    inside.run().fails(2, "set TMPDIR to a folder outside");
+    assert_eq!(names(&scene.at("out")), [""; 0]);
+
+    scene.run("backup --recipient KEY out/a").expect();
+    scene.run("backup --recipient KEY out/b").expect();
+    scene.server.execute(&["DELETE FROM vault"]);
+    keygen(scene.server.scratch(), "other");
+    scene.run("restore out/a").fails(2, "out/a is encrypted. Name the file");
+    scene.run("restore out/a --identity other").fails(2, "encrypted to another key");
+    scene.run("restore out/a --identity missing").fails(8, "cannot read the keys");
+    scene.run("restore out/a --identity out/a.json").fails(2, "holds no secret key");
+    let good = scene.read("out/a");
+    let mut flipped = good.clone();
+    *flipped.last_mut().unwrap() ^= 1;
+    for bad in [&flipped[..], &good[..good.len() - 1], &good[..good.len() / 2], &good[..40]] {
+        fs::write(scene.at("bad"), bad).unwrap();
+        for line in ["restore bad", "restore --no-verify -", "boot bad", "diff bad live"] {
+            let ran = scene.call(&format!("{line} --identity key")).input(bad).run();
+            ran.fails(7, "is damaged or cut short");
+        }
+    }
+    fs::copy(scene.at("out/a"), scene.at("out/b")).unwrap();
+    for line in ["restore out/b", "query --in out/b VALUES(1)"] {
+        scene.run(&format!("{line} --identity key")).fails(7, "is not the file that out/b.json");
+    }
+    for line in ["script out/a", "import out/a vault"] {
+        scene.run(line).fails(7, "quorlite restore --identity");
+    }
+    for route in ["/db/load", "/boot"] {
+        let reply = scene.server.post_bytes(route, &good[..2000]);
+        assert!(reply.status() == 400 && holds(&reply.body, "the file is encrypted"), "{route}");
+    }
+    assert_eq!(scene.secrets(), 0);
+}
+
+#[test]
+fn a_killed_backup_leaves_no_clear_byte() {
+    let (home, stalled) = (tempfile::tempdir().unwrap(), Stalled::start());
+    let (out, tmp) = (home.path().join("out"), home.path().join("tmp"));
+    let left = tmp.join(".quorlite-clear-of-a-power-cut");
+    fs::create_dir_all(&left).and_then(|()| fs::create_dir(&out)).unwrap();
+    let public = keygen(home.path(), "key");
+    let mut client = command(home.path());
+    client.args(["-p", &stalled.port(), "backup", "--recipient", &public, "out/a"]);
+    let mut child = client.env("TMPDIR", &tmp).stdin(Stdio::null()).spawn().unwrap();
+    let until = |what: &str, is_so: &dyn Fn() -> bool| {
+        eventually(what, Duration::from_secs(50), || is_so().then_some(()));
+    };
+    let part = out.join(".a.part");
+    until("it writes", &|| part.metadata().is_ok_and(|found| found.len() > 100_000));
+    let folders = names(&tmp);
+    child.kill().and_then(|()| child.wait()).unwrap();
+    assert!(folders.len() == 1 && !left.exists(), "{folders:?}");
+    until("the clear copy goes", &|| names(&tmp).is_empty());
+    assert_eq!(names(&out), [".a.part"]);
+    assert!(!holds(&fs::read(part).unwrap(), "SQLite format"), "the part is in clear");
+}
