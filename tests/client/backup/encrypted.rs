@@ -4,11 +4,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::{Stalled, assert_described, fill, folder, names, sidecar, text};
+use crate::client::fake::{Fake, reply};
 use crate::client::program::{Call, Ran, command, quorlite, quorlite_alone};
 use crate::support::eventually;
 use crate::support::server::Server;
@@ -255,4 +257,21 @@ fn a_killed_backup_leaves_no_clear_byte() {
     until("the clear copy goes", &|| names(&tmp).is_empty());
     assert_eq!(names(&out), [".a.part"]);
     assert!(!holds(&fs::read(part).unwrap(), "SQLite format"), "the part is in clear");
+}
+
+#[test]
+fn a_broken_transfer_is_repeated_or_never_opens() {
+    let scene = Scene::new();
+    let copy = scene.server.get("/db/backup").body;
+    let whole = reply("200 OK", &[("Content-Length", &copy.len().to_string())], &copy);
+    let count = AtomicUsize::new(0);
+    let fake = Fake::start(move |_| match count.fetch_add(1, Ordering::Relaxed) {
+        1 => whole.clone(),
+        _ => whole[..whole.len() - 9].to_vec(),
+    });
+    let backup = format!("q backup -H {} --recipient $KEY", fake.address);
+    scene.shell(&format!("{backup} out/a; {backup} - > cut; [ $? = 3 ]"));
+    assert_described(&scene.at("out/a"), "the second attempt");
+    scene.run("restore --identity key out/a").expect();
+    scene.run("restore --identity key cut").fails(7, "cut short");
 }
