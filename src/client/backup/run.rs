@@ -273,13 +273,12 @@ impl Request<'_> {
     /// are. Such a copy is worth keeping, because it has all rows.
     fn verify(&self, part: &Part, order: &FileOrder) -> Result<Option<String>, Failure> {
         let bad = |text: String| Failure::new(Status::BadFile, text);
-        let (found, _scratch) = match part.sealer.as_ref().and_then(Sealer::clear_path) {
-            Some(clear) => (self.check_privately(clear, order), None),
-            None => {
-                let scratch = order.place.make_scratch()?;
-                let (path, folder) = (part.path(), scratch.path());
-                (inspect::check_leaving(path, folder, order.free_min, self.terminal), Some(scratch))
-            }
+        let scratch;
+        let found = if let Some(clear) = part.sealer.as_ref().and_then(Sealer::clear_path) {
+            self.check_privately(clear, order)
+        } else {
+            scratch = order.place.make_scratch()?;
+            inspect::check_leaving(part.path(), scratch.path(), order.free_min, self.terminal)
         };
         let found = found.map_err(|failure| match failure.status {
             Status::BadFile => bad(format!("the copy is bad: {failure}")),
