@@ -10,6 +10,7 @@ use super::moment::{Moment, Point};
 use super::reader::Archive;
 use super::rebuild::{Step, empty};
 use super::store::ArchiveError;
+use crate::encrypt::Identities;
 use crate::stop::Stop;
 
 /// Takes a sentence about a target that is passed over or chosen.
@@ -93,7 +94,8 @@ impl Archive {
     /// Opens the archive that a file of `-auto-backup` or `-auto-restore` names. Without a
     /// `timeline`, it takes the one that was being written at the `moment`.
     pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
-        let locations: Vec<_> = Location::read(file, &[])?.into_iter().map(|it| it.0).collect();
+        let locations: Vec<_> =
+            Location::read(file, &Identities::default())?.into_iter().map(|it| it.0).collect();
         let warn = &mut |text| log::warn!("{text}");
         Choice::open(&locations, timeline, &Stop::default(), warn)?.pick(moment, warn)
     }
@@ -106,11 +108,6 @@ impl Archive {
     /// Says which of several targets this is from. Empty if there is only one.
     pub(crate) fn origin(&self) -> String {
         if self.has_rivals { format!(" at {}", self.place()) } else { String::new() }
-    }
-
-    /// Whether it was opened with an identity.
-    pub(crate) fn has_keys(&self) -> bool {
-        !self.store.keys.identities.is_empty()
     }
 
     fn cluster(&self) -> Option<&str> {
@@ -134,7 +131,9 @@ impl Archive {
             };
             if *reached != point || spare.cluster() != self.cluster() {
                 let (place, timeline) = (spare.place(), spare.timeline());
-                warn(format!("{place} has the state after {reached}: get it with --timeline={timeline}"));
+                warn(format!(
+                    "{place} has the state after {reached}: get it with --timeline={timeline}"
+                ));
                 continue;
             }
             warn(format!("{why}; {} is tried instead", spare.place()));

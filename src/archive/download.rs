@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest as _, Sha256};
 
 use super::store::ArchiveError;
-use crate::encrypt::{Identities, OpenError};
 use crate::db::load::LoadError;
 use crate::db::upload::{Kind, Room, Upload};
+use crate::encrypt::{Identities, OpenError};
 use crate::hex;
 use crate::places::Reader;
 use crate::stats::{self, Stat};

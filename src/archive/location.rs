@@ -19,7 +19,9 @@ const TARGETS_MAX: usize = 8;
 pub(crate) struct Location {
     pub(crate) address: Address,
     /// They are read only when needed, so that a key can leave the machine after a restore.
-    pub(crate) identity_files: Vec<PathBuf>,
+    identity_files: Vec<PathBuf>,
+    /// If there are any, they replace those files.
+    given: Identities,
 }
 
 /// Parses a configuration, which is one target or a list of them.
@@ -42,20 +44,28 @@ pub(crate) fn parse_targets<T>(
 }
 
 impl Location {
-    /// Reads all targets of a file, each with its other fields. If `identity_files` are given,
-    /// they replace those that the file names.
+    pub(crate) fn new(address: Address) -> Self {
+        Self { address, identity_files: Vec::new(), given: Identities::default() }
+    }
+
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.given.is_empty() || !self.identity_files.is_empty()
+    }
+
+    /// Reads all targets of a file, each with its other fields. Keys that are `given` replace those
+    /// that the file names.
     pub(crate) fn read(
         file: &Path,
-        identity_files: &[PathBuf],
+        given: &Identities,
     ) -> Result<Vec<(Self, Fields)>, ArchiveError> {
         let one = |mut fields: Fields| {
             let mut location = Self::take(&mut fields)?;
-            if let Some(Ok(mut keys)) = fields.take("encrypt").map(|it| Fields::new("in encrypt", it)) {
+            if let Some(Ok(mut keys)) =
+                fields.take("encrypt").map(|it| Fields::new("in encrypt", it))
+            {
                 location.identity_files.extend(keys.text("identity_file")?.map(PathBuf::from));
             }
-            if !identity_files.is_empty() {
-                location.identity_files = identity_files.to_vec();
-            }
+            location.given = given.clone();
             Ok((location, fields))
         };
         let read = || {
@@ -72,11 +82,15 @@ impl Location {
     pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
         let address = Address::take(fields)?;
         let identity_files = fields.text("identity_file")?.map(PathBuf::from).into_iter().collect();
-        Ok(Self { address, identity_files })
+        Ok(Self { identity_files, ..Self::new(address) })
     }
 
     pub(crate) fn identities(&self) -> Result<Identities, KeyError> {
-        Identities::read(&self.identity_files)
+        if self.given.is_empty() {
+            Identities::read(&self.identity_files)
+        } else {
+            Ok(self.given.clone())
+        }
     }
 
     pub(crate) fn store(&self, stop: &Stop) -> Result<Store, ArchiveError> {

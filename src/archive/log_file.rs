@@ -201,7 +201,7 @@ mod tests {
         let written: Vec<Entry> = KINDS.into_iter().zip(1..).map(entry).collect();
         let mut content = Vec::new();
         written.iter().for_each(|entry| push(&mut content, entry));
-        let read = |content: &[u8]| entries(&zstd::bulk::compress(content, ZSTD_LEVEL).unwrap());
+        let read = |content: &[u8]| entries(&*zstd::bulk::compress(content, ZSTD_LEVEL).unwrap());
         assert_eq!(read(&content).as_ref(), Some(&written));
         for bit in 0..8 * content.len() {
             let mut changed = content.clone();

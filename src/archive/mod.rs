@@ -53,14 +53,14 @@ mod thread;
 mod writer;
 
 pub(crate) use choice::Choice;
-pub(crate) use expiry::prune;
-pub(crate) use location::{Location, parse_targets};
-pub(crate) use progress::Progress;
 pub use cluster::Peers;
 pub(crate) use cluster::{NotLeading, confirm_lead, is_on_duty};
+pub(crate) use expiry::prune;
 pub(crate) use index::{Base, stored_start};
+pub(crate) use location::{Location, parse_targets};
 pub(crate) use moment::TimeError;
 pub use moment::{Moment, Point, local_time, parse_time};
+pub(crate) use progress::Progress;
 pub use reader::Archive;
 pub use rebuild::Step;
 pub(crate) use settings::Settings;

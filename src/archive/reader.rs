@@ -9,9 +9,9 @@ use super::log_file::{Defect, command_of, time_of};
 use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveError, Flaw, Found, Store};
 use crate::command::history;
+use crate::os;
 use crate::stop::Stop;
 use crate::storage::Entry;
-use crate::os;
 
 /// An entry that is further ahead of this machine's clock was dated by a wrong clock.
 const SKEW_MAX_MS: i64 = 600_000;
@@ -39,7 +39,11 @@ impl Archive {
     }
 
     /// Opens the named timeline, or all that have a copy. There is at least one.
-    pub(crate) fn all(store: &Store, timeline: Option<&str>, stop: &Stop) -> Result<Vec<Self>, ArchiveError> {
+    pub(crate) fn all(
+        store: &Store,
+        timeline: Option<&str>,
+        stop: &Stop,
+    ) -> Result<Vec<Self>, ArchiveError> {
         let names = match timeline {
             Some(name) if is_name(name) => vec![name.to_owned()],
             Some(name) => return Err(ArchiveError::Usage(format!("{name} is no timeline's name"))),
@@ -89,17 +93,17 @@ impl Archive {
         Ok(all.pop().expect("a target has one"))
     }
 
-/// Lists the timelines, and says `why` the user must choose one.
-pub(super) fn ask_to_choose(all: &[Self], why: &str) -> Result<ArchiveError, ArchiveError> {
-    let mut lines = String::new();
-    for one in all {
-        let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
-        lines += &format!("\n  {}  from {from} to {to}", one.timeline());
+    /// Lists the timelines, and says `why` the user must choose one.
+    pub(super) fn ask_to_choose(all: &[Self], why: &str) -> Result<ArchiveError, ArchiveError> {
+        let mut lines = String::new();
+        for one in all {
+            let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
+            lines += &format!("\n  {}  from {from} to {to}", one.timeline());
+        }
+        Ok(ArchiveError::Usage(format!(
+            "several clusters have written here, {why}. Choose one with --timeline:{lines}"
+        )))
     }
-    Ok(ArchiveError::Usage(format!(
-        "several clusters have written here, {why}. Choose one with --timeline:{lines}"
-    )))
-}
 
     /// The name of the timeline. Together with an entry it identifies a state.
     pub fn timeline(&self) -> &str {

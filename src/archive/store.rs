@@ -8,7 +8,9 @@ use super::index::{Index, is_name};
 use super::log_file::{self, BYTES_MAX, Defect, Sealed, Summary};
 use crate::encrypt::{Keys, OpenError};
 use crate::fields::ConfigError;
-use crate::places::{self, Address, Content, Place, PlaceError, Purpose, Put, Reader, versions};
+use crate::places::{
+    self, Address, Content, LOG, Place, PlaceError, Purpose, Put, Reader, versions,
+};
 use crate::stop::Stop;
 use crate::storage::Entry;
 
@@ -100,7 +102,7 @@ impl Store {
     }
 
     pub(super) fn path(&self, name: &str) -> String {
-        format!("{}.log/{name}", self.place.name())
+        format!("{}{LOG}/{name}", self.place.name())
     }
 
     pub(super) fn body_path(&self, timeline: &str, entry: u64) -> String {
@@ -172,7 +174,9 @@ impl Store {
             }
             index = now;
         }
-        Err(ArchiveError::Target("the archive changes faster than it is read. Try again".to_owned()))
+        Err(ArchiveError::Target(
+            "the archive changes faster than it is read. Try again".to_owned(),
+        ))
     }
 
     /// Whether the target has exactly this index.

@@ -351,7 +351,8 @@ impl Archiver {
                 Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
                 Err(ArchiveError::Damaged(why)) => writer.note_proof(&pair[1], Proof::Failed(why)),
                 Err(why) if why.is_locked() => {
-                    let why = format!("{} or its log needs a key that identity_file lacks", pair[0].name);
+                    let why =
+                        format!("{} or its log needs a key that identity_file lacks", pair[0].name);
                     log::warn!("cannot prove the archive: {why}");
                     (unproven, self.locked) = (Some(why), Some(pair[1].name.clone()));
                 }
@@ -431,10 +432,25 @@ mod tests {
         let (data, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let node = Node::start(&test_settings(data.path())).unwrap();
         let sub = Fields::new("in sub", json!({ "dir": place.path(), "name": "b" })).unwrap();
-        let settings = Settings { every: Duration::ZERO, proves: false, expires: true, min_free: 0, address: crate::places::Address::new("file", sub), keys: crate::encrypt::Keys::default(), number: 0 };
+        let settings = Settings {
+            every: Duration::ZERO,
+            proves: false,
+            expires: true,
+            min_free: 0,
+            address: crate::places::Address::new("file", sub),
+            keys: crate::encrypt::Keys::default(),
+            number: 0,
+        };
         let status = SharedStatus::new(Some(settings.clone()));
-        let mut archiver =
-            Archiver::new(settings, &status, data.path(), &node.handle(), Arc::new(Alone), Progress::new(1)).unwrap();
+        let mut archiver = Archiver::new(
+            settings,
+            &status,
+            data.path(),
+            &node.handle(),
+            Arc::new(Alone),
+            Progress::new(1),
+        )
+        .unwrap();
         while !is_on_duty(&node.handle()) {
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -266,7 +266,8 @@ impl Writer {
     }
 
     fn put(&mut self, name: &str, bytes: &[u8], summary: &Summary) -> Result<(), WriteError> {
-        let stored = self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
+        let stored =
+            self.store.put_entries(name, &zstd::bulk::compress(bytes, ZSTD_LEVEL)?, summary);
         // The file may have arrived after all. Then its name cannot be used again.
         self.is_orphaned |= stored.is_err() && self.store.is_append_only;
         Ok(stored?)

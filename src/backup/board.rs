@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn ages_begin_where_they_were_learnt() {
-        let board = Board::new("x".to_owned(), "1m0s".to_owned(), None);
+        let board = TargetBoard { state: Arc::default(), archive: SharedStatus::default() };
         assert_eq!(board.verified_age(), None);
         assert_eq!(board.status()["last_upload_time"], NEVER);
         let now = i64::try_from(os::wall_clock().as_millis()).unwrap();

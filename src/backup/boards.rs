@@ -43,7 +43,9 @@ impl Board {
     /// The archives, those first that this node can best read.
     fn readable(&self) -> Vec<&TargetBoard> {
         let mut all: Vec<_> = self.archives().collect();
-        all.sort_by_cached_key(|it| it.archive(|log| (log.lacks_identity(), log.alarm().is_some())));
+        all.sort_by_cached_key(|it| {
+            it.archive(|log| (log.lacks_identity(), log.alarm().is_some()))
+        });
         all
     }
 
@@ -72,7 +74,11 @@ impl Board {
     }
 
     fn about(&self, target: &TargetBoard, text: &str) -> String {
-        if self.0.len() > 1 { format!("target {}: {text}", target.label()) } else { text.to_owned() }
+        if self.0.len() > 1 {
+            format!("target {}: {text}", target.label())
+        } else {
+            text.to_owned()
+        }
     }
 
     /// Brings [`Self::alarm`] up to date with the targets that answer quickly.
@@ -106,7 +112,9 @@ impl Board {
 
     /// The archive's names, help texts and values for `/metrics`.
     pub fn archive_gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let worst = |all: Vec<_>, next: Vec<_>| all.into_iter().zip(next).map(|(a, b)| Ord::max(a, b)).collect();
+        let worst = |all: Vec<_>, next: Vec<_>| {
+            all.into_iter().zip(next).map(|(a, b)| Ord::max(a, b)).collect()
+        };
         self.archives().map(|it| it.archive(|log| log.gauges())).reduce(worst).unwrap_or_default()
     }
 
@@ -153,7 +161,8 @@ impl Board {
         if let Some(asked) = self.archives().find(is_asked).or_else(slowest) {
             asked.archive(|log| log.tell_follower(answer));
         }
-        answer["needs_copy"] = json!(self.archives().any(|it| it.archive(|log| !log.can_restore(0))));
+        answer["needs_copy"] =
+            json!(self.archives().any(|it| it.archive(|log| !log.can_restore(0))));
         answer["settling"] = json!(self.archives().any(|it| it.archive(|log| log.is_draining)));
     }
 }

@@ -19,9 +19,9 @@ use super::schedule::Schedule;
 use super::target::{Context, Target};
 use crate::archive::{self, Store};
 use crate::encrypt::{Identities, Keys, Recipients};
-use crate::places::{Address, PlaceKind, Purpose};
 use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields};
+use crate::places::{Address, PlaceKind, Purpose};
 use crate::stop::Stop;
 use crate::{duration, text};
 
@@ -339,7 +339,6 @@ fn pack(fields: &mut Fields) -> Result<Pack, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stop::Stop;
 
     #[test]
     fn files_are_read_as_people_save_them() {
@@ -349,10 +348,9 @@ mod tests {
             "keep": "3", "sub": {"dir": "/backups", "name": "b"}}"#;
         let wide = std::iter::once(0xfeff).chain(json.encode_utf16()).flat_map(u16::to_le_bytes);
         let marked = [b"\xef\xbb\xbf", json.replace('\n', "\r\n").as_bytes()].concat();
-        let context = Context { folder: "/data".into(), stop: Stop::default() };
         for saved in [json.as_bytes().to_vec(), marked, wide.collect()] {
             std::fs::write(&path, saved).unwrap();
-            let (plan, target) = read(&path, &context).unwrap();
+            let (plan, target) = read(&path, Path::new("/data")).unwrap().remove(0);
             assert_eq!((plan.keep.unwrap().count, plan.timestamp), (3, true));
             assert_eq!(target.describe(), "dir:/backups, file:b");
         }
@@ -370,8 +368,8 @@ mod tests {
     }
 
     fn parse(text: &str) -> Result<(Plan, Target), ConfigError> {
-        let context = Context { folder: "/data".into(), stop: Stop::default() };
-        super::parse(text, &|name| (name == "BUCKET").then(|| "a \"b".to_owned()), &context)
+        let lookup = |name: &str| (name == "BUCKET").then(|| "a \"b".to_owned());
+        Ok(super::parse(text, &lookup, Path::new("/data"))?.remove(0))
     }
 
     #[test]

@@ -11,7 +11,11 @@ const RENEW_MS: i64 = 23 * 3_600_000;
 
 impl Runner {
     /// Whether the newest copy is current, still stored, and verified if the plan requires it.
-    pub(super) fn is_unchanged(&mut self, catalogue: &Catalogue, tag: &str) -> Result<bool, BackupError> {
+    pub(super) fn is_unchanged(
+        &mut self,
+        catalogue: &Catalogue,
+        tag: &str,
+    ) -> Result<bool, BackupError> {
         match catalogue.newest().filter(|newest| newest.tag == tag) {
             Some(newest) => self.is_good(newest),
             None => Ok(false),

@@ -59,15 +59,15 @@ use serde_json::{Value, json};
 
 pub use board::Gauges;
 pub use boards::Board;
-pub(crate) use prune::{Pruning, prune};
-pub(crate) use verify::{Verified, verify};
 pub use keeper::Keeper;
+pub(crate) use prune::{Pruning, prune};
 #[doc(hidden)]
 pub use released::{Source, Target, open_source, open_target};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
 pub use thread::Thread;
+pub(crate) use verify::{Verified, verify};
 
 pub use crate::archive::Peers;
 #[doc(hidden)]

@@ -55,6 +55,9 @@ impl Origin for Handle {
     }
 
     fn pin(&self, archive: Option<usize>) -> Result<Content, BackupError> {
-        archive.and_then(|archive| self.take_loaded_for(archive)).map_or_else(|| Self::pin(self), Ok).map_err(BackupError::Node)
+        archive
+            .and_then(|archive| self.take_loaded_for(archive))
+            .map_or_else(|| Self::pin(self), Ok)
+            .map_err(BackupError::Node)
     }
 }

@@ -45,7 +45,9 @@ pub(crate) fn prune(
     let has_log = fields.take("log").is_some();
     let keep = config::keep(&mut fields, has_log).map_err(unusable)?;
     if how.delay.is_some() && location.address.kind == "exec" {
-        return Err(unusable(ConfigError::rule("commands do not tell the times that --delay needs")));
+        return Err(unusable(ConfigError::rule(
+            "commands do not tell the times that --delay needs",
+        )));
     }
     let milliseconds = |delay: Duration| i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
     let as_of = how.delay.map(|delay| now().saturating_sub(milliseconds(delay)));
@@ -57,7 +59,9 @@ pub(crate) fn prune(
     let outdated = versions::outdated(&*place, as_of)?;
     let mut copies = match places::optional(place.read(&format!("{}{CATALOGUE}", place.name())))? {
         Some(bytes) => expired(&*place, &bytes, keep)?,
-        None if as_of.is_some() && versions::has_versions(&*place) => return Ok(Some(Pruned::default())),
+        None if as_of.is_some() && versions::has_versions(&*place) => {
+            return Ok(Some(Pruned::default()));
+        }
         None => return Err(refused(&*place, "it has no catalogue")),
     };
     let store = Store::new(&address, Keys::default(), &stop).map_err(unusable)?;

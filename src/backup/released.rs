@@ -15,13 +15,15 @@ type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), String>;
 
 /// Builds a target from the `type` and `sub` fields of a configuration.
 pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
-    let target = Fields::new("in sub", sub).and_then(|sub| target::Target::new(&Address::new(kind, sub), context));
+    let target = Fields::new("in sub", sub)
+        .and_then(|sub| target::Target::new(&Address::new(kind, sub), context));
     Ok(Box::new(Adapter(text(target)?)))
 }
 
 /// Builds a restore source from the `type` and `sub` fields of a configuration.
 pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
-    let open = |sub| Candidates::new(Location { address: Address::new(kind, sub), identity_files: Vec::new() }, SILENCE_MAX, &context.stop);
+    let open =
+        |sub| Candidates::new(Location::new(Address::new(kind, sub)), SILENCE_MAX, &context.stop);
     Ok(Box::new(Adapter(text(Fields::new("in sub", sub).and_then(open))?)))
 }
 

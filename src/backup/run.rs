@@ -237,7 +237,8 @@ impl Runner {
         catalogue: &mut Catalogue,
     ) -> Result<Entry, BackupError> {
         let (source, packed_bytes) = staged.source(self.plan.pack)?;
-        let (mut source, encrypted_to) = (self.plan.keys.protect(source)?, self.plan.keys.short_names());
+        let (mut source, encrypted_to) =
+            (self.plan.keys.protect(source)?, self.plan.keys.short_names());
         let stored_bytes = packed_bytes.filter(|_| encrypted_to.is_empty());
         self.check_room(catalogue, packed_bytes, staged.bytes)?;
         check_leads(&*self.origin, self.term)?;

@@ -9,7 +9,8 @@ use crate::archive::Peers;
 use crate::fields::ConfigError;
 use crate::places::memory::{Fact, Memory};
 use crate::places::{
-    self, Address, CATALOGUE, Content, Copy, MayReplace, Place, PlaceError, PlaceKind, Purpose, Put, Seen,
+    self, Address, CATALOGUE, Content, Copy, MayReplace, Place, PlaceError, PlaceKind, Purpose,
+    Put, Seen,
 };
 use crate::stop::Stop;
 
@@ -58,7 +59,8 @@ impl Target {
         let mut sub = address.sub.clone();
         let command = sub.take("command").unwrap_or_default();
         let place = address.open(Purpose::Backup(context.folder.clone()), &context.stop)?;
-        let key = format!("{} {command} {:?}", place.describe().replace("/,", ","), sub.take("endpoint"));
+        let key =
+            format!("{} {command} {:?}", place.describe().replace("/,", ","), sub.take("endpoint"));
         let home = match place.kind() {
             // Whoever prunes it must find the catalogue there.
             PlaceKind::Command if address.is_append_only => Home::Folder,

@@ -44,7 +44,8 @@ impl Thread {
     /// `is_hurried` says yes. It cancels the running backups to other targets.
     pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
         self.0.iter_mut().filter(|it| it.archiving.is_none()).for_each(Running::begin_stop);
-        let mut archives: Vec<_> = self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
+        let mut archives: Vec<_> =
+            self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // A supervisor may end the node while it waits for a target that is away.
         archives.sort_by_cached_key(|archive| archive.has_alarm());
@@ -98,7 +99,16 @@ impl Timed {
         let (board, began) = (runner.board.clone(), os::now());
         let now = now(began);
         let table = Timetable::new(runner.plan.due.clone(), now);
-        Self { board, heartbeat: None, runner, table, began, is_leading: false, zero: zero(now), taken: None }
+        Self {
+            board,
+            heartbeat: None,
+            runner,
+            table,
+            began,
+            is_leading: false,
+            zero: zero(now),
+            taken: None,
+        }
     }
 
     fn run(&mut self, sleeper: &Sleeper) {

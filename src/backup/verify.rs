@@ -37,7 +37,8 @@ pub(crate) fn verify(
     }
     let mut source = Candidates::new(location.clone(), SILENCE_MAX, &stop)
         .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))?;
-    let Candidate { name, taken_at, .. } = fetch::newest(&mut source, &scratch.join("copy"), &stop)?;
+    let Candidate { name, taken_at, .. } =
+        fetch::newest(&mut source, &scratch.join("copy"), &stop)?;
     Ok(Verified { copy: name, time: taken_at, end: None, proven_from: None })
 }
 
@@ -47,7 +48,9 @@ impl From<RestoreError> for ArchiveError {
         match error {
             RestoreError::Archive(error) => error,
             RestoreError::Unfit { place, unfit } => unfit.at(&place),
-            RestoreError::Config(_) | RestoreError::Key(_) | RestoreError::Time(_) => Self::Usage(text),
+            RestoreError::Config(_) | RestoreError::Key(_) | RestoreError::Time(_) => {
+                Self::Usage(text)
+            }
             RestoreError::Place(_) => Self::Target(text),
             RestoreError::Local(_) => Self::Local(text),
             _ => Self::Damaged(text),

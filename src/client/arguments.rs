@@ -9,7 +9,7 @@ use super::failure::STATUSES;
 use super::hashing::HashPassword;
 use super::history::History;
 use super::keygen::Keygen;
-use super::{backup, bench, connection, diff, node, restore, revert, sql};
+use super::{backup, bench, connection, diff, node, offsite, restore, revert, sql};
 use crate::manual;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORLITE_COMMIT"), ")");
@@ -84,6 +84,10 @@ pub(super) enum Command {
     Repair(node::Repair),
     /// Hash a password for the server's file of users
     HashPassword(HashPassword),
+    /// Prove that the scheduled backups at their targets can be restored
+    Verify(offsite::Verify),
+    /// Remove old scheduled backups from append-only targets
+    Prune(offsite::Prune),
     /// Make a key for encrypted backups
     Keygen(Keygen),
     /// Measure a server's speed

@@ -37,6 +37,7 @@
 //! | `local`      | a backup or the live database as a plain SQLite file            |
 //! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub |
 //! | `hashing`    | hash-password                                                   |
+//! | `offsite`    | verify, prune                                                   |
 //! | `keygen`     | keygen                                                          |
 //! | `bench`      | benchmarks                                                      |
 //! | `sidecar`    | the metadata file beside a backup                               |
@@ -57,6 +58,7 @@ mod keygen;
 mod local;
 mod manual;
 mod node;
+mod offsite;
 mod output;
 mod parts;
 mod past;
@@ -187,6 +189,8 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
         | Command::Undo(_)
         | Command::Revert(_)
         | Command::Diff(_)
+        | Command::Verify(_)
+        | Command::Prune(_)
         | Command::Status(_)
         | Command::Nodes(_)
         | Command::Ready(_)
@@ -217,6 +221,8 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Undo(asked) => asked.run(session),
         Command::Revert(asked) => asked.run(session),
         Command::Diff(asked) => asked.run(session),
+        Command::Verify(asked) => asked.run(session),
+        Command::Prune(asked) => asked.run(session),
         Command::Status(asked) => asked.run(session),
         Command::Nodes(asked) => asked.run(session),
         Command::Ready(asked) => asked.run(session),

@@ -13,7 +13,7 @@ use super::interrupt::Unfinished;
 use super::reindex::Broken;
 use super::session::Session;
 use super::terminal::{Terminal, warn};
-use super::{inspect, witness};
+use super::{inspect, private, witness};
 use crate::archive::{Archive, ArchiveError, Choice, Location, Moment, Point, Step};
 use crate::fields::Fields;
 use crate::os;
@@ -77,6 +77,9 @@ impl Origin {
     fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
         let targets = targets(self.from.as_deref(), session)?;
         let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
+        if locations.iter().any(Location::has_keys) {
+            private::enter()?;
+        }
         Ok(Choice::open(&locations, self.timeline.as_deref(), &Stop::default(), &mut warn)?)
     }
 
@@ -112,7 +115,11 @@ impl Origin {
         let left_out = before.map(|entry| changes_of(&state.archive, entry)).transpose()?;
         let left_out = left_out.unwrap_or_default();
         let end = if is_end { ", where the archive ends" } else { "" };
-        session.terminal.remark(format_args!("the state after {}{}{end}", state.point, state.archive.origin()));
+        session.terminal.remark(format_args!(
+            "the state after {}{}{end}",
+            state.point,
+            state.archive.origin()
+        ));
         name_shared(&left_out);
         state.unarchived = before.filter(|_| left_out.is_empty());
         Ok(state)
@@ -142,7 +149,7 @@ pub(super) fn targets(
     let file = file.ok_or_else(|| {
         Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
     })?;
-    Ok(Location::read(&file, session.identity_files())?)
+    Ok(Location::read(&file, session.identities()?)?)
 }
 
 /// The statements of one entry, as far as the archive has them.
@@ -248,7 +255,7 @@ impl State {
     /// cache, it also returns the temporary folder that holds the file. What needs a key is not
     /// cached, because it would stay there in clear.
     pub(super) fn cached(&self) -> Result<(PathBuf, Option<Unfinished>), Failure> {
-        let Some(folder) = cache().filter(|_| !self.archive.has_keys()) else {
+        let Some(folder) = cache().filter(|_| private::entered().is_none()) else {
             let (file, scratch) = self.build(&inspect::scratch_folder())?;
             return Ok((file, Some(scratch)));
         };

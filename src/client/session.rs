@@ -2,7 +2,6 @@
 
 use std::cell::OnceCell;
 use std::io::StdoutLock;
-use std::path::PathBuf;
 
 use super::connection::Client;
 use super::failure::Failure;
@@ -28,17 +27,12 @@ impl Session {
         Session { client, terminal, output, identities: OnceCell::new() }
     }
 
-    /// The files of `--identity`.
-    pub(super) fn identity_files(&self) -> &[PathBuf] {
-        &self.client.settings().identity_files
-    }
-
     /// The secret keys. They are read when first needed, and only once, as a file may be a pipe.
     pub(super) fn identities(&self) -> Result<&Identities, Failure> {
         if let Some(identities) = self.identities.get() {
             return Ok(identities);
         }
-        let identities = Identities::read(self.identity_files())?;
+        let identities = Identities::read(&self.client.settings().identity_files)?;
         Ok(self.identities.get_or_init(|| identities))
     }
 }

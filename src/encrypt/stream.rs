@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use super::keys::{Identities, Recipients};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
-const ARMOR: &[u8] = b"-----BEGIN AGE ";
+const ARMOR: &[u8] = b"-----BEGIN AGE ENCR";
 
 /// [`is_encrypted`] needs this much of a file.
 pub(crate) const START_BYTES: usize = MAGIC.len();
@@ -46,7 +46,7 @@ pub(crate) enum OpenError {
 impl OpenError {
     /// Whether an error of a decrypted stream means damage, and not a failure of its source.
     pub(crate) fn is_damage(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(|inner| inner.is::<Damage>())
+        error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<Damage>)
     }
 }
 
@@ -114,11 +114,13 @@ impl<R: Read> Read for Encrypted<R> {
 /// A stream whose first bytes were read, and put back.
 type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
 
+type Decrypted<R> = StreamReader<Marked<Peeked<BufReader<R>>>>;
+
 /// The clear content of a file.
 pub(crate) enum Opened<R> {
     Clear(Peeked<R>),
     /// `None` after damage, which the crate would report only once.
-    Encrypted(Option<Box<StreamReader<Marked<Peeked<BufReader<R>>>>>>),
+    Encrypted(Option<Box<Decrypted<R>>>),
 }
 
 impl Identities {
@@ -161,12 +163,6 @@ impl Identities {
             }
             _ => OpenError::Damaged,
         }
-    }
-}
-
-impl<R> Opened<R> {
-    pub(crate) const fn is_encrypted(&self) -> bool {
-        matches!(self, Self::Encrypted(_))
     }
 }
 

@@ -1,3 +1,5 @@
+//! Tests of keys and streams.
+
 use std::fs;
 use std::io::{self, Read};
 

@@ -27,7 +27,11 @@ impl Address {
         Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
     }
 
-    pub(crate) fn open(&self, purpose: Purpose, stop: &Stop) -> Result<Box<dyn Place>, ConfigError> {
+    pub(crate) fn open(
+        &self,
+        purpose: Purpose,
+        stop: &Stop,
+    ) -> Result<Box<dyn Place>, ConfigError> {
         let place = super::open(&self.kind, self.sub.clone(), purpose, stop)?;
         Ok(Box::new(Versioned::new(place, self.is_append_only, self.as_of)))
     }

@@ -33,7 +33,7 @@ pub(crate) use error::{PlaceError, optional};
 #[cfg(test)]
 pub(crate) use place::Metadata;
 pub(crate) use place::{
-    CATALOGUE, Content, Guarded, Listed, MayReplace, Place, PlaceKind, Purpose, Put, Reader,
+    CATALOGUE, Content, Guarded, LOG, Listed, MayReplace, Place, PlaceKind, Purpose, Put, Reader,
 };
 pub use place::{Copy, Seen};
 

@@ -9,6 +9,10 @@ use super::error::PlaceError;
 /// Appended to the configured name of copies to form the name of their catalogue.
 pub(crate) const CATALOGUE: &str = ".catalogue.json";
 
+/// Appended to it to form the folders of the log, and of the versions of lists.
+pub(crate) const LOG: &str = ".log";
+pub(crate) const VERSIONS: &str = ".versions";
+
 /// Named files. A name is relative to the folder of the copies.
 pub(crate) trait Place: Send + Sync {
     fn kind(&self) -> PlaceKind;

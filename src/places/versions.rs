@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::error::PlaceError;
-use super::place::{CATALOGUE, Content, Listed, Metadata, Place, PlaceKind, Put, Reader};
+use super::place::{
+    CATALOGUE, Content, LOG, Listed, Metadata, Place, PlaceKind, Put, Reader, VERSIONS,
+};
 
 pub(super) struct Versioned {
     place: Box<dyn Place>,
@@ -36,7 +38,7 @@ impl Versioned {
         let is_list = |name: &&str| *name == "timelines" || name.ends_with(".index");
         let list = match rest {
             CATALOGUE => "catalogue",
-            _ => rest.strip_prefix(".log/").filter(is_list)?,
+            _ => rest.strip_prefix(LOG)?.strip_prefix('/').filter(is_list)?,
         };
         Some(format!("{}{list}.", folder(&*self.place)))
     }
@@ -74,7 +76,7 @@ impl Versioned {
 }
 
 fn folder(place: &dyn Place) -> String {
-    format!("{}.versions/", place.name())
+    format!("{}{VERSIONS}/", place.name())
 }
 
 fn numbered(prefix: &str, number: u64) -> String {
@@ -106,7 +108,7 @@ pub(crate) fn outdated(place: &dyn Place, as_of: Option<i64>) -> Result<Vec<Stri
     for (list, mut versions) in lists {
         let plain = match list {
             "catalogue" => format!("{own}{CATALOGUE}"),
-            _ => format!("{own}.log/{list}"),
+            _ => format!("{own}{LOG}/{list}"),
         };
         if place.list(&plain)?.into_iter().flatten().any(|file| file.name == plain) {
             names.push(plain);

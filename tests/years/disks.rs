@@ -119,6 +119,11 @@ impl Place for Moody {
         self.place.read(name)
     }
 
+    fn list(&self, prefix: &str) -> Result<Option<Vec<crate::places::Listed>>, PlaceError> {
+        self.step(false)?;
+        self.place.list(prefix)
+    }
+
     fn put(&self, put: Put<'_>) -> Result<(), PlaceError> {
         self.step(true)?;
         let Put { name, content: content @ Content::Copy(..), source, may_replace } = put else {

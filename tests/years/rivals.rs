@@ -7,11 +7,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::archive::NotLeading;
+use crate::backup::board::TargetBoard;
 use crate::backup::catalogue::{Catalogue, Entry};
+use crate::backup::config;
 use crate::backup::error::BackupError;
 use crate::backup::origin::Origin;
 use crate::backup::run::Runner;
-use crate::backup::{Board, Context, Stop, config};
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
 use crate::raft::EntryId;
@@ -50,7 +51,7 @@ impl Origin for Overtaken {
         false
     }
 
-    fn pin(&self) -> Result<Content, BackupError> {
+    fn pin(&self, _archive: Option<usize>) -> Result<Content, BackupError> {
         let path = self.0.join("live");
         rusqlite::Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
@@ -69,10 +70,9 @@ fn runner(folder: &Path, timestamp: bool) -> Runner {
         "type": "file", "interval": "1h", "timestamp": timestamp, "min_free": 0,
         "sub": {"dir": folder, "name": "b"},
     });
-    let context = Context { folder: folder.to_owned(), stop: Stop::default() };
-    let (plan, target) = config::parse(&plan.to_string(), &|_| None, &context).unwrap();
-    let board = Board::new(target.describe(), plan.rhythm(), None);
-    Runner::new(plan, target, Box::new(Overtaken(folder.to_owned())), context, board)
+    let (plan, target) = config::parse(&plan.to_string(), &|_| None, folder).unwrap().remove(0);
+    let board = TargetBoard::new(target.describe(), &plan);
+    Runner::new(plan, target, Box::new(Overtaken(folder.to_owned())), board)
 }
 
 #[test]

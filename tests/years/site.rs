@@ -129,7 +129,7 @@ impl Origin for Machine {
         false
     }
 
-    fn pin(&self) -> Result<Content, BackupError> {
+    fn pin(&self, _archive: Option<usize>) -> Result<Content, BackupError> {
         let never = Duration::MAX;
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 };
         self.with(|site| {

@@ -11,12 +11,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::disks::{Disks, MEANWHILE, Mood, Moody, Shared};
 use super::site::{Machine, Saved, Site, version_in};
-use crate::backup::board::Board;
+use crate::backup::board::TargetBoard;
 use crate::backup::config;
 use crate::backup::restore::fetch::fetch;
 use crate::backup::restore::source::Candidates;
 use crate::backup::run::Runner;
-use crate::backup::target::Context;
 use crate::backup::thread::Timed;
 use crate::chance::Random;
 use crate::fields::Fields;
@@ -126,15 +125,15 @@ impl World {
     }
 
     /// Creates the initial state of this node's backup thread.
-    fn start(&self, node: usize) -> (Timed, Board) {
-        let context = Context { folder: self.data(), stop: Stop::default() };
-        let (plan, mut target) =
-            config::parse(&self.plan, &|_| None, &context).expect("the configuration is good");
+    fn start(&self, node: usize) -> (Timed, TargetBoard) {
+        let (plan, mut target) = config::parse(&self.plan, &|_| None, &self.data())
+            .expect("the configuration is good")
+            .remove(0);
         target.place = Box::new(Moody { place: target.place, shared: Arc::clone(&self.shared) });
-        let board = Board::new(target.describe(), plan.rhythm(), None);
+        let board = TargetBoard::new(target.describe(), &plan);
         drop(target.place.probe());
         let origin = Box::new(Machine { number: node, site: Arc::clone(&self.site) });
-        let runner = Runner::new(plan, target, origin, context, board.clone());
+        let runner = Runner::new(plan, target, origin, board.clone());
         (Timed::new(runner), board)
     }
 
@@ -355,7 +354,7 @@ impl World {
     }
 
     /// Asserts that the reported backup age is not too low, allowing for a clock that is behind.
-    fn check_age(&mut self, board: &Board) {
+    fn check_age(&mut self, board: &TargetBoard) {
         let (Some(age), Some(disk)) = (board.verified_age(), self.disks.mounted) else { return };
         let cluster = os::lock(&self.site).cluster.clone();
         let own = self.records[disk].iter().rfind(|record| record.cluster == cluster);
@@ -392,11 +391,16 @@ impl World {
         self.tell_time();
         let sub = json!({ "dir": self.disks.place(), "name": NAME });
         let stop = Stop::default();
-        let source = Fields::new("in sub", sub)
-            .and_then(|sub| Candidates::new("file", sub, Duration::MAX, &stop));
-        let mut source = source.expect("the configuration is good");
+        let source = Fields::new("in sub", sub).and_then(|sub| {
+            Candidates::new(
+                crate::archive::Location::new(crate::places::Address::new("file", sub)),
+                Duration::MAX,
+                &stop,
+            )
+        });
+        let source = source.expect("the configuration is good");
         let path = self.disks.data("restored");
-        fetch(&mut source, &path, &stop).map(|_| path).map_err(|error| error.to_string())
+        fetch(vec![source], &path, &stop).map(|_| path).map_err(|error| error.to_string())
     }
 
     fn check_restore(&mut self) {

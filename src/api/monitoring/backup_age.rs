@@ -85,7 +85,8 @@ impl Api {
         {
             return (age.clone().map(|age| age + since.elapsed()), stalest.clone());
         }
-        let age = self.ask_leader(&question).map_or_else(|why| (Err(why), None), |it| age_in(&it, label));
+        let age =
+            self.ask_leader(&question).map_or_else(|why| (Err(why), None), |it| age_in(&it, label));
         *last = Some((Instant::now(), label.map(str::to_owned), age.clone()));
         age
     }
@@ -107,7 +108,9 @@ fn age_in(report: &Value, label: Option<&str>) -> Age {
     let refusal = match (report["alarm"].as_str(), label) {
         (Some(alarm), _) => NoRecentBackup::Alarm(alarm.to_owned()),
         _ if report["configured"] != true => NoRecentBackup::NotConfigured,
-        (_, Some(label)) if report["has_target"] != true => NoRecentBackup::NoTarget(label.to_owned()),
+        (_, Some(label)) if report["has_target"] != true => {
+            NoRecentBackup::NoTarget(label.to_owned())
+        }
         _ => {
             let age = report["verified_age_ms"].as_u64().map(Duration::from_millis);
             let stalest = report["stalest"].as_str().map(str::to_owned);

@@ -109,7 +109,9 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> bool {
         return false;
     }
     report.push("[+]db ok".to_owned());
-    if let Some(age_max) = params.backup_max_age.or(params.backup_target.as_ref().map(|_| Duration::MAX)) {
+    if let Some(age_max) =
+        params.backup_max_age.or(params.backup_target.as_ref().map(|_| Duration::MAX))
+    {
         if let Err(why) = api.check_backup_age(age_max, params.backup_target.as_deref()) {
             report.push(format!("[+]backup not ok: {why}"));
             return false;

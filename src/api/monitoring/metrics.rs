@@ -127,7 +127,11 @@ pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Rep
     }
     for (name, help, values) in api.settings.backups.iter().flat_map(Board::labelled) {
         text += &format!("# HELP quorlite_{name} {help}\n# TYPE quorlite_{name} gauge\n");
-        text.extend(values.iter().map(|(label, it)| format!("quorlite_{name}{{target=\"{label}\"}} {it}\n")));
+        text.extend(
+            values
+                .iter()
+                .map(|(label, it)| format!("quorlite_{name}{{target=\"{label}\"}} {it}\n")),
+        );
     }
     reply::bytes(text.into_bytes())
 }

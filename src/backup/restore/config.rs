@@ -9,8 +9,8 @@ use super::source::Candidates;
 use crate::archive::{Location, Moment, Store, TimeError};
 use crate::backup::config::{self, FileError};
 use crate::encrypt::Keys;
-use crate::fields::{ConfigError, Fields};
 use crate::fields::expand::Lookup;
+use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
 
 /// Default idle timeout of a source.
@@ -86,7 +86,9 @@ impl Target {
         let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
         let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
         let moment = match (fields.text("at")?, fields.count("before")?) {
-            (Some(_), Some(_)) => return Err(ConfigError::rule("at and before exclude each other")),
+            (Some(_), Some(_)) => {
+                return Err(ConfigError::rule("at and before exclude each other"));
+            }
             (at, before) => at.map(Asked::At).or(before.map(Asked::Before)),
         };
         let timeline = if moment.is_some() { fields.text("timeline")? } else { None };

@@ -36,7 +36,8 @@ pub(in crate::backup) fn fetch(
         if why.is_about_key() {
             return Err(why);
         }
-        let fault = if let RestoreError::Unfit { unfit, .. } = &why { Some(unfit.fault) } else { None };
+        let fault =
+            if let RestoreError::Unfit { unfit, .. } = &why { Some(unfit.fault) } else { None };
         if !fault.is_some_and(|fault| source.pass_over(fault == Fault::Reading)) {
             sources.remove(at);
         }

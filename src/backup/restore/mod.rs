@@ -171,7 +171,10 @@ impl Restore {
         let archive = Choice::open(locations, timeline, stop, warn)?.pick(moment, warn)?;
         let (point, _) = archive.locate(moment)?;
         archive.others().into_iter().for_each(&mut *warn);
-        log::info!("auto-restore: building the state after {point} from the archive{}", archive.origin());
+        log::info!(
+            "auto-restore: building the state after {point} from the archive{}",
+            archive.origin()
+        );
         let scratch = self.folder.join(SCRATCH);
         sweep(&scratch).and_then(|()| durable::create_folder(&scratch))?;
         let tell = &mut |step| match step {

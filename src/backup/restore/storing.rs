@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::{Restore, USED};
 use crate::archive::Location;
+use crate::encrypt::Identities;
 use crate::fields::Fields;
 use crate::places::command;
 
@@ -47,6 +48,6 @@ fn commands_in(file: &Path) -> Vec<(Vec<String>, bool)> {
     let command = |mut sub: Fields| {
         Some((command::parse("command", sub.take("command")).ok()??, sub.take("fetch").is_some()))
     };
-    let targets = Location::read(file, &[]).unwrap_or_default();
+    let targets = Location::read(file, &Identities::default()).unwrap_or_default();
     targets.into_iter().filter_map(|(target, _)| command(target.address.sub)).collect()
 }

@@ -200,7 +200,9 @@ impl Writer {
                 let connection = snapshot::connect(&self.machine.readers().path());
                 match connection.and_then(|connection| self.machine.pin(connection)) {
                     Ok(snapshot) => unarchived.set_loaded(archive, snapshot),
-                    Err(fault) => log::warn!("cannot pin the loaded database for a backup: {fault}"),
+                    Err(fault) => {
+                        log::warn!("cannot pin the loaded database for a backup: {fault}")
+                    }
                 }
             }
         }

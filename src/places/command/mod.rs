@@ -24,7 +24,9 @@ use serde_json::Value;
 pub(crate) use self::program::CommandError;
 use self::program::{Cause, Program, Variables};
 use super::error::{PlaceError, optional};
-use super::place::{Content, Guarded, Listed, Metadata, Place, PlaceKind, Purpose, Put, Reader};
+use super::place::{
+    Content, Guarded, LOG, Listed, Metadata, Place, PlaceKind, Purpose, Put, Reader, VERSIONS,
+};
 use crate::fields::{ConfigError, Fields};
 use crate::stop::Stop;
 
@@ -32,7 +34,7 @@ use crate::stop::Stop;
 const NAME_DEFAULT: &str = "quorlite.sqlite";
 
 /// Appended to the name of copies, these are the subfolders whose files get flat names.
-const SUBFOLDERS: [&str; 2] = [".log", ".versions"];
+const SUBFOLDERS: [&str; 2] = [LOG, VERSIONS];
 
 /// Default time that a command may stall. A hung command must not block all later backups.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);

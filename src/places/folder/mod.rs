@@ -26,6 +26,7 @@ use self::disk::Disk;
 use super::error::{PlaceError, optional};
 use super::place::{
     CATALOGUE, Content, Copy, MayReplace, Metadata, Place, PlaceKind, Purpose, Put, Reader, Seen,
+    VERSIONS,
 };
 use super::{Listed, throttle};
 use crate::fields::{ConfigError, Fields};
@@ -43,9 +44,6 @@ const PROBE: &str = "touch";
 
 /// rqlite's name for the file that describes the newest copy.
 const METADATA: &str = "METADATA.json";
-
-/// Appended to the name of copies to form the subfolder of an append-only target.
-const VERSIONS: &str = ".versions";
 
 /// Permissions of copies, which are as sensitive as the database.
 const MODE: u32 = 0o600;

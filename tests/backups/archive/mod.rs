@@ -1,6 +1,8 @@
 //! The archive: every moment can be restored, and damage never yields a wrong state.
 
 mod damage;
+#[cfg(test)]
+mod encrypted;
 mod exact;
 mod groups;
 #[cfg(test)]
@@ -8,6 +10,8 @@ mod histories;
 mod indexes;
 mod lives;
 mod moments;
+#[cfg(test)]
+mod offsite;
 #[cfg(test)]
 mod outages;
 mod revert;

@@ -1,0 +1,246 @@
+//! Several targets, targets that are append-only, and what the log costs there.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::encrypted::{files_in, keygen, with};
+use super::{
+    after, applied, archiving, await_archived, await_copy, client, commands, contents, fields,
+    log_files, restored,
+};
+use crate::backups::shelf::{Shelf, WAIT_MAX, status};
+use crate::support::eventually;
+use crate::support::server::{Options, Server};
+
+fn json_in(path: &str) -> Value {
+    serde_json::from_slice(&fs::read(path).expect("it is there")).expect("it is JSON")
+}
+
+/// Joins configurations to a list, which becomes the file of the `home` shelf.
+fn list(home: &Shelf, configs: [String; 2]) -> String {
+    let path = home.beside("backup.json");
+    fs::write(&path, json!(configs.map(|it| json_in(&it))).to_string()).expect("it is written");
+    path.display().to_string()
+}
+
+fn await_target(server: &Server, label: &str) {
+    let entry = applied(server);
+    eventually("the target has everything", WAIT_MAX, || {
+        let log = status(server)["targets"][label]["log"].take();
+        let has_all = log["last_entry"].as_u64() >= Some(entry) && log["last_copy_entry"].is_u64();
+        (has_all && log["alarm"].is_null()).then_some(())
+    });
+}
+
+/// Writes a row, and waits until it is sent, so that it gets a file of its own.
+fn write(server: &Server) -> u64 {
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    await_archived(server)
+}
+
+#[test]
+fn an_entry_is_sent_twice_at_most_and_the_files_stay_few() {
+    let shelf = Shelf::new();
+    let mut sub = commands(&shelf);
+    let counting = sub["command"].as_str().unwrap().replace("cat >", "echo $f >> ../sent && cat >");
+    (sub["command"], sub["name"]) = (json!(counting), json!("b"));
+    let server = archiving(&shelf.exec_config(&sub, &with(&json!({ "log": "10ms" }))));
+    let states: Vec<_> = (0..140).map(|_| (write(&server), contents(&server))).collect();
+    let sent = fs::read_to_string(shelf.beside("sent")).unwrap();
+    let mut sent: Vec<&str> = sent.lines().filter(|name| name.starts_with("b.log.0000")).collect();
+    let (count, merged) = (sent.len(), sent.iter().filter(|name| name.contains("-m-")).count());
+    sent.sort_unstable();
+    sent.dedup();
+    assert_eq!((sent.len(), merged), (count, 2), "no file is replaced");
+    let left = shelf.names().iter().filter(|name| name.starts_with("b.log.0000")).count();
+    assert_eq!(left, count - 128);
+    for (entry, state) in states.into_iter().step_by(31) {
+        assert_eq!(after(&shelf, entry), Ok(state));
+    }
+}
+
+#[test]
+fn a_reader_finds_the_pieces_that_were_merged_after_it_began() {
+    let shelf = Shelf::new();
+    let config = shelf.config(&with(&json!({ "log": "10ms" })));
+    let server = archiving(&config);
+    let (entry, state) = (write(&server), contents(&server));
+    let moment = quorlite::backup::Moment::Latest;
+    let archive = quorlite::backup::Archive::open(Path::new(&config), None, moment).unwrap();
+    let piece = log_files(&shelf).pop().unwrap();
+    while piece.exists() {
+        write(&server);
+    }
+    fs::create_dir(shelf.beside("scratch")).unwrap();
+    let built = archive.rebuild(entry, &shelf.beside("scratch"), &mut drop).unwrap();
+    assert_eq!(crate::support::database::contents(&built), state);
+}
+
+#[test]
+fn a_target_that_is_away_holds_up_neither_the_other_nor_a_restore() {
+    let (usb, vault) = (Shelf::new(), Shelf::new());
+    let (public, key) = keygen(&usb, "key");
+    let secret = with(&json!({ "label": "vault", "encrypt": { "recipients": [public] } }));
+    let config = list(&usb, [usb.config(&with(&json!({ "label": "usb" }))), vault.config(&secret)]);
+    let server = archiving(&config);
+    ["usb", "vault"].iter().for_each(|label| await_target(&server, label));
+    fs::rename(usb.folder(), usb.beside("away")).unwrap();
+    // A load cuts the log, which the first target still needs.
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    let (missed, missed_state) = (applied(&server), contents(&server));
+    assert_eq!(server.post_bytes("/db/load", &server.get("/db/backup").body).status(), 200);
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    eventually("a copy after the load", WAIT_MAX, || {
+        let log = status(&server)["targets"]["vault"]["log"].take();
+        (log["last_copy_entry"].as_u64() > Some(missed)).then_some(())
+    });
+    await_target(&server, "vault");
+    eventually("an alarm", WAIT_MAX, || status(&server)["alarm"].as_str().map(drop));
+    let probe = |more: &str| server.get(&format!("/readyz?backup_max_age=1h{more}"));
+    assert!(probe("").text().contains("target usb"));
+    let statuses = ["", "&backup_target=vault", "&backup_target=no"].map(|it| probe(it).status());
+    assert_eq!(statuses, [503, 200, 503]);
+    let metrics = server.get("/metrics").text();
+    assert!(
+        metrics.contains("alarm{target=\"usb\"} 1")
+            && metrics.contains("alarm{target=\"vault\"} 0")
+    );
+    assert_eq!(restored(&usb, &["--at", "latest", "--identity", &key]), Ok(contents(&server)));
+    let (code, said, warned) = client(&usb, &["verify", "--identity", &key]);
+    assert!(
+        code == 3 && said.contains("target vault") && warned.contains("target usb"),
+        "{warned}"
+    );
+
+    fs::rename(usb.beside("away"), usb.folder()).unwrap();
+    await_target(&server, "usb");
+    let (before, file) = ((missed + 1).to_string(), usb.beside("out.db").display().to_string());
+    let (code, _, said) = client(&usb, &["restore", "--before", &before, "-o", &file]);
+    assert!(code == 0 && said.contains(&usb.folder().display().to_string()), "{said}");
+    // The other target stands in for copies that are all damaged.
+    for name in usb.copies().iter().filter(|name| name.ends_with("_b.gz")) {
+        fs::write(usb.folder().join(name), "damaged").unwrap();
+    }
+    assert_eq!(restored(&usb, &["--before", &before, "--identity", &key]), Ok(missed_state));
+}
+
+#[test]
+fn a_new_node_takes_the_newest_sound_copy_of_all_targets() {
+    let (slow, quick) = (Shelf::new(), Shelf::new());
+    let each = json!({ "timestamp": true });
+    let config = list(&slow, [slow.config(&each), quick.config(&each)]);
+    let mut server = Options::default().flags(&["-auto-backup", &config]).start();
+    let await_copied = |server: &Server, label: &str| {
+        let entry = applied(server).to_string();
+        let has_it = || (status(server)["targets"][label]["last_index"] == entry).then_some(());
+        eventually("a copy", WAIT_MAX, has_it);
+    };
+    server.execute(&["CREATE TABLE t (v)"]);
+    ["1", "2"].iter().for_each(|label| await_copied(&server, label));
+    let old = contents(&server);
+    fs::rename(slow.folder(), slow.beside("away")).unwrap();
+    server.execute(&["INSERT INTO t VALUES(1)"]);
+    await_copied(&server, "2");
+    let new = contents(&server);
+    server.terminate(Signal::TERM);
+    fs::rename(slow.beside("away"), slow.folder()).unwrap();
+    let source =
+        |it: &Shelf| json!({ "type": "file", "sub": { "dir": it.folder(), "name": "b.gz" } });
+    let file = slow.beside("restore.json").display().to_string();
+    fs::write(&file, json!([source(&slow), source(&quick)]).to_string()).unwrap();
+    let fresh = Options::default().flags(&["-auto-restore", &file]).start();
+    assert_eq!(contents(&fresh), new);
+    assert!(fresh.log().contains(&format!("fetched from {}", quick.folder().display())));
+    quick.copies().iter().for_each(|name| fs::write(quick.folder().join(name), "bad").unwrap());
+    assert_eq!(contents(&Options::default().flags(&["-auto-restore", &file]).start()), old);
+}
+
+#[test]
+fn each_of_two_commands_keeps_its_own_copies() {
+    let shelves = [Shelf::new(), Shelf::new()];
+    let config = |shelf: &Shelf, keep| {
+        shelf.exec_config(&commands(shelf), &json!({ "timestamp": true, "keep": keep }))
+    };
+    let config = list(&shelves[0], [config(&shelves[0], 2), config(&shelves[1], 3)]);
+    let mut server = Options::default().flags(&["-auto-backup", &config]).start();
+    for _ in 0..5 {
+        server.execute(&["CREATE TABLE IF NOT EXISTS t (v)", "INSERT INTO t VALUES(random())"]);
+        let entry = applied(&server).to_string();
+        eventually("both copies", WAIT_MAX, || {
+            let all = status(&server)["targets"].take();
+            let is_done = |it: &Value| it["last_index"] == entry && it["running_since"].is_null();
+            (is_done(&all["1"]) && is_done(&all["2"])).then_some(())
+        });
+        server.restart();
+    }
+    assert_eq!(shelves.map(|shelf| shelf.copies().len()), [2, 3]);
+}
+
+#[test]
+fn an_append_only_target_only_grows_until_it_is_pruned() {
+    let shelf = Shelf::new();
+    let mut server = archiving(&shelf.config(&fields()));
+    write(&server);
+    shelf.config(&with(&json!({ "append_only": true, "keep": 2, "interval": "150ms" })));
+    server.restart();
+    let (mut seen, mut states) = (BTreeMap::new(), Vec::new());
+    for round in 0..5 {
+        states.push((write(&server), contents(&server)));
+        await_copy(&server, states[round].0);
+        server.terminate(Signal::TERM);
+        let files = files_in(&shelf.folder()).into_iter();
+        let now: BTreeMap<_, _> =
+            files.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
+        assert!(
+            seen.iter().all(|(path, bytes)| now.get(path) == Some(bytes)),
+            "a file has changed"
+        );
+        seen = now;
+        server.start();
+    }
+    assert_eq!(after(&shelf, states[0].0), Ok(states[0].1.clone()));
+    let copies = || shelf.copies().iter().filter(|name| name.ends_with("_b.gz")).count();
+    for words in [&["prune", "--dry-run"][..], &["prune", "--delay", "24h"]] {
+        assert_eq!(client(&shelf, words).0, 0);
+        assert!(seen.keys().all(|path| path.exists()), "{words:?}");
+    }
+    let (code, said, warned) = client(&shelf, &["prune"]);
+    assert_eq!((code, copies()), (0, 2), "{said}{warned}");
+    assert!(!shelf.folder().join("b.gz.catalogue.json").exists());
+    assert!(files_in(&shelf.folder()).len() < seen.len() / 2);
+    eventually("the leader misses them", WAIT_MAX, || (status(&server)["kept"] == 2).then_some(()));
+    states.push((write(&server), contents(&server)));
+    for (entry, state) in states.split_off(3) {
+        assert_eq!(after(&shelf, entry), Ok(state));
+    }
+    assert_eq!(after(&shelf, states[0].0).unwrap_err().0, 2);
+    assert_eq!(client(&shelf, &["verify"]).0, 0);
+    assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 200);
+}
+
+#[test]
+fn the_heartbeat_follows_good_backups_only() {
+    let (shelf, monitor) = (Shelf::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let url = format!("http://{}/ping/token", monitor.local_addr().unwrap());
+    let sub = json!({ "command": format!("cat > /dev/null; [ -e {} ]", shelf.beside("works").display()) });
+    let config = shelf.exec_config(&sub, &json!({ "heartbeat": url }));
+    let server = Options::default().flags(&["-auto-backup", &config]).start();
+    server.execute(&["CREATE TABLE t (v)"]);
+    eventually("failures", WAIT_MAX, || {
+        (status(&server)["failures"].as_u64() > Some(2)).then_some(())
+    });
+    monitor.set_nonblocking(true).unwrap();
+    assert!(monitor.accept().is_err());
+    fs::write(shelf.beside("works"), "").unwrap();
+    let (mut call, _) = eventually("a call", WAIT_MAX, || monitor.accept().ok());
+    let first = BufReader::new(&call).lines().next().unwrap().unwrap();
+    assert_eq!(first, "GET /ping/token HTTP/1.1");
+    call.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").unwrap();
+    assert!(!(status(&server).to_string() + &server.log()).contains("token"));
+}
