@@ -220,8 +220,8 @@ impl Archive {
         let (mut low, mut high) = (0, self.index.file_count());
         while high - low > 1 {
             let middle = low.midpoint(high);
-            match self.store.entries(&self.index, middle)? {
-                Ok(entries) if entries[0].id.index <= entry + 1 => low = middle,
+            match self.store.summary(&self.index, middle)? {
+                Ok(file) if file.first <= entry + 1 => low = middle,
                 // An unreadable file counts as too late. The cursor then starts earlier than it
                 // must, and skips the entries up to `entry`.
                 Ok(_) | Err(_) => high = middle,
@@ -250,8 +250,8 @@ impl Archive {
             && end - low > 1
         {
             let middle = low.midpoint(end);
-            match self.store.entries(&self.index, middle)? {
-                Ok(entries) if entries[0].id.index > last => end = middle,
+            match self.store.summary(&self.index, middle)? {
+                Ok(file) if file.first > last => end = middle,
                 // An unreadable file counts as early enough. The loop below then starts later than
                 // it must, and skips the entries after `last`.
                 Ok(_) | Err(_) => low = middle,
@@ -291,7 +291,10 @@ impl Archive {
     pub(super) fn last_time(&self) -> Result<i64, ArchiveError> {
         let copied = self.index.bases.last().map_or(0, |base| base.time);
         for position in (0..self.index.file_count()).rev() {
-            let entries = self.store.entries(&self.index, position)?.unwrap_or_default();
+            let entries = match self.store.entries(&self.index, position) {
+                Err(why) if why.is_locked() => break,
+                found => found?.unwrap_or_default(),
+            };
             if let Some(time) = entries.iter().rev().find_map(time_of) {
                 return Ok(time.max(copied));
             }
@@ -334,7 +337,16 @@ impl Cursor<'_> {
                 return Err(ArchiveError::Local("the node is stopping".to_owned()));
             }
             self.position += 1;
-            match store.entries(index, self.position - 1)? {
+            let is_behind = || {
+                let file = store.summary(index, self.position - 1);
+                matches!(file, Ok(Ok(file)) if file.last <= self.last)
+            };
+            let found = match store.entries(index, self.position - 1) {
+                // The files before a change of keys must not be needed for the states after it.
+                Err(why) if why.is_locked() && is_behind() => continue,
+                found => found?,
+            };
+            match found {
                 Err(why) => self.flaw = self.flaw.take().or(Some(why)),
                 Ok(entries) if entries[0].id.index > self.last + 1 => {
                     return Ok(Some(Err(self.why_missing())));

@@ -87,8 +87,8 @@ impl Archive {
     /// The last entry of the log files.
     fn archived(&self) -> Result<u64, ArchiveError> {
         let Some(position) = self.index.file_count().checked_sub(1) else { return Ok(0) };
-        let entries = self.store.entries(&self.index, position)?.map_err(Flaw::fatal)?;
-        Ok(entries.last().map_or(0, |entry| entry.id.index))
+        // A piece may have been merged meanwhile. Damage has been found by now.
+        Ok(self.store.summary(&self.index, position)?.map_or(u64::MAX, |file| file.last))
     }
 
     /// Checks that the copy `old` and the log give the pages of the copy `new`.

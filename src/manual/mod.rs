@@ -35,6 +35,7 @@ pub static PAGES: &[Page] = &[
     page!("backups", "Backup and restore, manual and scheduled"),
     page!("archive", "Going back in time: history, restore to any moment"),
     page!("compare", "Query and compare backups, get a table back, undo a restore"),
+    page!("offsite", "Encrypted backups, several targets, append-only buckets"),
     page!("deltas", "Slow links: transfer only what changed, resume a download"),
     page!("cdc", "Change data capture: send every changed row to an endpoint"),
     page!("extensions", "Loading SQLite extensions"),

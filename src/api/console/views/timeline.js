@@ -28,7 +28,8 @@ import { undoControl } from "../undo.js";
  * @typedef {{ entry: number, unix_ms: number }} Point
  * @typedef {{ sql: string, parameters: string, user?: string, rows: number | null }} Statement
  * @typedef {Point & Statement & { failed: boolean, rolled_back?: boolean }} Change
- * @typedef {{ changes: Change[], next: number | null, gaps: string[], oldest: Point }} Page
+ * @typedef {{ why: string } | null} Locked
+ * @typedef {{ changes: Change[], next: number | null, gaps: string[], oldest: Point, locked?: Locked }} Page
  * @typedef {Point & import("../comparison.js").Description & { tag: string }} State
  * @typedef {(query: string, title: string, sql?: string) => Promise<void>} Open
  */
@@ -101,7 +102,8 @@ function list(place, grep, index, open) {
     async () => {
       /** @type {Page} */
       const page = await json(`db/archive?index=${index}&grep=${encodeURIComponent(grep)}`);
-      const { changes, next, gaps, oldest } = page;
+      const { changes, next, oldest, locked } = page;
+      const gaps = page.gaps.concat(locked?.why ?? []);
       const older = stack();
       if (next) fill(older, row(button("Older changes", () => list(older, grep, next, open))));
       else
