@@ -155,10 +155,12 @@ pub(super) fn targets(
 /// The statements of one entry, as far as the archive has them.
 fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<Value>, ArchiveError> {
     let mut changes = Vec::new();
-    archive.history_from(Some(entry), &mut |change| {
+    let read = archive.history_from(Some(entry), &mut |change| {
         let own = change.ok().filter(|change| change["entry"] == entry);
         own.map(|change| changes.push(change)).is_some()
-    })?;
+    });
+    // The entry may be the first under a newer key. The state before it does not need that key.
+    read.or_else(|why| if why.is_locked() { Ok(()) } else { Err(why) })?;
     Ok(changes)
 }
 
