@@ -31,16 +31,17 @@ impl Choice {
         warn: Tell<'_>,
     ) -> Result<Self, ArchiveError> {
         let (mut targets, mut failures) = (Vec::new(), Vec::new());
-        for (number, location) in (1..).zip(locations) {
+        let has_log = locations.iter().any(|location| !location.lacks_log);
+        for location in locations.iter().filter(|location| !(has_log && location.lacks_log)) {
             match location.store(stop).and_then(|store| Archive::all(&store, timeline, stop)) {
                 Ok(all) => targets.push(all),
-                Err(why) => failures.push((number, why)),
+                Err(why) => failures.push((&location.label, why)),
             }
         }
         let last = failures.pop_if(|_| targets.is_empty());
         // A timeline is at one target only.
-        for (number, why) in failures.iter().filter(|_| timeline.is_none() || last.is_some()) {
-            warn(format!("target {number} is left out, and may have a later state: {why}"));
+        for (label, why) in failures.iter().filter(|_| timeline.is_none() || last.is_some()) {
+            warn(format!("target {label} is left out, and may have a later state: {why}"));
         }
         last.map_or(Ok(Self { targets, is_list: locations.len() > 1 }), |(_, why)| Err(why))
     }
@@ -78,6 +79,14 @@ impl Choice {
                 Err(_) => (false, false, archive.last_time().unwrap_or(0), 0),
             })
         });
+        if moment == Moment::Latest
+            && let (Ok((end, _)), sound) = &found[0]
+            && let Some(at) = found.iter().position(|(it, other)| it.is_err() && other.passes(*end))
+        {
+            // Its error names its last good moment, which is better than the end of the sound one.
+            warn(sound.way_to_end(*end));
+            return Ok(Archive { has_rivals: true, ..found.remove(at).1 });
+        }
         let (state, mut best) = found.remove(0);
         for (other_state, other) in found {
             match other_state {
@@ -105,12 +114,26 @@ impl Archive {
         self.store.describe()
     }
 
+    pub(crate) const fn is_among_several(&self) -> bool {
+        self.has_rivals
+    }
+
     /// Says which of several targets this is from. Empty if there is only one.
     pub(crate) fn origin(&self) -> String {
         if self.has_rivals { format!(" at {}", self.place()) } else { String::new() }
     }
 
-    fn cluster(&self) -> Option<&str> {
+    /// Whether it has a sound state that is later than `point`.
+    fn passes(&self, point: Point) -> bool {
+        self.search(Moment::At(point.time)).is_ok_and(|(_, is_end)| !is_end)
+    }
+
+    fn way_to_end(&self, end: Point) -> String {
+        let (place, timeline) = (self.place(), self.timeline());
+        format!("{place} has the state after {end}: get it with --timeline={timeline}")
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&str> {
         Some(self.timeline().rsplit_once('-')?.0)
     }
 
@@ -130,10 +153,7 @@ impl Archive {
                 Err(why) => why,
             };
             if *reached != point || spare.cluster() != self.cluster() {
-                let (place, timeline) = (spare.place(), spare.timeline());
-                warn(format!(
-                    "{place} has the state after {reached}: get it with --timeline={timeline}"
-                ));
+                warn(spare.way_to_end(*reached));
                 continue;
             }
             warn(format!("{why}; {} is tried instead", spare.place()));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::index::{Index, PIECES_MAX, Run};
+use super::index::{Index, Run};
 use super::log_file::Defect;
 use super::store::{ArchiveError, Flaw, Store};
 
@@ -30,7 +30,11 @@ pub(super) fn remove_expired(
             position = if summary.first <= expired + 1 { closed.min(position - 1) } else { 0 };
         }
         for _ in 0..std::mem::take(&mut position) {
-            store.remove(&store.path(&index.file(0).expect("it was counted")))?;
+            let (run, number) = index.find(0).expect("it was counted");
+            if number + 1 == run.files.end && run.pieces_of(0).is_none() {
+                remove_unlisted(store, run)?;
+            }
+            store.remove(&store.path(&run.file(number)))?;
             index.forget_first_file();
             removed += 1;
         }
@@ -41,11 +45,24 @@ pub(super) fn remove_expired(
     Ok(removed)
 }
 
-/// Removes the pieces that went into this file of a run. The first goes last, so that an
-/// interrupted removal can be continued.
+/// Removes what the leader of an ended run of pieces has stored without getting it into the index.
+fn remove_unlisted(store: &Store, run: &Run) -> Result<(), ArchiveError> {
+    let merged = store.path(&run.merged_file(run.files.end - 1));
+    if store.has(&merged)? {
+        store.remove(&merged)?;
+    }
+    remove_series(store, &Run { files: run.files.end..u32::MAX, ..run.clone() })
+}
+
+/// Removes the pieces that went into this file of a run.
 pub(super) fn remove_pieces(store: &Store, merged: &Run, number: u32) -> Result<(), ArchiveError> {
-    let Some(pieces) = merged.pieces_of(number) else { return Ok(()) };
-    let mut paths = Vec::with_capacity(PIECES_MAX as usize);
+    merged.pieces_of(number).map_or(Ok(()), |pieces| remove_series(store, &pieces))
+}
+
+/// Removes files up to the first missing one. The first goes last, so that an interrupted removal
+/// can be continued.
+fn remove_series(store: &Store, pieces: &Run) -> Result<(), ArchiveError> {
+    let mut paths = Vec::new();
     for path in pieces.files.clone().map(|piece| store.path(&pieces.file(piece))) {
         if !store.has(&path)? {
             break;

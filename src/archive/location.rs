@@ -18,26 +18,30 @@ const TARGETS_MAX: usize = 8;
 #[derive(Clone)]
 pub(crate) struct Location {
     pub(crate) address: Address,
+    /// How messages name it among several targets.
+    pub(crate) label: String,
+    /// Whether the file says that the target has copies only.
+    pub(crate) lacks_log: bool,
     /// They are read only when needed, so that a key can leave the machine after a restore.
     identity_files: Vec<PathBuf>,
     /// If there are any, they replace those files.
     given: Identities,
 }
 
-/// Parses a configuration, which is one target or a list of them.
+/// Parses a configuration, which is one target or a list of them. `parse` gets the position too.
 pub(crate) fn parse_targets<T>(
     value: Value,
-    mut parse: impl FnMut(Fields) -> Result<T, ConfigError>,
+    mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
     let Value::Array(list) = value else {
-        return Ok(vec![parse(Fields::new("in the file", value)?)?]);
+        return Ok(vec![parse(1, Fields::new("in the file", value)?)?]);
     };
     if !(1..=TARGETS_MAX).contains(&list.len()) {
         return Err(ConfigError::Rule(format!("the list must have 1 to {TARGETS_MAX} targets")));
     }
     let parse = |(number, value)| {
         Fields::new("in the file", value)
-            .and_then(&mut parse)
+            .and_then(|fields| parse(number, fields))
             .map_err(|why| ConfigError::Rule(format!("target {number}: {why}")))
     };
     (1..).zip(list).map(parse).collect()
@@ -45,7 +49,13 @@ pub(crate) fn parse_targets<T>(
 
 impl Location {
     pub(crate) fn new(address: Address) -> Self {
-        Self { address, identity_files: Vec::new(), given: Identities::default() }
+        Self {
+            address,
+            label: String::new(),
+            lacks_log: false,
+            identity_files: Vec::new(),
+            given: Identities::default(),
+        }
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -58,8 +68,10 @@ impl Location {
         file: &Path,
         given: &Identities,
     ) -> Result<Vec<(Self, Fields)>, ArchiveError> {
-        let one = |mut fields: Fields| {
-            let mut location = Self::take(&mut fields)?;
+        let one = |number, mut fields: Fields| {
+            let mut location = Self::take(number, &mut fields)?;
+            let has = |name| fields.clone().take(name).is_some();
+            location.lacks_log = (has("interval") || has("schedule")) && !has("log");
             if let Some(Ok(mut keys)) =
                 fields.take("encrypt").map(|it| Fields::new("in encrypt", it))
             {
@@ -78,11 +90,12 @@ impl Location {
         })
     }
 
-    /// Takes the fields `type`, `sub` and `identity_file`.
-    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
+    /// Takes the fields `type`, `sub`, `label` and `identity_file` of the target at this position.
+    pub(crate) fn take(number: usize, fields: &mut Fields) -> Result<Self, ConfigError> {
         let address = Address::take(fields)?;
         let identity_files = fields.text("identity_file")?.map(PathBuf::from).into_iter().collect();
-        Ok(Self { identity_files, ..Self::new(address) })
+        let label = fields.text("label")?.unwrap_or_else(|| number.to_string());
+        Ok(Self { label, identity_files, ..Self::new(address) })
     }
 
     pub(crate) fn identities(&self) -> Result<Identities, KeyError> {

@@ -68,8 +68,9 @@ impl Archive {
         }
         if all.is_empty() {
             return Err(ArchiveError::Damaged(format!(
-                "the target has no archive {} with a copy. One begins when the file of \
-                 -auto-backup has \"log\": \"10s\". If only its file timelines is lost, give the \
+                "the target has no archive {} with a copy. If it is a disk, mount it. An archive \
+                 begins when the file of -auto-backup has \"log\": \"10s\"; without that, use \
+                 restore --newest-copy. If only its file timelines is lost, give the \
                  NAME of a file NAME.index there to --timeline",
                 store.path("")
             )));
@@ -259,7 +260,18 @@ impl Archive {
         }
         let mut before = last.map(|last| last.saturating_add(1));
         for position in (0..end).rev() {
-            let entries = self.store.entries(&self.index, position)?.unwrap_or_else(|why| {
+            let entries = match self.store.entries(&self.index, position) {
+                // The keys have changed there. The later statements are worth having.
+                Err(why) if why.is_locked() && position + 1 < end => {
+                    visit(Err(why.to_string()));
+                    return Ok(());
+                }
+                found => found?,
+            };
+            if matches!(entries, Err(Flaw::File(_, Defect::Missing))) && self.has_shrunk()? {
+                return Ok(());
+            }
+            let entries = entries.unwrap_or_else(|why| {
                 visit(Err(why.to_string()));
                 Vec::new()
             });
@@ -285,6 +297,14 @@ impl Archive {
             }
         }
         Ok(())
+    }
+
+    /// Whether retention has removed the oldest files, which the index does not show yet.
+    fn has_shrunk(&self) -> Result<bool, ArchiveError> {
+        let Some(oldest) = self.index.file(0) else { return Ok(false) };
+        let now = self.store.stored_index(self.timeline())?;
+        let is_meant = now.is_ok_and(|now| now.expired > self.index.expired);
+        Ok((is_meant || self.store.has_versions()) && !self.store.has(&self.store.path(&oldest))?)
     }
 
     /// The time of the newest state, as far as it can be read.

@@ -73,6 +73,7 @@ impl Archive {
     ) -> Result<(String, Point, Option<String>), ArchiveError> {
         let newest = self.index.bases.last().expect("an open archive has a copy");
         let (end, _) = self.search(Moment::Latest)?;
+        empty(scratch).map_err(local)?;
         let mut replay = self.begin(newest, scratch)?.map_err(Flaw::fatal)?;
         self.follow(&mut replay, end.entry, scratch, &mut drop)?;
         self.finish(replay)?;
@@ -80,8 +81,10 @@ impl Archive {
         // The log that leads to the newest copy may still be on its way.
         let archived = self.archived()?;
         let pair = self.index.provable(archived).next();
-        pair.map(|pair| self.prove(pair, scratch)).transpose()?;
-        Ok((newest.name.clone(), end, pair.map(|[old, _]| old.name.clone())))
+        let proven = pair.map(|pair| self.prove(pair, scratch).map(|()| pair[0].name.clone()));
+        // After a change of keys, the older copy is not needed, and its key may be gone.
+        let proven = proven.filter(|it| !it.as_ref().is_err_and(ArchiveError::is_locked));
+        Ok((newest.name.clone(), end, proven.transpose()?))
     }
 
     /// The last entry of the log files.

@@ -121,13 +121,13 @@ pub(super) fn read_file<T>(
 pub(super) fn each<T>(
     text: &str,
     lookup: Lookup<'_>,
-    mut parse: impl FnMut(Fields) -> Result<T, ConfigError>,
+    mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
-    archive::parse_targets(expand::parse(text, lookup)?, |mut fields| {
+    archive::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
         if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
             return Err(ConfigError::rule("invalid version"));
         }
-        parse(fields)
+        parse(number, fields)
     })
 }
 
@@ -142,7 +142,7 @@ pub(super) fn parse(
     folder: &Path,
 ) -> Result<Vec<(Plan, Target)>, ConfigError> {
     let context = || Context { folder: folder.to_owned(), stop: Stop::default() };
-    let mut all = each(text, lookup, |fields| parse_one(fields, &context()))?;
+    let mut all = each(text, lookup, |_, fields| parse_one(fields, &context()))?;
     let (mut labels, mut places, mut archives) = (BTreeSet::new(), BTreeSet::new(), 0);
     let commands = all.iter().filter(|(_, it)| it.place.kind() == PlaceKind::Command).count();
     for (number, (plan, target)) in (1..).zip(&mut all) {
@@ -184,6 +184,11 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
         label: label(&mut fields)?,
     };
     let address = Address::new(&kind, fields.object("sub", "in sub")?);
+    if address.sub.clone().take("encrypt").or(fields.take("identity_file")).is_some() {
+        return Err(ConfigError::rule(
+            "encrypt belongs beside sub, and identity_file into encrypt",
+        ));
+    }
     let address = Address { is_append_only: plan.is_append_only, ..address };
     let target = Target::new(&address, context)?;
     if plan.is_append_only {

@@ -63,6 +63,7 @@ pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
 #[doc(hidden)]
 pub use released::{Source, Target, open_source, open_target};
+pub(crate) use restore::newest::{check_latest, fetch_newest};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};

@@ -3,11 +3,9 @@
 use std::path::Path;
 
 use super::catalogue::Candidate;
-use super::restore::source::Candidates;
-use super::restore::{RestoreError, fetch};
+use super::restore::{RestoreError, fetch, newest};
 use crate::archive::{Archive, ArchiveError, Location, Point};
 use crate::fields::Fields;
-use crate::places::SILENCE_MAX;
 use crate::stop::Stop;
 
 /// What was found sound.
@@ -31,12 +29,18 @@ pub(crate) fn verify(
 ) -> Result<Verified, ArchiveError> {
     let stop = Stop::default();
     if ["log", "at", "before"].iter().any(|name| fields.take(name).is_some()) {
-        let newest = Archive::all(&location.store(&stop)?, None, &stop)?.pop();
-        let (copy, end, proven_from) = newest.expect("there is one").verify(scratch)?;
+        let verify = || {
+            let newest = Archive::all(&location.store(&stop)?, None, &stop)?.pop();
+            newest.expect("there is one").verify(scratch)
+        };
+        let (copy, end, proven_from) = match verify() {
+            // Retention may have removed a file during the first attempt.
+            Err(ArchiveError::Damaged(_)) => verify(),
+            first => first,
+        }?;
         return Ok(Verified { copy, time: Some(end.time), end: Some(end), proven_from });
     }
-    let mut source = Candidates::new(location.clone(), SILENCE_MAX, &stop)
-        .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))?;
+    let mut source = newest::open(location, &stop)?;
     let Candidate { name, taken_at, .. } =
         fetch::newest(&mut source, &scratch.join("copy"), &stop)?;
     Ok(Verified { copy: name, time: taken_at, end: None, proven_from: None })

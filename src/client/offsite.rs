@@ -10,7 +10,7 @@ use super::session::Session;
 use super::terminal::warn;
 use super::values::read_duration;
 use super::{past, private};
-use crate::archive::{Location, local_time};
+use crate::archive::{ArchiveError, Location, local_time};
 use crate::backup::{self, Pruning, Verified};
 use crate::fields::Fields;
 use crate::{duration, os};
@@ -46,7 +46,7 @@ impl Verify {
         each(self.from.as_deref(), session, |location, fields| {
             let _waiting = terminal.waiting("verifying");
             let (scratch, _removed) = past::scratch_in(&folder)?;
-            let verified = backup::verify(location, fields, &scratch)?;
+            let verified = backup::verify(location, fields, &scratch).map_err(with_advice)?;
             self.check_age(&verified)?;
             let Verified { copy, end, proven_from, .. } = verified;
             let end = end.map(|end| format!("; the log is sound up to {end}")).unwrap_or_default();
@@ -87,6 +87,13 @@ impl Prune {
     }
 }
 
+fn with_advice(error: ArchiveError) -> ArchiveError {
+    let ArchiveError::Damaged(why) = error else { return error };
+    ArchiveError::Damaged(format!(
+        "{why}. A restore may still work from an older copy. Check the target, and take a backup"
+    ))
+}
+
 /// Does `work` at each target and prints its result. The first failure gives the exit status.
 fn each(
     from: Option<&Path>,
@@ -100,8 +107,8 @@ fn each(
         return say(&text, session);
     }
     let mut status = None;
-    for (number, (location, mut fields)) in (1..).zip(targets) {
-        let label = fields.text("label").ok().flatten().unwrap_or_else(|| format!("{number}"));
+    for (location, fields) in targets {
+        let label = &location.label;
         match work(&location, fields) {
             Ok(text) => say(&format!("target {label}: {text}"), session)?,
             Err(failure) => {

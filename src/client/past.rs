@@ -12,13 +12,13 @@ use super::history::name_shared;
 use super::interrupt::Unfinished;
 use super::reindex::Broken;
 use super::session::Session;
-use super::terminal::{Terminal, warn};
+use super::terminal::{Terminal, show_logged_warnings, warn};
 use super::{inspect, private, witness};
 use crate::archive::{Archive, ArchiveError, Choice, Location, Moment, Point, Step};
 use crate::fields::Fields;
-use crate::os;
 use crate::stop::Stop;
 use crate::storage::copies;
+use crate::{backup, os};
 
 /// The variable that stands in for `--from`.
 const VARIABLE: &str = "QUORLITE_ARCHIVE";
@@ -74,13 +74,18 @@ impl Origin {
         std::env::var_os(VARIABLE).is_some()
     }
 
-    fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
+    fn locations(&self, session: &Session) -> Result<Vec<Location>, Failure> {
         let targets = targets(self.from.as_deref(), session)?;
         let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
         if locations.iter().any(Location::has_keys) {
             private::enter()?;
         }
-        Ok(Choice::open(&locations, self.timeline.as_deref(), &Stop::default(), &mut warn)?)
+        Ok(locations)
+    }
+
+    fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
+        let (locations, timeline) = (self.locations(session)?, self.timeline.as_deref());
+        Ok(Choice::open(&locations, timeline, &Stop::default(), &mut warn)?)
     }
 
     /// Opens the timeline that the live cluster writes, if it is at this place.
@@ -136,6 +141,9 @@ impl Origin {
         let was_idle = |entry, time| witness::was_idle(&archive, entry, time, &mut session.client);
         let (point, is_end) = archive.locate_asking(moment, was_idle)?;
         let is_named = self.timeline.is_some();
+        if moment == Moment::Latest && !is_named && archive.is_among_several() {
+            backup::check_latest(&self.locations(session)?, &archive, point)?;
+        }
         Ok((State { archive, point, terminal, is_named, unarchived: None }, is_end))
     }
 }
@@ -165,13 +173,37 @@ fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<Value>, ArchiveError>
 }
 
 impl Past {
+    /// Fetches the newest sound copy of all targets into a temporary folder, beside `output` if
+    /// there is one. Returns the file, where it was, and that folder.
+    pub(super) fn newest_copy(
+        &self,
+        output: Option<&Path>,
+        session: &Session,
+    ) -> Result<(PathBuf, String, Unfinished), Failure> {
+        let locations = self.origin.locations(session)?;
+        let folder = output.map(folder_of_new).transpose()?.unwrap_or_else(inspect::scratch_folder);
+        let (path, scratch) = scratch_in(&folder)?;
+        let file = path.join("copy.db");
+        show_logged_warnings();
+        let place = backup::fetch_newest(&locations, &file)?;
+        session.terminal.remark(format_args!("the newest sound copy is {place}"));
+        let failed =
+            |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+        fs::set_permissions(&file, Permissions::from_mode(FILE_MODE)).map_err(failed)?;
+        output
+            .map(|output| copies::rename_new(&file, &std::path::absolute(output)?))
+            .transpose()
+            .map_err(failed)?;
+        Ok((file, place, scratch))
+    }
+
     /// Finds the moment; `None` if the options ask for none.
     pub(super) fn locate(&self, session: &mut Session) -> Result<Option<State>, Failure> {
         match self.at.or(self.before.map(Moment::Before)) {
             Some(moment) => self.origin.locate(moment, session).map(Some),
-            None if self.origin.is_given() => {
-                Err(Failure::usage("name a moment: --at TIME, --at latest or --before ENTRY"))
-            }
+            None if self.origin.is_given() => Err(Failure::usage(
+                "name a moment: --at TIME, --at latest or --before ENTRY. Without an archive, use restore --newest-copy",
+            )),
             None => Ok(None),
         }
     }
@@ -239,18 +271,9 @@ impl State {
 
     /// Writes the database to a new file.
     pub(super) fn write(&self, file: &Path) -> Result<(), Failure> {
-        if file == "-" || file.extension().is_some_and(|it| it == "gz" || it == "zst") {
-            return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
-        }
-        let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
-        if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
-            let text = format!("{} exists already: give a new name", found.display());
-            return Err(Failure::new(Status::LocalFile, text));
-        }
+        let (built, _scratch) = self.build(&folder_of_new(file)?)?;
         let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
-        let file = std::path::absolute(file).map_err(failed)?;
-        let (built, _scratch) = self.build(file.parent().unwrap_or(&file))?;
-        copies::rename_new(&built, &file).map_err(failed)
+        copies::rename_new(&built, &std::path::absolute(file).map_err(failed)?).map_err(failed)
     }
 
     /// Returns the database from the user's cache, and builds it there first if needed. Without a
@@ -272,6 +295,21 @@ impl State {
         fs::File::open(&file).and_then(|used| used.set_modified(now)).map_err(failed)?;
         Ok((file, None))
     }
+}
+
+/// Checks the name of `-o`, and returns its folder.
+fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
+    if file == "-" || file.extension().is_some_and(|it| it == "gz" || it == "zst") {
+        return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
+    }
+    let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
+    if let Some(found) = own.or(inspect::companions(file).into_iter().flatten().next()) {
+        let text = format!("{} exists already: give a new name", found.display());
+        return Err(Failure::new(Status::LocalFile, text));
+    }
+    let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
+    let file = std::path::absolute(file).map_err(failed)?;
+    Ok(file.parent().unwrap_or(&file).to_owned())
 }
 
 /// Creates a private temporary folder within `folder`.

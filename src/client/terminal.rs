@@ -117,3 +117,22 @@ impl Drop for Progress {
         }
     }
 }
+
+/// From now on, prints the warnings that code of the server logs.
+pub(super) fn show_logged_warnings() {
+    struct Logger;
+    impl log::Log for Logger {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+
+        fn log(&self, record: &log::Record<'_>) {
+            warn(record.args());
+        }
+
+        fn flush(&self) {}
+    }
+    if log::set_logger(&Logger).is_ok() {
+        log::set_max_level(log::LevelFilter::Warn);
+    }
+}

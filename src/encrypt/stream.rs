@@ -37,7 +37,7 @@ pub(crate) enum OpenError {
     WrongIdentity,
     #[error("is encrypted with a passphrase, or as text. Open it with age -d first")]
     Foreign,
-    #[error("is encrypted, and is damaged or cut short")]
+    #[error("is damaged or cut short")]
     Damaged,
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),

@@ -54,7 +54,7 @@ impl Versioned {
             Err(error @ PlaceError::Temporary(_)) => return Err(error),
             Err(error) => error.to_string(),
         };
-        // The plain file would be outdated. It is removed before the first version is.
+        // The plain file would be outdated. The first version stays for this check.
         let has_versions = || self.place.stat(&numbered(prefix, 1)).is_ok();
         if self.is_append_only || !self.is_plain.load(Ordering::Relaxed) && has_versions() {
             return Err(PlaceError::Final(format!(
@@ -64,6 +64,19 @@ impl Versioned {
         }
         self.is_plain.store(true, Ordering::Relaxed);
         Ok(BTreeMap::new())
+    }
+
+    /// Gets the current content of a file, although its version may be replaced and removed meanwhile.
+    fn fetch<T>(
+        &self,
+        name: &str,
+        get: impl Fn(&str) -> Result<T, PlaceError>,
+    ) -> Result<T, PlaceError> {
+        let current = self.current(name)?;
+        match get(&current) {
+            Err(PlaceError::Missing(_)) if current != name => get(&self.current(name)?),
+            got => got,
+        }
     }
 
     /// The name under which the current content of a file is stored.
@@ -92,7 +105,8 @@ pub(crate) fn has_versions(place: &dyn Place) -> bool {
     place.list(&folder(place)).is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
 }
 
-/// Names the files that a version of the time `as_of` has replaced, in the order of their removal.
+/// Names the files that a version of the time `as_of` has replaced, but for the first
+/// version of each list.
 pub(crate) fn outdated(place: &dyn Place, as_of: Option<i64>) -> Result<Vec<String>, PlaceError> {
     let (folder, own) = (folder(place), place.name());
     let mut lists = BTreeMap::<_, BTreeMap<u64, _>>::new();
@@ -114,6 +128,7 @@ pub(crate) fn outdated(place: &dyn Place, as_of: Option<i64>) -> Result<Vec<Stri
             names.push(plain);
         }
         versions.pop_last();
+        versions.remove(&1);
         names.extend(versions.into_values());
     }
     Ok(names)
@@ -169,11 +184,11 @@ impl Place for Versioned {
     }
 
     fn get(&self, name: &str) -> Result<Reader, PlaceError> {
-        self.place.get(&self.current(name)?)
+        self.fetch(name, |name| self.place.get(name))
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
-        self.place.read(&self.current(name)?)
+        self.fetch(name, |name| self.place.read(name))
     }
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<Listed>>, PlaceError> {
@@ -194,8 +209,7 @@ impl Place for Versioned {
         let next = numbered(&prefix, older.keys().last().map_or(1, |last| last.saturating_add(1)));
         self.place.put(Put { name: &next, content: Content::Appended, source, may_replace })?;
         if self.can_remove() {
-            // The version before stays for a reader that has just listed it.
-            let stale = older.values().rev().skip(1).rev().map(|file| file.name.as_str());
+            let stale = older.range(2..).map(|(_, file)| file.name.as_str());
             let removed = [name].into_iter().chain(stale).try_for_each(|it| self.place.remove(it));
             removed.unwrap_or_else(|why| log::debug!("an old version of a list stays: {why}"));
         }

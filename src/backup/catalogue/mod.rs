@@ -102,6 +102,11 @@ pub(super) struct Log {
 }
 
 impl Entry {
+    /// The index in the tag `CLUSTER-TERM-INDEX.SEED`.
+    fn changed(&self) -> Option<u64> {
+        self.tag.rsplit('-').next()?.split('.').next()?.parse().ok()
+    }
+
     /// The name of the copy's cluster, from the tag `CLUSTER-TERM-INDEX`.
     pub(super) fn cluster(&self) -> &str {
         self.tag.rsplitn(3, '-').nth(2).unwrap_or_default()
@@ -130,6 +135,10 @@ pub(super) struct Candidate {
     pub(super) taken_at: Option<i64>,
     /// The term and index of its last entry.
     pub(super) entry: (u64, u64),
+    /// The last entry that changed its data.
+    pub(super) changed: u64,
+    /// Whether an archive continues it.
+    pub(super) is_archived: bool,
 }
 
 impl Candidate {
@@ -192,6 +201,8 @@ impl Catalogue {
                     sha256,
                     taken_at: Some(entry.taken_at),
                     entry: (entry.term, entry.index),
+                    changed: entry.changed().unwrap_or(entry.index),
+                    is_archived: entry.log.is_some(),
                 });
             }
         }

@@ -23,7 +23,7 @@ impl Choice {
             log::warn!(
                 "the archive may have later writes than the copy that is restored. To get them, \
                  add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the file and begin with \
-                 an empty data directory"
+                 an empty data directory, or give the client --at latest"
             );
         }
         let mut left = VecDeque::from(candidates);

@@ -42,7 +42,7 @@ pub(in crate::backup) fn parse(
     lookup: Lookup<'_>,
     stop: &Stop,
 ) -> Result<Plan, ConfigError> {
-    let targets = config::each(text, lookup, |fields| Target::parse(fields, stop))?;
+    let targets = config::each(text, lookup, |number, fields| Target::parse(number, fields, stop))?;
     let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
     let timeline = targets.iter().find_map(|target| target.timeline.clone());
     let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
@@ -80,8 +80,8 @@ enum Asked {
 }
 
 impl Target {
-    fn parse(mut fields: Fields, stop: &Stop) -> Result<Self, ConfigError> {
-        let location = Location::take(&mut fields)?;
+    fn parse(number: usize, mut fields: Fields, stop: &Stop) -> Result<Self, ConfigError> {
+        let location = Location::take(number, &mut fields)?;
         // An idle timeout. In rqlite it limits the total time, which large databases exceed.
         let timeout = fields.duration("timeout")?.unwrap_or(TIMEOUT);
         let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);

@@ -24,7 +24,10 @@ pub(crate) enum RestoreError {
          is the newest: name one by \"path\" in sub, as TIME_{name} or {name}"
     )]
     Catalogue { place: String, why: Unreadable, name: String },
-    #[error("there is no copy at {0}")]
+    #[error(
+        "there is no copy at {0}. If the catalogue is lost, name a copy in sub, or ask for the \
+         latest state of an archive"
+    )]
     NoCopy(String),
     #[error(
         "fetch prints nothing for {0}. If there is an archive, add \"at\": \"latest\" to the \
@@ -59,7 +62,9 @@ pub(super) fn as_fields(text: &str) -> String {
         None => word.to_owned(),
     };
     let text = text.split(' ').map(field).collect::<Vec<_>>().join(" ");
-    text.replace("--before", "\"before\":")
+    text.replace("with restore --newest-copy", "by leaving out \"at\"")
+        .replace("use restore --newest-copy", "leave out the moment")
+        .replace("--before", "\"before\":")
         .replace("--at latest", "\"at\": \"latest\"")
         .replace("--identity", "\"identity_file\"")
         .replace("--timeline", "\"timeline\"")

@@ -20,6 +20,16 @@ pub(in crate::backup) fn fetch(
 ) -> Result<(u64, String), RestoreError> {
     let places: Vec<String> = sources.iter().map(Candidates::describe).collect();
     let (staged, mut first) = (durable::temporary_path(path), None);
+    if sources.len() > 1 {
+        // A disk that is not mounted looks empty.
+        for (source, place) in sources.iter_mut().zip(&places) {
+            if source.has_nothing() {
+                log::warn!(
+                    "there is no copy at {place}; if that target is away, it may have a newer one"
+                );
+            }
+        }
+    }
     while let Some((at, tried)) = best(&mut sources) {
         let source = &mut sources[at];
         let place = source.describe();

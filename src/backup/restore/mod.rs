@@ -15,6 +15,7 @@
 //! | `config` | the configuration file |
 //! | `fetch` | downloading and checking a copy |
 //! | `choice`, `source` | choosing among several copies; opening them |
+//! | `newest` | the same for the client |
 //! | `error` | why a restore fails |
 //! | `storing` | refusing a command that would overwrite the copy |
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
@@ -24,6 +25,7 @@ pub(super) mod config;
 mod error;
 pub(super) mod fetch;
 mod install;
+pub(super) mod newest;
 pub(super) mod source;
 mod storing;
 
@@ -170,6 +172,9 @@ impl Restore {
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
         let archive = Choice::open(locations, timeline, stop, warn)?.pick(moment, warn)?;
         let (point, _) = archive.locate(moment)?;
+        if moment == Moment::Latest && timeline.is_none() {
+            newest::check_latest(locations, &archive, point)?;
+        }
         archive.others().into_iter().for_each(&mut *warn);
         log::info!(
             "auto-restore: building the state after {point} from the archive{}",

@@ -45,6 +45,14 @@ impl Candidates {
         Ok(self.choice.as_ref().and_then(Choice::first).cloned())
     }
 
+    /// Whether the target answers, and has neither a catalogue nor a file of the configured name.
+    pub(super) fn has_nothing(&mut self) -> bool {
+        let is_unlisted = self.best().is_ok_and(|best| best.is_none_or(|it| it.taken_at.is_none()));
+        let is_missing =
+            || matches!(self.place.stat(self.place.name()), Err(PlaceError::Missing(_)));
+        is_unlisted && is_missing()
+    }
+
     /// Opens the [best](Self::best) copy as it is stored, or passes it over if it is missing.
     pub(super) fn open_best(&mut self, best: &Candidate) -> Result<Option<Reader>, RestoreError> {
         match places::optional(self.place.get(&best.name))? {

@@ -71,11 +71,14 @@ goes on.";
 #[command(after_help = RESTORE_HELP)]
 pub(super) struct Restore {
     /// The file; `-` is standard input, which only the server checks unless it is encrypted
-    #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before"])]
+    #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy"])]
     #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     past: Past,
+    /// The newest sound scheduled backup at the targets of --from, without any log
+    #[arg(long, conflicts_with_all = ["file", "at", "before", "timeline"])]
+    newest_copy: bool,
     /// Write the archived state to this new file, and leave the cluster alone
     #[arg(short, long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["file", "dry_run", "tables", "delta"])]
@@ -152,6 +155,13 @@ struct Done {
 
 impl Restore {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.newest_copy {
+            let (file, place, _scratch) = self.past.newest_copy(self.output.as_deref(), session)?;
+            return match &self.output {
+                Some(output) => self.written(output, json!({ "copy": place }), session),
+                None => self.restore(&file, place, session),
+            };
+        }
         let Some(state) = self.past.locate(session)? else {
             let file = self.file.as_ref().expect("it is required without a moment");
             return self.restore(file, file.display().to_string(), session);
@@ -169,9 +179,21 @@ impl Restore {
             );
         };
         state.write(output)?;
+        self.written(
+            output,
+            json!({ "entry": state.point.entry, "unix_ms": state.point.time }),
+            session,
+        )
+    }
+
+    fn written(
+        &self,
+        output: &Path,
+        mut object: Value,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         if self.common.json {
-            let (file, point) = (output.to_string_lossy(), state.point);
-            let object = json!({ "file": file, "entry": point.entry, "unix_ms": point.time });
+            object["file"] = json!(output.to_string_lossy());
             writeln!(session.output, "{object}")?;
         }
         session.terminal.remark(format_args!("{}: written and verified", output.display()));

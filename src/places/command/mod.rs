@@ -44,7 +44,7 @@ const LIST_BYTES_MAX: u64 = 256 << 20;
 
 const NO_COMMAND: &str = "command is missing in sub";
 
-const NO_FETCH: &str = "the log needs a way to read files: give sub a \"fetch\" command that prints \
+const NO_FETCH: &str = "there must be a way to read files: give sub a \"fetch\" command that prints \
                         the file $QUORLITE_BACKUP_NAME, or nothing if there is none";
 
 pub(super) struct Commands {

@@ -325,6 +325,12 @@ impl Place for Folder {
             io::ErrorKind::PermissionDenied => {
                 PlaceError::Denied(self.unreadable(subfolder, &error))
             }
+            _ if self.purpose == Purpose::Archive && !self.folder.is_dir() => {
+                PlaceError::Temporary(format!(
+                    "{} does not exist: mount its disk, or correct dir",
+                    self.folder.display()
+                ))
+            }
             _ => self.read_error(subfolder, &error),
         });
         Ok(Some(optional(files)?.unwrap_or_default()))

@@ -144,6 +144,8 @@ fn keys_can_change_and_clear_files_never_follow_by_mistake() {
         assert_eq!(restored(&shelf, &["--before", before, "--identity", key]).as_ref(), Ok(state));
     }
 
+    assert_eq!(client(&shelf, &["verify", "--identity", &new_key]).0, 0);
+
     shelf.config(&fields());
     server.restart();
     let files = files_in(&shelf.folder()).len();

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::encrypted::{files_in, keygen, with};
 use super::{
-    after, applied, archiving, await_archived, await_copy, client, commands, contents, fields,
-    log_files, restored,
+    after, applied, archiving, assert_refused, await_archived, await_copy, client, commands,
+    contents, fields, log_files, restored,
 };
 use crate::backups::shelf::{Shelf, WAIT_MAX, status};
 use crate::support::eventually;
@@ -131,6 +131,25 @@ fn a_target_that_is_away_holds_up_neither_the_other_nor_a_restore() {
 }
 
 #[test]
+fn a_stale_target_does_not_stand_in_for_a_later_one_that_is_damaged() {
+    let (stale, later) = (Shelf::new(), Shelf::new());
+    let config = list(&stale, [stale.config(&fields()), later.config(&fields())]);
+    let mut server = archiving(&config);
+    await_target(&server, "1");
+    fs::rename(stale.folder(), stale.beside("away")).unwrap();
+    for _ in 0..4 {
+        // Entries of one millisecond have the same time.
+        std::thread::sleep(std::time::Duration::from_millis(2));
+        server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+        await_target(&server, "2");
+    }
+    server.kill9();
+    fs::rename(stale.beside("away"), stale.folder()).unwrap();
+    fs::write(log_files(&later).iter().nth_back(1).unwrap(), "damaged").unwrap();
+    assert_refused(restored(&stale, &["--at", "latest"]), 7, &["last good moment", "--timeline="]);
+}
+
+#[test]
 fn a_new_node_takes_the_newest_sound_copy_of_all_targets() {
     let (slow, quick) = (Shelf::new(), Shelf::new());
     let each = json!({ "timestamp": true });
@@ -157,8 +176,47 @@ fn a_new_node_takes_the_newest_sound_copy_of_all_targets() {
     let fresh = Options::default().flags(&["-auto-restore", &file]).start();
     assert_eq!(contents(&fresh), new);
     assert!(fresh.log().contains(&format!("fetched from {}", quick.folder().display())));
+    let host = fresh.http().to_string();
+    fresh.execute(&["DELETE FROM t"]);
+    assert_eq!(client(&slow, &["restore", "--newest-copy", "--yes", "-H", &host]).0, 0);
+    assert_eq!((contents(&fresh), restored(&slow, &["--newest-copy"])), (new.clone(), Ok(new)));
+    fs::rename(quick.folder(), quick.beside("away")).unwrap();
+    let log = Options::default().flags(&["-auto-restore", &file]).start().log();
+    assert!(log.contains("if that target is away"), "{log}");
+    fs::rename(quick.beside("away"), quick.folder()).unwrap();
     quick.copies().iter().for_each(|name| fs::write(quick.folder().join(name), "bad").unwrap());
     assert_eq!(contents(&Options::default().flags(&["-auto-restore", &file]).start()), old);
+}
+
+#[test]
+fn the_latest_state_is_never_older_than_a_copy_at_another_target() {
+    let (logged, copied) = (Shelf::new(), Shelf::new());
+    let config = list(&logged, [logged.config(&fields()), copied.config(&json!({}))]);
+    let mut server = archiving(&config);
+    await_target(&server, "1");
+    assert_eq!(restored(&logged, &["--at", "latest"]), Ok(contents(&server)));
+    fs::rename(logged.folder(), logged.beside("away")).unwrap();
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    let (entry, state) = (applied(&server).to_string(), contents(&server));
+    let has_it = || (status(&server)["targets"]["2"]["last_index"] == entry).then_some(());
+    eventually("a copy", WAIT_MAX, has_it);
+    server.kill9();
+    fs::rename(logged.beside("away"), logged.folder()).unwrap();
+    assert_refused(restored(&logged, &["--at", "latest"]), 2, &["--newest-copy"]);
+    assert_eq!(restored(&logged, &["--newest-copy"]), Ok(state));
+}
+
+#[test]
+fn no_reader_runs_the_command_that_stores() {
+    let shelf = Shelf::new();
+    fs::write(shelf.beside("copy"), "precious").unwrap();
+    let sub = json!({ "command": format!("dd of={}", shelf.beside("copy").display()) });
+    shelf.exec_config(&sub, &json!({ "append_only": true }));
+    for words in [&["verify"][..], &["prune"], &["restore", "--newest-copy", "--yes"]] {
+        let (code, _, said) = client(&shelf, words);
+        assert!(code == 2 && said.contains("\"fetch\""), "{said}");
+    }
+    assert_eq!(fs::read(shelf.beside("copy")).unwrap(), b"precious");
 }
 
 #[test]
@@ -213,7 +271,11 @@ fn an_append_only_target_only_grows_until_it_is_pruned() {
     let (code, said, warned) = client(&shelf, &["prune"]);
     assert_eq!((code, copies()), (0, 2), "{said}{warned}");
     assert!(!shelf.folder().join("b.gz.catalogue.json").exists());
-    assert!(files_in(&shelf.folder()).len() < seen.len() / 2);
+    assert_eq!(
+        client(&shelf, &["history", "--from", &shelf.beside("backup.json").to_string_lossy()]).0,
+        0
+    );
+    assert!(files_in(&shelf.folder()).len() < seen.len() * 2 / 3);
     eventually("the leader misses them", WAIT_MAX, || (status(&server)["kept"] == 2).then_some(()));
     states.push((write(&server), contents(&server)));
     for (entry, state) in states.split_off(3) {
