@@ -28,6 +28,8 @@ pub(super) struct Shared {
     pub(super) mood: Mood,
     /// Operations left until the power fails. All later operations fail.
     pub(super) power: Option<u32>,
+    /// Whether the node may have changed a file since the test last looked.
+    pub(super) has_written: bool,
 }
 
 thread_local! {
@@ -53,6 +55,7 @@ impl Moody {
         if writes && shared.mood == Mood::ReadOnly {
             return Err(PlaceError::Temporary("the disk is read-only".to_owned()));
         }
+        shared.has_written |= writes;
         Ok(())
     }
 }

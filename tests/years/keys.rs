@@ -1,0 +1,74 @@
+//! The owner's keys. The nodes get only the public ones.
+
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::encrypt::{self, Identities};
+
+struct Pair {
+    public: String,
+    secret: String,
+}
+
+pub(super) struct Owner {
+    folder: PathBuf,
+    /// The recipients of each period, the oldest first. Nothing is encrypted to the first.
+    periods: Vec<Vec<Pair>>,
+}
+
+impl Owner {
+    pub(super) fn new(folder: PathBuf) -> Self {
+        let mut owner = Self { folder, periods: Vec::new() };
+        owner.change(1);
+        owner
+    }
+
+    /// Replaces the recipients with `count` new ones. The first change turns encryption on.
+    pub(super) fn change(&mut self, count: u64) {
+        let keys = (0..count).map(|_| encrypt::generate(false));
+        self.periods.push(keys.map(|it| Pair { public: it.public, secret: it.secret }).collect());
+        write(&self.all(), &self.periods);
+    }
+
+    /// The field `encrypt`, once encryption is on.
+    pub(super) fn field(&self) -> Option<Value> {
+        let keys = self.periods[1..].last()?.iter().map(|key| &key.public);
+        Some(json!({ "recipients": keys.collect::<Vec<_>>() }))
+    }
+
+    /// The file with all identities.
+    pub(super) fn all(&self) -> PathBuf {
+        self.folder.join("all.key")
+    }
+
+    /// A file with the identities that open only copies from before this recipient's period.
+    pub(super) fn before(&self, short_name: &str) -> PathBuf {
+        let has_it = |keys: &Vec<Pair>| keys.iter().any(|it| it.public.starts_with(short_name));
+        let period = self.periods.iter().position(has_it).expect("the owner has made the key");
+        let path = self.folder.join("old.key");
+        write(&path, &self.periods[..period]);
+        path
+    }
+
+    /// Returns the database in a stored copy, or `None` if the copy is damaged.
+    pub(super) fn unpack(&self, stored: &[u8]) -> Option<Vec<u8>> {
+        let (mut packed, mut database) = (Vec::new(), Vec::new());
+        if encrypt::is_encrypted(stored) {
+            let identities = Identities::read(&[self.all()]).expect("the keys are good");
+            identities.open(stored).ok()?.read_to_end(&mut packed).ok()?;
+        } else {
+            packed.extend(stored);
+        }
+        flate2::read::MultiGzDecoder::new(&packed[..]).read_to_end(&mut database).ok()?;
+        Some(database)
+    }
+}
+
+/// The newest key comes first, because each key that is tried takes time.
+fn write(path: &Path, periods: &[Vec<Pair>]) {
+    let keys: Vec<&str> = periods.iter().rev().flatten().map(|key| key.secret.as_str()).collect();
+    fs::write(path, keys.join("\n")).expect("it can be written");
+}

@@ -1,0 +1,326 @@
+//! One target: its settings, the files on its disks, and those who remove them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use serde_json::{Value, json};
+
+use super::disks::{Disks, Shared};
+use super::keys::Owner;
+use super::site::version_in;
+use super::{DAY, HOUR};
+use crate::archive::Location;
+use crate::backup::{Pruning, prune};
+use crate::chance::Random;
+use crate::encrypt::is_encrypted;
+use crate::fields::Fields;
+
+/// The configured backup name.
+const NAME: &str = "app.db";
+
+const KEEP: usize = 3;
+
+/// The age at which the lifecycle rule removes a file. It is longer than a target is ever gone.
+pub(super) const LIFETIME: u64 = 21 * DAY;
+
+/// Who removes old files. The target is append-only unless it is the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remover {
+    Node,
+    Prune,
+    Lifecycle,
+}
+
+/// A backup that was taken.
+pub(super) struct Record {
+    pub(super) cluster: String,
+    stored: Vec<u8>,
+    pub(super) version: u64,
+    /// The short name of one recipient, if the backup is encrypted.
+    pub(super) recipient: Option<String>,
+    /// Whether the test has corrupted the file.
+    is_spoiled: bool,
+}
+
+/// The inode, length and modification time of a file. A renamed file keeps them.
+type Stamp = (u64, u64, i64, i64);
+
+pub(super) struct Target {
+    pub(super) disks: Disks,
+    pub(super) shared: Arc<Mutex<Shared>>,
+    pub(super) plan: Value,
+    pub(super) remover: Remover,
+    /// The longest time between two scheduled backups.
+    pub(super) period: u64,
+    /// The number of days that it stays away.
+    pub(super) gone: u32,
+    /// The number of days in a row without a fault, including today.
+    pub(super) calm: u32,
+    /// The backups of each disk, the oldest first.
+    records: Vec<Vec<Record>>,
+    /// All files, each with the time of its arrival.
+    files: BTreeMap<PathBuf, (Stamp, u64)>,
+    /// When others than the node removed a file.
+    removed: BTreeMap<PathBuf, u64>,
+}
+
+impl Target {
+    pub(super) fn new(remover: Remover, random: &mut Random) -> Self {
+        // A lifecycle rule would empty a disk that lies in a drawer.
+        let count = 1 + usize::from(random.chance(500) && remover != Remover::Lifecycle);
+        let mut disks = Disks::new(count);
+        disks.mount(Some(0));
+        // A day has 25 hours when summer time ends.
+        let due = [("interval", "24h", 24), ("interval", "5h", 5), ("schedule", "0 3 * * *", 25)];
+        let (field, due, hours) = *random.pick(&due).expect("there are some");
+        let timestamp = random.chance(500) || remover != Remover::Node;
+        let mut plan = json!({
+            "type": "file", "min_free": 0, field: due, "timestamp": timestamp,
+            "append_only": remover != Remover::Node, "sub": { "dir": disks.place(), "name": NAME },
+        });
+        if timestamp && remover != Remover::Lifecycle {
+            plan["keep"] = json!(KEEP);
+        }
+        Self {
+            disks,
+            shared: Arc::default(),
+            plan,
+            remover,
+            period: hours * HOUR,
+            gone: 0,
+            calm: 0,
+            records: (0..count).map(|_| Vec::new()).collect(),
+            files: BTreeMap::new(),
+            removed: BTreeMap::new(),
+        }
+    }
+
+    /// The mounted disk, unless the target is gone.
+    pub(super) fn disk(&self) -> Option<usize> {
+        self.disks.mounted.filter(|_| self.gone == 0)
+    }
+
+    /// The backups that were taken to the mounted disk.
+    pub(super) fn records(&self) -> &[Record] {
+        self.disk().map_or(&[], |disk| &self.records[disk])
+    }
+
+    /// The newest backup that is still on the mounted disk, unaltered.
+    pub(super) fn sound(&self) -> Option<&Record> {
+        let disk = self.disk()?;
+        self.records().iter().rfind(|it| !it.is_spoiled && self.file_of(disk, it).is_some())
+    }
+
+    /// The target as another machine names it.
+    pub(super) fn location(&self, identity_file: &Path) -> Location {
+        let dir = if self.gone == 0 { self.disks.place() } else { self.disks.data("nowhere") };
+        let sub = json!({ "dir": dir, "name": NAME });
+        let fields = json!({ "type": "file", "sub": sub, "identity_file": identity_file });
+        let location =
+            Fields::new("in the file", fields).and_then(|mut it| Location::take(&mut it));
+        location.expect("the configuration is good")
+    }
+
+    fn file_of(&self, disk: usize, record: &Record) -> Option<PathBuf> {
+        let folder = self.disks.folder(disk);
+        let mut alike = self.files.iter().filter(|(path, (stamp, _))| {
+            stamp.1 == record.stored.len() as u64 && path.starts_with(&folder)
+        });
+        let found = alike.rfind(|(path, _)| fs::read(path).is_ok_and(|it| it == record.stored));
+        found.map(|(path, _)| path.clone())
+    }
+
+    /// The versions of the catalogue on a disk, the oldest first.
+    fn versions(&self, disk: usize) -> Vec<PathBuf> {
+        let folder = self.disks.folder(disk).join(format!("{NAME}.versions"));
+        self.files.keys().filter(|path| path.starts_with(&folder)).cloned().collect()
+    }
+
+    /// The completed backups that the catalogue of a disk lists, the oldest first.
+    fn listed(&self, disk: usize) -> Vec<Value> {
+        let plain = self.disks.folder(disk).join(format!("{NAME}.catalogue.json"));
+        let Ok(text) = fs::read(self.versions(disk).pop().unwrap_or(plain)) else { return vec![] };
+        let mut catalogue: Value = serde_json::from_slice(&text).expect("it is whole");
+        let Value::Array(mut copies) = catalogue["copies"].take() else { panic!("no list") };
+        copies.retain(|copy| copy["state"] == "taken");
+        copies.sort_by_key(|copy| copy["sequence"].as_u64());
+        copies
+    }
+
+    fn path_of(&self, disk: usize, copy: &Value) -> PathBuf {
+        self.disks.folder(disk).join(copy["name"].as_str().expect("a name"))
+    }
+
+    /// Checks what the node has done to the files. Returns whether it has changed any.
+    pub(super) fn note_files(&mut self, now: u64, is_encrypting: bool) -> bool {
+        let mut found = BTreeMap::new();
+        (0..self.disks.count).for_each(|disk| walk(&self.disks.folder(disk), &mut found));
+        let lost = self.files.iter().find(|(path, (stamp, _))| found.get(*path) != Some(stamp));
+        assert!(lost.is_none() || self.remover == Remover::Node, "the node has touched {lost:?}");
+        let mut has_changed = lost.is_some();
+        let known: BTreeMap<Stamp, u64> = self.files.values().copied().collect();
+        self.files.clear();
+        for (path, stamp) in found {
+            let arrival = known.get(&stamp).copied();
+            has_changed |= arrival.is_none();
+            if arrival.is_none() && is_encrypting {
+                check_secret(&path);
+            }
+            self.files.insert(path, (stamp, arrival.unwrap_or(now)));
+        }
+        has_changed
+    }
+
+    /// Records the newest backup on the mounted disk. Returns whether it is new.
+    pub(super) fn note_copy(&mut self, owner: &Owner) -> bool {
+        let Some(disk) = self.disk() else { return false };
+        let Some(newest) = self.listed(disk).pop() else { return false };
+        let Ok(stored) = fs::read(self.path_of(disk, &newest)) else { return false };
+        let cluster = cluster_of(&newest).to_owned();
+        let is_it = |record: &Record| record.stored == stored && record.cluster == cluster;
+        if self.records[disk].last().is_some_and(|last| is_it(last) && !last.is_spoiled) {
+            return false;
+        }
+        // A restored database may produce a backup identical to an earlier one.
+        self.records[disk].retain(|record| !is_it(record));
+        let Some(database) = owner.unpack(&stored) else { return false };
+        let path = self.disks.data("looked-at");
+        fs::write(&path, database).expect("it can be written");
+        let (version, recipient) = (version_in(&path), newest["encrypted_to"][0].as_str());
+        let recipient = recipient.map(str::to_owned);
+        self.records[disk].push(Record { cluster, stored, version, recipient, is_spoiled: false });
+        true
+    }
+
+    /// Asserts that each cluster's newest unaltered backup still exists.
+    pub(super) fn check_copies(&self) {
+        assert!(!self.disks.is_below_used(), "a copy went to the disk below");
+        for (disk, records) in self.records.iter().enumerate() {
+            let mut newest = BTreeMap::new();
+            newest.extend(records.iter().map(|record| (&record.cluster, record)));
+            for (cluster, record) in newest.into_iter().filter(|(_, record)| !record.is_spoiled) {
+                let is_there = self.file_of(disk, record).is_some();
+                assert!(is_there, "the newest copy of {cluster} on disk {disk} is gone");
+            }
+        }
+    }
+
+    /// Asserts that the cluster has forgotten its copies that were removed before `time`. Returns
+    /// the number of entries of all clusters.
+    pub(super) fn check_catalogue(&self, cluster: &str, time: u64) -> usize {
+        let disk = self.disk().expect("all is well");
+        let listed = self.listed(disk);
+        for copy in listed.iter().filter(|copy| cluster_of(copy) == cluster) {
+            let path = self.path_of(disk, copy);
+            let is_stale = self.removed.get(&path).is_some_and(|at| *at < time) && !path.exists();
+            assert!(!is_stale, "the catalogue still lists {}", path.display());
+        }
+        listed.len()
+    }
+
+    /// Alters or truncates the newest backup on the disk. Returns whether there is one.
+    pub(super) fn spoil(&mut self, random: &mut Random) -> bool {
+        let Some((disk, record)) = self.disk().zip(self.records().last()) else { return false };
+        let Some(path) = self.file_of(disk, record) else { return false };
+        let mut bytes = record.stored.clone();
+        let middle = bytes.len() / 2;
+        if random.chance(500) {
+            bytes.truncate(middle);
+        } else {
+            bytes[middle] ^= 1;
+        }
+        fs::write(&path, bytes).expect("it can be written");
+        self.files.get_mut(&path).expect("it is known").0 = stamp(&path);
+        self.records[disk].last_mut().expect("it is there").is_spoiled = true;
+        true
+    }
+
+    /// Runs `prune`, or makes only its first `steps` removals. Returns false if it refuses.
+    pub(super) fn prune(&mut self, steps: Option<usize>, now: u64) -> bool {
+        let Some(disk) = self.disk() else { return false };
+        let fields = Fields::new("in the file", self.plan.clone()).expect("it is an object");
+        let how = Pruning { delay: None, is_dry_run: steps.is_some() };
+        let copies = match prune(&self.location(&self.disks.data("no.key")), fields, how) {
+            Ok(pruned) => pruned.expect("it is append-only").copies,
+            Err(why) => {
+                assert!(self.records().last().is_none_or(|it| it.is_spoiled), "{why}");
+                return false;
+            }
+        };
+        let mut doomed = self.versions(disk);
+        doomed.pop();
+        doomed.extend(copies.iter().map(|name| self.disks.folder(disk).join(name)));
+        for path in doomed.into_iter().take(steps.unwrap_or(usize::MAX)) {
+            // Only a dry run leaves the file.
+            assert_eq!(fs::remove_file(&path).is_ok(), steps.is_some(), "{}", path.display());
+            self.forget(path, now);
+        }
+        if steps.is_none() {
+            let mut left = BTreeMap::<String, usize>::new();
+            for copy in self.listed(disk) {
+                let bytes = self.files.get(&self.path_of(disk, &copy)).map(|(stamp, _)| stamp.1);
+                let count = left.entry(cluster_of(&copy).to_owned()).or_default();
+                *count += usize::from(bytes == copy["stored_bytes"].as_u64());
+            }
+            assert!(left.values().all(|count| *count <= KEEP), "prune leaves {left:?}");
+        }
+        true
+    }
+
+    /// Applies the lifecycle rule, which spares no file. Returns whether it has removed any.
+    pub(super) fn expire(&mut self, cluster: &str, now: u64) -> bool {
+        let old = self.files.iter().filter(|(_, (_, arrival))| arrival + LIFETIME < now);
+        let old: Vec<PathBuf> = old.map(|(path, _)| path.clone()).collect();
+        for path in &old {
+            fs::remove_file(path).expect("it is there");
+            self.forget(path.clone(), now);
+        }
+        // Nobody renews the copies of a lost cluster.
+        let mut records = std::mem::take(&mut self.records[0]);
+        records
+            .retain(|it| it.cluster == cluster || it.is_spoiled || self.file_of(0, it).is_some());
+        self.records[0] = records;
+        !old.is_empty()
+    }
+
+    fn forget(&mut self, path: PathBuf, now: u64) {
+        self.files.remove(&path);
+        self.removed.insert(path, now);
+    }
+}
+
+fn cluster_of(copy: &Value) -> &str {
+    copy["tag"].as_str().and_then(|tag| tag.rsplitn(3, '-').nth(2)).expect("a cluster")
+}
+
+fn stamp(path: &Path) -> Stamp {
+    let file = fs::metadata(path).expect("it is there");
+    (file.ino(), file.len(), file.mtime(), file.mtime_nsec())
+}
+
+fn walk(folder: &Path, found: &mut BTreeMap<PathBuf, Stamp>) {
+    for entry in fs::read_dir(folder).expect("it can be listed") {
+        let entry = entry.expect("it can be listed");
+        if entry.file_type().expect("it has one").is_dir() {
+            walk(&entry.path(), found);
+        } else {
+            found.insert(entry.path(), stamp(&entry.path()));
+        }
+    }
+}
+
+/// Asserts that a file is encrypted, or is a list that names no table of an encrypted copy.
+fn check_secret(path: &Path) {
+    let bytes = fs::read(path).expect("it is there");
+    if is_encrypted(&bytes) {
+        return;
+    }
+    let list: Value = serde_json::from_slice(&bytes)
+        .unwrap_or_else(|_| panic!("{} is stored in clear", path.display()));
+    for copy in list["copies"].as_array().into_iter().flatten() {
+        assert!(copy["encrypted_to"].is_null() || copy["tables"] == json!({}), "{copy}");
+    }
+}
