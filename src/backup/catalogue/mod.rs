@@ -195,13 +195,15 @@ impl Catalogue {
             if !candidates.iter().any(|known| known.name == entry.name) {
                 // If a replacement was begun, the file may be the old copy or the new one.
                 let sha256 = entry.stored_sha256.clone().filter(|_| !begun.contains(&&entry.name));
+                // Only the old one is certain, so the new one must not beat another target's copy.
+                let sure = catalogue.taken().rfind(|it| it.name == entry.name).unwrap_or(entry);
                 candidates.push(Candidate {
                     name: entry.name.clone(),
                     cluster: entry.cluster().to_owned(),
                     sha256,
-                    taken_at: Some(entry.taken_at),
-                    entry: (entry.term, entry.index),
-                    changed: entry.changed().unwrap_or(entry.index),
+                    taken_at: Some(sure.taken_at),
+                    entry: (sure.term, sure.index),
+                    changed: sure.changed().unwrap_or(sure.index),
                     is_archived: entry.log.is_some(),
                 });
             }

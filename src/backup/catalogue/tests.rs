@@ -117,3 +117,13 @@ fn a_file_that_may_have_been_replaced_has_no_known_digest() {
     let digests: Vec<_> = found.iter().map(|copy| copy.sha256.as_deref()).collect();
     assert_eq!(digests, [None, Some("1")]);
 }
+
+#[test]
+fn a_begun_replacement_does_not_make_the_old_file_look_newer() {
+    let entry = |index, is_taken| {
+        let name = "b".to_owned();
+        Entry { name, sequence: index, index, is_taken, ..Entry::default() }
+    };
+    let catalogue = Catalogue::of(9, vec![entry(5, true), entry(9, false)]);
+    assert_eq!(Catalogue::candidates(&catalogue.to_bytes()).unwrap()[0].entry, (0, 5));
+}
