@@ -81,7 +81,7 @@ impl World {
         let each = (0..self.targets.len()).filter_map(|at| self.check_restore(at));
         let mut each: Vec<u64> = each.collect();
         each.sort_by_key(|version| self.place(*version));
-        let (Some(older), Some(newer), 2) = (each.first(), each.last(), self.targets.len()) else {
+        let (Some(newer), 2) = (each.last(), self.targets.len()) else {
             return;
         };
         let found = self.restored_version(&self.targets);
@@ -90,14 +90,14 @@ impl World {
             return;
         }
         // Log entries do not order the copies on the two sides of a break, and clocks may not.
-        let first = os::lock(&self.history).iter().position(|(held, _)| each.contains(held));
-        let is_between = |at: &usize| first < Some(*at) && Some(*at) <= self.place(*newer);
-        let is_excused = found == *older && self.breaks.iter().any(is_between);
-        assert!(is_excused, "{found} is restored from both, and {newer} is newer");
-        self.count("older of both restored after a break");
+        let first = os::lock(&self.history).iter().position(|(held, _)| *held == found);
+        let between = first.unwrap_or(0) + 1..=self.place(*newer).unwrap_or(0);
+        let excuse = self.breaks.iter().rfind(|(at, _)| between.contains(at));
+        let (_, name) = *excuse.unwrap_or_else(|| panic!("{found} is restored, not {newer}"));
+        self.count(name);
     }
 
-    /// Returns the version that one target restores, if it has a sound backup.
+    /// Restores from one target. Returns the version of its newest sound backup.
     fn check_restore(&mut self, at: usize) -> Option<u64> {
         let (from, sound) = (&self.targets[at..=at], self.targets[at].sound()?);
         let (found, expected) = (self.restored_version(from), sound.version);
@@ -110,6 +110,6 @@ impl World {
             self.count("wrong key refused");
         }
         self.count("restores");
-        Some(found)
+        Some(expected)
     }
 }

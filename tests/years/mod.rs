@@ -22,25 +22,29 @@ mod site;
 mod target;
 mod world;
 
-use world::{Counts, World};
+use world::World;
 
 const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-fn run(seed: u64, days: u32) -> Counts {
+/// Enough for the idle time under a lifecycle rule.
+const TEST_DAYS: u32 = 60;
+
+/// Every event that a seed allows happens long before this many days.
+const DAYS_MAX: u32 = 1000;
+
+/// Runs at least `days`, and until all `events` have happened. The header of an encrypted file has
+/// a random length, so a disk may fill at another point when a seed is run again.
+fn run(seed: u64, days: u32, events: &[&str]) {
     let mut world = World::new(seed);
     (0..days).for_each(|_| world.day());
-    println!("year {seed}: {:?}", world.counts);
-    world.counts
-}
-
-/// Runs two months, and asserts that the seed brings these events.
-fn meet(seed: u64, events: &[&str]) {
-    let counts = run(seed, 60);
-    for event in events {
-        assert!(counts.contains_key(event), "seed {seed} lacks \"{event}\": choose another");
+    let mut more = 0..DAYS_MAX;
+    while let Some(event) = events.iter().find(|event| !world.counts.contains_key(**event)) {
+        assert!(more.next().is_some(), "seed {seed} lacks \"{event}\": choose another");
+        world.day();
     }
+    println!("year {seed}: {:?}", world.counts);
 }
 
 fn setting(name: &str) -> Option<u64> {
@@ -49,19 +53,19 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn no_copy_is_lost_in_some_months() {
-    meet(12, &["disk swapped", "power cut", "leadership moves", "restores"]);
+    run(12, TEST_DAYS, &["disk swapped", "power cut", "leadership moves", "restores"]);
 }
 
 #[test]
 fn no_copy_is_lost_at_two_encrypted_targets_of_which_one_is_pruned() {
     let keys = ["keys changed", "started without encrypt", "wrong key refused"];
     let targets = ["target gone for a week", "restores from both", "pruned", "prune interrupted"];
-    meet(7, &[&keys[..], &targets].concat());
+    run(7, TEST_DAYS, &[&keys[..], &targets].concat());
 }
 
 #[test]
 fn an_idle_database_keeps_a_copy_under_a_lifecycle_rule() {
-    meet(8, &["files expired while idle"]);
+    run(8, TEST_DAYS, &["files expired while idle"]);
 }
 
 #[test]
@@ -69,5 +73,5 @@ fn an_idle_database_keeps_a_copy_under_a_lifecycle_rule() {
 fn no_copy_is_lost_in_years() {
     let first = setting("SIMULATE_YEARS_FROM").unwrap_or(1);
     let count = setting("SIMULATE_YEARS").unwrap_or(1);
-    (first..first + count).for_each(|seed| drop(run(seed, 365)));
+    (first..first + count).for_each(|seed| run(seed, 365, &[]));
 }

@@ -139,12 +139,22 @@ impl Target {
         self.files.keys().filter(|path| path.starts_with(&folder)).cloned().collect()
     }
 
-    /// The completed backups that the catalogue of a disk lists, the oldest first.
-    fn listed(&self, disk: usize) -> Vec<Value> {
+    fn entries(&self, disk: usize) -> Vec<Value> {
         let plain = self.disks.folder(disk).join(format!("{NAME}.catalogue.json"));
         let Ok(text) = fs::read(self.versions(disk).pop().unwrap_or(plain)) else { return vec![] };
         let mut catalogue: Value = serde_json::from_slice(&text).expect("it is whole");
-        let Value::Array(mut copies) = catalogue["copies"].take() else { panic!("no list") };
+        let Value::Array(copies) = catalogue["copies"].take() else { panic!("no list") };
+        copies
+    }
+
+    /// Whether the catalogue lists an upload that has not ended.
+    pub(super) fn has_unfinished(&self) -> bool {
+        self.disk().is_some_and(|disk| self.entries(disk).iter().any(|it| it["state"] != "taken"))
+    }
+
+    /// The completed backups that the catalogue of a disk lists, the oldest first.
+    fn listed(&self, disk: usize) -> Vec<Value> {
+        let mut copies = self.entries(disk);
         copies.retain(|copy| copy["state"] == "taken");
         copies.sort_by_key(|copy| copy["sequence"].as_u64());
         copies

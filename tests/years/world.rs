@@ -42,6 +42,8 @@ pub(super) struct World {
     encrypts: bool,
     /// Whether today's configuration lacks `encrypt` by mistake.
     is_careless: bool,
+    /// Whether today began with an unfinished upload. Even a careless node settles that.
+    has_leftovers: bool,
     /// The true time in milliseconds since 1970.
     pub(super) now: u64,
     zero: Instant,
@@ -51,8 +53,9 @@ pub(super) struct World {
     versions: u64,
     /// Each database version with its start time. A restore can bring back an earlier version.
     pub(super) history: Arc<Mutex<Vec<(u64, u64)>>>,
-    /// The positions in the history at which the data was lost or put back.
-    pub(super) breaks: Vec<usize>,
+    /// The positions in the history at which the data was lost or put back, each with the name
+    /// under which a restore that it misleads is counted.
+    pub(super) breaks: Vec<(usize, &'static str)>,
     saved: Option<(u64, Saved)>,
     pub(super) counts: Counts,
 }
@@ -83,6 +86,7 @@ impl World {
             owner,
             encrypts,
             is_careless: false,
+            has_leftovers: false,
             now: BEGIN,
             zero: Instant::now(),
             offset: 0,
@@ -185,7 +189,8 @@ impl World {
     /// Looks at what the node has done at a target.
     fn note(&mut self, at: usize) {
         let has_changed = self.targets[at].note_files(self.now, self.owner.field().is_some());
-        assert!(!(has_changed && self.is_careless), "a node without encrypt has stored something");
+        let must_rest = self.is_careless && !self.has_leftovers;
+        assert!(!(has_changed && must_rest), "a node without encrypt has stored something");
         if self.targets[at].note_copy(&self.owner) {
             self.count("copies");
         }
@@ -237,7 +242,7 @@ impl World {
             let saved = self.saved.take();
             if let Some((founded, saved)) = saved.filter(|(founded, _)| *founded == self.founded) {
                 os::lock(&self.site).put_back(&saved, self.random.next());
-                self.note_break();
+                self.note_break("older of both restored: data put back");
                 self.saved = Some((founded, saved));
                 self.count("data put back from a copy");
             }
@@ -253,6 +258,7 @@ impl World {
         let tells = |it: &Target| it.records().last().is_some_and(|it| it.recipient.is_some());
         self.is_careless = self.targets.iter().all(tells) && self.random.chance(80);
         if self.is_careless {
+            self.has_leftovers = self.targets.iter().any(Target::has_unfinished);
             self.disturb("started without encrypt");
         }
         if self.random.chance(400) {
@@ -305,9 +311,9 @@ impl World {
         os::lock(&self.history).push((self.versions, self.now));
     }
 
-    fn note_break(&mut self) {
+    fn note_break(&mut self, name: &'static str) {
         let mut history = os::lock(&self.history);
-        self.breaks.push(history.len());
+        self.breaks.push((history.len(), name));
         history.push((os::lock(&self.site).version, self.now));
     }
 
@@ -326,7 +332,7 @@ impl World {
         }
         self.disturb(if restored.is_some() { "restored and founded anew" } else { "founded anew" });
         *os::lock(&self.site) = site;
-        self.note_break();
+        self.note_break("older of both restored: new cluster");
     }
 
     /// Makes another node take over, write and back up during the next upload.
