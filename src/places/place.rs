@@ -11,7 +11,8 @@ pub(crate) const CATALOGUE: &str = ".catalogue.json";
 
 /// Appended to it to form the folders of the log, and of the versions of lists.
 pub(crate) const LOG: &str = ".log";
-pub(crate) const VERSIONS: &str = ".versions";
+/// SeaweedFS hides a folder that ends in `.versions`.
+pub(crate) const VERSIONS: &str = ".lists";
 
 /// Named files. A name is relative to the folder of the copies.
 pub(crate) trait Place: Send + Sync {

@@ -4,9 +4,9 @@
 //! change is a new file, and the highest number counts:
 //!
 //! ```text
-//! NAME.catalogue.json        NAME.versions/catalogue.0000000001
-//! NAME.log/timelines         NAME.versions/timelines.0000000001
-//! NAME.log/TIMELINE.index    NAME.versions/TIMELINE.index.0000000001
+//! NAME.catalogue.json        NAME.lists/catalogue.0000000001
+//! NAME.log/timelines         NAME.lists/timelines.0000000001
+//! NAME.log/TIMELINE.index    NAME.lists/TIMELINE.index.0000000001
 //! ```
 //!
 //! Everybody looks for versions first, so a reader need not be told what kind of place it reads.

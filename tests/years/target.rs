@@ -135,7 +135,7 @@ impl Target {
 
     /// The versions of the catalogue on a disk, the oldest first.
     fn versions(&self, disk: usize) -> Vec<PathBuf> {
-        let folder = self.disks.folder(disk).join(format!("{NAME}.versions"));
+        let folder = self.disks.folder(disk).join(format!("{NAME}.lists"));
         self.files.keys().filter(|path| path.starts_with(&folder)).cloned().collect()
     }
 

@@ -272,12 +272,12 @@ mod tests {
                 Commands::new(sub, Purpose::Archive, &Stop::default()).unwrap().list(prefix);
             files.map(|it| it.map(|it| it.into_iter().map(|file| file.name).collect::<Vec<_>>()))
         };
-        let all = Some(r"printf 'db.log.1.gz\r\n/a/db.versions.c.2\n\nfolder/\n1_db\ndb.logs\ndb'");
+        let all = Some(r"printf 'db.log.1.gz\r\n/a/db.lists.c.2\n\nfolder/\n1_db\ndb.logs\ndb'");
         for (prefix, expected) in [
             ("", &["1_db", "db", "db.logs"][..]),
             ("db.log/", &["db.log/1.gz"]),
-            ("db.versions/c.", &["db.versions/c.2"]),
-            ("db.versions/i.", &[]),
+            ("db.lists/c.", &["db.lists/c.2"]),
+            ("db.lists/i.", &[]),
         ] {
             assert_eq!(list(all, prefix).unwrap().unwrap(), expected);
         }

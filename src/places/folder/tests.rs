@@ -129,14 +129,14 @@ fn an_append_only_folder_is_listed_and_nothing_in_it_is_replaced() {
         assert!(files.iter().all(|file| file.stored_at > Some(0)));
         files.into_iter().map(|file| file.name).collect::<Vec<_>>()
     };
-    assert_eq!(names("b.gz.versions/"), [""; 0]);
-    append("b.gz.versions/a.1", b"one").unwrap();
-    append("b.gz.versions/b.1", b"").unwrap();
-    assert!(matches!(append("b.gz.versions/a.1", b"two"), Err(PlaceError::Changed(_))));
-    assert_eq!(place.read("b.gz.versions/a.1").unwrap(), b"one");
+    assert_eq!(names("b.gz.lists/"), [""; 0]);
+    append("b.gz.lists/a.1", b"one").unwrap();
+    append("b.gz.lists/b.1", b"").unwrap();
+    assert!(matches!(append("b.gz.lists/a.1", b"two"), Err(PlaceError::Changed(_))));
+    assert_eq!(place.read("b.gz.lists/a.1").unwrap(), b"one");
     put_copy(&place, &mut &b"copy"[..]).unwrap();
     std::os::unix::fs::symlink("b.gz", top.path().join("link")).unwrap();
-    assert_eq!(names("b.gz.versions/a."), ["b.gz.versions/a.1"]);
+    assert_eq!(names("b.gz.lists/a."), ["b.gz.lists/a.1"]);
     assert_eq!(names(""), ["b.gz"], "no METADATA.json, folder or link");
     let sub = Fields::new("in sub", json!({ "path": top.path().join("away/b.gz") })).unwrap();
     let away = Folder::new(sub, Purpose::Archive, &Stop::default()).unwrap();
