@@ -254,8 +254,11 @@ impl Store {
     }
 
     /// Stores a detached body, encrypted if there are recipients.
-    pub(super) fn put_body(&self, path: &str, packed: impl Read) -> Result<(), ArchiveError> {
-        self.upload(path, &mut self.keys.protect(packed).map_err(local)?)
+    pub(super) fn put_body(&self, path: &str, mut packed: impl Read) -> Result<(), ArchiveError> {
+        match &self.keys.recipients {
+            Some(recipients) => self.upload(path, &mut recipients.encrypt(packed).map_err(local)?),
+            None => self.upload(path, &mut packed),
+        }
     }
 
     fn put(&self, name: &str, content: &Sealed<'_>) -> Result<(), ArchiveError> {

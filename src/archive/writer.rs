@@ -129,7 +129,7 @@ impl Writer {
         node.wait_applied(APPLY_WAIT_MAX).map_err(WriteError::Node)?;
         let prefix = format!("{}-", node.cluster_name());
         let own = presence.find(store, &prefix)?;
-        let newest = || Some(store.stored_index(&store.timelines().ok()?.pop()?).ok()?.ok()?);
+        let newest = || store.stored_index(&store.timelines().ok()?.pop()?).ok()?.ok();
         store.keys.may_follow(own.clone().or_else(newest).is_some_and(|it| it.is_encrypted))?;
         let resumed = own.map(|index| resume(store, node, index)).transpose()?.flatten();
         let (mut index, archived) = resumed.unwrap_or_else(|| {

@@ -238,7 +238,7 @@ impl Runner {
     ) -> Result<Entry, BackupError> {
         let (source, packed_bytes) = staged.source(self.plan.pack)?;
         let (mut source, encrypted_to) =
-            (self.plan.keys.protect(source)?, self.plan.keys.short_names());
+            (stage::encrypt(source, &self.plan.keys)?, self.plan.keys.short_names());
         let stored_bytes = packed_bytes.filter(|_| encrypted_to.is_empty());
         self.check_room(catalogue, packed_bytes, staged.bytes)?;
         check_leads(&*self.origin, self.term)?;

@@ -5,16 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Seek as _};
+use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 use std::sync::Mutex;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
+use crate::db::copies::pipe::Pipe;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};
+use crate::encrypt::{CHUNK_BYTES, Keys};
 use crate::node::Content;
 use crate::os;
 use crate::places::throttle::digest;
@@ -195,4 +197,17 @@ fn pack(source: impl Read + Send + 'static, bytes: u64, pack: Pack) -> io::Resul
             (Box::new(packed), None)
         }
     })
+}
+
+/// Encrypts on a thread of its own, beside the upload.
+pub(super) fn encrypt(
+    mut source: Box<dyn Read + Send>,
+    keys: &Keys,
+) -> io::Result<Box<dyn Read + Send>> {
+    let Some(recipients) = keys.recipients.clone() else { return Ok(source) };
+    Ok(Box::new(Pipe::start("encrypt", move |sink| {
+        let mut writer = recipients.encrypt_into(sink)?;
+        io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, &mut source), &mut writer)?;
+        writer.finish().map(drop)
+    })?))
 }

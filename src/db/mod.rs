@@ -49,7 +49,7 @@
 mod cache;
 pub mod capture;
 mod check;
-mod copies;
+pub(crate) mod copies;
 pub mod diff;
 mod files;
 #[cfg(any(test, fuzzing))]

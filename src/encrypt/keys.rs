@@ -1,6 +1,6 @@
 //! Reads and makes keys. Files of keys have age's format: a key on each line, and `#` comments.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -80,14 +80,6 @@ pub(crate) struct Keys {
 pub(crate) struct WasEncrypted;
 
 impl Keys {
-    /// Returns `source` as it is to be stored.
-    pub(crate) fn protect<'a>(&self, source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-        Ok(match &self.recipients {
-            Some(recipients) => Box::new(recipients.encrypt(source)?),
-            None => Box::new(source),
-        })
-    }
-
     /// Fails if clear files would follow encrypted ones although nobody has asked for that.
     pub(crate) fn may_follow(&self, was_encrypted: bool) -> Result<(), WasEncrypted> {
         let is_unset = self.recipients.is_none() && !self.is_turned_off;

@@ -14,4 +14,4 @@ mod stream;
 mod tests;
 
 pub(crate) use keys::{Identities, KeyError, Keys, Recipients, WasEncrypted, generate};
-pub(crate) use stream::{OpenError, START_BYTES, is_encrypted};
+pub(crate) use stream::{CHUNK_BYTES, OpenError, START_BYTES, is_encrypted};

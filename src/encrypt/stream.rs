@@ -15,7 +15,7 @@ const ARMOR: &[u8] = b"-----BEGIN AGE ENCR";
 pub(crate) const START_BYTES: usize = MAGIC.len();
 
 /// The size of age's chunks.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The header is held in memory. This is room for 600 post-quantum recipients.
 const HEADER_BYTES_MAX: u64 = 1 << 20;

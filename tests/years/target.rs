@@ -120,7 +120,7 @@ impl Target {
         let sub = json!({ "dir": dir, "name": NAME });
         let fields = json!({ "type": "file", "sub": sub, "identity_file": identity_file });
         let location =
-            Fields::new("in the file", fields).and_then(|mut it| Location::take(&mut it));
+            Fields::new("in the file", fields).and_then(|mut it| Location::take(1, &mut it));
         location.expect("the configuration is good")
     }
 

@@ -50,7 +50,7 @@ fn list(api: &Api, params: &Params) -> Result<Value, Failure> {
         match read {
             // A client that has the key still learns whose timeline this is.
             Err(why) if why.is_locked() => {
-                locked = Some(json!({ "entry": last, "why": past::LOCKED }))
+                locked = Some(json!({ "entry": last, "why": past::LOCKED }));
             }
             read => read?,
         }

@@ -5,7 +5,7 @@ pub mod copy;
 pub mod delta;
 pub mod dump;
 pub mod pages;
-mod pipe;
+pub(crate) mod pipe;
 pub mod previous;
 pub mod snapshot;
 pub mod start;

@@ -46,7 +46,7 @@ pub struct Pipe {
 
 /// The writing end.
 #[derive(Debug)]
-pub(super) struct Sink {
+pub(crate) struct Sink {
     pieces: Sender<Piece>,
     empties: Receiver<Vec<u8>>,
     chunk: Vec<u8>,
@@ -54,7 +54,7 @@ pub(super) struct Sink {
 
 impl Pipe {
     /// Runs `work` in a new thread. Waits for its first chunk, so early errors are returned here.
-    pub(super) fn start(
+    pub(crate) fn start(
         name: &str,
         work: impl FnOnce(&mut Sink) -> io::Result<()> + Send + 'static,
     ) -> io::Result<Self> {

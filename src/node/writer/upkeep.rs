@@ -201,7 +201,7 @@ impl Writer {
                 match connection.and_then(|connection| self.machine.pin(connection)) {
                     Ok(snapshot) => unarchived.set_loaded(archive, snapshot),
                     Err(fault) => {
-                        log::warn!("cannot pin the loaded database for a backup: {fault}")
+                        log::warn!("cannot pin the loaded database for a backup: {fault}");
                     }
                 }
             }
