@@ -189,7 +189,7 @@ mod tests {
             assert_eq!(unseal("a", &changed), Err(Defect::Checksum));
             assert_eq!(unseal("a", &sealed[..bit / 8]), Err(Defect::Checksum));
         }
-        let newer = "quorlite-archive 2 a\n";
+        let newer = "quorlite-archive 3 a\n";
         let newer = newer.to_owned() + &trailer(newer.as_bytes());
         assert_eq!(unseal("a", newer.as_bytes()), Err(Defect::Newer));
     }

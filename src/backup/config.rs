@@ -421,7 +421,9 @@ mod tests {
         }
         for (text, expected) in [
             ("", "it is empty"),
-            ("[]", "an object is needed in the file"),
+            ("1", "an object is needed in the file"),
+            ("[]", "the list must have 1 to 8 targets"),
+            ("[{}]", "target 1: type is missing"),
             ("{}", "type is missing"),
             (r#"{"type": "file", "interval": "1s"}"#, "sub is missing"),
             (r#"{"type": "gcs", "interval": "1s", "sub": {}}"#, "bucket is missing"),

@@ -6,7 +6,6 @@ use std::time::Duration;
 use ureq::Agent;
 use ureq::http::Uri;
 
-use super::board::TargetBoard;
 use crate::fields::ConfigError;
 use crate::os::{Sleeper, Worker};
 use crate::{outbound, proxy, tls};
@@ -43,8 +42,12 @@ impl Heartbeat {
         Ok(Self { agent: agent.map_err(ConfigError::rule)?, url })
     }
 
-    /// Starts a thread that calls the URL whenever it is woken.
-    pub(super) fn start(self, board: TargetBoard) -> io::Result<Worker> {
+    /// Starts a thread that calls the URL whenever it is woken. `report` gets each failure, and
+    /// `None` for a success.
+    pub(super) fn start(
+        self,
+        report: impl Fn(Option<String>) + Send + 'static,
+    ) -> io::Result<Worker> {
         Worker::spawn("heartbeat", STOP_MAX, move |sleeper: &Sleeper| {
             while sleeper.0.recv().is_ok() {
                 let (mut called, mut pauses) = (self.call(), PAUSES.into_iter());
@@ -56,7 +59,7 @@ impl Heartbeat {
                     format!("the backup is good, but its heartbeat did not reach {host}: {why}")
                 });
                 failure.iter().for_each(|failure| log::warn!("{failure}"));
-                board.heartbeat_failed(failure);
+                report(failure);
             }
         })
     }

@@ -11,8 +11,8 @@ use std::sync::Mutex;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
-use crate::db::copies::pipe::Pipe;
 use crate::db::pages::{Journal, Pages};
+use crate::db::pipe::Pipe;
 use crate::db::snapshot::Snapshot;
 use crate::db::start::Start;
 use crate::db::{compress, copy, inventory, load};

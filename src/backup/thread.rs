@@ -68,8 +68,9 @@ impl Drop for Thread {
 impl Running {
     pub(super) fn start(runner: Runner, archiving: Option<Archiving>) -> io::Result<Self> {
         let stop = runner.stop.clone();
-        let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(runner.board.clone()));
-        let heartbeat = heartbeat.transpose()?;
+        let board = runner.board.clone();
+        let report = move |failure| board.heartbeat_failed(failure);
+        let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(report)).transpose()?;
         let work = move |sleeper: &Sleeper| Timed { heartbeat, ..Timed::new(runner) }.run(sleeper);
         Ok(Self { stop, worker: Worker::spawn("backup", Duration::MAX, work)?, archiving })
     }

@@ -49,7 +49,7 @@
 mod cache;
 pub mod capture;
 mod check;
-pub(crate) mod copies;
+mod copies;
 pub mod diff;
 mod files;
 #[cfg(any(test, fuzzing))]
@@ -66,6 +66,7 @@ mod write;
 mod write_back;
 
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
+pub(crate) use copies::pipe;
 pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;

@@ -262,6 +262,7 @@ impl Target {
         };
         let mut doomed = self.versions(disk);
         doomed.pop();
+        doomed.retain(|path| !path.to_string_lossy().ends_with(".0000000001"));
         doomed.extend(copies.iter().map(|name| self.disks.folder(disk).join(name)));
         for path in doomed.into_iter().take(steps.unwrap_or(usize::MAX)) {
             // Only a dry run leaves the file.
