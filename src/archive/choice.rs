@@ -125,7 +125,8 @@ impl Archive {
 
     /// Whether it has a sound state that is later than `point`.
     fn passes(&self, point: Point) -> bool {
-        self.search(Moment::At(point.time)).is_ok_and(|(_, is_end)| !is_end)
+        self.first().time > point.time
+            || self.search(Moment::At(point.time)).is_ok_and(|(_, is_end)| !is_end)
     }
 
     fn way_to_end(&self, end: Point) -> String {

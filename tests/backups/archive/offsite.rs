@@ -135,7 +135,7 @@ fn a_stale_target_does_not_stand_in_for_a_later_one_that_is_damaged() {
     let (stale, later) = (Shelf::new(), Shelf::new());
     let config = list(&stale, [stale.config(&fields()), later.config(&fields())]);
     let mut server = archiving(&config);
-    await_target(&server, "1");
+    ["1", "2"].iter().for_each(|label| await_target(&server, label));
     fs::rename(stale.folder(), stale.beside("away")).unwrap();
     for _ in 0..4 {
         // Entries of one millisecond have the same time.
