@@ -240,8 +240,8 @@ pub(super) fn find(method: &Method, path: &str) -> Match {
 }
 
 fn to_console(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
-    let mut reply = reply::redirect(302, "/console/".to_owned());
-    reply.content = Content::Bytes(b"<a href=\"/console/\">Found</a>.\n\n".to_vec());
+    let mut reply = reply::redirect(302, "console/".to_owned());
+    reply.content = Content::Bytes(b"<a href=\"console/\">Found</a>.\n\n".to_vec());
     reply
 }
 

@@ -44,7 +44,9 @@ pub(super) fn libraries(
     for path in paths {
         let mut found = find(path, unpacked).map_err(|why| BadSource::Read(path.clone(), why))?;
         found.sort();
-        if found.is_empty() {
+        if is_empty_folder(path) {
+            log::warn!("the folder {} has no extensions", path.display());
+        } else if found.is_empty() {
             return Err(BadSource::Empty(path.clone()));
         }
         for library in found {
@@ -64,6 +66,12 @@ pub(super) fn libraries(
         }
     }
     Ok(all)
+}
+
+/// Container images name such a folder, for the user to fill. Hidden files do not count.
+fn is_empty_folder(path: &Path) -> bool {
+    let is_hidden = |entry: fs::DirEntry| entry.file_name().as_bytes().starts_with(b".");
+    fs::read_dir(path).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
 }
 
 fn check(library: &Path) -> io::Result<()> {

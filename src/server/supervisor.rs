@@ -2,10 +2,13 @@
 //!
 //! Does nothing unless the environment names a notification socket.
 
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::ffi::OsStringExt as _;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
+use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::config::Config;
 use crate::node::{Dead, Handle, Pulse};
@@ -65,7 +68,19 @@ fn complain(dead: Dead, status: &str) {
 }
 
 fn tell(what: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(what) {
+    if let Err(error) = send(what) {
         log::warn!("the supervisor cannot be told ({what:?}): {error}");
     }
+}
+
+/// `sd_notify::notify` takes the name of an abstract socket, `@name`, for a path.
+fn send(what: &[NotifyState<'_>]) -> io::Result<()> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let mut name = name.into_vec();
+    if let Some(first @ b'@') = name.first_mut() {
+        *first = 0;
+    }
+    let address = SockAddr::unix(OsString::from_vec(name))?;
+    let text: String = what.iter().map(|state| format!("{state}\n")).collect();
+    Socket::new(Domain::UNIX, Type::DGRAM, None)?.send_to(text.as_bytes(), &address).map(drop)
 }

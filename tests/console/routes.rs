@@ -22,7 +22,7 @@ fn refused(reply: &Reply, status: u16, words: &str) {
 fn files_are_guarded_counted_and_revalidated() {
     let server = Server::fresh();
     let moved = server.get("/console");
-    assert_eq!((moved.status(), moved.header("Location")), (301, "/console/"));
+    assert_eq!((moved.status(), moved.header("Location")), (301, "console/"));
     let page = server.get("/console/");
     assert_eq!(page.header("Content-Type"), "text/html; charset=utf-8");
     let policy = page.header("Content-Security-Policy");

@@ -1,7 +1,8 @@
 //! The ready, watchdog and stopping notifications to a supervisor, over a real socket.
 
+use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -49,6 +50,18 @@ impl Supervised {
             self.said().filter(|text| text.lines().any(|one| one.starts_with(line)))
         })
     }
+}
+
+#[test]
+fn an_abstract_socket_is_told_too() {
+    let folder = tempfile::tempdir().unwrap();
+    let name = folder.path().display().to_string();
+    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let variables = [("NOTIFY_SOCKET".to_owned(), format!("@{name}"))];
+    let server = Options::default().environment(variables).start();
+    let supervised = Supervised { server, socket, _folder: folder };
+    assert!(supervised.await_line("READY=1").contains("STATUS=serving"));
 }
 
 #[test]

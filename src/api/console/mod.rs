@@ -64,7 +64,8 @@ static FILES: &[(&str, &str)] = files![
 /// Serves every path that starts with `/console`.
 pub(super) fn console(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
     if request.path == "/console" {
-        return reply::redirect(301, "/console/".to_owned());
+        // A relative address keeps the path prefix of a proxy.
+        return reply::redirect(301, "console/".to_owned());
     }
     let found = request.path.strip_prefix("/console/").and_then(|name| match name {
         "" => file("index.html", request),

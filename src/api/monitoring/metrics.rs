@@ -138,12 +138,19 @@ pub(in crate::api) fn metrics(api: &Api, _: &mut Request<'_>, _: &Params) -> Rep
 
 fn push_metric(text: &mut String, sample: Sample) {
     let Sample { group, key, help, is_gauge, value } = sample;
-    let (key, value) = in_base_unit(key, value);
+    let mut forms = vec![(in_base_unit(key, value), help.to_owned())];
+    // These are in milliseconds without saying so. Dashboards may use them, so they stay.
+    if key.ends_with("_duration") {
+        let help = help.replace("Milliseconds", "Seconds");
+        forms.push((in_base_unit(&format!("{key}_ms"), value), help));
+    }
     let group = group.map(|group| group.replace('.', "_") + "_").unwrap_or_default();
     let (kind, suffix) = if is_gauge { ("gauge", "") } else { ("counter", "_total") };
-    let name = format!("quorlite_{group}{}{suffix}", key.strip_suffix(suffix).unwrap_or(&key));
-    writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
-        .expect("a String takes everything");
+    for ((key, value), help) in forms {
+        let name = format!("quorlite_{group}{}{suffix}", key.strip_suffix(suffix).unwrap_or(&key));
+        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
+            .expect("a String takes everything");
+    }
 }
 
 /// Converts the units in rqlite's names to seconds, as Prometheus expects.
@@ -274,6 +281,17 @@ mod tests {
         push_metric(&mut text, sample);
         let name = "quorlite_a_b_c_total";
         assert_eq!(text, format!("# HELP {name} Counts.\n# TYPE {name} counter\n{name} 3\n"));
+    }
+
+    #[test]
+    fn a_duration_is_also_given_in_seconds() {
+        let (mut text, help) = (String::new(), "Milliseconds of it.");
+        let sample = Sample { group: None, key: "a_duration", help, is_gauge: true, value: 1500 };
+        push_metric(&mut text, sample);
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(lines[2], "quorlite_a_duration 1500");
+        assert_eq!(lines[3], "# HELP quorlite_a_duration_seconds Seconds of it.");
+        assert_eq!(lines[5], "quorlite_a_duration_seconds 1.5");
     }
 
     #[test]

@@ -29,6 +29,8 @@ impl Api {
             Err(refusal) => return refusal,
         };
         let is_empty = body.bytes.is_empty();
+        // Go writes a list that was never filled as `null`.
+        let is_null = body.bytes.trim_ascii() == b"null";
         let patience = self.patience(request, params);
         let body = match body.weighed(Form::Json, &patience, true) {
             Ok(body) => body,
@@ -37,7 +39,7 @@ impl Api {
         let submission = match body::parse_json(body, &self.settings.limits) {
             Ok(submission) => submission,
             // An empty array with `wait` waits for the writes already queued.
-            Err(BadBody::NoStatements) if waits && !is_empty => {
+            Err(bad) if waits && !is_empty && (is_null || matches!(bad, BadBody::NoStatements)) => {
                 Submission::without_body(Vec::new(), &self.memory)
             }
             Err(bad) => return body::refuse(&bad),

@@ -112,10 +112,16 @@ pub(super) fn explain(failure: Failure, source: &Source) -> Failure {
 /// Tells a bad file from other refusals.
 fn judge(answer: Answer) -> Result<Answer, Failure> {
     let code = answer.status;
+    let is_from_node = answer.header("x-rqlite-version").is_some();
     answer.successful().map_err(|failure| {
         match (code, failure.text.as_str()) {
             // The file is sound, and a node with more memory takes it.
             (413, text) if Short::named_in(text).is_some() => failure,
+            (413, text) if !is_from_node => Failure::refused(format!(
+                "a proxy in front of the node refuses an upload of this size ({text}); nothing was \
+                 changed. Raise its limit (in nginx: client_max_body_size), or connect to the node \
+                 directly"
+            )),
             (400 | 413 | 415 | 422, _) if failure.status == Status::Refused => {
                 Failure::new(Status::BadFile, failure.text)
             }

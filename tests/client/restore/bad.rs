@@ -180,7 +180,7 @@ fn a_refusal_comes_before_the_upload() {
         ("403 Forbidden", 5, "the server says no"),
         ("503 Service Unavailable", 4, "the server says no"),
         ("500 Internal Server Error", 1, "the server says no"),
-        ("413 Payload Too Large", 7, "large: the server says no"),
+        ("413 Payload Too Large", 1, "client_max_body_size"),
     ] {
         let answer = reply(line, &[("Content-Length", "18")], b"the server says no");
         let fake = Fake::start(move |_| answer.clone());
