@@ -10,7 +10,13 @@ use quorlite::{db, inspect, node, os, server};
 const INCOMPLETE: u8 = 3;
 
 fn main() -> ExitCode {
-    let (code, text) = match Config::from_arguments(std::env::args_os().skip(1)) {
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    // A lone "adopt" is a data directory of that name.
+    if arguments.len() > 1 && arguments[0] == "adopt" {
+        let (code, text) = server::adopt(&arguments[1..]);
+        return end(code, &text);
+    }
+    let (code, text) = match Config::from_arguments(arguments) {
         Ok(Parsed::Start(config)) => {
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
@@ -47,6 +53,10 @@ fn main() -> ExitCode {
         Ok(Parsed::Version) => (0, version()),
         Err(failure) => (failure.code, failure.text),
     };
+    end(code, &text)
+}
+
+fn end(code: u8, text: &str) -> ExitCode {
     // An error on stderr cannot be reported anywhere.
     io::stderr().write_all(text.as_bytes()).ok();
     ExitCode::from(code)

@@ -8,6 +8,7 @@ Usage: quorlited [flags] DIR
        quorlited log DIR [--json]
        quorlited forget DIR
        quorlited rescue DIR FILE
+       quorlited adopt DIR
        quorlited help [TOPIC]
 
 Without a command, quorlited runs a node whose data is in the directory DIR.
@@ -17,6 +18,8 @@ Commands:
   forget   Move a stopped node's data aside, so that a node that cannot start can rejoin.
   rescue   Copy all of a stopped node's data, including unacknowledged writes, to the new SQLite
            file FILE. Leaves DIR unchanged. Exits with 3 if FILE lacks part of the log.
+  adopt    Take over the database in the data directory of a stopped rqlite node. Leaves rqlite's
+           files unchanged. Exits with 3 if it may lack the last writes, and says why.
   help     Print a page of the manual, or this text and the list of pages.
 
 A node exits with 0 after a requested shutdown, 1 if it could not start, 70 if it could not safely

@@ -27,6 +27,7 @@ macro_rules! page {
 pub static PAGES: &[Page] = &[
     page!("start", "Getting started: run a node, first statements"),
     page!("install", "Services, packages for boards, containers"),
+    page!("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
     page!("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
     page!("transactions", "Applications: connect, transactions, what to retry"),

@@ -2,6 +2,7 @@
 //!
 //! This file holds no policy, only the order of startup and shutdown.
 
+mod adopt;
 mod budget;
 mod encryption;
 mod files;
@@ -43,6 +44,8 @@ use parts::Parts;
 use services::Services;
 use supervisor::Supervisor;
 
+pub use adopt::adopt;
+
 /// How long requests in flight may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -77,6 +80,7 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     for notice in &config.notices {
         log::warn!("{notice}");
     }
+    adopt::check_start(config).map_err(sentence)?;
     keep_private(&config.folder);
     let Some(config) = &lan::settle(config, &mut signals)? else { return Ok(()) };
     // Files and addresses first: they are the commonest reasons not to start.

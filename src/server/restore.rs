@@ -30,7 +30,7 @@ pub(super) fn begin(
     signals: &mut Signals,
     stop: &Stop,
 ) -> Result<Option<Restore>, ServerError> {
-    let joins = !config.cluster.join.is_empty() || config.cluster.discovery.is_some();
+    let joins = joins(config);
     let (file, folder): (Option<PathBuf>, PathBuf) =
         (config.auto_restore.clone(), config.folder.clone());
     let seen = stop.clone();
@@ -52,6 +52,11 @@ pub(super) fn begin(
             stop.set();
         }
     }
+}
+
+/// Whether the node may become part of a cluster that another node leads.
+pub(super) fn joins(config: &Config) -> bool {
+    !config.cluster.join.is_empty() || config.cluster.discovery.is_some()
 }
 
 /// Ends the restore. Fails if the node was stopped for lack of its copy.

@@ -96,6 +96,19 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
 }
 
 #[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn a_bucket_without_a_catalogue_gives_its_newest_timestamped_copy() {
+    let (bucket, folder) = (Bucket::start(), tempfile::tempdir().unwrap());
+    let sub = bucket.sub("app/db");
+    let old = database::create(&folder.path().join("old"), "CREATE TABLE t(a)");
+    put(&sub, &copy("20250201000000_db", None), &database(folder.path())).unwrap();
+    put(&sub, &copy("20250101000000_db", None), &old).unwrap();
+    let mut server = prepared(&json!({"version": 1, "type": "s3", "sub": sub}));
+    server.start();
+    assert_is_restored(&server);
+}
+
+#[test]
 fn files_and_commands_are_sources_too_packed_or_not() {
     let folder = tempfile::tempdir().unwrap();
     let plain = database(folder.path());

@@ -20,6 +20,7 @@ mod installing;
 mod long_answers;
 mod members;
 mod memory;
+mod moving;
 mod observe;
 mod overload;
 mod power_cut;

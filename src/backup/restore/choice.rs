@@ -1,8 +1,11 @@
 //! Chooses the copy to restore: the newest good one in the catalogue.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::backup::catalogue::{Candidate, Catalogue, Log, Unreadable};
+
+/// Digits of the time that begins the name of a timestamped copy: YYYYMMDDhhmmss.
+const TIME_DIGITS: usize = 14;
 
 /// The copies that are left to try, the best first.
 pub(super) struct Choice {
@@ -32,6 +35,21 @@ impl Choice {
             left.push_back(Candidate { name: plain.to_owned(), ..Candidate::default() });
         }
         Ok(Self { plain: plain.to_owned(), left })
+    }
+
+    /// Adds those of `names` that are the configured name behind a timestamp, the newest first.
+    pub(super) fn add_timestamped(&mut self, names: impl Iterator<Item = String>) {
+        let is_time =
+            |it: &str| it.len() == TIME_DIGITS && it.bytes().all(|it| it.is_ascii_digit());
+        let is_copy = |name: &String| {
+            name.split_once('_').is_some_and(|(time, rest)| is_time(time) && rest == self.plain)
+        };
+        let names: BTreeSet<String> = names.filter(is_copy).collect();
+        if let Some(newest) = names.last() {
+            log::warn!("there is no catalogue, so {newest} counts as the newest copy by its name");
+        }
+        let copies = names.into_iter().rev();
+        self.left.extend(copies.map(|name| Candidate { name, ..Candidate::default() }));
     }
 
     /// The copy to try now.

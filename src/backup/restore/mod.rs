@@ -10,6 +10,8 @@
 //! A node that joins others may replace a lost member, long after the moment in its file has left
 //! the archive. So it starts without that state, and fails only if it leads an empty cluster.
 //!
+//! `quorlited adopt` puts a copy into the same folder, which is loaded without `-auto-restore`.
+//!
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file |
@@ -31,6 +33,7 @@ mod storing;
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use self::config::Wanted;
@@ -54,6 +57,9 @@ const DONE: &str = "restore.done";
 
 /// File name of the completely fetched copy.
 const COPY: &str = "copy";
+
+/// A file that shows that the copy is adopted. It describes the state of its origin.
+const ADOPTED: &str = "adopted";
 
 /// A folder that shows that the node has started although it could not build the moment.
 const POSTPONED: &str = "postponed";
@@ -96,6 +102,10 @@ impl Restore {
             return Ok(None);
         }
         let _lock = DirectoryLock::take(directory).map_err(io::Error::other)?;
+        if Self::adopted(directory)?.is_some() {
+            log::info!("the adopted database is loaded as by auto-restore");
+            return Ok(Some(restore));
+        }
         let Some(plan) = plan else {
             log::warn!("-auto-restore is not given any more: the copy is thrown away");
             remove(&restore.folder)?;
@@ -114,6 +124,26 @@ impl Restore {
         }
         durable::create_folder(&restore.folder)?;
         restore.fetch(plan, joins || is_used, stop)
+    }
+
+    /// Makes a checked `database` the copy that the next start loads. The caller holds the lock.
+    pub(crate) fn adopt(directory: &Path, database: &Path, origin: &str) -> io::Result<()> {
+        let folder = directory.join(FOLDER);
+        remove(&folder)?;
+        durable::create_folder(&folder)?;
+        fs::set_permissions(database, fs::Permissions::from_mode(0o600))?;
+        durable::sync_file(database)?;
+        durable::rename(database, &folder.join(COPY))?;
+        durable::replace(&folder.join(ADOPTED), origin.as_bytes())
+    }
+
+    /// The `origin` of an [adopted](Self::adopt) copy that waits to be loaded.
+    pub(crate) fn adopted(directory: &Path) -> io::Result<Option<String>> {
+        let path = directory.join(FOLDER).join(ADOPTED);
+        match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).map_err(|error| durable::at(&path, &error)),
+        }
     }
 
     fn fetch(

@@ -10,6 +10,9 @@ use crate::fields::ConfigError;
 use crate::places::{self, CATALOGUE, Place, PlaceError, PlaceKind, Purpose, Reader, versions};
 use crate::stop::Stop;
 
+/// How every timestamp of this millennium begins. It keeps the listing of a bucket short.
+const TIME_START: &str = "2";
+
 pub(in crate::backup) struct Candidates {
     pub(super) location: Location,
     place: Box<dyn Place>,
@@ -17,6 +20,8 @@ pub(in crate::backup) struct Candidates {
     choice: Option<Choice>,
     /// A command whose catalogue was with the nodes, so that only the configured name is known.
     is_single: bool,
+    /// There is no catalogue, as with rqlite's backups, and the place has not been listed yet.
+    may_list: bool,
 }
 
 impl Candidates {
@@ -26,7 +31,7 @@ impl Candidates {
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
         let place = location.address.open(Purpose::Restore(timeout), stop)?;
-        Ok(Self { location, place, choice: None, is_single: false })
+        Ok(Self { location, place, choice: None, is_single: false, may_list: false })
     }
 
     /// How the log names the current copy.
@@ -59,6 +64,9 @@ impl Candidates {
             None if self.is_single => Err(RestoreError::NothingFetched(best.name.clone())),
             None => {
                 self.choice.iter_mut().for_each(Choice::pass_missing);
+                if std::mem::take(&mut self.may_list) {
+                    self.list();
+                }
                 Ok(None)
             }
             opened => Ok(opened),
@@ -87,7 +95,18 @@ impl Candidates {
         !may_be_intact && !self.is_single && self.choice.as_mut().is_some_and(Choice::pass_over)
     }
 
-    fn choose(&self) -> Result<Choice, RestoreError> {
+    /// Looks for timestamped copies, once the configured name has turned out to be missing.
+    fn list(&mut self) {
+        match (self.place.list(TIME_START), &mut self.choice) {
+            (Ok(Some(files)), Some(choice)) => {
+                choice.add_timestamped(files.into_iter().map(|file| file.name));
+            }
+            (Ok(_), _) => {}
+            (Err(why), _) => log::warn!("cannot look for copies with a timestamp: {why}"),
+        }
+    }
+
+    fn choose(&mut self) -> Result<Choice, RestoreError> {
         let name = self.place.name();
         let file = format!("{name}{CATALOGUE}");
         let read = if self.is_single { Ok(None) } else { self.place.read(&file).map(Some) };
@@ -100,6 +119,7 @@ impl Candidates {
             }
             Err(error) => return Err(error.into()),
         };
+        self.may_list = catalogue.is_none();
         Choice::new(name, catalogue.as_deref()).map_err(|why| RestoreError::Catalogue {
             place: self.place.locate(&file),
             why,

@@ -104,6 +104,17 @@ pub(crate) fn reindex(
     verify(path, &watch)?.index_damage.map_or(Ok(()), remains)
 }
 
+/// Moves the committed content of a scratch file's WAL into the file, and removes the WAL.
+pub(crate) fn absorb_wal(path: &Path) -> Result<(), LoadError> {
+    // SQLite would take an empty file for a new database, and delete its WAL.
+    if path.metadata().is_ok_and(|file| file.len() == 0) {
+        return Err(LoadError::Damaged("the file is empty".to_owned()));
+    }
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = distrust(Connection::open_with_flags(path, flags)?)?;
+    Ok(connection.execute_batch("PRAGMA journal_mode=DELETE")?)
+}
+
 /// Checks that SQLite can open a database and parse its schema.
 pub fn check_opens(path: &Path) -> Result<(), LoadError> {
     let connection = open_untrusted(path)?;

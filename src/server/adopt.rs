@@ -1,0 +1,259 @@
+//! Data directories of rqlite: `quorlited adopt DIR`, and the refusal to start empty in one.
+//!
+//! rqlite's files are only read. `adopt` makes one database of `db.sqlite` and its WAL, and leaves
+//! it where `-auto-restore` keeps its copy. The next start loads it before it accepts a write.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use serde_json::Value;
+
+use crate::backup::Restore;
+use crate::config::Config;
+use crate::db::{load, mark};
+use crate::extensions;
+use crate::storage::durable;
+use crate::storage::lock::{DirectoryLock, LockError};
+
+/// rqlite's log. Every version has it, locks it while it runs, and changes it with each write.
+const LOG: &str = "raft.db";
+
+const DATABASE: &str = "db.sqlite";
+const WAL: &str = "db.sqlite-wal";
+
+/// The folders of rqlite's snapshots, in version 10 and before.
+const SNAPSHOTS: [&str; 2] = ["wsnapshots", "rsnapshots"];
+
+/// Both programs obey this file, and rename it.
+const PEERS: &str = "raft/peers.json";
+
+/// The folder in which the copy is made.
+const SCRATCH: &str = "adopting";
+
+const USAGE: &str = "Usage: quorlited adopt DIR (quorlited help moving explains it)\n";
+
+/// Exit code if rqlite's log or another node may hold writes that the copy lacks.
+const DOUBTFUL: u8 = 3;
+
+/// Why a directory is not adopted, or no node starts in it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AdoptError {
+    #[error(
+        "{0} holds rqlite's data, and a node started here would be empty. If this was the only \
+         node or the leader, stop rqlited and run: quorlited adopt {0}. Otherwise give this node \
+         an empty directory, and let it join or restore a backup of the running rqlite. See: \
+         quorlited help moving"
+    )]
+    NotAdopted(PathBuf),
+    #[error(
+        "rqlite's log has changed since it was adopted: stop rqlited and run: quorlited adopt {0}"
+    )]
+    Outdated(PathBuf),
+    #[error(
+        "the database adopted in {0} must begin a cluster alone, or an empty node could lead. \
+         Start this node once without -join, -bootstrap-expect and -disco-mode. Start the others \
+         when it is ready"
+    )]
+    NotAlone(PathBuf),
+    #[error("{0} is not a data directory of rqlite: it has no {LOG}")]
+    NotRqlite(PathBuf),
+    #[error("rqlited is running in {0}: stop it first")]
+    Running(PathBuf),
+    #[error(
+        "{0} has no {DATABASE}: this rqlite keeps its database in memory or elsewhere. Take a \
+         backup of the running rqlite, and restore that. See: quorlited help moving"
+    )]
+    NoDatabase(PathBuf),
+    #[error(
+        "{0} holds the data of a Quorlite node already. To go on from rqlite's data instead, \
+         first move that aside: quorlited forget {0}"
+    )]
+    Used(PathBuf),
+    #[error("{0} would give the new cluster members that it does not have: move that file away")]
+    Peers(PathBuf),
+    #[error(
+        "{0} is not adopted: {1}. Adopt another node's directory, or restore a backup of the \
+         running rqlite"
+    )]
+    Unsound(PathBuf, load::LoadError),
+    #[error("failed to load extensions: {0}")]
+    Extensions(#[from] extensions::LoadError),
+    #[error(transparent)]
+    Lock(#[from] LockError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Fails if a node with these flags could serve other data than rqlite has left in its directory.
+pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
+    let directory = &config.folder;
+    let (adopted, log) = (Restore::adopted(directory)?, state_of_log(directory)?);
+    if is_used(directory) {
+        if log.is_some() && adopted.is_none() {
+            log::warn!(
+                "{} also holds rqlite's files, which this node neither reads nor updates. See: \
+                 quorlited help moving",
+                directory.display()
+            );
+        }
+    } else if log.is_some() && log != adopted {
+        let error = if adopted.is_some() { AdoptError::Outdated } else { AdoptError::NotAdopted };
+        return Err(error(directory.clone()));
+    }
+    if adopted.is_some() && super::restore::joins(config) {
+        return Err(AdoptError::NotAlone(directory.clone()));
+    }
+    Ok(())
+}
+
+/// Runs `quorlited adopt`. Returns the exit code and the text. It is for `quorlited` alone.
+#[doc(hidden)]
+#[must_use]
+pub fn adopt(arguments: &[OsString]) -> (u8, String) {
+    let directory = match arguments {
+        [word] if matches!(word.to_str(), Some("-h" | "-help" | "--help")) => {
+            return (0, USAGE.to_owned());
+        }
+        [word] if !word.is_empty() && !word.as_encoded_bytes().starts_with(b"-") => Path::new(word),
+        _ => return (2, USAGE.to_owned()),
+    };
+    match take_over(directory) {
+        Ok(copy) => (if copy.doubts.is_empty() { 0 } else { DOUBTFUL }, report(directory, &copy)),
+        Err(error) => (1, format!("{error}\n")),
+    }
+}
+
+/// What is known about an adopted database.
+struct Adopted {
+    bytes: u64,
+    /// Why it may lack writes.
+    doubts: Vec<String>,
+    warnings: Vec<String>,
+}
+
+fn take_over(directory: &Path) -> Result<Adopted, AdoptError> {
+    let _log = lock_log(directory)?;
+    let _lock = DirectoryLock::take(directory)?;
+    if is_used(directory) {
+        return Err(AdoptError::Used(directory.to_owned()));
+    }
+    if !directory.join(DATABASE).exists() {
+        return Err(AdoptError::NoDatabase(directory.to_owned()));
+    }
+    if directory.join(PEERS).exists() {
+        return Err(AdoptError::Peers(directory.join(PEERS)));
+    }
+    extensions::load_for_client()?;
+    let scratch = directory.join(SCRATCH);
+    // A crash may have left it. If it cannot be removed, creating it fails.
+    fs::remove_dir_all(&scratch).ok();
+    DirBuilder::new().mode(0o700).create(&scratch).map_err(|why| durable::at(&scratch, &why))?;
+    let adopted = copy(directory, &scratch);
+    fs::remove_dir_all(&scratch).ok();
+    adopted
+}
+
+fn copy(directory: &Path, scratch: &Path) -> Result<Adopted, AdoptError> {
+    let copy_file = |name: &str| {
+        let (from, to) = (directory.join(name), scratch.join(name));
+        let mut source = File::open(&from).map_err(|why| durable::at(&from, &why))?;
+        // `fs::copy` would pass on the mode of a file that is read-only.
+        let copied = File::create(&to).and_then(|mut file| io::copy(&mut source, &mut file));
+        copied.map_err(|why| durable::at(&to, &why))
+    };
+    copy_file(DATABASE)?;
+    let had_wal = directory.join(WAL).try_exists()? && copy_file(WAL)? > 0;
+    let database = scratch.join(DATABASE);
+    let warnings = load::absorb_wal(&database)
+        .and_then(|()| load::check(&database, || true))
+        .map_err(|why| AdoptError::Unsound(directory.join(DATABASE), why))?;
+    let bytes = fs::metadata(&database)?.len();
+    Restore::adopt(directory, &database, &state_of_log(directory)?.unwrap_or_default())?;
+    Ok(Adopted { bytes, doubts: doubts(had_wal, newest_snapshot(directory)), warnings })
+}
+
+/// Fails if rqlited runs, and keeps it from starting until the file is closed.
+fn lock_log(directory: &Path) -> Result<File, AdoptError> {
+    let path = directory.join(LOG);
+    let file = File::open(&path).map_err(|why| match why.kind() {
+        io::ErrorKind::NotFound => AdoptError::NotRqlite(directory.to_owned()),
+        _ => durable::at(&path, &why).into(),
+    })?;
+    match flock(&file, FlockOperation::NonBlockingLockShared) {
+        Ok(()) => Ok(file),
+        Err(Errno::WOULDBLOCK) => Err(AdoptError::Running(directory.to_owned())),
+        Err(why) => Err(durable::at(&path, &why.into()).into()),
+    }
+}
+
+/// A text that changes when rqlite writes; `None` if the directory is not rqlite's.
+fn state_of_log(directory: &Path) -> io::Result<Option<String>> {
+    let path = directory.join(LOG);
+    match fs::metadata(&path) {
+        Ok(it) => Ok(Some(format!("{} {}.{:09}\n", it.len(), it.mtime(), it.mtime_nsec()))),
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(why) => Err(durable::at(&path, &why)),
+    }
+}
+
+/// Whether a Quorlite node has run here. The folder `raft` does not tell, since rqlite has one too.
+fn is_used(directory: &Path) -> bool {
+    directory.join("identity").exists() || directory.join("db").join(mark::NAME).exists()
+}
+
+/// The last entry of rqlite's newest snapshot, and the number of members at that time.
+fn newest_snapshot(directory: &Path) -> Option<(u64, usize)> {
+    let read = |snapshot: fs::DirEntry| {
+        let bytes = fs::read(snapshot.path().join("meta.json")).ok()?;
+        let about: Value = serde_json::from_slice(&bytes).ok()?;
+        Some((about["Index"].as_u64()?, about["Configuration"]["Servers"].as_array()?.len()))
+    };
+    let folders = SNAPSHOTS.iter().flat_map(|name| fs::read_dir(directory.join(name)));
+    folders.flatten().flatten().filter_map(read).max()
+}
+
+/// rqlite takes a snapshot and empties its WAL when it stops cleanly.
+fn doubts(had_wal: bool, snapshot: Option<(u64, usize)>) -> Vec<String> {
+    let unclean = had_wal.then(|| {
+        "rqlite's WAL was not empty, so it may not have stopped cleanly. The rows in the WAL are \
+         in the copy, but a power cut may have lost some. To be sure, start rqlited, wait until it \
+         is ready, stop it with SIGTERM and adopt again."
+            .to_owned()
+    });
+    let follower = match snapshot {
+        Some((_, 1)) => None,
+        Some((entry, members)) => Some(format!(
+            "This was one of {members} nodes, and its files do not show whether it led. A follower \
+             may lack the last writes. Its last snapshot is of entry {entry}: if all nodes have \
+             stopped cleanly, go on with one whose entry is the highest."
+        )),
+        None => Some(
+            "There is no snapshot that shows whether this node was alone. A follower may lack the \
+             last writes."
+                .to_owned(),
+        ),
+    };
+    unclean.into_iter().chain(follower).collect()
+}
+
+fn report(directory: &Path, adopted: &Adopted) -> String {
+    let mut lines = vec![format!(
+        "A copy of rqlite's database ({} bytes) is ready in {}. rqlite's files are as they were.",
+        adopted.bytes,
+        directory.display()
+    )];
+    lines.extend(adopted.warnings.iter().map(|it| format!("The database is sound, but: {it}.")));
+    lines.extend_from_slice(&adopted.doubts);
+    lines.push(
+        "rqlite's Raft log is not read, so a write that it had not applied is not in the copy.\n\
+         Start quorlited on this directory, without -join, -bootstrap-expect and -disco-mode. \
+         When it is ready, let any other nodes join with empty directories."
+            .to_owned(),
+    );
+    lines.join("\n") + "\n"
+}
