@@ -83,6 +83,7 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     server.start();
     assert_is_restored(&server);
     assert!(counter(&server, "downloader", "download_bytes") > 500_000);
+    let asked = bucket.door.count(&["GET"]);
     server.execute(&["DELETE FROM t WHERE a > 10"]);
     server.restart();
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(10));
@@ -92,7 +93,7 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     server.kill9();
     server.start();
     assert_eq!(server.query("SELECT * FROM sqlite_schema"), json!([]));
-    assert_eq!(bucket.door.count(&["GET"]), 3, "the service was asked at the first start only");
+    assert_eq!(bucket.door.count(&["GET"]), asked, "the service is asked at the first start only");
 }
 
 #[test]

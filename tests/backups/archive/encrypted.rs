@@ -148,10 +148,10 @@ fn keys_can_change_and_clear_files_never_follow_by_mistake() {
 
     shelf.config(&fields());
     server.restart();
-    let files = files_in(&shelf.folder()).len();
+    let files = log_files(&shelf);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_log(&server, "a refusal", |log| log["alarm"].to_string().contains("nothing is sent in"));
-    assert_eq!(files_in(&shelf.folder()).len(), files);
+    assert_eq!((log_files(&shelf), shelf.catalogue()["sequence"].take()), (files, json!(3)));
     shelf.config(&with(&json!({ "encrypt": false })));
     server.restart();
     await_copies(&server, 4);
