@@ -152,5 +152,46 @@ fn post(
     if response.status == 200 && answer["header"].is_object() {
         return Ok(answer);
     }
-    Err(endpoint.unexpected(&response))
+    let error = endpoint.unexpected(&response);
+    Err(match remedy(response.status, &response.text) {
+        Some(remedy) => RequestError::Remedied(Box::new(error), remedy),
+        None => error,
+    })
+}
+
+/// What to do about a setup in which etcd serves gRPC, but its gateway does not work.
+fn remedy(status: u16, text: &str) -> Option<&'static str> {
+    match status {
+        400 if text.contains("CommonName") => Some(
+            "etcd's JSON gateway takes no user from a certificate: use a client certificate \
+             without a common name, and set username and password in -disco-config",
+        ),
+        404 => Some(
+            "etcd's JSON gateway seems to be off: set `enable-grpc-gateway: true` in etcd's \
+             configuration file",
+        ),
+        503 if text.contains("connection") || text.contains("transport") => Some(
+            "etcd's JSON gateway cannot reach etcd. It presents the server's certificate as a \
+             client, so that certificate needs the extended key usage clientAuth beside serverAuth",
+        ),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::remedy;
+
+    /// The answers are those of etcd 3.4.23.
+    #[test]
+    fn a_gateway_that_does_not_work_has_a_remedy() {
+        for (status, text, word) in [
+            (400, "CommonName of client sending a request against gateway", "username"),
+            (404, "404 page not found", "enable-grpc-gateway"),
+            (503, r#"{"message":"connection closed","code":14}"#, "clientAuth"),
+        ] {
+            assert!(remedy(status, text).unwrap().contains(word), "{status}");
+        }
+        assert_eq!(remedy(503, "etcdserver: no leader"), None);
+    }
 }

@@ -50,6 +50,8 @@ pub(super) enum RequestError {
     NoAnswer { url: String, error: ureq::Error },
     #[error("{url} gives the unexpected answer {status} {text:?}")]
     Unexpected { url: String, status: u16, text: String },
+    #[error("{0}: {1}")]
+    Remedied(Box<RequestError>, &'static str),
     /// The failure of each server. None is left to try.
     #[error("{}", .0.iter().map(Self::to_string).collect::<Vec<_>>().join("; "))]
     All(Vec<RequestError>),

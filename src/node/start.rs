@@ -11,6 +11,7 @@ use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
 use super::handle::Handle;
 use super::joining::neighbours::Neighbours;
+use super::joining::{loner, twins};
 use super::messages::{Event, Task};
 use super::settings::{Capture, ClusterSettings, Settings};
 use super::writer::Writer;
@@ -76,7 +77,8 @@ impl Node {
         settings: &Settings,
         capture: Option<&Capture>,
     ) -> Result<Self, StartError> {
-        let mut directory = Directory::open(settings)?;
+        let mut directory = loner::settle(Directory::open(settings)?, settings)?;
+        twins::check_start(&directory, settings)?;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;
         }
@@ -181,8 +183,8 @@ pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<()
             && membership.members.contains_key(&directory.identity.id);
         if is_alone && !join.iter().all(is_own) && *bootstrap_expect == 0 {
             log::warn!(
-                "this node is the only one of its cluster and goes on as that: -join is for nodes \
-                 without data; to have it join another cluster, give it an empty data directory"
+                "this node is the only one of its cluster and goes on as that, because -join reaches \
+                 no other cluster; -join is for nodes without data, and is tried at each start"
             );
         }
         return Ok(());

@@ -130,6 +130,7 @@ impl Inbound {
             return Err(Refusal::new(409, "this node belongs to no cluster yet"));
         }
         if *envelope.cluster != *cluster {
+            self.own.complain_of_cluster(&envelope.from, &envelope.to);
             return Err(Refusal::new(403, "this node belongs to another cluster"));
         }
         if envelope.to != *self.own.id() {

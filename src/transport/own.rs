@@ -24,7 +24,7 @@ pub const SECRET_HEADER: &str = "x-quorlite-secret";
 /// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
-/// The minimum interval between warnings about a bad secret, so that they cannot fill the disk.
+/// The minimum interval between two warnings of one kind, so that they cannot fill the disk.
 const COMPLAIN_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 /// This node's identity and credentials towards its peers.
@@ -38,6 +38,8 @@ pub struct Own {
     cluster: Mutex<Arc<str>>,
     /// The time of the last warning about a bad secret.
     complained_at: Mutex<Option<Instant>>,
+    /// The time of the last warning about another cluster.
+    mistaken_at: Mutex<Option<Instant>>,
     /// The term of the last known manual recovery; 0 if none.
     recovery: AtomicU64,
     /// Candidates and leaders that send a lower recovery term are refused.
@@ -58,6 +60,7 @@ impl Own {
             tls: None,
             cluster: Mutex::new(Arc::from("")),
             complained_at: Mutex::default(),
+            mistaken_at: Mutex::default(),
             recovery: AtomicU64::new(0),
             fence: AtomicU64::new(0),
             rest: Rest::new(),
@@ -135,11 +138,9 @@ impl Own {
     /// Logs a rate-limited warning about a bad secret. The sender may be a misconfigured member,
     /// which this node can call but never hears from.
     pub fn complain(&self, address: IpAddr, header: Option<&str>) {
-        let mut complained_at = os::lock(&self.complained_at);
-        if complained_at.is_some_and(|at| at.elapsed() < COMPLAIN_AGAIN_AFTER) {
+        if !is_due(&self.complained_at) {
             return;
         }
-        *complained_at = Some(Instant::now());
         let what = if header.is_some() { "another secret" } else { "no secret" };
         log::warn!(
             "a node at {address} is refused because it sends {what}: all nodes need the same \
@@ -147,6 +148,28 @@ impl Own {
              others"
         );
     }
+
+    /// Logs a rate-limited warning that another cluster takes this node for its member `to`.
+    pub(super) fn complain_of_cluster(&self, from: &str, to: &str) {
+        if is_due(&self.mistaken_at) {
+            log::warn!(
+                "{from:?} of another cluster expects its member {to:?} at this address, and is \
+                 refused. If this node has lost its disk, it is now a second cluster: restart it \
+                 with -join and the Raft address of one of the others. If not, remove that member \
+                 from the other cluster"
+            );
+        }
+    }
+}
+
+/// Whether a warning may be logged now. If so, records the time.
+fn is_due(last: &Mutex<Option<Instant>>) -> bool {
+    let mut last = os::lock(last);
+    let is_due = last.is_none_or(|at| at.elapsed() >= COMPLAIN_AGAIN_AFTER);
+    if is_due {
+        *last = Some(Instant::now());
+    }
+    is_due
 }
 
 /// The shared secret that authenticates the nodes of a cluster.

@@ -85,15 +85,19 @@ fn a_name_that_is_taken_is_no_second_member() {
 fn a_node_with_data_does_not_join_another_cluster() {
     let (mut one, other) = (start(1), start(1));
     one.node(1).execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
-    one.node_mut(1).terminate();
-    let join = other.node(1).advertised.to_string();
-    one.node_mut(1).recipe.flags = vec!["-join".to_owned(), join];
-    one.spawn(1);
-    one.await_all_ready(ENDS_MAX);
-    let said = one.node(1).said();
-    assert!(said.contains("-join is for nodes without data"), "{said}");
+    // The write is first in the log alone, and after the clean stop in the database.
+    one.node_mut(1).kill9();
+    for _ in 0..2 {
+        let said = refused(&mut one, 1, &other.node(1).advertised.to_string());
+        assert!(said.contains("has data, but -join names another cluster"), "{said}");
+        let nobody = format!("127.0.0.1:{}", crate::support::server::free_port());
+        one.node_mut(1).recipe.flags = vec!["-join".to_owned(), nobody];
+        one.spawn(1);
+        one.await_all_ready(ENDS_MAX);
+        assert_eq!(one.node(1).rows("SELECT n FROM t"), json!([[1]]), "its own data");
+        one.node_mut(1).terminate();
+    }
     assert_eq!(other.node(1).ask("/nodes").as_object().map(serde_json::Map::len), Some(1));
-    assert_eq!(one.node(1).rows("SELECT n FROM t"), json!([[1]]), "its own data");
 }
 
 /// Misroutes a leader's messages for a follower to a node of another cluster.

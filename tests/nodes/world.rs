@@ -310,7 +310,7 @@ impl World {
             let member = other.parts.consensus.own();
             let member = member.expect("it runs");
             if !members.contains_key(&member.id) {
-                let request = ChangeRequest::Join { member, cluster: None };
+                let request = ChangeRequest::Join { member, cluster: None, may_replace: true };
                 let (reply, _) = bounded(1);
                 inner.events.send(Event::Change { request, reply }).expect("it runs");
                 return;

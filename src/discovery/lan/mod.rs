@@ -23,11 +23,10 @@ const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 251), 535
 /// Our messages are shorter. Longer ones belong to other programs.
 const MESSAGE_BYTES_MAX: usize = 512;
 
-/// Questions in one lookup, because multicast loses packets.
-const QUESTIONS: usize = 2;
-
-/// How long answers to a question are collected. Wi-Fi holds multicast back for a few beacons.
-const LISTEN_FOR: Duration = Duration::from_millis(400);
+/// How long answers to each question of a lookup are collected. There are two, because multicast
+/// loses packets. RFC 6762, section 5.2, wants a second between questions, and a node pauses half
+/// a second between lookups. Wi-Fi holds multicast back for a few beacons.
+const LISTEN_FOR: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(500)];
 
 /// Pause after an answer or a failure, so that replayed questions cannot cause a flood.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -78,9 +77,9 @@ impl Lan {
         let socket = open(self.interface)?;
         let query = self.key.query();
         let (mut found, mut buffer) = (Vec::new(), [0; MESSAGE_BYTES_MAX]);
-        for _ in 0..QUESTIONS {
+        for wait in LISTEN_FOR {
             socket.send_to(&query.packet, GROUP)?;
-            let end = Instant::now() + LISTEN_FOR;
+            let end = Instant::now() + wait;
             while let Some(left) = end.checked_duration_since(Instant::now()) {
                 socket.set_read_timeout(Some(left.max(PAUSE)))?;
                 match socket.recv(&mut buffer) {

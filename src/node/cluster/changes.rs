@@ -12,6 +12,7 @@
 //! | join | known id, other data directory | the old member is replaced by a learner |
 //! | join | another member has its Raft address | that member is removed first |
 //! | join | the same, but the id is known or the node returns | both stay: DHCP may swap addresses |
+//! | join | the same, with discovery, or a replica at a voter's address | both stay |
 //! | remove | unknown id | no change |
 //! | remove | known id | removed, unless it is the last voter |
 //! | any, not forced | the new voters would lack a responsive majority | refused |
@@ -33,6 +34,8 @@ pub(in crate::node) enum ChangeRequest {
         member: Member,
         /// The cluster it already belongs to, if any.
         cluster: Option<String>,
+        /// Whether a new node can be meant to replace a silent member that had its Raft address.
+        may_replace: bool,
     },
     /// Removes a member.
     Remove {
@@ -77,9 +80,9 @@ pub(in crate::node) fn next(
     is_heard: impl Fn(&Member) -> bool,
 ) -> Result<Change, Refused> {
     let change = match request {
-        ChangeRequest::Join { member, cluster } => {
+        ChangeRequest::Join { member, cluster, may_replace } => {
             check_cluster(membership, member, cluster.as_deref())?;
-            join(membership, member, cluster.is_some(), &is_heard)?
+            join(membership, member, *may_replace && cluster.is_none(), &is_heard)?
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
         ChangeRequest::Promote { id } => promote(membership, id),
@@ -144,7 +147,7 @@ fn check_cluster(
 fn join(
     membership: &Membership,
     member: &Member,
-    has_belonged: bool,
+    may_replace: bool,
     is_heard: &impl Fn(&Member) -> bool,
 ) -> Result<Change, Refused> {
     check_sense(member)?;
@@ -172,8 +175,9 @@ fn join(
                 holder.raft_address, holder.id, member.id
             )));
         }
-        // Only a stranger can be meant as the holder's replacement.
-        if known.is_none() && !has_belonged {
+        // Only a stranger can be meant as the holder's replacement, and no replica as a voter's.
+        let is_equal = member.is_voter || !(holder.is_voter || holder.is_joining);
+        if known.is_none() && may_replace && is_equal {
             return remove(membership, &holder.id);
         }
     }
@@ -314,7 +318,7 @@ mod tests {
     }
 
     fn joins(member: &Member) -> ChangeRequest {
-        ChangeRequest::Join { member: member.clone(), cluster: None }
+        ChangeRequest::Join { member: member.clone(), cluster: None, may_replace: true }
     }
 
     #[test]
@@ -363,7 +367,8 @@ mod tests {
         let member = Member { raft_address: "c:2".to_owned(), ..member("d", "j", true) };
         let (all, heard) = (["a/i@a:2 b/i@b:2 c/i@c:2 d/j?@c:2"], ["a/i", "b/i"]);
         assert_eq!(story(&cluster(&["a", "b", "c", "d"]), &joins(&member), &heard).0, all);
-        let returns = ChangeRequest::Join { member, cluster: Some("c".to_owned()) };
+        let returns =
+            ChangeRequest::Join { member, cluster: Some("c".to_owned()), may_replace: true };
         let steps = |heard| story(&cluster(&["a", "b", "c"]), &returns, heard).0;
         assert_eq!(steps(&heard), all);
         assert!(steps(&["a/i", "c/i"])[0].contains("which is alive"));
@@ -389,7 +394,11 @@ mod tests {
         let member = member("b", "i", true);
         for (own, is_taken) in [(None, true), (Some("c"), true), (Some("d"), false)] {
             let cluster_of = own.map(str::to_owned);
-            let request = ChangeRequest::Join { member: member.clone(), cluster: cluster_of };
+            let request = ChangeRequest::Join {
+                member: member.clone(),
+                cluster: cluster_of,
+                may_replace: true,
+            };
             let result = next(&cluster(&["a"]), &request, |_| false);
             assert_eq!(result.is_ok(), is_taken, "{own:?}: {result:?}");
         }

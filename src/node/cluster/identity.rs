@@ -9,6 +9,7 @@
 //! * `incarnation` is chosen at random when the directory is created. Votes are tied to it.
 //! * `cluster` is set when the node joins one. It never changes, so a node cannot vote in two
 //!   clusters. It is cleared only if the cluster was never founded (see `founding`).
+//! * `seen` is the address at which a new node has found a cluster. It then founds no other.
 //! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
@@ -44,6 +45,8 @@ pub(in crate::node) struct IdentityFile {
     cluster: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     forced: Option<Membership>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seen: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -92,7 +95,7 @@ impl IdentityFile {
     ) -> Result<Self, IdentityError> {
         let incarnation = incarnation.unwrap_or_else(os::random_name);
         let path = directory.join(NAME);
-        let identity = Self { path, id, incarnation, cluster: None, forced: None };
+        let identity = Self { path, id, incarnation, cluster: None, forced: None, seen: None };
         identity.write()?;
         Ok(identity)
     }
@@ -128,6 +131,21 @@ impl IdentityFile {
         let free = Self { cluster: None, ..self.clone() };
         free.write()?;
         *self = free;
+        Ok(())
+    }
+
+    /// Returns the address at which this node first found a cluster.
+    pub(in crate::node) fn seen(&self) -> Option<&str> {
+        self.seen.as_deref()
+    }
+
+    /// Durably records that a cluster exists.
+    pub(in crate::node) fn see(&mut self, address: &str) -> Result<(), IdentityError> {
+        if self.seen.is_none() {
+            let seen = Self { seen: Some(address.to_owned()), ..self.clone() };
+            seen.write()?;
+            *self = seen;
+        }
         Ok(())
     }
 

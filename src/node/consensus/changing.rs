@@ -13,6 +13,7 @@ use super::Consensus;
 use super::moves::Moves;
 use crate::node::cluster::changes::{self, Change, ChangeRequest, ReapAfter};
 use crate::node::cluster::membership::{Member, Membership};
+use crate::node::cluster::news;
 use crate::node::joining::error::Setback;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
@@ -130,7 +131,8 @@ impl Consensus {
                 Ok(Change::Propose(members)) => {
                     let displaces =
                         is_join(&request) && displaces(self.memberships.latest(), &members);
-                    if self.propose_members(members) {
+                    let why = news::reason(&request, &members, reply.is_some());
+                    if self.propose_members(members, &why) {
                         stats::add(Stat::RemovedBeforeJoins, displaces.into());
                         let index = self.core.last().index;
                         self.changes.pending = Some((index, request, reply));
@@ -195,12 +197,12 @@ impl Consensus {
     }
 
     /// Proposes a membership. Returns false if the core does not allow it now.
-    pub(super) fn propose_members(&mut self, members: Membership) -> bool {
-        let body = members.encode().into_bytes();
+    pub(super) fn propose_members(&mut self, members: Membership, why: &str) -> bool {
+        let body = news::body(&members, why);
         match self.core.reconfigure(members.configuration()) {
             Ok(id) => {
                 self.place(id, body, None);
-                self.memberships.push(id, members);
+                self.memberships.push(id, members, why);
                 self.members_changed();
                 true
             }
@@ -214,11 +216,12 @@ impl Consensus {
 
     /// Begins the log of a new cluster.
     pub(super) fn found(&mut self, members: Membership, reply: &Sender<Result<(), Setback>>) {
-        let body = members.encode().into_bytes();
+        let why = "the cluster is founded";
+        let body = news::body(&members, why);
         let result = match self.core.found(members.configuration()) {
             Ok(id) => {
                 self.place(id, body, None);
-                self.memberships.push(id, members);
+                self.memberships.push(id, members, why);
                 self.members_changed();
                 Ok(())
             }
@@ -239,7 +242,7 @@ impl Consensus {
                 && !new.is_own
                 && let Some(members) = Membership::decode(&new.entry.body)
             {
-                self.memberships.push(new.entry.id, members);
+                self.memberships.push(new.entry.id, members, &news::why(&new.entry.body));
             }
         }
         if self.memberships.index() != before {

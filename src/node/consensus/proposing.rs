@@ -128,7 +128,7 @@ impl Consensus {
         {
             let mut members = members.clone();
             members.members.insert(own.id.clone(), own);
-            if !self.propose_members(members) {
+            if !self.propose_members(members, "the leader was started that way") {
                 return;
             }
         }

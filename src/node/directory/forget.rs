@@ -24,6 +24,21 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
         return Err(StartError(format!("{} is not a directory", directory.display())));
     }
     let _lock = DirectoryLock::take(directory).map_err(sentence)?;
+    let aside = move_aside(directory)?;
+    Ok(format!(
+        "What {} held is in {} now; nothing was deleted.\n\
+         In a cluster: start the node as before, under the same -node-id and addresses, with \
+         -join and the Raft address of another node. It gets everything from the leader.\n\
+         A node that was alone: start it as before, and load a backup (quorlite restore).\n\
+         When all is well, remove {}.\n",
+        directory.display(),
+        aside.display(),
+        aside.display()
+    ))
+}
+
+/// Returns the directory that has received the content. The caller holds the lock.
+pub(super) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
     let names: Vec<&str> =
         CONTENT.into_iter().filter(|name| directory.join(name).exists()).collect();
     if names.is_empty() {
@@ -35,16 +50,7 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
         durable::rename(&directory.join(name), &aside.join(name)).map_err(sentence)?;
         durable::sync_folder(&aside).map_err(sentence)?;
     }
-    Ok(format!(
-        "What {} held is in {} now; nothing was deleted.\n\
-         In a cluster: start the node as before, under the same -node-id and addresses, with \
-         -join and the Raft address of another node. It gets everything from the leader.\n\
-         A node that was alone: start it as before, and load a backup (quorlite restore).\n\
-         When all is well, remove {}.\n",
-        directory.display(),
-        aside.display(),
-        aside.display()
-    ))
+    Ok(aside)
 }
 
 fn next_aside(directory: &Path) -> PathBuf {

@@ -31,7 +31,8 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::error::{Refusal, Setback};
+use super::error::{Refusal, Seen, Setback};
+use super::twins;
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::identity::{IdentityError, IdentityFile};
@@ -65,6 +66,16 @@ pub(in crate::node) trait Door {
 
     /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
     fn adopted(&self, cluster: &str);
+
+    /// Returns the node that answers at `address` within a short time.
+    fn member_at(&self, _address: &str) -> Option<Member> {
+        None
+    }
+
+    /// Whether nodes are found by discovery. An address then says nothing about who has it.
+    fn is_discovered(&self) -> bool {
+        false
+    }
 }
 
 /// Sends calls to other nodes.
@@ -180,6 +191,17 @@ impl Doorstep {
         Ok(())
     }
 
+    /// Remembers, also across restarts, that a cluster was found at `address`.
+    pub(super) fn see(&self, address: &str) -> Result<(), IdentityError> {
+        lock(&self.identity).see(address)
+    }
+
+    /// Fails if this node has ever found a cluster, which may only be switched off now.
+    pub(super) fn check_unseen(&self) -> Result<(), Seen> {
+        let address = lock(&self.identity).seen().map(str::to_owned);
+        address.map_or(Ok(()), |address| Err(Seen { id: self.own.id.clone(), address }))
+    }
+
     /// Ends this node's own attempt to found a cluster, if it made one. Its log must be empty.
     pub(super) fn give_up_founding(&self, door: &dyn Door) -> Result<(), IdentityError> {
         let own = self.promise().filter(|promise| promise.cluster == self.own.incarnation);
@@ -267,7 +289,7 @@ pub(in crate::node) fn answer(
         "leave" => leave(question, door),
         "notify" => {
             let member = Request::from_json(question)?.member;
-            door.met(&member);
+            twins::meet(&member, door).map_err(Refusal::Twin)?;
             doorstep.notice(&member.raft_address);
             Ok(info(doorstep, door))
         }
@@ -283,7 +305,14 @@ pub(in crate::node) fn answer(
 fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
     let Request { member, cluster, known: was_listed, left: has_left, .. } =
         Request::from_json(question)?;
-    door.met(&member);
+    if let Err(twin) = twins::meet(&member, door) {
+        // The refusal stops the caller, and a follower may list an outdated address.
+        if door.leader().as_ref() != Some(&doorstep.own().id) {
+            return redirect(door);
+        }
+        log::warn!("{twin}");
+        return Err(Refusal::Twin(twin));
+    }
     let membership = door.membership();
     let holder = membership.members.get(&member.id);
     let is_known = holder.is_some_and(|holder| holder.incarnation == member.incarnation);
@@ -299,12 +328,16 @@ fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value,
         return Err(Refusal::Removed(member.id));
     }
     let (id, address) = (member.id.clone(), member.raft_address.clone());
-    change(door, ChangeRequest::Join { member, cluster }, || {
-        if !is_known {
-            log::info!("node {id} at {address} belongs to the cluster");
-        }
-        json!({ "cluster": door.membership().cluster })
-    })
+    change(
+        door,
+        ChangeRequest::Join { member, cluster, may_replace: !door.is_discovered() },
+        || {
+            if !is_known {
+                log::info!("node {id} at {address} belongs to the cluster");
+            }
+            json!({ "cluster": door.membership().cluster })
+        },
+    )
 }
 
 /// Removes the calling member, unless another incarnation has taken over its id. The response says
@@ -353,6 +386,9 @@ fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value
     }
     if !door.membership().members.is_empty() && doorstep.cluster().as_ref() != Some(&cluster) {
         return Err(Refusal::HasMembers(doorstep.own().id.clone()));
+    }
+    if doorstep.cluster().as_ref() != Some(&cluster) {
+        doorstep.check_unseen()?;
     }
     doorstep.adopt(&cluster, door)?;
     log::info!("node {} founds cluster {cluster}, and this node will be in it", founder.id);

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::twins::Twin;
 use crate::node::cluster::identity::IdentityError;
 use crate::node::requests::MemberError;
 use crate::transport::CallError;
@@ -68,6 +69,8 @@ pub(in crate::node) enum Setback {
          an empty data directory if the founder is gone for good"
     )]
     BoundElsewhere(String),
+    #[error(transparent)]
+    Seen(#[from] Seen),
 
     // The key of a `Register`.
     #[error("{0} does not exist")]
@@ -85,6 +88,17 @@ pub(in crate::node) enum Setback {
     ForeignKey { key: String, address: String },
 }
 
+/// A node that knows of a cluster takes no part in founding another.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "node {id} has seen a cluster at {address} and founds no second one: start the nodes of that \
+     cluster, or run `quorlited forget DIR` on node {id} if that cluster is gone for good"
+)]
+pub(in crate::node) struct Seen {
+    pub(super) id: String,
+    pub(super) address: String,
+}
+
 /// The node gives up, and the process ends.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fatal {
@@ -92,6 +106,8 @@ pub(super) enum Fatal {
     AttemptsUsedUp,
     #[error("clustering failure: bootstrap: no cluster within {waited:?}: {why}")]
     Late { waited: Duration, why: Setback },
+    #[error(transparent)]
+    Twin(Setback),
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
@@ -117,6 +133,10 @@ pub(in crate::node) enum Refusal {
     OtherIncarnation(String),
     #[error("node {0} has members already")]
     HasMembers(String),
+    #[error(transparent)]
+    Seen(#[from] Seen),
+    #[error(transparent)]
+    Twin(Twin),
     #[error(transparent)]
     Change(MemberError),
     #[error(transparent)]

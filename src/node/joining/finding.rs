@@ -98,6 +98,7 @@ impl Joining<'_> {
         for address in addresses {
             match self.cluster_at(address, cluster) {
                 Ok(found) => {
+                    self.doorstep.see(address)?;
                     clusters.insert(found);
                     members.push(address);
                 }

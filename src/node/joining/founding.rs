@@ -18,6 +18,9 @@
 //! counts as new and is asked again. The cluster name depends only on the founder, so a crashed
 //! founder can resume even if another node was replaced.
 //!
+//! A node that has seen a cluster records that durably. It neither founds another nor accepts a
+//! claim, because the first may only be switched off.
+//!
 //! # Attempts that fail
 //!
 //! A claim may fail, a node with a smaller id may arrive, and two nodes that see different peers
@@ -181,8 +184,13 @@ impl Poll {
             }
             Some(_) | None => Ok(()),
         };
-        let round = match voters {
-            _ if !self.living.is_empty() => release().map(|()| self.join(doorstep)),
+        if let Some((_, address)) = self.living.first() {
+            let seen = doorstep.see(address).map_err(Setback::from);
+            return seen
+                .and_then(|()| release())
+                .map_or_else(Round::Waits, |()| self.join(doorstep));
+        }
+        let round = match doorstep.check_unseen().map_err(Setback::from).and(voters) {
             Ok(voters) => claim(&voters, doorstep, door, caller).map(|()| Round::Done),
             Err(why) => release().and(Err(why)),
         };

@@ -9,9 +9,10 @@
 //! | no leader for a while | announces its addresses, in case the peers use old ones |
 //! | not listed at startup | asks to join through `-join`, or else only announces its addresses |
 //! | left at its last stop | joins again (see `absence`) |
+//! | a copy of a member that runs | stops (see `twins`) |
 //! | listed correctly | none |
 //!
-//! A member no longer needs `-join`, but can keep the same command line.
+//! A member no longer needs `-join`, but can keep the same command line. `loner` has the exception.
 //!
 //! All calls go through [`Caller`]. Joining is idempotent: an existing member gets a success
 //! response.
@@ -22,11 +23,13 @@ pub(super) mod error;
 pub(super) mod finding;
 mod founding;
 mod greeting;
+pub(super) mod loner;
 pub(super) mod neighbours;
 mod register;
 pub(super) mod survivors;
 #[cfg(test)]
 mod tests;
+pub(super) mod twins;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -113,6 +116,8 @@ pub(super) struct Watch {
     lost_since: Option<Instant>,
     /// Failures logged since a leader was last known.
     complaints: Complaints,
+    /// The leader has refused this node as a copy of a member.
+    twin: Option<Setback>,
 }
 
 /// Logs each failure once, because retries may go on for days.
@@ -160,13 +165,16 @@ impl Watch {
 }
 
 impl Joining<'_> {
-    /// Runs until the node stops. Fails only if [`Joining::arrive`] does.
+    /// Runs until the node stops. Fails if [`Joining::arrive`] does, or if this node is a copy.
     pub(super) fn run(&self) -> Result<(), Fatal> {
         let is_new = !self.has_members();
         self.arrive()?;
         let mut watch = Watch { has_belonged: is_new, ..Watch::default() };
         loop {
             self.check_record(&mut watch);
+            if let Some(why) = watch.twin.take() {
+                return Err(Fatal::Twin(why));
+            }
             if self.is_stopped(POLL_EVERY) {
                 return Ok(());
             }
@@ -286,7 +294,8 @@ impl Joining<'_> {
             Known::Not if watch.has_belonged || membership.members.is_empty() => return,
             Known::Not => self.settings.join.clone(),
         };
-        let request = ChangeRequest::Join { member: own.clone(), cluster: self.doorstep.cluster() };
+        let (member, cluster) = (own.clone(), self.doorstep.cluster());
+        let request = ChangeRequest::Join { member, cluster, may_replace: false };
         match self.door.change(request) {
             Ok(()) => watch.has_belonged = true,
             Err(MemberError::Refused(why)) => watch.complain(&own.raft_address, &why),
@@ -306,14 +315,20 @@ impl Joining<'_> {
         }
     }
 
-    /// Tries the addresses in turn, and returns whether a leader accepted the announcement.
+    /// Tries the addresses in turn, and returns whether a leader settled the matter.
     fn announce(&self, addresses: &[String], question: &Value, watch: &mut Watch) -> bool {
-        let is_told = addresses.iter().any(|address| {
-            let answer = self.join_by_way_of(address, question);
-            answer.map_err(|why| watch.complain(address, &why)).is_ok()
-        });
-        watch.has_belonged |= is_told;
-        is_told
+        for address in addresses {
+            match self.join_by_way_of(address, question) {
+                Ok(_) => watch.has_belonged = true,
+                Err(why) if twins::is_refusal(&why) => watch.twin = Some(why),
+                Err(why) => {
+                    watch.complain(address, &why);
+                    continue;
+                }
+            }
+            return true;
+        }
+        false
     }
 
     fn addresses_of_others(&self, membership: &Membership) -> Vec<String> {

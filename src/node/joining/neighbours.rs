@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use serde_json::Value;
 
 use super::absence::Absence;
-use super::calls::{self, Door, Doorstep, Reach};
+use super::calls::{self, Door, Doorstep, Info, Reach};
 use super::error::{LeaveError, Setback};
 use super::finding::Discovery;
 use super::{Caller, Joining, register};
@@ -27,6 +27,10 @@ use crate::transport::{self, Own};
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
 
+/// How long a member's old address may take to answer before the member counts as moved. Each
+/// announcement waits for it if that machine is off, so it is well below `POLL_SILENCE_MAX`.
+const OLD_ADDRESS_MAX: Duration = Duration::from_secs(2);
+
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
     handle: Handle,
@@ -36,6 +40,7 @@ pub struct Neighbours {
     /// Idle timeout of a call. A join gets its response only after the commit.
     silence_max: Duration,
     join_as: Option<JoinAs>,
+    is_discovered: bool,
     digests: Arc<Digests>,
 }
 
@@ -48,7 +53,8 @@ impl Neighbours {
     ) -> Self {
         let ClusterSettings { connect_timeout: silence_max, join_as, .. } = settings.clone();
         let absence = Absence::read(&handle.inner.identity.directory);
-        Self { handle, own, doorstep, absence, silence_max, join_as, digests: Arc::default() }
+        let (is_discovered, digests) = (settings.discovery.is_some(), Arc::default());
+        Self { handle, own, doorstep, absence, silence_max, join_as, is_discovered, digests }
     }
 
     /// Leaves the cluster until the next start. After an error this node may still be a member.
@@ -222,6 +228,16 @@ impl Door for Neighbours {
 
     fn adopted(&self, cluster: &str) {
         self.own.set_cluster(cluster);
+    }
+
+    fn member_at(&self, address: &str) -> Option<Member> {
+        let way = transport::Way { secret: self.own.secret(), tls: self.own.tls(), user: None };
+        let answer = transport::call(address, "info", &Value::Null, way, OLD_ADDRESS_MAX).ok()?;
+        Some(Info::from_json(&answer)?.member)
+    }
+
+    fn is_discovered(&self) -> bool {
+        self.is_discovered
     }
 }
 

@@ -118,6 +118,7 @@ impl Joining<'_> {
         let due = vacancy.0.take();
         let mut record = Record::read(register)?;
         if record.is_none() && may_found {
+            self.doorstep.check_unseen()?;
             if due.is_none_or(|due| Instant::now() < due) {
                 vacancy.0 = due.or_else(|| Some(Instant::now() + VACANT_MIN));
                 return Err(Setback::NoKeyYet(key, VACANT_MIN));

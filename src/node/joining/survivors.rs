@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::calls::Info;
 use crate::node::cluster::membership::Membership;
@@ -25,25 +25,36 @@ pub(in crate::node) fn living(
     settings: &Settings,
 ) -> Option<String> {
     let members = known.members.values().chain(forced.members.values());
-    let mut addresses: BTreeSet<&str> = members.map(|one| one.raft_address.as_str()).collect();
-    addresses.remove(settings.raft_address.as_str());
-    let ask = |address: &str| {
-        let cluster = &settings.cluster;
-        let way = Way { secret: cluster.secret.as_ref(), tls: cluster.tls.as_ref(), user: None };
-        let answer = transport::call(address, "info", &json!({}), way, ASK_MAX).ok()?;
-        let leader = leader_beside(&answer, forced)?;
+    let found = ask_all(members.map(|one| one.raft_address.as_str()), settings);
+    found.into_iter().find_map(|(address, info)| {
+        let leader = leader_beside(info, forced)?;
         Some(format!("the node at {address} follows a leader, at {leader}"))
-    };
+    })
+}
+
+/// Calls `info` before this node runs.
+pub(super) fn ask(address: &str, settings: &Settings) -> Option<Info> {
+    let cluster = &settings.cluster;
+    let way = Way { secret: cluster.secret.as_ref(), tls: cluster.tls.as_ref(), user: None };
+    Info::from_json(&transport::call(address, "info", &json!({}), way, ASK_MAX).ok()?)
+}
+
+/// Asks all other nodes at once, and returns those that answer.
+pub(super) fn ask_all<'a>(
+    addresses: impl Iterator<Item = &'a str>,
+    settings: &Settings,
+) -> Vec<(String, Info)> {
+    let addresses: BTreeSet<&str> = addresses.filter(|one| *one != settings.raft_address).collect();
+    let ask = |address: &str| Some((address.to_owned(), ask(address, settings)?));
     thread::scope(|scope| {
         let asked: Vec<_> =
             addresses.into_iter().map(|address| scope.spawn(move || ask(address))).collect();
-        asked.into_iter().filter_map(|asked| asked.join().ok()?).next()
+        asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
     })
 }
 
 /// Returns the leader from an `info` response of the same cluster that predates the recovery.
-fn leader_beside(answer: &Value, forced: &Membership) -> Option<String> {
-    let info = Info::from_json(answer)?;
+fn leader_beside(info: Info, forced: &Membership) -> Option<String> {
     let is_beside = info.cluster.as_ref() == Some(&forced.cluster)
         && info.since.is_some_and(|since| since < forced.since);
     info.leader.filter(|_| is_beside)
@@ -64,7 +75,7 @@ mod tests {
                 json!({ "member": member, "cluster": cluster, "members": 3, "version": "1" });
             info["leader"] = json!(leader);
             info["since"] = json!(since);
-            leader_beside(&info, &forced)
+            leader_beside(Info::from_json(&info).unwrap(), &forced)
         };
         assert_eq!(info("c", Some("a:2"), Some(0)).as_deref(), Some("a:2"));
         assert_eq!(info("c", None, Some(0)), None, "it has lost its leader");

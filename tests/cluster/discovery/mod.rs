@@ -106,6 +106,32 @@ fn nodes_that_left_in_turn_come_back() {
     await_all(&nodes, 3);
 }
 
+/// A node that was started without flags, as a package does, and stopped.
+fn once_alone() -> Server {
+    let mut node = spawned(Options::default());
+    node.await_ready();
+    assert!(node.terminate(Signal::TERM).success());
+    node
+}
+
+#[test]
+fn unused_clusters_of_one_become_one_cluster() {
+    let mut nodes = [(); 3].map(|()| once_alone());
+    let join = format!("{},{}", nodes[0].raft(), nodes[1].raft());
+    for node in &mut nodes[..2] {
+        node.change_flags(&["-bootstrap-expect=2", "-join", &join]);
+        node.spawn();
+    }
+    await_all(&nodes[..2], 2);
+    nodes[2].change_flags(&["-join", &join]);
+    nodes[2].spawn();
+    await_all(&nodes, 3);
+    for node in &nodes {
+        await_line(node, "was never written to");
+        await_line(node, "is now a voter: it has caught up");
+    }
+}
+
 #[test]
 fn a_node_that_is_to_join_a_url_serves_and_keeps_trying() {
     let mut node = spawned(Options::default().flags(&["-join", "http://nonsense"]));

@@ -2,6 +2,7 @@
 //! nodes of a cluster stands in for the log.
 
 mod discovered;
+mod mishaps;
 mod setbacks;
 
 use std::collections::BTreeMap;
@@ -40,6 +41,7 @@ struct World {
     bound: Mutex<BTreeMap<String, String>>,
     /// Random generator state. If not 0, other nodes act between one node's calls.
     chance: Mutex<u64>,
+    is_discovered: bool,
 }
 
 /// One node's view of the world.
@@ -222,6 +224,14 @@ impl Door for At<'_> {
 
     fn met(&self, _: &Member) {}
 
+    fn member_at(&self, address: &str) -> Option<Member> {
+        Some(Info::from_json(&self.call(address, "info", &Value::Null).ok()?)?.member)
+    }
+
+    fn is_discovered(&self) -> bool {
+        self.0.is_discovered
+    }
+
     fn adopted(&self, cluster: &str) {
         let read = IdentityFile::read(self.1.directory.path()).unwrap().unwrap();
         assert_eq!(read.cluster().unwrap_or_default(), cluster, "durable before it is told");
@@ -246,10 +256,10 @@ impl Caller for At<'_> {
             self.0.meddle(&self.1.doorstep.own().id);
         }
         let nodes = lock(&self.0.nodes).clone();
-        let there = nodes.iter().find(|one| one.doorstep.own().raft_address == address);
-        let there = there
-            .filter(|one| one.is_up)
-            .ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
+        let there =
+            nodes.iter().find(|one| one.is_up && one.doorstep.own().raft_address == address);
+        let there =
+            there.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
         let at = At(self.0, Arc::clone(there));
         calls::answer(name, question, &at.1.doorstep, &at).map_err(|why| refused(&why.to_string()))
     }

@@ -42,7 +42,7 @@ impl World {
         assert_eq!(round, Round::Waits(refused("lost")));
     }
 
-    fn of_three() -> Self {
+    pub(super) fn of_three() -> Self {
         let world = Self::of(&["a", "b", "c"]);
         assert_eq!(world.round("a", 3), Round::Done);
         world

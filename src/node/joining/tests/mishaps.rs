@@ -1,0 +1,125 @@
+//! Reused addresses, cloned directories and empty disks cost no member and make no second cluster.
+
+use super::*;
+use crate::node::joining::twins;
+
+impl World {
+    /// Restarts a node at another address.
+    fn relocate(&self, id: &str, address: &str, is_voter: bool) {
+        let old = Arc::into_inner(self.take(id)).expect("nobody calls it");
+        let identity = IdentityFile::read(old.directory.path()).unwrap().unwrap();
+        let own = Member { raft_address: address.to_owned(), is_voter, ..member(id, &identity) };
+        self.put(Fake { doorstep: Doorstep::new(own, identity), is_up: true, ..old });
+    }
+
+    /// Sends the join of `question` to the leader.
+    fn ask_leader(&self, question: &Value) -> Result<Value, Setback> {
+        let at = self.at("a");
+        at.call(&at.1.doorstep.own().raft_address, "join", question)
+    }
+
+    /// Announces a copy of the directory of `id` at another address.
+    fn announce_copy(&self, id: &str) -> Result<Value, Setback> {
+        let mut question = self.at(id).1.doorstep.introduction();
+        question["member"]["raft"] = "copy:2".into();
+        self.ask_leader(&question)
+    }
+
+    fn listed(&self) -> BTreeMap<String, Member> {
+        lock(&self.clusters)[0].members.clone()
+    }
+}
+
+#[test]
+fn only_a_voter_that_was_given_the_address_replaces_a_silent_voter() {
+    for (is_discovered, is_voter) in [(true, true), (true, false), (false, false), (false, true)] {
+        let world = World { is_discovered, ..World::of_three() };
+        world.restart("c", false);
+        world.start("d");
+        world.relocate("d", "c:2", is_voter);
+        world.joined("d", &settings(&["a:2"], 0)).unwrap();
+        assert_eq!(world.listed().contains_key("c"), is_discovered || !is_voter);
+    }
+}
+
+#[test]
+fn a_copy_is_refused_while_its_original_answers() {
+    let world = World::of_three();
+    assert!(twins::is_refusal(&world.announce_copy("c").unwrap_err()));
+    assert_eq!(world.listed()["c"].raft_address, "c:2");
+    world.restart("c", false);
+    world.announce_copy("c").expect("it looks like a move");
+    assert_eq!(world.listed()["c"].raft_address, "copy:2");
+}
+
+#[test]
+fn who_has_seen_a_cluster_founds_none_even_after_a_restart() {
+    let world = World::of_three();
+    for id in ["b", "c", "d"] {
+        world.start(id);
+        assert_eq!(world.round(id, 3), Round::Join(vec!["a:2".to_owned()]));
+        world.restart(id, true);
+    }
+    world.restart("a", false);
+    assert!(matches!(world.round("b", 3), Round::Waits(Setback::Seen(_))));
+    world.start("b");
+    let Round::Waits(why) = world.round("b", 3) else { panic!("the others have seen it") };
+    assert!(why.to_string().contains("node c has seen"), "{why}");
+    assert_eq!(world.sizes(), [3]);
+}
+
+/// Node `a` leads throughout. The others reboot, draw addresses from a small pool, lose their disks
+/// and are copied.
+#[test]
+fn random_mishaps_cost_no_member() {
+    let (mut reused, mut copies, mut wiped) = (0, 0, 0);
+    for seed in 1..=20_u64 {
+        let world = World { is_discovered: true, ..World::of_three() };
+        world.start("d");
+        world.start("e");
+        let dice = World { chance: Mutex::new(seed), ..World::default() };
+        for _ in 0..30 {
+            let id = ["b", "c", "d", "e"][dice.draw(4)];
+            let (before, node) = (world.listed(), world.at(id).1.doorstep.own().clone());
+            let address = format!("{}:2", ["b", "c", "d", "e", "f"][dice.draw(5)]);
+            let holds = |one: &Arc<Fake>| one.is_up && one.doorstep.own().raft_address == address;
+            let is_free = !lock(&world.nodes).iter().any(holds);
+            let is_in_place = before.get(id).is_some_and(|listed| {
+                listed.node_id() == node.node_id() && listed.raft_address == node.raft_address
+            });
+            match dice.draw(8) {
+                0..=2 => world.restart(id, false),
+                3 if is_in_place && world.at(id).1.is_up => {
+                    let why = world.announce_copy(id).unwrap_err();
+                    assert!(twins::is_refusal(&why), "seed {seed}: {why}");
+                    assert_eq!(world.listed(), before, "seed {seed}");
+                    copies += 1;
+                }
+                event if is_free => {
+                    if event == 4 {
+                        world.start(id);
+                        wiped += 1;
+                    }
+                    world.relocate(id, &address, id != "e");
+                    world.round(id, 2);
+                    let answer = world.ask_leader(&world.at(id).1.doorstep.introduction());
+                    assert!(!answer.as_ref().is_err_and(twins::is_refusal), "seed {seed}");
+                    if let Some(cluster) =
+                        answer.as_ref().ok().and_then(|it| it["cluster"].as_str())
+                    {
+                        let at = world.at(id);
+                        at.1.doorstep.adopt(cluster, &at).unwrap();
+                        let is_its = |one: &Member| one.id != id && one.raft_address == address;
+                        reused += usize::from(before.values().any(is_its));
+                    }
+                }
+                _ => {}
+            }
+            let after = world.listed();
+            let mut others = before.iter().filter(|(other, _)| *other != id);
+            assert!(others.all(|(other, old)| after.get(other) == Some(old)), "seed {seed}");
+            assert_eq!(world.sizes().len(), 1, "seed {seed}");
+        }
+    }
+    assert!(reused.min(copies).min(wiped) > 5, "{reused} reused, {copies} copies, {wiped} wiped");
+}
