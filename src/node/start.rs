@@ -11,7 +11,7 @@ use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
 use super::handle::Handle;
 use super::joining::neighbours::Neighbours;
-use super::joining::{loner, twins};
+use super::joining::{loner, survivors, twins};
 use super::messages::{Event, Task};
 use super::settings::{Capture, ClusterSettings, Settings};
 use super::writer::Writer;
@@ -78,7 +78,7 @@ impl Node {
         capture: Option<&Capture>,
     ) -> Result<Self, StartError> {
         let mut directory = loner::settle(Directory::open(settings)?, settings)?;
-        twins::check_start(&directory, settings)?;
+        refuse_copy(&directory, settings)?;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;
         }
@@ -172,6 +172,16 @@ impl Node {
             os::die("a statement cannot be interrupted: exiting now; the next start recovers");
         }
     }
+}
+
+/// Stops a copy of a running member before it can campaign. A cluster of one may be copied.
+fn refuse_copy(directory: &Directory, settings: &Settings) -> Result<(), StartError> {
+    let Some((_, membership)) = directory.membership().filter(|(_, all)| all.members.len() > 1)
+    else {
+        return Ok(());
+    };
+    let member_at = |address: &str| survivors::member_at(address, settings);
+    twins::check(&settings.own_member(&directory.identity), membership, member_at).map_err(sentence)
 }
 
 /// Bootstraps a single-node cluster, unless the node has a membership or is going to join one.

@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::error::{Refusal, Seen, Setback};
+use super::error::{Refusal, Seen, Setback, Twin};
 use super::twins;
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
@@ -289,7 +289,7 @@ pub(in crate::node) fn answer(
         "leave" => leave(question, door),
         "notify" => {
             let member = Request::from_json(question)?.member;
-            twins::meet(&member, door).map_err(Refusal::Twin)?;
+            meet(&member, door).map_err(Refusal::Twin)?;
             doorstep.notice(&member.raft_address);
             Ok(info(doorstep, door))
         }
@@ -299,13 +299,20 @@ pub(in crate::node) fn answer(
     }
 }
 
+/// Records the address that a caller announces, unless the caller is a copy.
+fn meet(member: &Member, door: &dyn Door) -> Result<(), Twin> {
+    twins::check(member, &door.membership(), |address| door.member_at(address))?;
+    door.met(member);
+    Ok(())
+}
+
 /// Adds a node to the cluster. A node that sets `known` believes it is a member and only updates
 /// its addresses. It is refused if it has been removed, unless it `left` by itself. A former
 /// member never takes its id back from a successor.
 fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
     let Request { member, cluster, known: was_listed, left: has_left, .. } =
         Request::from_json(question)?;
-    if let Err(twin) = twins::meet(&member, door) {
+    if let Err(twin) = meet(&member, door) {
         // The refusal stops the caller, and a follower may list an outdated address.
         if door.leader().as_ref() != Some(&doorstep.own().id) {
             return redirect(door);

@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use super::twins::Twin;
 use crate::node::cluster::identity::IdentityError;
 use crate::node::requests::MemberError;
 use crate::transport::CallError;
@@ -97,6 +96,21 @@ pub(in crate::node) enum Setback {
 pub(in crate::node) struct Seen {
     pub(super) id: String,
     pub(super) address: String,
+}
+
+/// A copy recognises the leader's refusal by these words, so they must not change.
+pub(super) const TWIN_WORDS: &str = "two nodes run from copies of one data directory";
+
+/// See `twins`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{TWIN_WORDS}: node {id} answers at {listed}, so the one at {other} is refused. Stop the copy, run \
+     `quorlited forget DIR` on it, and start it as a new node, with a -node-id of its own or none"
+)]
+pub(in crate::node) struct Twin {
+    pub(super) id: String,
+    pub(super) listed: String,
+    pub(super) other: String,
 }
 
 /// The node gives up, and the process ends.

@@ -55,8 +55,11 @@ fn a_copy_is_refused_while_its_original_answers() {
 #[test]
 fn who_has_seen_a_cluster_founds_none_even_after_a_restart() {
     let world = World::of_three();
-    for id in ["b", "c", "d"] {
+    let new = ["b", "c", "d"];
+    for id in new {
         world.start(id);
+    }
+    for id in new {
         assert_eq!(world.round(id, 3), Round::Join(vec!["a:2".to_owned()]));
         world.restart(id, true);
     }
