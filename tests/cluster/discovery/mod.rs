@@ -110,7 +110,7 @@ fn nodes_that_left_in_turn_come_back() {
 fn once_alone() -> Server {
     let mut node = spawned(Options::default());
     node.await_ready();
-    assert!(node.terminate(Signal::TERM).success());
+    assert!(node.terminate(Signal::TERM).success(), "{}", node.log());
     node
 }
 
