@@ -65,7 +65,7 @@
 //! Smaller modules: [`server`] (startup and shutdown), [`inspect`] (prints a log), [`stats`]
 //! (counters), [`proxy`] (HTTP proxies), [`duration`] (Go's durations), [`size`] (byte sizes),
 //! [`text`] (file encodings), `fields` (JSON configuration files), `outbound` (what all HTTP clients
-//! share), `hex`, `utc` (dates) and [`os`] (threads, clocks, randomness).
+//! share), `hex`, `utc` (dates), `separated` (CSV and TSV) and [`os`] (threads, clocks, randomness).
 //!
 //! # Invariants
 //!
@@ -113,6 +113,7 @@ mod outbound;
 mod places;
 pub mod proxy;
 pub mod raft;
+mod separated;
 pub mod server;
 pub mod size;
 pub mod stats;

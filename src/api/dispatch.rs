@@ -113,6 +113,11 @@ impl Api {
         reply::holding(reply, place)
     }
 
+    /// Checks the authorization of a query again, because the users may have changed.
+    pub(super) fn refusal_of_query(&self, request: &Request<'_>) -> Option<Reply> {
+        self.refusal(request, Permission::Query)
+    }
+
     /// Checks authorization. Returns the error response, or `None` if the request is allowed.
     fn refusal(&self, request: &Request<'_>, permission: Permission) -> Option<Reply> {
         let needed = permission.needed();

@@ -53,6 +53,7 @@ use std::time::{Duration, Instant};
 
 use self::cluster::peers::Schemes;
 use self::encode::errors::Failure;
+use self::encode::reply::NOT_DONE;
 use self::encode::results::Envelope;
 use self::encode::{reply, results};
 use self::forward::remote::Remote;
@@ -72,6 +73,7 @@ use crate::tls::Caller;
 pub use guards::hosts::{Hosts, REFUSAL as REFUSAL_OF_HOST};
 pub use guards::limits::Limits;
 pub(crate) use hrana::result::HranaResult;
+pub(crate) use monitoring::leading::LEADS;
 pub(crate) use offline::query_file;
 pub use queue::{QueueSettings, QueueThread};
 
@@ -94,8 +96,6 @@ pub struct TlsShown {
     /// Common name required in client certificates; empty to accept any.
     pub common_name: String,
 }
-/// Status of a request that was not executed and can be retried.
-const NOT_DONE: u16 = 503;
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
 const NO_ROOM: u16 = 507;
 
@@ -145,6 +145,7 @@ pub struct Api {
     schemes: Schemes,
     queue: Queue,
     memory: Memory,
+    waiters: sql::waiters::Waiters,
     once: once::Once,
     spent: hrana::Spent,
     scratch: Arc<scratch::Scratch>,
@@ -171,6 +172,7 @@ pub fn start(
     let memory = Memory::new(&settings.limits);
     let handle = node.clone();
     let api = Api {
+        waiters: sql::waiters::Waiters::default(),
         once: once::Once::default(),
         spent: hrana::Spent::default(),
         scratch: scratch::Scratch::new(node.folder(), move || handle.disk().free_bytes_min),
@@ -201,6 +203,11 @@ impl Api {
         os::lock(&self.sections).push((key, Box::new(section)));
     }
 
+    /// Keeps some of the listener's `connections_max` free of queries that wait for a change.
+    pub(crate) fn limit_waiters_by(&self, connections_max: usize) {
+        self.waiters.share_connections(connections_max);
+    }
+
     /// Builds an error response. Endpoints with results use [`Self::fail_results`] instead.
     fn fail(&self, failure: Failure, request: &Request<'_>, params: &Params) -> Reply {
         match failure {
@@ -227,8 +234,11 @@ impl Api {
             self.served(reply::bytes(results::encode(&[], envelope, form)))
         };
         match failure {
+            Failure::InResults(error) if form.fails => {
+                Reply { status: NOT_DONE, ..with_error(&error) }
+            }
             Failure::InResults(error) => with_error(&error),
-            Failure::Unknown(error) => with_error(&error).of_unknown_outcome(),
+            Failure::Unknown(error) => form.failed(with_error(&error).of_unknown_outcome()),
             Failure::NotDone(why) => Reply { status: NOT_DONE, ..with_error(&why) },
             Failure::NoRoom(why) => Reply { status: NO_ROOM, ..with_error(&why) },
             Failure::NotLeader | Failure::Text(..) | Failure::Busy(..) => {

@@ -44,6 +44,8 @@ pub(super) enum Flag {
     UseReserve,
     Force,
     Incomplete,
+    Fail,
+    Leader,
 }
 
 /// Parameters with a value.
@@ -67,6 +69,8 @@ enum Key {
     Before,
     At,
     Grep,
+    Watch,
+    Text,
 }
 
 enum Name {
@@ -144,6 +148,10 @@ pub(super) struct Params {
     pub(super) at: Option<String>,
     /// Text that the listed statements hold.
     pub(super) grep: String,
+    /// How long a query waits for its result to change.
+    pub(super) watch: Option<Duration>,
+    /// The format of a query's rows. Only `/db/query` validates it.
+    pub(super) text: Option<String>,
 }
 
 /// Why a query string is rejected. `Display` gives the response body.
@@ -186,6 +194,8 @@ impl Default for Params {
             before: None,
             at: None,
             grep: String::new(),
+            watch: None,
+            text: None,
         }
     }
 }
@@ -257,6 +267,9 @@ impl Params {
             }
             Key::At => self.at = Some(value.into_owned()),
             Key::Grep => self.grep = value.into_owned(),
+            Key::Watch if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
+            Key::Watch => self.watch = Some(read_duration("watch", &value)?),
+            Key::Text => self.text = Some(value.into_owned()),
             Key::Version => self.wants_node_list = value == "2",
             Key::Path => self.key = Some(value.into_owned()),
             Key::BackupTarget => self.backup_target = Some(value.into_owned()),
@@ -307,6 +320,10 @@ fn lookup(name: &str) -> Option<Name> {
         "use_reserve" => Name::Flag(Flag::UseReserve),
         "force" => Name::Flag(Flag::Force),
         "incomplete" => Name::Flag(Flag::Incomplete),
+        "fail" => Name::Flag(Flag::Fail),
+        "leader" => Name::Flag(Flag::Leader),
+        "watch" => Name::Key(Key::Watch),
+        "format" => Name::Key(Key::Text),
         "timeout" => Name::Key(Key::Timeout),
         "db_timeout" => Name::Key(Key::DbTimeout),
         "linearizable_timeout" => Name::Key(Key::LinearizableTimeout),

@@ -10,9 +10,9 @@ use super::cluster::{members, scrub};
 use super::copies::{backup, delta, digest, inspect, load, undo};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
-use super::monitoring::{health, metrics, status};
+use super::monitoring::{leading, metrics, status};
 use super::params::Params;
-use super::sql::{analyze, history, statements};
+use super::sql::{analyze, history, query, statements};
 use super::{Api, console};
 use crate::auth;
 use crate::http::{Content, Method, Reply, Request};
@@ -144,8 +144,8 @@ const fn route(
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
     route(Post, Prefix("/db/execute"), Permission::Execute, statements::execute, None, Some(JSON)),
-    route(Get, Prefix("/db/query"), Permission::Query, statements::query, Some(Stat::Queries), Some(JSON)),
-    route(Post, Prefix("/db/query"), Permission::Query, statements::query, Some(Stat::Queries), Some(JSON)),
+    route(Get, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
+    route(Post, Prefix("/db/query"), Permission::Query, query::query, Some(Stat::Queries), Some(JSON)),
     route(Post, Prefix("/db/request"), Permission::QueryAndExecute, statements::request, Some(Stat::Requests), Some(JSON)),
     route(Post, Exact("/v2/pipeline"), Permission::ByStatement, hrana::pipeline, None, None),
     route(Post, Exact("/v3/pipeline"), Permission::ByStatement, hrana::pipeline, None, None),
@@ -177,8 +177,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/inspect"), Permission::Load, inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), Permission::Snapshot, members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), Permission::Remove, members::remove, None, None),
-    route(Get, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
-    route(Head, Prefix("/readyz"), Permission::Ready, health::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Get, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
+    route(Head, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), Permission::Status, status::status, Some(Stat::StatusRequests), Some(JSON)),
     route(Get, Prefix("/nodes"), Permission::Status, members::nodes, None, Some(JSON)),
     route(Get, Exact("/leader"), Permission::LeaderOps, members::leader, None, Some(JSON)),

@@ -38,6 +38,8 @@ pub(super) struct Arguments {
 pub(super) enum Command {
     /// Run SQL that reads, and print its rows
     Query(sql::Query),
+    /// Print the rows of a query whenever they change, or wait for a condition
+    Watch(sql::Watch),
     /// Run SQL that writes, and print what it changed
     Execute(sql::Execute),
     /// Run the statements of a file, one after the other
@@ -120,9 +122,8 @@ fn details() -> String {
     let lines =
         STATUSES.iter().map(|(status, meaning)| format!("  {:>2}  {meaning}\n", *status as u8));
     format!(
-        "Exit status:\n{}\nThe node, the user and other connection options may also be set in \
-         QUORLITE_HOST,\nQUORLITE_USER and ~/.config/quorlite/config. The manual: quorlite man | \
-         man -l -\n\nPages of the manual (quorlite help TOPIC; help COMMAND explains a command):\n{}",
+        "Exit status:\n{}\nConnection options may also be set in QUORLITE_HOST, QUORLITE_USER \
+         and ~/.config/quorlite/config.\n\nPages of the manual (quorlite help TOPIC; help COMMAND explains a command):\n{}",
         lines.collect::<String>(),
         manual::topics().trim_end()
     )

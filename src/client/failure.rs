@@ -38,7 +38,7 @@ pub(super) const STATUSES: [(Status, &str); 11] = [
         Status::Interrupted,
         "interrupted by a signal; the text says so if a write may have been done",
     ),
-    (Status::Unchanged, "nothing changed (backup --if-changed --exit-unchanged)"),
+    (Status::Unchanged, "nothing changed (backup --if-changed --exit-unchanged, watch --timeout)"),
 ];
 
 /// Why a command ended early.

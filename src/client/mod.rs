@@ -24,7 +24,7 @@
 //! | `private`    | the folder for such clear copies                                |
 //! | `terminal`   | colours, progress, messages                                     |
 //! | `interrupt`  | signal handling and temporary files                             |
-//! | `sql`        | query, execute, script, schema, tables, import                  |
+//! | `sql`        | query, watch, execute, script, schema, tables, import           |
 //! | `backup`     | backup and dump                                                 |
 //! | `restore`    | restore, boot and undo                                          |
 //! | `revert`     | revert                                                          |
@@ -176,6 +176,7 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
         Command::HashPassword(asked) => Ok(Some(asked.text()?)),
         Command::Keygen(asked) => Ok(Some(asked.text(terminal)?)),
         Command::Query(_)
+        | Command::Watch(_)
         | Command::Execute(_)
         | Command::Script(_)
         | Command::Schema(_)
@@ -208,6 +209,7 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
 fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
     match command {
         Command::Query(asked) => asked.run(session),
+        Command::Watch(asked) => asked.run(session),
         Command::Execute(asked) => asked.run(session),
         Command::Script(asked) => asked.run(session),
         Command::Schema(asked) => asked.run(session),

@@ -65,6 +65,18 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The processor time that this thread has used, or zero if the system does not tell.
+#[expect(unsafe_code, reason = "std has no such clock (clock_gettime(2))")]
+pub(crate) fn thread_time() -> Duration {
+    let mut time = MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: the pointer is valid for the call, and zeros are a valid `timespec` if it fails.
+    let time = unsafe {
+        libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, time.as_mut_ptr());
+        time.assume_init()
+    };
+    Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
+}
+
 /// The wall clock: time since 1970. It may go back; only stamps and reports may use it.
 pub fn wall_clock() -> Duration {
     #[cfg(test)]

@@ -111,6 +111,7 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     if !extras.names_connections {
         api.spare_connections_of(connections_max);
     }
+    api.limit_waiters_by(connections_max);
     let api = Arc::new(api);
     let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api)?;
     backup::prepare_log(parts.backups.as_ref(), &node.handle());
@@ -133,6 +134,7 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     // The next leader may be stopping too, so this one completes the archive first.
     settle(backups.as_mut(), &mut signals);
     node.hand_over();
+    node.handle().end_watches();
     server.shutdown(GRACE);
     queue.stop();
     settle(backups.as_mut(), &mut signals);

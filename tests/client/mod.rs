@@ -17,3 +17,5 @@ mod shell;
 mod shop;
 mod sql;
 mod transcript;
+#[cfg(test)]
+mod watch;

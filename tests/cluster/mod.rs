@@ -12,6 +12,8 @@ pub(crate) mod node;
 mod sockets;
 mod spaces;
 mod story;
+#[cfg(test)]
+mod watching;
 mod workload;
 
 mod alike;

@@ -35,4 +35,6 @@ mod small_box;
 mod sqlite;
 mod supervised;
 mod users;
+#[cfg(test)]
+mod wget;
 mod written;

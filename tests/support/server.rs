@@ -23,7 +23,7 @@ pub(crate) use super::ports::free_port;
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorlited");
 
 /// Startup timeout. It is generous because many tests run in parallel.
-const START_MAX: Duration = Duration::from_secs(60);
+pub(crate) const START_MAX: Duration = Duration::from_secs(60);
 
 /// Limit for responses that should be immediate: half the server's timeout for slow requests.
 pub(crate) const SOON: Duration = Duration::from_secs(5);

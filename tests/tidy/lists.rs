@@ -107,11 +107,12 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("text", &[]),
     ("tls", &[]),
     ("hex", &[]),
+    ("separated", &[]),
     ("utc", &[]),
 ];
 
 /// Modules of pure functions that every layer may use.
-pub(super) const HELPERS: &[&str] = &["hex", "utc"];
+pub(super) const HELPERS: &[&str] = &["hex", "separated", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 15] = [

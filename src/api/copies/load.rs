@@ -13,6 +13,7 @@ use crate::api::encode::results::{self, Endpoint, Envelope};
 use crate::api::params::Params;
 use crate::api::remote::{Carried, Task};
 use crate::api::sql::statements::form;
+use crate::db::outcome::StatementResult;
 use crate::db::scan::disallowed_pragma;
 use crate::db::splitter::Splitter;
 use crate::db::upload::{judge_length, may_be_file};
@@ -66,7 +67,10 @@ pub(in crate::api) fn loaded(
     stats::add(Stat::NumLoads, 1);
     let envelope = Envelope { seconds: started.elapsed().as_secs_f64(), ..Envelope::default() };
     let form = form(Endpoint::Execute, params);
-    api.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)))
+    let reply = api.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
+    let has_failed =
+        answer.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_)));
+    if has_failed { form.failed(reply) } else { reply }
 }
 
 /// Replaces the database of a single-node cluster.

@@ -3,6 +3,7 @@
 //! rqlite clients check the status, the top-level `error` and the `error` of each result. This file
 //! never produces the last kind, because an SQL error is an ordinary outcome.
 
+use super::reply::NOT_DONE;
 use crate::memory::Short;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError};
 
@@ -29,6 +30,20 @@ pub(in crate::api) enum Failure {
 const STOPPING: &str = "node is stopping";
 
 impl Failure {
+    /// The status and the message of a read that has begun. `fails` is the parameter `fail`.
+    pub(super) fn of_running_read(self, fails: bool) -> (u16, String) {
+        match self {
+            Self::InResults(error) | Self::Unknown(error) => {
+                (if fails { NOT_DONE } else { 200 }, error)
+            }
+            Self::NotDone(error) => (NOT_DONE, error),
+            Self::Text(status, error) => (status, error),
+            Self::NotLeader | Self::Busy(_) | Self::NoRoom(_) => {
+                unreachable!("it was asked before, and reading needs no room")
+            }
+        }
+    }
+
     /// What can never fit into memory must not be tried again.
     fn not_done(why: String) -> Self {
         let is_final = Short::named_in(&why) == Some(Short::Never);

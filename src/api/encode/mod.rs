@@ -8,4 +8,7 @@ pub(super) mod pieces;
 pub(super) mod reply;
 pub(super) mod results;
 pub(super) mod rows;
+pub(super) mod sink;
 pub(super) mod table;
+pub(super) mod tag;
+pub(super) mod text;

@@ -12,6 +12,11 @@ use crate::http::{Content, Push, Reply};
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";
 pub(in crate::api) const PLAIN: &str = "text/plain; charset=utf-8";
 
+/// Status of an SQL error, if the request asks for one.
+pub(in crate::api) const SQL_FAILED: u16 = 400;
+/// Status of a request that was not executed and can be retried.
+pub(in crate::api) const NOT_DONE: u16 = 503;
+
 /// Initial capacity of the header list, enough for most responses.
 const HEADERS: usize = 8;
 

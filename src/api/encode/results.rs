@@ -10,9 +10,12 @@
 //! ```
 
 use super::json::{indent, push_array, push_double, push_integer, push_string, push_unsigned};
+use super::reply::SQL_FAILED;
 use super::table::Table;
+use super::text::Text;
 use crate::command::Value;
 use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
+use crate::http::Reply;
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +39,26 @@ pub(in crate::api) struct Form {
     pub(in crate::api) lossless: bool,
     pub(in crate::api) timings: bool,
     pub(in crate::api) pretty: bool,
+    /// Whether every error shows in the status, or else aborts the connection.
+    pub(in crate::api) fails: bool,
+    /// A format other than JSON, for the rows of a query.
+    pub(in crate::api) text: Option<Text>,
+}
+
+impl Form {
+    /// Gives a response that reports an error its status, if the request asks for that.
+    pub(in crate::api) fn failed(self, reply: Reply) -> Reply {
+        if !self.fails || reply.status != 200 {
+            return reply;
+        }
+        Reply { status: if reply.is_of_unknown_outcome() { 500 } else { SQL_FAILED }, ..reply }
+    }
+
+    /// Adds the content type, unless it is the route's own.
+    pub(in crate::api) fn labelled(self, mut reply: Reply) -> Reply {
+        reply.headers.extend(self.text.map(|text| ("Content-Type", text.content_type().into())));
+        reply
+    }
 }
 
 /// The top-level fields other than `results`.
@@ -189,6 +212,8 @@ mod tests {
         lossless: false,
         timings: false,
         pretty: false,
+        fails: false,
+        text: None,
     };
 
     fn text(result: StatementResult, seconds: Option<f64>, form: Form) -> String {

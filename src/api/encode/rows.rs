@@ -4,22 +4,27 @@
 //! and takes constant memory. An error then appears as `"error"` in the statement's object, after
 //! the rows already sent. If the remaining statements are lost too, there is also a top-level
 //! `"error"`. A response that is valid JSON and has neither error is complete.
+//!
+//! With `fail`, an error that is too late for the status aborts the connection.
 
 use std::io::{self, ErrorKind};
 use std::time::Instant;
 
 use super::errors::Failure;
 use super::json::Indenter;
+use super::reply::SQL_FAILED;
 use super::results::{self, Envelope, Form, HEAD, push_end, push_envelope, push_error};
+use super::sink::Sink;
 use super::table::Table;
-use crate::api::NOT_DONE;
+use super::tag::{Tag, Tagging};
+use super::text::Written;
 use crate::command::Statement;
 use crate::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
 use crate::http::Outlet;
 use crate::node::{ReadError, Reading};
 
 /// Bytes buffered per response before sending. A larger buffer is no faster.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
+pub(super) const KEPT_BYTES_MAX: usize = 64 * 1024;
 
 /// Bytes indented at a time. Indenting can make them ten times as many.
 const INDENTED_AT_ONCE: usize = 8 * 1024;
@@ -38,6 +43,7 @@ pub(in crate::api) struct Answering {
 }
 
 /// How many outcomes there were, and how many of them were errors.
+#[derive(Clone, Copy)]
 pub(in crate::api) struct Counted {
     pub(in crate::api) outcomes: u64,
     pub(in crate::api) failures: u64,
@@ -51,15 +57,35 @@ impl Answering {
         outlet: &mut Outlet<'_>,
         count: impl FnOnce(Counted),
     ) -> io::Result<Vec<u8>> {
+        self.run_tagged(outlet, None, count)
+    }
+
+    /// Like `run`, and adds the results to `tag`.
+    pub(in crate::api) fn run_tagged(
+        self,
+        outlet: &mut dyn Sink,
+        tag: Option<&mut Tag>,
+        count: impl FnOnce(Counted),
+    ) -> io::Result<Vec<u8>> {
         let Self { reading, statements, form, started, shows_index } = self;
         let raft_index = if shows_index { reading.index } else { 0 };
+        let run = |receiver: &mut dyn Receiver| match tag {
+            Some(tag) => reading.run(&statements, &mut Tagging(tag, receiver)),
+            None => reading.run(&statements, receiver),
+        };
+        if let Some(text) = form.text {
+            let mut written = Written::new(outlet, text);
+            let ran = run(&mut written);
+            count(written.counted);
+            return written.finish(ran);
+        }
         let mut printed = Printed::new(outlet, form);
-        let ran = reading.run(&statements, &mut printed);
+        let ran = run(&mut printed);
         count(Counted { outcomes: printed.outcomes, failures: printed.failures });
         let seconds = started.elapsed().as_secs_f64();
         let envelope = Envelope { seconds, raft_index, ..Envelope::default() };
         match ran {
-            Ok(()) => Ok(printed.finish(envelope)),
+            Ok(()) => printed.finish(envelope),
             Err(error) => printed.fail(error),
         }
     }
@@ -72,7 +98,8 @@ pub(in crate::api) fn send_held(
     envelope: Envelope<'_>,
     form: Form,
 ) -> io::Result<Vec<u8>> {
-    let mut printed = Printed::new(outlet, form);
+    // The caller has seen all errors, and has set the status.
+    let mut printed = Printed::new(outlet, Form { fails: false, ..form });
     for Outcome { result, seconds } in outcomes {
         let result = result.map_rows(|Rows { columns: names, declared, values }| {
             let rows = values.chunks_exact(names.len().max(1));
@@ -83,12 +110,12 @@ pub(in crate::api) fn send_held(
             return Err(ErrorKind::ConnectionAborted.into());
         }
     }
-    Ok(printed.finish(envelope))
+    printed.finish(envelope)
 }
 
 /// A response being encoded.
-struct Printed<'o, 'c> {
-    outlet: &'o mut Outlet<'c>,
+struct Printed<'o> {
+    outlet: &'o mut dyn Sink,
     form: Form,
     /// Not sent yet.
     kept: Vec<u8>,
@@ -99,19 +126,43 @@ struct Printed<'o, 'c> {
     table: Option<Table>,
     /// The client is gone, or sending was abandoned.
     is_lost: bool,
+    /// Whether the status says that something has failed.
+    is_marked: bool,
+    /// An error that the status should tell, but that came too late.
+    late: Option<String>,
     outcomes: u64,
     failures: u64,
 }
 
-impl<'o, 'c> Printed<'o, 'c> {
-    fn new(outlet: &'o mut Outlet<'c>, form: Form) -> Self {
+impl<'o> Printed<'o> {
+    fn new(outlet: &'o mut dyn Sink, form: Form) -> Self {
         let mut kept = Vec::with_capacity(CAPACITY);
         kept.extend(HEAD);
         kept.push(b'[');
         let (table, indenter) = (None, Indenter::default());
         let statement_at = Some(kept.len());
         let (is_lost, outcomes, failures) = (false, 0, 0);
-        Self { outlet, form, kept, indenter, statement_at, table, is_lost, outcomes, failures }
+        Self {
+            outlet,
+            form,
+            kept,
+            indenter,
+            statement_at,
+            table,
+            is_lost,
+            is_marked: false,
+            late: None,
+            outcomes,
+            failures,
+        }
+    }
+
+    fn note_failure(&mut self, status: u16, error: &str) {
+        self.outlet.set_status(status);
+        self.is_marked |= !self.outlet.has_begun();
+        if self.form.fails && !self.is_marked {
+            self.late.get_or_insert_with(|| error.to_owned());
+        }
     }
 
     fn is_enough(&self) -> bool {
@@ -143,30 +194,21 @@ impl<'o, 'c> Printed<'o, 'c> {
         }
     }
 
-    fn finish(mut self, envelope: Envelope<'_>) -> Vec<u8> {
+    fn finish(mut self, envelope: Envelope<'_>) -> io::Result<Vec<u8>> {
+        if let Some(error) = self.late {
+            return Err(io::Error::other(error));
+        }
         self.kept.push(b']');
         push_envelope(&mut self.kept, envelope, self.form);
-        self.take_kept()
+        Ok(self.take_kept())
     }
 
     fn fail(mut self, error: ReadError) -> io::Result<Vec<u8>> {
         if self.is_lost {
             return Err(ErrorKind::ConnectionAborted.into());
         }
-        let error = match Failure::from(error) {
-            Failure::InResults(error) | Failure::Unknown(error) => error,
-            Failure::NotDone(error) => {
-                self.outlet.set_status(NOT_DONE);
-                error
-            }
-            Failure::Text(status, error) => {
-                self.outlet.set_status(status);
-                error
-            }
-            Failure::NotLeader | Failure::Busy(_) | Failure::NoRoom(_) => {
-                unreachable!("it was asked before, and reading needs no room")
-            }
-        };
+        let (status, error) = Failure::from(error).of_running_read(self.form.fails);
+        self.note_failure(status, &error);
         let envelope = Envelope { error: Some(&error), ..Envelope::default() };
         if !self.outlet.has_begun() {
             return Ok(results::encode(&[], envelope, self.form));
@@ -177,7 +219,7 @@ impl<'o, 'c> Printed<'o, 'c> {
         } else if let Some(start) = self.statement_at {
             self.kept.truncate(start);
         }
-        Ok(self.finish(envelope))
+        self.finish(envelope)
     }
 
     /// Sends and empties `part`. Once the client is lost, it only empties it.
@@ -209,7 +251,7 @@ impl<'o, 'c> Printed<'o, 'c> {
     }
 }
 
-impl Receiver for Printed<'_, '_> {
+impl Receiver for Printed<'_> {
     fn columns(&mut self, columns: Columns) {
         self.open();
         self.table = Some(Table::new(columns, self.form));
@@ -249,6 +291,9 @@ impl Receiver for Printed<'_, '_> {
             }
             StatementResult::Failed(error) => {
                 self.failures += 1;
+                if self.form.fails {
+                    self.note_failure(SQL_FAILED, &error);
+                }
                 self.push_failure(&error);
                 push_end(&mut self.kept, seconds);
             }

@@ -2,5 +2,6 @@
 
 pub(super) mod backup_age;
 pub(super) mod health;
+pub(super) mod leading;
 pub(super) mod metrics;
 pub(super) mod status;

@@ -102,7 +102,9 @@ fn cluster(api: &Api, status: &Status) -> Value {
 
 fn http(api: &Api) -> Value {
     let (queue, sequence_number) = api.queue.state();
+    let (waiting, waiting_max) = api.waiters.figures();
     let mut http = json!({
+        "watch": { "waiting": waiting, "waiting_max": waiting_max },
         "auth": if api.settings.users.is_some() { "enabled" } else { "disabled" },
         "bind_addr": api.settings.http_bind_address,
         "queue": { "_default": {

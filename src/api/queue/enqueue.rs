@@ -110,7 +110,7 @@ impl Api {
         };
         let reply = reply::bytes(results::encode(&[], envelope, form(Endpoint::Execute, params)));
         match unwritten {
-            Some(unwritten) => unwritten.mark(reply),
+            Some(unwritten) => form(Endpoint::Execute, params).failed(unwritten.mark(reply)),
             None => reply,
         }
     }

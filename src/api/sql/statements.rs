@@ -22,7 +22,7 @@ use crate::db::outcome::{Outcome, StatementResult};
 use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
 use crate::http::{Method, Reply, Request};
-use crate::memory::{self, Held, Short};
+use crate::memory::{self, Held, Job, Short};
 use crate::node::{Answer, Level, ProposeError, Query, ReadError};
 use crate::stats::{self, Stat};
 
@@ -48,18 +48,21 @@ pub(in crate::api) fn execute(api: &Api, request: &mut Request<'_>, params: &Par
     api.write(request, params, submission, Call { form, level: Level::Strong, started })
 }
 
-/// Runs statements that only read.
-pub(in crate::api) fn query(api: &Api, request: &mut Request<'_>, params: &Params) -> Reply {
-    let started = Instant::now();
-    let form = form(Endpoint::Query, params);
-    let level = api.level(params);
+/// Runs statements that only read, once.
+pub(super) fn read_once(
+    api: &Api,
+    request: &mut Request<'_>,
+    params: &Params,
+    call: Call,
+) -> Reply {
+    let Call { form, level, .. } = call;
     let submission = match api.submission(request, params, BodyForm::JsonOrText, form, Some(level))
     {
         Ok(submission) => submission,
         Err(answer) => return answer,
     };
     stats::add(Stat::QueryStatements, count(submission.statements.iter()));
-    api.read(request, params, submission, Call { form, level, started })
+    api.read(request, params, submission, call)
 }
 
 /// Runs statements of both kinds, through the log if one of them writes.
@@ -94,10 +97,16 @@ pub(in crate::api) fn request(api: &Api, request: &mut Request<'_>, params: &Par
 
 /// A request's output options, consistency level and start time.
 #[derive(Clone, Copy)]
-struct Call {
-    form: Form,
-    level: Level,
-    started: Instant,
+pub(super) struct Call {
+    pub(super) form: Form,
+    pub(super) level: Level,
+    pub(super) started: Instant,
+}
+
+/// Why a read has not begun.
+pub(super) enum Unread {
+    NotLeader,
+    Refused(Reply),
 }
 
 impl Api {
@@ -129,7 +138,7 @@ impl Api {
     }
 
     /// Forwards a request that was not executed here because this node is not the leader.
-    fn retry_elsewhere(
+    pub(super) fn retry_elsewhere(
         &self,
         request: &mut Request<'_>,
         params: &Params,
@@ -199,13 +208,40 @@ impl Api {
         call: Call,
     ) -> Reply {
         let Submission { statements, payload, held } = submission;
-        let level = call.level;
         if statements.iter().any(|statement| disallowed_pragma(&statement.sql)) {
             return self.disallowed(call.form);
         }
-        if statements.is_empty() {
+        if statements.is_empty() && call.form.text.is_none() {
             return self.results(Answer { index: 0, outcomes: Vec::new() }, held, params, call);
         }
+        let (answering, mut job, unapplied) =
+            match self.begin_read(request, params, statements, call) {
+                Ok(begun) => begun,
+                Err(Unread::Refused(refusal)) => return refusal,
+                Err(Unread::NotLeader) => {
+                    return self.retry_elsewhere(request, params, &payload, call.form);
+                }
+            };
+        let (form, transaction) = (call.form, params.has(Flag::Transaction));
+        let count = move |counted| count_outcomes(&counted, form.endpoint, transaction);
+        let mut reply = reply::pushed(Box::new(move |outlet| {
+            // Keep the statements' memory reserved until the last row is sent.
+            let _held = held;
+            job.run(|| answering.run(outlet, count))
+        }));
+        behind::note(&mut reply, unapplied);
+        self.served(form.labelled(reply))
+    }
+
+    /// Waits for the memory and the level of a read. Also returns the number of unapplied entries.
+    pub(super) fn begin_read(
+        &self,
+        request: &Request<'_>,
+        params: &Params,
+        statements: Vec<Statement>,
+        call: Call,
+    ) -> Result<(Answering, Job, u64), Unread> {
+        let Call { form, level, started } = call;
         let limits = &self.settings.limits;
         let query = Query {
             statements: &statements,
@@ -224,33 +260,25 @@ impl Api {
         let gone: Gone = Arc::new(move || client.is_gone());
         // Count before reading, or entries applied after the read began would go unreported.
         let unapplied = if level == Level::None { self.node.unapplied() } else { 0 };
-        let mut job = match self.job(READ_BYTES, request, params) {
-            Ok(job) => job,
-            Err(refusal) => return refusal,
-        };
+        let mut job = self.job(READ_BYTES, request, params).map_err(Unread::Refused)?;
         let reading = match job.run(|| self.node.begin_query(&query, &gone)) {
             Ok(reading) => reading,
-            Err(ReadError::NotLeader) => {
-                return self.retry_elsewhere(request, params, &payload, call.form);
+            Err(ReadError::NotLeader) => return Err(Unread::NotLeader),
+            Err(error) => {
+                return Err(Unread::Refused(self.fail_results(
+                    error.into(),
+                    request,
+                    params,
+                    form,
+                )));
             }
-            Err(error) => return self.fail_results(error.into(), request, params, call.form),
         };
-        let Call { form, started, .. } = call;
         let shows_index = params.has(Flag::RaftIndex);
-        let transaction = params.has(Flag::Transaction);
-        let answering = Answering { reading, statements, form, started, shows_index };
-        let count = move |counted| count_outcomes(&counted, form.endpoint, transaction);
-        let mut reply = reply::pushed(Box::new(move |outlet| {
-            // Keep the statements' memory reserved until the last row is sent.
-            let _held = held;
-            job.run(|| answering.run(outlet, count))
-        }));
-        behind::note(&mut reply, unapplied);
-        self.served(reply)
+        Ok((Answering { reading, statements, form, started, shows_index }, job, unapplied))
     }
 
     /// Resolves the read level. `auto` means none on a read replica and weak on a voter.
-    fn level(&self, params: &Params) -> Level {
+    pub(super) fn level(&self, params: &Params) -> Level {
         if let params::Level::Fixed(level) = params.level {
             return level;
         }
@@ -270,18 +298,16 @@ impl Api {
             raft_index: if params.has(Flag::RaftIndex) { answer.index } else { 0 },
         };
         let bytes: u64 = answer.outcomes.iter().map(Outcome::bytes).sum();
-        if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
-            return self.served(reply::bytes(results::encode(
-                &answer.outcomes,
-                envelope,
-                call.form,
-            )));
-        }
-        let kept = memory::work().record(bytes);
-        self.served(reply::pushed(Box::new(move |outlet| {
-            let _until_the_last_row = (held, kept);
-            rows::send_held(outlet, answer.outcomes, envelope, call.form)
-        })))
+        let reply = if bytes + counted.outcomes * OUTCOME_BYTES <= RESULTS_BYTES_BUFFERED {
+            reply::bytes(results::encode(&answer.outcomes, envelope, call.form))
+        } else {
+            let kept = memory::work().record(bytes);
+            reply::pushed(Box::new(move |outlet| {
+                let _until_the_last_row = (held, kept);
+                rows::send_held(outlet, answer.outcomes, envelope, call.form)
+            }))
+        };
+        self.served(if failures > 0 { call.form.failed(reply) } else { reply })
     }
 
     /// Rejects statements that a member running release 0.1.0 could not decode.
@@ -296,7 +322,7 @@ impl Api {
     /// Rejects a whole request because it contains a disallowed pragma.
     pub(in crate::api) fn disallowed(&self, form: Form) -> Reply {
         let envelope = Envelope { error: Some("disallowed pragma"), ..Envelope::default() };
-        self.served(reply::bytes(results::encode(&[], envelope, form)))
+        form.failed(self.served(reply::bytes(results::encode(&[], envelope, form))))
     }
 }
 
@@ -310,6 +336,8 @@ pub(in crate::api) fn form(endpoint: Endpoint, params: &Params) -> Form {
         lossless: params.has(Flag::Lossless),
         timings: params.has(Flag::Timings),
         pretty: params.has(Flag::Pretty),
+        fails: params.has(Flag::Fail),
+        text: None,
     }
 }
 

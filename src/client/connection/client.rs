@@ -151,6 +151,11 @@ impl Client {
         (self.current, self.missed) = (0, vec![false]);
     }
 
+    /// Begins the next request with the next node.
+    pub(in crate::client) fn move_on(&mut self) {
+        self.current = (self.current + 1) % self.settings.nodes.len();
+    }
+
     /// Sends a GET request.
     pub(in crate::client) fn get(&mut self, target: &str) -> Result<Answer, Failure> {
         self.send(Call {

@@ -4,6 +4,8 @@ use std::io::Write as _;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::fetch;
+use crate::api::LEADS;
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
@@ -26,7 +28,8 @@ const NO_LEADER: &str = "leader does not exist";
 const EXAMPLE: &str = "\
 Exits with 0 when it is ready, with 4 when it is not, with 3 when it cannot be reached.
 
-Example: quorlite ready --wait 1m && quorlite execute ...";
+  quorlite ready --wait 1m && quorlite execute ...
+  quorlite ready --leader >/dev/null 2>&1 && nightly-job";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLE)]
@@ -40,10 +43,16 @@ pub(in crate::client) struct Ready {
     /// Also require that the node has caught up with the leader
     #[arg(long)]
     sync: bool,
+    /// Also require that this very node is the leader; no other node is asked
+    #[arg(long, conflicts_with = "noleader")]
+    leader: bool,
 }
 
 impl Ready {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.leader {
+            session.client.stay();
+        }
         let began = Instant::now();
         let asked = loop {
             let left = self.wait.map(|wait| wait.saturating_sub(began.elapsed()));
@@ -80,6 +89,9 @@ impl Ready {
         if self.sync {
             target.push_str("sync&");
         }
+        if self.leader {
+            target.push_str("leader&");
+        }
         // The server gives up before this client does, so that it can say why.
         target.push_str(&format!("timeout={}", duration::print(time.mul_f64(0.9))));
         let answer = session.client.send(Call {
@@ -93,8 +105,17 @@ impl Ready {
         if answer.status != 503 {
             let report = answer.successful()?.bytes()?;
             // Anything that speaks HTTP may answer 200.
-            let is_report = report.trim_ascii_start().starts_with(NODE_OK);
-            return if is_report { Ok(()) } else { Err(Failure::not_of_this_api()) };
+            if !report.trim_ascii_start().starts_with(NODE_OK) {
+                return Err(Failure::not_of_this_api());
+            }
+            // An older server ignores the parameter, but its status tells.
+            let is_settled = !self.leader || report.ends_with(LEADS.as_bytes());
+            if is_settled
+                || fetch(&mut session.client, "status")?["store"]["raft"]["state"] == "Leader"
+            {
+                return Ok(());
+            }
+            return Err(Failure::new(Status::NotReady, "this node is not the leader"));
         }
         let report = answer.bytes()?;
         let report = String::from_utf8_lossy(&report);

@@ -13,6 +13,7 @@ use std::io::{self, Write};
 use super::Style;
 use super::cell::Cell;
 use crate::client::results::Rows;
+use crate::separated::{self, TSV_NULL, escaped, within_quotes};
 
 /// Spreadsheets treat text that starts with one of these as a formula.
 const FORMULA_SIGNS: [char; 7] = ['=', '+', '-', '@', '\t', '\r', '\n'];
@@ -20,17 +21,8 @@ const FORMULA_SIGNS: [char; 7] = ['=', '+', '-', '@', '\t', '\r', '\n'];
 /// Writes RFC 4180 in which NULL and empty text, and every other text, can be told apart.
 pub(super) fn write_csv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
     let null = style.null_or("");
-    let needs_quotes = |text: &str| {
-        text.is_empty()
-            || text == null
-            || text == "\\N" // NULL in the files of others.
-            || text.contains([',', '"', '\n', '\r'])
-    };
-    // Readers detect the separator from the header and trim its spaces.
-    let name_needs_quotes = |name: &str| {
-        let has_blank = name.starts_with(' ') || name.ends_with(' ');
-        needs_quotes(name) || has_blank || name.contains([';', '\t', '|'])
-    };
+    let needs_quotes = |text: &str| separated::needs_quotes(text, null);
+    let name_needs_quotes = |name: &str| separated::name_needs_quotes(name, null);
     let plain = |text: Cow<'_, str>| -> String {
         let is_formula = style.has_no_formulas && text.starts_with(FORMULA_SIGNS);
         format!("{}{text}", if is_formula { "'" } else { "" })
@@ -66,7 +58,7 @@ pub(super) fn write_as_go(
 
 pub(super) fn write_tsv(output: &mut dyn Write, style: &Style, rows: &Rows<'_>) -> io::Result<()> {
     let field = |cell: Cell<'_>| match cell {
-        Cell::Null => style.null_or("\\N").to_owned(),
+        Cell::Null => style.null_or(TSV_NULL).to_owned(),
         Cell::Boolean(value) => u8::from(value).to_string(),
         other => escaped(&other.text("")),
     };
@@ -120,21 +112,7 @@ fn write_row(
 
 fn quoted(text: Cow<'_, str>, needs_quotes: impl Fn(&str) -> bool) -> String {
     if needs_quotes(&text) {
-        return format!("\"{}\"", text.replace('"', "\"\""));
+        return format!("\"{}\"", within_quotes(&text));
     }
     text.into_owned()
-}
-
-fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '\\' => out.push_str("\\\\"),
-            '\t' => out.push_str("\\t"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            _ => out.push(letter),
-        }
-    }
-    out
 }

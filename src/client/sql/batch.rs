@@ -48,6 +48,11 @@ impl Batch {
         self.lines.get(place).or(self.lines.last()).copied().unwrap_or(1)
     }
 
+    pub(super) fn into_body(mut self) -> Vec<u8> {
+        self.body.push(b']');
+        self.body
+    }
+
     /// Sends the batch to `path`. Line numbers stay available.
     pub(super) fn send(
         &mut self,

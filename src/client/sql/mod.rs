@@ -3,6 +3,7 @@
 //! | file       | purpose                                       |
 //! |------------|-----------------------------------------------|
 //! | query      | SQL that reads                                |
+//! | watch      | SQL that reads, again after each change       |
 //! | execute    | SQL that writes                               |
 //! | script     | many statements from a file                   |
 //! | catalog    | schema and tables                             |
@@ -23,6 +24,7 @@ mod printing;
 mod query;
 mod script;
 mod source;
+mod watch;
 
 use std::fmt;
 use std::io::{self, Write as _};
@@ -34,6 +36,7 @@ pub(super) use import::Import;
 pub(super) use query::Query;
 pub(super) use script::Script;
 pub(super) use source::{is_stdin_ready, unreadable};
+pub(super) use watch::Watch;
 
 /// Prints a non-fatal error, even with `--quiet`.
 fn complain(what: impl fmt::Display) {

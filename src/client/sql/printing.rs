@@ -146,7 +146,7 @@ pub(super) fn print_all(
 }
 
 /// Adds a hint to a known server error.
-fn hinted(why: &str) -> String {
+pub(super) fn hinted(why: &str) -> String {
     match why {
         WRITE_IN_QUERY => format!("{why}; for writes, use \"quorlite execute\""),
         why => why.to_owned(),

@@ -10,7 +10,7 @@ use super::source;
 use crate::client::connection::Effect;
 use crate::client::failure::Failure;
 use crate::client::local::Local;
-use crate::client::output::Loss;
+use crate::client::output::{Loss, Style};
 use crate::client::past::Past;
 use crate::client::results::{Outcome, Results};
 use crate::client::session::Session;
@@ -64,21 +64,24 @@ impl Query {
             Some(file) => batch.query(file, &asked)?,
             None => batch.stream(session, "db/query", &asked, Effect::None)?,
         };
-        let check = |_: &mut Session, results: &Results<'_>| {
-            for outcome in &results.results {
-                if let Outcome::Rows(rows) = outcome
-                    && let Some(loss @ Loss::Bytes(_)) = Loss::of(&style, rows)
-                {
-                    return Err(results.place.explain(Failure::refused(loss.to_string())));
-                }
-            }
-            Ok(())
-        };
+        let check = |_: &mut Session, results: &Results<'_>| check_exact(&style, results);
         printing::print_all(session, &style, (parts, batch.len()), check, |session, _, done| {
             printing::print_seconds(session, done.seconds);
             Ok(())
         })
     }
+}
+
+/// Fails if the style promises the stored text, and the server has not given it.
+pub(super) fn check_exact(style: &Style, results: &Results<'_>) -> Result<(), Failure> {
+    for outcome in &results.results {
+        if let Outcome::Rows(rows) = outcome
+            && let Some(loss @ Loss::Bytes(_)) = Loss::of(style, rows)
+        {
+            return Err(results.place.explain(Failure::refused(loss.to_string())));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the batch for the given SQL and parameters, and the individual statements.

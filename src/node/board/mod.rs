@@ -3,6 +3,7 @@
 //! `consensus` and `writer` each hold what that one thread publishes. This file has what several
 //! threads publish, and the answers that need both parts.
 
+mod changes;
 mod consensus;
 mod elapsed;
 mod writer;

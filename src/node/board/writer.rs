@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use super::changes::Changes;
 use super::elapsed::elapsed;
 use crate::db::fault::Fault;
 use crate::node::sessions::errand::Sender;
@@ -48,6 +49,7 @@ pub(crate) struct Holding {
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct WriterBoard {
+    pub(in crate::node) changes: Changes,
     holding: Mutex<Option<Holding>>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
@@ -72,7 +74,14 @@ pub(in crate::node) struct WriterBoard {
 
 impl WriterBoard {
     pub(in crate::node) fn update_disk(&self, change: impl FnOnce(&mut DiskView)) {
-        change(&mut lock(&self.disk));
+        let mut disk = lock(&self.disk);
+        let before = disk.changed;
+        change(&mut disk);
+        let has_changed = disk.changed != before;
+        drop(disk);
+        if has_changed {
+            self.changes.add();
+        }
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.moved.notify_all();
         }

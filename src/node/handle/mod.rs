@@ -12,6 +12,7 @@ pub(super) mod reads;
 pub(super) mod report;
 pub(super) mod restoring;
 mod sessions;
+mod watching;
 
 use std::io::Read;
 use std::sync::Arc;

@@ -8,8 +8,9 @@ use crate::support::server::{Server, free_port};
 
 use super::run;
 
-const COMMANDS: [&str; 28] = [
+const COMMANDS: [&str; 29] = [
     "query",
+    "watch",
     "execute",
     "script",
     "schema",

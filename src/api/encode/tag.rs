@@ -1,0 +1,80 @@
+//! Names the results of a read by a digest of their columns and values.
+//!
+//! The tag does not depend on the node, its log or the encoding of the response.
+
+use sha2::{Digest as _, Sha256};
+
+use crate::api::copies::conditions::WEAK;
+use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row};
+use crate::hex;
+
+/// Enough that no two results ever share a tag.
+const TAG_BYTES: usize = 16;
+
+#[derive(Default)]
+pub(in crate::api) struct Tag {
+    digest: Sha256,
+    width: usize,
+}
+
+impl Tag {
+    /// The value of `ETag`.
+    pub(in crate::api) fn finish(self) -> String {
+        format!("{WEAK}\"{}\"", hex::encode(&self.digest.finalize()[..TAG_BYTES]))
+    }
+
+    /// The kind and the length keep `'a', 'bc'` apart from `'ab', 'c'`.
+    fn add(&mut self, kind: u8, bytes: &[u8]) {
+        self.digest.update([kind]);
+        self.digest.update((bytes.len() as u64).to_le_bytes());
+        self.digest.update(bytes);
+    }
+
+    fn add_row(&mut self, row: &dyn Row) {
+        for at in 0..self.width {
+            if let Some(bytes) = row.text_bytes(at) {
+                self.add(b't', bytes);
+                continue;
+            }
+            match row.cell(at) {
+                Cell::Null => self.add(b'n', &[]),
+                Cell::Integer(value) => self.add(b'i', &value.to_le_bytes()),
+                Cell::Real(value) => self.add(b'r', &value.to_le_bytes()),
+                Cell::Text(text) => self.add(b't', text.as_bytes()),
+                Cell::Blob(bytes) => self.add(b'b', bytes),
+            }
+        }
+    }
+}
+
+/// Adds results to a tag on their way to an encoder.
+pub(super) struct Tagging<'t>(pub(super) &'t mut Tag, pub(super) &'t mut dyn Receiver);
+
+impl Receiver for Tagging<'_> {
+    fn columns(&mut self, columns: Columns) {
+        self.0.width = columns.names.len();
+        for name in columns.names.iter().chain(&columns.declared) {
+            self.0.add(b'c', name.as_bytes());
+        }
+        self.1.columns(columns);
+    }
+
+    fn row(&mut self, row: &dyn Row) -> bool {
+        self.0.add_row(row);
+        self.1.row(row)
+    }
+
+    fn large_row(&mut self, row: &dyn Row, is_wanted: &dyn Fn() -> bool) -> bool {
+        self.0.add_row(row);
+        self.1.large_row(row, is_wanted)
+    }
+
+    fn end(&mut self, outcome: Outcome<()>) -> bool {
+        self.0.add(b'e', &[]);
+        self.1.end(outcome)
+    }
+
+    fn send(&mut self, is_wanted: &dyn Fn() -> bool) -> bool {
+        self.1.send(is_wanted)
+    }
+}

@@ -1,0 +1,211 @@
+//! `watch`: prints a result again whenever it changes.
+//!
+//! The server does the waiting. Each request names the last result by its tag, so any node can
+//! take the next one.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::batch::Batch;
+use super::levels::Levels;
+use super::parameters::Parameters;
+use super::printing::{self, Printing};
+use super::{query, source};
+use crate::client::connection::{Body, Call, Effect, Patience};
+use crate::client::failure::{Failure, Status};
+use crate::client::output::{Printer, Style};
+use crate::client::results::{Outcome, Received, Results, Rows};
+use crate::client::session::Session;
+use crate::client::values::read_duration;
+use crate::duration;
+
+/// How long one request waits. Proxies commonly give up after a minute of silence.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// How long after `--timeout` the last response may still arrive.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Least time from a request that brought nothing new to the next one.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// Help text below the options.
+const DETAILS: &str = "\
+The result is printed at once, and again after each change. Changes in quick succession may show as
+one. After the first answer, watch outlasts restarts and changes of the leader.
+
+Exits with 0 when --once or --until is met, and with 10 if --timeout passes first.
+
+  quorlite watch -f jsonl 'SELECT name, value FROM settings'
+  quorlite watch --once 'SELECT * FROM hosts' && systemctl reload dnsmasq
+  quorlite watch --until 'SELECT count(*) = 0 FROM jobs' --timeout 10m
+";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DETAILS)]
+pub(in crate::client) struct Watch {
+    /// The statement; - reads it from standard input
+    #[arg(required_unless_present = "until")]
+    sql: Option<String>,
+    /// Wait for one change, print only the changed result, and exit
+    #[arg(long, conflicts_with = "until")]
+    once: bool,
+    /// Exit once this query or expression is true
+    #[arg(long, value_name = "SQL")]
+    until: Option<String>,
+    /// Stop waiting after this long
+    #[arg(long, value_name = "DURATION", value_parser = read_duration)]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    parameters: Parameters,
+    #[command(flatten)]
+    levels: Levels,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+/// The request that is repeated.
+struct Question {
+    target: String,
+    body: Vec<u8>,
+    /// The tag of the last result.
+    tag: Option<String>,
+}
+
+impl Watch {
+    pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        let style = self.printing.style(session)?;
+        let (mut question, count) = self.question(&style)?;
+        let began = Instant::now();
+        let left =
+            || self.timeout.map_or(Duration::MAX, |time| time.saturating_sub(began.elapsed()));
+        let (mut shown, mut is_away) = (None, false);
+        loop {
+            let (asked, is_first) = (Instant::now(), question.tag.is_none());
+            let answered = question.ask(session, left());
+            let was_away = std::mem::replace(&mut is_away, answered.is_err());
+            let is_news = matches!(answered, Ok(Some(_)));
+            match answered {
+                Ok(None) => {}
+                Ok(Some(received)) => {
+                    let results = received.results_of(count)?;
+                    if self.show(session, &style, &results, &mut shown)? {
+                        return Ok(());
+                    }
+                }
+                Err(failure) => {
+                    let may_pass = matches!(failure.status, Status::Unreachable | Status::NotReady);
+                    if is_first || !may_pass || left() <= ASK_EVERY {
+                        return Err(failure);
+                    }
+                    if !was_away {
+                        session.terminal.remark(format_args!("quorlite: {failure}; still trying"));
+                    }
+                    session.client.move_on();
+                }
+            }
+            if !is_news {
+                sleep(ASK_EVERY.saturating_sub(asked.elapsed()).min(left()));
+            }
+            if left().is_zero() {
+                return self.time_out();
+            }
+        }
+    }
+
+    /// Returns the request, and the number of its statements. The condition is the last one.
+    fn question(&self, style: &Style) -> Result<(Question, usize), Failure> {
+        let mut asked = vec!["transaction".to_owned()];
+        self.levels.add_to(&mut asked)?;
+        self.printing.add_to(style, &mut asked);
+        let mut batch = match &self.sql {
+            Some(sql) => query::batch(Some(sql), &self.parameters)?.0,
+            None => Batch::default(),
+        };
+        if let Some(until) = &self.until {
+            let [condition] = &source::statements(Some(until))?[..] else {
+                return Err(Failure::usage("--until takes one statement"));
+            };
+            Parameters::default().check(condition)?;
+            // The line end closes a comment.
+            let condition = condition.trim_end().trim_end_matches(';');
+            batch.push(&format!("SELECT ({condition}\n) IS TRUE AS met"), "", 1);
+        }
+        let (target, count) = (format!("db/query?{}", asked.join("&")), batch.len());
+        Ok((Question { target, body: batch.into_body(), tag: None }, count))
+    }
+
+    /// Prints the rows unless they are those in `shown`. Returns whether the wait is over.
+    fn show(
+        &self,
+        session: &mut Session,
+        style: &Style,
+        results: &Results<'_>,
+        shown: &mut Option<String>,
+    ) -> Result<bool, Failure> {
+        query::check_exact(style, results)?;
+        let mut all: Vec<&Rows<'_>> = Vec::new();
+        for outcome in &results.results {
+            if let Outcome::Rows(rows) = outcome {
+                all.push(rows);
+            }
+        }
+        let is_true = |rows: &Rows<'_>| rows.values.iter().flatten().any(|cell| cell.get() == "1");
+        let is_met = self.until.is_some() && all.pop().is_some_and(is_true);
+        // The tag also changes with the condition.
+        let now = all.iter().map(|rows| format!("{:?}{:?}", rows.columns, rows.values)).collect();
+        let before = shown.replace(now);
+        let is_due = before != *shown && (before.is_some() || !self.once);
+        for rows in all.into_iter().filter(|_| is_due) {
+            printing::print_rows(session, &mut Printer::default(), style, rows)?;
+        }
+        Ok(is_met || self.once && is_due)
+    }
+
+    fn time_out(&self) -> Result<(), Failure> {
+        let what = match &self.until {
+            Some(_) => "the condition has not become true",
+            None if self.once => "the result has not changed",
+            None => return Ok(()),
+        };
+        let time = duration::print(self.timeout.unwrap_or_default());
+        Err(Failure::new(Status::Unchanged, format!("{what} within {time} (--timeout)")))
+    }
+}
+
+impl Question {
+    /// Returns the result if it is new. It waits for that, but no longer than `left`.
+    fn ask(&mut self, session: &mut Session, left: Duration) -> Result<Option<Received>, Failure> {
+        let wait = left.min(WAIT_MAX);
+        let time = wait.saturating_add(session.client.settings().timeout);
+        let time = time.min(left.saturating_add(GRACE));
+        let headers: Vec<_> = self.tag.iter().map(|tag| ("If-None-Match", tag.clone())).collect();
+        let answer = session.client.send(Call {
+            method: "POST",
+            target: &format!("{}&watch={}ns", self.target, wait.as_nanos()),
+            headers: &headers,
+            body: Body::Json(&self.body),
+            effect: Effect::None,
+            patience: if time == Duration::MAX { Patience::Whole } else { Patience::Within(time) },
+        })?;
+        let is_proxy_alone = matches!(answer.status, 502 | 504);
+        let answer = answer.successful().map_err(|failure| {
+            let sql_error = Results::parse(failure.text.as_bytes()).ok().and_then(|results| {
+                results.failure().map(|(_, why)| Failure::refused(printing::hinted(why)))
+            });
+            let status = if is_proxy_alone { Status::Unreachable } else { failure.status };
+            sql_error.unwrap_or(Failure { status, ..failure })
+        })?;
+        if answer.status == 304 {
+            return Ok(None);
+        }
+        let Some(tag) = answer.header("etag").map(str::to_owned) else {
+            return Err(Failure::refused(
+                "this server cannot wait for a change: watch needs Quorlite 0.3.0 or later; \
+                 repeat \"quorlite query\" instead",
+            ));
+        };
+        let received = Received::of_success(answer, Effect::None)?;
+        let is_new = self.tag.replace(tag) != self.tag;
+        Ok(is_new.then_some(received))
+    }
+}

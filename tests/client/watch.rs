@@ -1,0 +1,66 @@
+//! `watch`, against a real server and against one that cannot wait.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use quorlite::os;
+
+use crate::client::fake::{Fake, reply};
+use crate::client::program::{command, quorlite, quorlite_alone};
+use crate::support::eventually;
+use crate::support::server::{START_MAX, Server};
+
+#[test]
+fn each_change_is_printed_at_once_and_a_restart_is_outlasted() {
+    let mut server = Server::fresh();
+    server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"]);
+    let mut watch = command(server.scratch());
+    watch.args(["-H", &server.http().to_string(), "watch", "-f", "list", "--timeout", "5m"]);
+    watch.args(["--until", "SELECT a = 3 FROM t; -- done", "SELECT a * ? FROM t", "10"]);
+    let mut child = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "10");
+    server.execute(&["UPDATE t SET a = 2"]);
+    assert_eq!(lines.next().unwrap(), "20");
+    server.kill9();
+    server.start();
+    server.execute(&["UPDATE t SET a = 3"]);
+    assert_eq!(lines.collect::<Vec<_>>(), ["30"]);
+    assert!(child.wait().unwrap().success());
+}
+
+#[test]
+fn the_exit_status_tells_how_the_wait_ended() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t (a)"]);
+    let watch = |arguments: &[&str]| quorlite(&server, &[&["watch"], arguments].concat());
+    let once = watch(&["--once", "-f", "list", "SELECT count(*) FROM t"]);
+    let once = os::spawn("once", move || once.run()).unwrap();
+    let waiting = || server.get("/status?key=http.watch.waiting").json();
+    eventually("the client waits", START_MAX, || (waiting() == 1).then_some(()));
+    server.execute(&["INSERT INTO t VALUES (0)"]);
+    assert_eq!(once.join().unwrap().expect(), "1\n");
+    assert_eq!(watch(&["--until", "SELECT count(*) FROM t"]).run().expect(), "");
+    watch(&["--until", "SELECT a FROM t", "--timeout", "1s"]).run().fails(10, "not become true");
+    watch(&["--once", "SELECT a FROM t", "--timeout", "1s"]).run().fails(10, "not changed");
+    watch(&["SELECT b FROM t"]).run().fails(1, "quorlite: no such column: b");
+    watch(&["DELETE FROM t"]).run().fails(1, "quorlite execute");
+    watch(&["--until", "SELECT 1; SELECT 2"]).run().fails(2, "one statement");
+}
+
+#[test]
+fn an_older_server_is_not_polled_and_not_taken_for_the_leader() {
+    let fake = Fake::start(|head| match head {
+        _ if head.contains("/readyz") => reply("200 OK", &[], b"[+]node ok"),
+        _ if head.contains("/status") => {
+            reply("200 OK", &[], br#"{"store":{"raft":{"state":"Follower"}}}"#)
+        }
+        _ => reply("200 OK", &[], br#"{"results":[{"columns":["a"],"values":[[1]]}]}"#),
+    });
+    let (home, host) = (tempfile::tempdir().unwrap(), fake.address.to_string());
+    let watch = quorlite_alone(home.path(), &["-H", &host, "watch", "SELECT 1"]).run();
+    watch.fails(1, "cannot wait for a change");
+    assert_eq!(fake.heads().len(), 1);
+    let ready = quorlite_alone(home.path(), &["-H", &host, "ready", "--leader"]).run();
+    assert_eq!((ready.status, &*ready.stdout), (Some(4), "not ready\n"), "{}", ready.stderr);
+}

@@ -1,0 +1,39 @@
+//! Blocking queries and `ready --leader` on the nodes of a cluster.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use super::harness::{Cluster, Plan};
+use crate::client::program::{command, quorlite_alone};
+
+#[test]
+fn a_watch_on_a_follower_outlasts_the_leader() {
+    let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
+    let leader = cluster.leader();
+    let follower = cluster.others(leader)[0];
+    let [leads, follows] = [leader, follower].map(|at| cluster.node(at).http.to_string());
+    let ready = |arguments: &[&str]| {
+        let arguments = [arguments, &["ready", "--leader"]].concat();
+        quorlite_alone(cluster.scratch(), &arguments).run().status
+    };
+    assert_eq!(ready(&["-H", &leads]), Some(0));
+    assert_eq!(ready(&["-H", &follows, "-a", &leads]), Some(4));
+
+    cluster.node(leader).execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"]);
+    let mut watch = command(cluster.scratch());
+    watch.args(["-H", &follows, "watch", "-f", "list", "--timeout", "5m", "SELECT a FROM t"]);
+    watch.args(["--until", "SELECT a = 3 FROM t"]);
+    let mut child = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "1");
+    cluster.node(leader).execute(&["UPDATE t SET a = 2"]);
+    assert_eq!(lines.next().unwrap(), "2");
+    cluster.kill9(leader);
+    cluster.node(cluster.other_leader(leader)).execute(&["UPDATE t SET a = 3"]);
+    assert_eq!(lines.collect::<Vec<_>>(), ["3"]);
+    assert!(child.wait().unwrap().success());
+
+    let ready =
+        quorlite_alone(cluster.scratch(), &["-H", &leads, "-a", &follows, "ready", "--leader"]);
+    ready.run().fails(3, "cannot reach");
+}
