@@ -43,7 +43,7 @@ pub enum Payload {
     },
     /// Asserts the sender's leadership.
     Heartbeat {
-        /// The commit index, capped at the receiver's match index.
+        /// The leader's commit index. Releases up to 0.2.0 cap it at the receiver's match index.
         commit: Index,
         /// The number of this heartbeat round, unique within a term.
         round: u64,

@@ -98,11 +98,7 @@ impl Core {
         self.reads.round += 1;
         let round = self.reads.round;
         for to in whom {
-            // Cap the commit index at `matched`, because the peer's later entries may conflict.
-            let matched = self.peers.get(&to).map_or(0, |peer| peer.matched);
-            let known = if planted(Flaw::HeartbeatBeyondMatched) { Index::MAX } else { matched };
-            let commit = self.commit.min(known);
-            self.send(&to, Payload::Heartbeat { commit, round });
+            self.send(&to, Payload::Heartbeat { commit: self.commit, round });
         }
         self.confirm_reads();
     }

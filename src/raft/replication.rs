@@ -156,6 +156,7 @@ impl Core {
         if planted(Flaw::HeartbeatBeyondMatched) {
             self.agreed = self.agreed.max(commit.min(self.log.last().index));
         }
+        // The entries after `agreed` may conflict with the leader's.
         self.leader_commit = self.leader_commit.max(commit.min(self.agreed));
         self.follow_commit();
         let matched = self.agreed.min(self.saved);

@@ -13,6 +13,10 @@ use crate::http::{Content, Reply, Request};
 /// intervals and gives other nodes time to take over.
 const READ_FAULT_SHOWN: Duration = Duration::from_secs(60);
 
+/// How long a follower may take none of the committed entries that it lacks. A sync or a repeated
+/// append takes far less.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
 /// Returns the report with status 200 if the node is ready, else 503.
 pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let mut report = vec!["[+]node ok".to_owned()];
@@ -84,6 +88,16 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> bool {
     if disk.is_short {
         let (free, min) = (disk.free_bytes, disk.needed());
         report.push(format!("[+]store not ready: no room: {free} bytes free, {min} needed"));
+        return false;
+    }
+    if let Some((entries, time)) = api.node.stall().filter(|(_, time)| *time > STALL_MAX) {
+        report.push(incoming(api).unwrap_or_else(|| {
+            format!(
+                "[+]store not ready: committed entries are missing here ({entries}), and none has \
+                 been saved for {} s; check the disk and the link to the leader",
+                time.as_secs()
+            )
+        }));
         return false;
     }
     if api.node.is_restoring() {

@@ -39,6 +39,12 @@ pub(in crate::node) struct ConsensusBoard {
     is_leading: AtomicBool,
     /// Last contact with the leader, in `elapsed` time; 0 means never.
     leader_heard_at: AtomicU64,
+    /// The highest commit index that a leader has named.
+    leader_commit: AtomicU64,
+    /// This node's commit index at the last contact.
+    followed: AtomicU64,
+    /// The last contact by which this node had advanced or had lacked nothing, in `elapsed` time.
+    followed_at: AtomicU64,
     needs: Mutex<Needs>,
 }
 
@@ -73,6 +79,31 @@ impl ConsensusBoard {
         self.leader_heard_at.store(elapsed(), Ordering::Release);
     }
 
+    /// Records the leader's commit index, and this node's own.
+    pub(in crate::node) fn note_leader_commit(&self, commit: Index, own: Index) {
+        let has_advanced = self.followed.load(Ordering::Acquire) != own;
+        if has_advanced || self.leader_commit.load(Ordering::Acquire) <= own {
+            self.followed_at.store(elapsed(), Ordering::Release);
+            self.followed.store(own, Ordering::Release);
+        }
+        self.leader_commit.fetch_max(commit, Ordering::AcqRel);
+    }
+
+    /// The last entry known to be committed, even if this node's log lacks it.
+    pub(in crate::node) fn known_commit(&self) -> Index {
+        self.with_raft(|view| view.commit).max(self.leader_commit.load(Ordering::Acquire))
+    }
+
+    /// How many committed entries the log lacks, and for how long it has gained none of them.
+    pub(in crate::node) fn stall(&self) -> Option<(u64, Duration)> {
+        let own = self.with_raft(|view| view.commit);
+        let lacking = self.leader_commit.load(Ordering::Acquire).saturating_sub(own);
+        (lacking > 0 && own == self.followed.load(Ordering::Acquire)).then(|| {
+            let since = self.followed_at.load(Ordering::Acquire);
+            (lacking, Duration::from_millis(elapsed().saturating_sub(since)))
+        })
+    }
+
     /// Time since the last contact with the leader; `None` if there was none.
     pub(in crate::node) fn leader_silent_for(&self) -> Option<Duration> {
         match self.leader_heard_at.load(Ordering::Acquire) {
@@ -88,5 +119,26 @@ impl ConsensusBoard {
 
     pub(in crate::node) fn needs(&self) -> Needs {
         *lock(&self.needs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_knows_of_committed_entries_that_it_lacks() {
+        let board = ConsensusBoard::default();
+        let lacking = || board.stall().map(|(entries, _)| entries);
+        board.update_raft(false, |view| view.commit = 5);
+        board.note_leader_commit(5, 5);
+        assert_eq!((board.known_commit(), lacking()), (5, None));
+        board.note_leader_commit(9, 5);
+        board.note_leader_commit(5, 5);
+        assert_eq!((board.known_commit(), lacking()), (9, Some(4)), "despite a capped heartbeat");
+        board.update_raft(false, |view| view.commit = 7);
+        assert_eq!((board.known_commit(), lacking()), (9, None), "it advances");
+        board.note_leader_commit(9, 7);
+        assert_eq!(lacking(), Some(2));
     }
 }

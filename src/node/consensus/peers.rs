@@ -171,11 +171,11 @@ impl Consensus {
         }
         self.peers.arrived.extend(entries.into_iter().map(|entry| (entry.id, entry.body)));
         let commit = match &message.payload {
-            Payload::Append { commit, .. } => Some(*commit),
+            Payload::Append { commit, .. } | Payload::Heartbeat { commit, .. } => Some(*commit),
             _ => None,
         };
         self.core.step(&from, message);
-        self.heard(&from, commit);
+        self.heard(&from, commit, is_append);
     }
 
     /// Reports a dropped message that contradicts the committed log or the known leader.
@@ -215,7 +215,7 @@ impl Consensus {
         self.peers.slots.insert((from.clone(), true), reply);
         self.peers.copy = Some(copy);
         self.core.step(from, message);
-        self.heard(from, None);
+        self.heard(from, None, false);
         self.board.expect_more();
     }
 
@@ -234,12 +234,17 @@ impl Consensus {
         drop(reply.try_send(answer));
     }
 
-    fn heard(&mut self, from: &NodeId, commit: Option<Index>) {
+    fn heard(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
         if self.core.leader() != Some(from) {
             return;
         }
-        self.board.consensus.note_leader_heard();
+        // This comes first, or a reader could take the contact for a proof of fresh data.
         if let Some(commit) = commit {
+            self.board.consensus.note_leader_commit(commit, self.core.commit());
+        }
+        self.board.consensus.note_leader_heard();
+        // The heartbeat of an older release may name less than is committed.
+        if let Some(commit) = commit.filter(|_| is_append) {
             self.board.set_catch_up_to(commit);
         }
     }

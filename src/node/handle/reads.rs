@@ -106,7 +106,7 @@ impl Handle {
         Ok(self.inner.readers.path())
     }
 
-    /// Returns the commit index after a majority has confirmed this node's leadership.
+    /// Returns the entry that a read must wait for, once a majority has confirmed this leader.
     fn read_index(&self, wait_max: Duration) -> Result<Index, ReadError> {
         let began = os::now();
         let (reply, index) = bounded(1);
@@ -152,7 +152,7 @@ impl Handle {
             return Err(ReadError::Stale);
         }
         let disk = board.writer.disk();
-        if freshness.strict && disk.applied.index != board.consensus.with_raft(|view| view.commit) {
+        if freshness.strict && disk.applied.index < board.consensus.known_commit() {
             let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
             let age = u64::try_from(now - disk.applied_unix_milliseconds).unwrap_or(0);
             if Duration::from_millis(age) > freshness.staleness_max {
@@ -160,6 +160,11 @@ impl Handle {
             }
         }
         Ok(0)
+    }
+
+    /// How many committed entries the log lacks, and for how long it has gained none of them.
+    pub(crate) fn stall(&self) -> Option<(u64, Duration)> {
+        self.inner.board.consensus.stall()
     }
 
     /// Frees memory by ending the read that its client has stalled longest, if that is too long.
