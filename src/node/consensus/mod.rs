@@ -6,6 +6,7 @@
 
 mod changing;
 mod handing;
+mod harmless;
 mod memberships;
 mod moves;
 mod peers;
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::changing::Changes;
+use self::harmless::Harmless;
 use self::memberships::Memberships;
 use self::peers::Peers;
 use self::proposing::Placed;
@@ -68,6 +70,7 @@ pub(super) struct Consensus {
 struct State {
     reads: BTreeMap<u64, Sender<Index>>,
     next_read: u64,
+    harmless: Harmless,
     /// Bodies of the entries that the core has accepted and will list in its next `Ready`, in
     /// order.
     placed: VecDeque<Placed>,
@@ -264,7 +267,7 @@ impl Consensus {
         for (name, index) in ready.reads {
             if let Some(reply) = self.state.reads.remove(&name) {
                 // The caller may have timed out.
-                reply.try_send(index).ok();
+                reply.try_send(self.state.harmless.before(index)).ok();
             }
         }
         for name in ready.reads_refused {

@@ -106,6 +106,8 @@ impl Consensus {
             }
             NewEntry { entry: Entry { id, kind, body }, is_own: false, waiting: None }
         };
+        let is_read = new.waiting.as_ref().is_some_and(|it| matches!(it.command.work, Work::Read));
+        self.state.harmless.note(id.index, is_read || kind == EntryKind::Membership);
         self.peers.keep_recent(&new.entry, self.core.durable());
         new
     }
