@@ -12,6 +12,7 @@ use super::idle::SMALL_BYTES;
 use crate::db::Goal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};
+use crate::node::board::RaftView;
 use crate::os;
 use crate::raft::EntryId;
 use crate::stats::{self, Stat};
@@ -25,6 +26,10 @@ const LOG_BYTES_AT_ONCE: u64 = 128 << 20;
 
 /// Total apply time that triggers an immediate checkpoint, because a restart spends it again.
 const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
+
+/// How long a change may stay outside every checkpoint. A node that restarts without a majority
+/// serves only what a checkpoint covers. A shorter time would wear flash memory more.
+const UNCOVERED_MAX: Duration = Duration::from_secs(20);
 
 /// Size above which a checkpoint truncates the WAL file. Steady writes reuse a smaller one,
 /// unless it is larger than the free space.
@@ -86,6 +91,8 @@ pub(super) struct Checkpoints {
     /// Time spent applying entries since the last checkpoint.
     applying: Duration,
     policy_checked_at: Instant,
+    /// When a change was first seen that no checkpoint covers.
+    uncovered_at: Option<Instant>,
     /// When the last checkpoint ended, if it was partial, has failed or has held up writes.
     tried_at: Option<Instant>,
     /// The checkpoint that runs in slices.
@@ -110,6 +117,7 @@ impl Checkpoints {
             log_bytes: 0,
             applying: Duration::ZERO,
             policy_checked_at: now,
+            uncovered_at: None,
             tried_at: None,
             begun: None,
             asked: Vec::new(),
@@ -266,6 +274,7 @@ impl Writer {
     }
 
     fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
+        let is_overdue = self.has_old_uncovered_change();
         let log_bytes = self.saver().bytes();
         let state = &mut self.checkpoints;
         let entries = self.machine.applied().index - state.last.index;
@@ -285,6 +294,7 @@ impl Writer {
         if (is_large && !is_blocked)
             || log_bytes > LOG_BYTES_AT_ONCE.min(share)
             || state.applying > APPLYING_AT_ONCE
+            || is_overdue
         {
             return true;
         }
@@ -295,6 +305,23 @@ impl Writer {
         let policy = state.policy;
         entries >= policy.entries_max
             || (policy.wal_bytes_max > 0 && to_copy >= policy.wal_bytes_max)
+    }
+
+    /// Whether a restart without a majority would hide a change that is older than `UNCOVERED_MAX`.
+    fn has_old_uncovered_change(&mut self) -> bool {
+        let state = &mut self.checkpoints;
+        if self.machine.standing().changed.index <= state.last.index {
+            state.uncovered_at = None;
+            return false;
+        }
+        let consensus = &self.board.consensus;
+        // A sole voter commits its whole log at the start.
+        let is_sole_voter = || {
+            let voters = |view: &RaftView| view.membership.configuration().voters().len();
+            consensus.is_leading() && consensus.with_raft(voters) == 1
+        };
+        os::since(*state.uncovered_at.get_or_insert_with(os::now)) >= UNCOVERED_MAX
+            && !is_sole_voter()
     }
 
     /// Makes a whole checkpoint now and compacts the log. Returns false if a reader still needs the
@@ -355,6 +382,7 @@ impl Writer {
     pub(super) fn compact(&mut self, checkpoint: EntryId, trailing: u64) {
         self.checkpoints.last = checkpoint;
         self.checkpoints.applying = Duration::ZERO;
+        self.checkpoints.uncovered_at = None;
         let last = self.machine.applied().index.saturating_sub(trailing);
         self.saver().compact_aside(last.min(checkpoint.index));
         self.note_log_size();
