@@ -53,6 +53,13 @@ pub(super) fn encode(change: &Change<'_>, table: Result<&Table, &rusqlite::Error
     event + "}"
 }
 
+/// Encodes the notice that a statement has changed rows without events. `None` is any table.
+pub(super) fn notice(table: Option<&str>) -> String {
+    let table = table.map(|name| format!(r#","table":{}"#, Value::from(name))).unwrap_or_default();
+    let why = "DROP, ALTER, CREATE or VACUUM has changed rows or their ids: read them again";
+    format!(r#"{{"op":"UNKNOWN"{table},"error":"{why}"}}"#)
+}
+
 fn push_row<'t>(
     event: &mut String,
     change: &Change<'_>,

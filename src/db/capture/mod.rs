@@ -9,6 +9,7 @@
 //! | `journal` | holds the events and follows transactions and savepoints |
 //! | `event` | the JSON of one event |
 //! | `hooks` | SQLite's callbacks |
+//! | `unhooked` | finds the changes that have no callback |
 
 mod event;
 mod hooks;
@@ -16,6 +17,7 @@ mod journal;
 mod recorder;
 #[cfg(test)]
 mod tests;
+mod unhooked;
 
 pub(in crate::db) use recorder::Recorder;
 pub use recorder::Wanted;

@@ -11,6 +11,7 @@ use rusqlite::{Connection, Result};
 use super::event::{self, Table};
 use super::hooks::{self, Change, Observer, Step};
 use super::journal::Journal;
+use super::unhooked::{self, Survey};
 use crate::db::run::connection::Writer;
 use crate::db::run::schema::Schema;
 use crate::db::sql::scan;
@@ -49,24 +50,36 @@ impl Recorder {
     }
 
     /// Records the changes of `step`, which runs the one statement `sql`.
-    pub(in crate::db) fn record<T>(
+    pub(in crate::db) fn record<T, E>(
         &self,
         Writer { connection, counters, .. }: &Writer,
         sql: &str,
-        step: impl FnOnce() -> T,
-    ) -> Result<T> {
+        step: impl FnOnce() -> Result<T, E>,
+    ) -> Result<Result<T, E>> {
         let (is_alone, is_of_rows) = (connection.is_autocommit(), scan::counts_changes(sql));
         // Dropping a table runs the actions of foreign keys that refer to it.
         let is_on = is_of_rows || scan::is_drop(sql);
+        let survey = || Survey::take(connection, sql, |name| self.describe(connection, name));
+        let before = (!is_of_rows && unhooked::may_change(sql)).then(survey);
         if is_alone {
             lock(&self.journal).begin();
-        } else if is_on && !lock(&self.journal).is_in_transaction() {
+        } else if (is_on || before.is_some()) && !lock(&self.journal).is_in_transaction() {
             counters.keep_changes(connection.changes());
             connection.prepare_cached(hooks::JOIN)?.execute([])?;
         }
         self.is_on.store(is_on, Ordering::Relaxed);
         let result = step();
         self.is_on.store(false, Ordering::Relaxed);
+        if let Some(before) = before.filter(|_| result.is_ok()) {
+            // The statement has run, so a failed survey must not fail it.
+            let surveys = before.and_then(|before| Ok((before, survey()?)));
+            let tables = surveys.as_ref().map_or(vec![None], |(before, after)| {
+                before.changed(after, sql).into_iter().map(Some).collect()
+            });
+            for table in tables {
+                lock(&self.journal).push(|| event::notice(table));
+            }
+        }
         if is_alone {
             lock(&self.journal).commit();
         }

@@ -89,8 +89,9 @@ fn events_have_all_stored_values() {
                 "before": old, "after": new}])
     );
     new["late"] = json!("x");
+    leader.run("ALTER TABLE t ADD late DEFAULT 'x'");
     assert_eq!(
-        leader.run("ALTER TABLE t ADD late DEFAULT 'x'; DELETE FROM t"),
+        leader.run("DELETE FROM t"),
         json!([{"op": "DELETE", "table": "t", "old_row_id": i64::MAX, "before": new}])
     );
     let huge = leader.run("INSERT INTO t(late) VALUES(zeroblob(9000000))");
@@ -246,5 +247,37 @@ fn the_events_of_a_sweeping_request_go_into_its_own_entry() {
             let found: Vec<Value> = events(&drafted).iter().map(|it| it["op"].clone()).collect();
             assert_eq!(found, [operation; 6]);
         }
+    }
+}
+
+#[test]
+fn a_notice_names_each_table_that_changes_without_events() {
+    let schema = r#"CREATE TABLE t(a, b); CREATE TABLE k(id INTEGER PRIMARY KEY);
+        CREATE TABLE "q""q"(a PRIMARY KEY) WITHOUT ROWID; CREATE TABLE e(a); CREATE TABLE secret(a)"#;
+    let fill = r#"INSERT INTO t(a) VALUES(1), (2), (3); INSERT INTO k VALUES(7);
+        INSERT INTO "q""q" VALUES(1); INSERT INTO secret VALUES(1)"#;
+    let cases: &[(&str, &[&str])] = &[
+        ("DROP TABLE IF EXISTS main.T", &["t"]),
+        (r#"DROP TABLE "q""q""#, &["q\"q"]),
+        ("DROP TABLE e; DROP TABLE secret; DROP TABLE IF EXISTS absent", &[]),
+        ("CREATE TABLE IF NOT EXISTS main.[c c] AS SELECT * FROM t", &["c c"]),
+        ("CREATE TABLE IF NOT EXISTS t(a); CREATE TEMP TABLE c AS SELECT 1", &[]),
+        ("ALTER TABLE main.t RENAME TO u", &["t", "u"]),
+        ("ALTER TABLE secret RENAME TO u", &["u"]),
+        ("ALTER TABLE t RENAME a TO z", &["t"]),
+        ("ALTER TABLE t DROP b", &["t"]),
+        ("ALTER TABLE t ADD z DEFAULT 1", &["t"]),
+        ("ALTER TABLE t ADD z; CREATE INDEX i ON t(a); VACUUM", &[]),
+        ("DELETE FROM t WHERE a = 2; VACUUM", &["t"]),
+        ("BEGIN; ALTER TABLE t DROP b; ROLLBACK", &[]),
+        ("SAVEPOINT s; ALTER TABLE t DROP b; ROLLBACK TO s; DROP TABLE k; RELEASE s", &["k"]),
+    ];
+    for (sql, wanted) in cases {
+        let mut leader = Leader::with(schema, false);
+        leader.run(fill);
+        let events = leader.run(sql);
+        let notices = events.as_array().unwrap().iter().filter(|event| event["op"] == "UNKNOWN");
+        let tables: Vec<_> = notices.map(|event| event["table"].as_str().unwrap()).collect();
+        assert_eq!(tables, *wanted, "{sql}");
     }
 }
