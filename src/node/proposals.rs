@@ -4,6 +4,7 @@
 //! requests share one `NewEntry`. Their bytes count as in flight until the callers have an answer.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::board::Board;
 use super::loads::Staged;
@@ -57,6 +58,8 @@ pub(super) struct Request {
     /// Bytes counted as in flight while the request waits.
     pub(super) bytes: u64,
     pub(super) allowance: Allowance,
+    /// The request is dropped if it still waits to run then.
+    pub(super) begin_by: Option<Instant>,
 }
 
 impl Request {
@@ -74,12 +77,13 @@ impl Request {
         let bytes = payload.len() as u64;
         board.add_in_flight(bytes);
         let stamp = given.unwrap_or_default();
-        Self { given, stamp, job, payload, reply, bytes, allowance }
+        Self { given, stamp, job, payload, reply, bytes, allowance, begin_by: None }
     }
 
     pub(super) fn of_errand(errand: Arc<Errand>, reply: AnswerSender) -> Self {
         let (job, stamp, allowance) = (Job::Call(errand), Stamp::default(), Allowance::Usual);
-        Self { given: None, stamp, job, payload: Vec::new(), reply, bytes: 0, allowance }
+        let payload = Vec::new();
+        Self { given: None, stamp, job, payload, reply, bytes: 0, allowance, begin_by: None }
     }
 
     pub(super) fn errand(&self) -> Option<&Errand> {

@@ -221,7 +221,7 @@ fn propose(inner: &super::super::handle::Inner, payload: &str) -> Reply {
     let reply = proposals::Reply::One(reply);
     let proposal = Proposal { command, body, reply, staged: None, allowance };
     // The caller detects a rejection by the closed channel.
-    drop(inner.submit(proposal));
+    drop(inner.submit(proposal, None));
     answer
 }
 

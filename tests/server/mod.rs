@@ -35,6 +35,7 @@ mod small_box;
 mod sqlite;
 mod supervised;
 mod users;
+mod waits;
 #[cfg(test)]
 mod wget;
 mod written;

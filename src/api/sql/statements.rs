@@ -23,7 +23,7 @@ use crate::db::readers::Gone;
 use crate::db::scan::disallowed_pragma;
 use crate::http::{Method, Reply, Request};
 use crate::memory::{self, Held, Job, Short};
-use crate::node::{Answer, Level, ProposeError, Query, ReadError};
+use crate::node::{Allowance, Answer, Level, ProposeError, Query, ReadError};
 use crate::stats::{self, Stat};
 
 /// Larger results of a write are encoded while they are sent.
@@ -178,12 +178,11 @@ impl Api {
         let wait_max = self.settings.apply_timeout;
         let json_bytes = payload.len();
         payload.extend(self.writing_user(request).iter().flat_map(|user| with_user(&[], user)));
-        let answer = if params.has(Flag::UseReserve) {
-            self.node.execute_from_reserve(batch, &payload, wait_max)
-        } else {
-            self.node.execute(batch, &payload, wait_max)
-        };
-        match answer {
+        let allowance =
+            if params.has(Flag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
+        let begin_by = Instant::now().checked_add(params.timeout);
+        let begin_by = begin_by.filter(|_| !params.timeout.is_zero());
+        match self.node.execute_by(batch, &payload, wait_max, (allowance, begin_by)) {
             Ok(answer) => self.results(answer, held, params, call),
             Err(ProposeError::NotLeader) => {
                 self.retry_elsewhere(request, params, &payload[..json_bytes], call.form)

@@ -1,6 +1,6 @@
 //! Admits a write only if the node is ready, and there is enough memory and disk space.
 
-use std::sync::Arc;
+use std::time::Instant;
 
 use super::{Handle, Inner};
 use crate::command::{Batch, Work, parse_statements};
@@ -37,12 +37,17 @@ impl Handle {
 }
 
 impl Inner {
-    /// Sends SQL to the writer of a leader, and anything else to the consensus thread.
-    pub(in crate::node) fn submit(&self, proposal: Proposal) -> Result<(), ProposeError> {
+    /// Sends SQL to the writer of a leader, and anything else to the consensus thread. The writer
+    /// drops SQL that it has not begun by `begin_by`.
+    pub(in crate::node) fn submit(
+        &self,
+        proposal: Proposal,
+        begin_by: Option<Instant>,
+    ) -> Result<(), ProposeError> {
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
         if is_run && self.board.consensus.is_leading() {
             self.board.admit(&proposal)?;
-            let request = Request::new(proposal, None, &Arc::clone(&self.board));
+            let request = Request { begin_by, ..Request::new(proposal, None, &self.board) };
             return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
         }
         self.events.send(Event::Propose(proposal)).map_err(|_| ProposeError::Stopped)

@@ -136,8 +136,7 @@ impl Handle {
         payload: &[u8],
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
-        self.check_ready()?;
-        self.propose(Work::Batch(batch), payload, wait_max)
+        self.execute_by(batch, payload, wait_max, (Allowance::Usual, None))
     }
 
     /// Like `execute`, but admitted even when disk space is low. For requests that free space.
@@ -147,8 +146,20 @@ impl Handle {
         payload: &[u8],
         wait_max: Duration,
     ) -> Result<Answer, ProposeError> {
+        self.execute_by(batch, payload, wait_max, (Allowance::Reserve, None))
+    }
+
+    /// Like `execute`. A write that has not begun by `begin_by` is dropped, with `NotReady`.
+    pub(crate) fn execute_by(
+        &self,
+        batch: Batch,
+        payload: &[u8],
+        wait_max: Duration,
+        (allowance, begin_by): (Allowance, Option<Instant>),
+    ) -> Result<Answer, ProposeError> {
         self.check_ready()?;
-        if self.inner.board.consensus.is_leading() && self.inner.board.writer.room().is_short {
+        let Board { consensus, writer, .. } = &*self.inner.board;
+        if allowance == Allowance::Reserve && consensus.is_leading() && writer.room().is_short {
             let (reply, opened) = bounded(1);
             self.inner
                 .orders
@@ -156,7 +167,7 @@ impl Handle {
                 .map_err(|_| ProposeError::Stopped)?;
             opened.recv().map_err(|_| ProposeError::Stopped)?;
         }
-        self.propose_with(Work::Batch(batch), payload, wait_max, (Allowance::Reserve, None))
+        self.propose_with(Work::Batch(batch), payload, wait_max, (allowance, None, begin_by))
     }
 
     /// Proposes `work` and waits for its outcome.
@@ -169,7 +180,7 @@ impl Handle {
         // A read's entry is tiny, so low disk space must not fail it.
         let is_read = matches!(work, Work::Read);
         let allowance = if is_read { Allowance::Reserve } else { Allowance::Usual };
-        self.propose_with(work, payload, wait_max, (allowance, None))
+        self.propose_with(work, payload, wait_max, (allowance, None, None))
     }
 
     /// Like `propose`. The entry keeps `staged` alive even if the caller stops waiting.
@@ -178,7 +189,7 @@ impl Handle {
         work: Work,
         payload: &[u8],
         wait_max: Duration,
-        (allowance, staged): (Allowance, Option<&Arc<Staged>>),
+        (allowance, staged, begin_by): (Allowance, Option<&Arc<Staged>>, Option<Instant>),
     ) -> Result<Answer, ProposeError> {
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
@@ -188,7 +199,7 @@ impl Handle {
             let body = command.encode(payload);
             let (reply, answer) = oneshot::channel();
             let (reply, staged) = (Reply::One(reply), staged.map(Arc::clone));
-            self.inner.submit(Proposal { command, body, reply, staged, allowance })?;
+            self.inner.submit(Proposal { command, body, reply, staged, allowance }, begin_by)?;
             self.wait(&answer, wait_max)
         })
     }
@@ -308,7 +319,7 @@ impl Handle {
             self.hand_over(&staged)?;
         }
         let staged = Arc::new(staged);
-        let terms = (Allowance::Usual, Some(&staged));
+        let terms = (Allowance::Usual, Some(&staged), None);
         let answer = self.propose_with(work, &[], wait_max, terms);
         answer.map_err(LoadError::Propose)
     }

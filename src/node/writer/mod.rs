@@ -22,6 +22,7 @@ mod holder;
 mod holding;
 mod idle;
 mod named_bodies;
+mod overdue;
 mod pace;
 mod pending;
 mod pinning;

@@ -72,7 +72,10 @@ enum Kept {
 impl Writer {
     /// Runs queued requests, up to the limit on entries in flight.
     pub(super) fn run_requests(&mut self) {
-        self.saver().has_new_requests = false;
+        let mut saver = self.saver();
+        saver.has_new_requests = false;
+        saver.drop_overdue();
+        drop(saver);
         if self.is_detaching() {
             return;
         }
@@ -129,7 +132,8 @@ impl Writer {
     }
 
     fn can_run(&mut self, is_cut_short: bool) -> bool {
-        let saver = self.saver();
+        let mut saver = self.saver();
+        saver.drop_overdue();
         let (waiting, first) =
             (saver.requests.len(), saver.requests.front().and_then(Request::errand));
         // The client of a new transaction thinks while the last entry is synced.

@@ -68,7 +68,7 @@ pub(super) struct Saver {
     shortage: Shortage,
     pace: Pace,
     events: EventSender,
-    board: Arc<Board>,
+    pub(super) board: Arc<Board>,
 }
 
 /// Disk space failures since the last `take_shortage`.
@@ -140,7 +140,7 @@ impl Saver {
     pub(super) fn await_orders(&mut self, wait_max: Duration) {
         // Even without a wait, the channel would yield the processor.
         if !self.has_taken_work() && !self.is_over && !wait_max.is_zero() {
-            match self.eager.receive(&self.orders, wait_max) {
+            match self.eager.receive(&self.orders, self.until_overdue().min(wait_max)) {
                 Ok(order) => self.sort(order),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => self.is_over = true,
@@ -200,6 +200,7 @@ impl Saver {
         if os::since(self.saved_at) >= SAVE_MEANWHILE_AFTER {
             self.take_orders();
             self.save(false);
+            self.drop_overdue();
         }
     }
 

@@ -1,0 +1,65 @@
+//! What becomes of other requests during a long write.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::support::eventually;
+use crate::support::server::Server;
+
+const PATIENCE: Duration = Duration::from_mins(1);
+
+fn server() -> Server {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE t(a)", "CREATE TABLE long(a)"]);
+    server
+}
+
+fn count_to(end: u64) -> String {
+    format!(
+        "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < {end})
+         INSERT INTO long SELECT count(*) FROM c"
+    )
+}
+
+/// Sends a write with a short timeout.
+fn is_dropped(server: &Server) -> bool {
+    let reply = server.post("/db/execute?timeout=20ms", &json!(["INSERT INTO t VALUES(1)"]));
+    let is_dropped = reply.status() == 503 && reply.text().contains("nothing was written");
+    assert!(is_dropped || reply.is_success(), "{}", reply.text());
+    is_dropped
+}
+
+#[test]
+fn a_write_that_cannot_begin_within_its_timeout_is_never_applied() {
+    let server = server();
+    let (mut done, mut dropped) = (0, 0);
+    eventually("a write is dropped", PATIENCE, || {
+        std::thread::scope(|scope| {
+            let long = scope.spawn(|| server.execute(&[&count_to(1_000_000)]));
+            while !long.is_finished() {
+                *(if is_dropped(&server) { &mut dropped } else { &mut done }) += 1;
+            }
+        });
+        (dropped > 0).then_some(())
+    });
+    server.execute(&["INSERT INTO t VALUES(1)"]);
+    assert_eq!(server.value("SELECT count(*) FROM t"), done + 1);
+}
+
+#[test]
+fn a_linearizable_read_does_not_wait_behind_a_strong_read() {
+    let server = server();
+    let (mut long, mut readers) = (server.client(), Vec::new());
+    let endless = json!([count_to(1 << 60)]).to_string();
+    long.send("POST", "/db/execute", &[], Some(endless.as_bytes())).expect("it is sent");
+    eventually("strong reads are committed, and wait for the write", PATIENCE, || {
+        let mut strong = server.client();
+        strong.send("GET", "/db/query?level=strong&q=SELECT+1", &[], None).expect("it is sent");
+        readers.push(strong);
+        let pending = server.get("/status?key=store.raft.fsm_pending").json();
+        (pending.as_u64() >= Some(3)).then_some(())
+    });
+    let reply = server.get("/db/query?level=linearizable&q=SELECT+count(*)+FROM+long");
+    assert_eq!(reply.json()["results"][0]["values"], json!([[0]]), "{}", reply.text());
+}
