@@ -31,6 +31,18 @@ fn incoming(api: &Api) -> Option<String> {
     api.node.incoming_copy().map(|copy| format!("[+]store not ready: {copy}"))
 }
 
+/// Reports a log that has long gained none of the committed entries that it lacks.
+fn stalled(api: &Api) -> Option<String> {
+    let (entries, time) = api.node.stall().filter(|(_, time)| *time > STALL_MAX)?;
+    Some(incoming(api).unwrap_or_else(|| {
+        format!(
+            "[+]store not ready: committed entries are missing here ({entries}), and none has \
+             been saved for {} s; check the disk and the link to the leader",
+            time.as_secs()
+        )
+    }))
+}
+
 /// Names the voters that do not answer, if any.
 fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
     let cluster = api.node.cluster();
@@ -90,14 +102,8 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> bool {
         report.push(format!("[+]store not ready: no room: {free} bytes free, {min} needed"));
         return false;
     }
-    if let Some((entries, time)) = api.node.stall().filter(|(_, time)| *time > STALL_MAX) {
-        report.push(incoming(api).unwrap_or_else(|| {
-            format!(
-                "[+]store not ready: committed entries are missing here ({entries}), and none has \
-                 been saved for {} s; check the disk and the link to the leader",
-                time.as_secs()
-            )
-        }));
+    if let Some(line) = stalled(api) {
+        report.push(line);
         return false;
     }
     if api.node.is_restoring() {
