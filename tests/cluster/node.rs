@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 
 use crate::support::client::{Client, Reply};
@@ -157,7 +157,13 @@ impl Node {
 
     fn signal(&self, signal: Signal) {
         let pid = self.pid().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-        kill_process(pid.expect("it runs"), signal).expect("a child can be signalled");
+        let pid = pid.expect("it runs");
+        kill_process(pid, signal).expect("a child can be signalled");
+        // Its threads may run for a moment after the signal was sent.
+        if signal == Signal::STOP {
+            let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), until).expect("a child can be waited for");
+        }
     }
 
     /// Signals the process to stop and waits for it to exit.
