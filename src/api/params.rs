@@ -121,6 +121,8 @@ pub(super) struct Params {
     pub(super) retries: u32,
     /// Longest wait for a queued batch or another node.
     pub(super) timeout: Duration,
+    /// How long a write may wait for its turn. Only a `timeout` that the client gives limits it.
+    pub(super) turn_timeout: Option<Duration>,
     /// Time limit per statement, if requested.
     pub(super) db_timeout: Option<Duration>,
     pub(super) linearizable_timeout: Duration,
@@ -178,6 +180,7 @@ impl Default for Params {
             origin: Origin::Client,
             retries: 0,
             timeout: TIMEOUT_DEFAULT,
+            turn_timeout: None,
             db_timeout: None,
             linearizable_timeout: LINEARIZABLE_TIMEOUT_DEFAULT,
             freshness: None,
@@ -234,7 +237,10 @@ impl Params {
 
     fn set(&mut self, key: Key, value: Cow<'_, str>) -> Result<(), BadParam> {
         match key {
-            Key::Timeout => self.timeout = read_duration("timeout", &value)?,
+            Key::Timeout => {
+                self.timeout = read_duration("timeout", &value)?;
+                self.turn_timeout = nonzero(self.timeout);
+            }
             Key::DbTimeout => self.db_timeout = nonzero(read_duration("db_timeout", &value)?),
             Key::LinearizableTimeout => {
                 self.linearizable_timeout = read_duration("linearizable_timeout", &value)?;

@@ -72,12 +72,17 @@ impl Node {
         Self::start_capturing(settings, None)
     }
 
+    /// Does in advance what a start does to a cluster of one that is to begin anew.
+    pub(crate) fn make_way(settings: &Settings) -> Result<(), StartError> {
+        loner::make_way(settings)
+    }
+
     /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`].
     pub fn start_capturing(
         settings: &Settings,
         capture: Option<&Capture>,
     ) -> Result<Self, StartError> {
-        let mut directory = loner::settle(Directory::open(settings)?, settings)?;
+        let mut directory = loner::open(settings)?;
         refuse_copy(&directory, settings)?;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;

@@ -93,8 +93,8 @@ pub(super) enum AdoptError {
 pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
     let directory = &config.folder;
     let (adopted, log) = (Restore::adopted(directory)?, state_of_log(directory)?);
-    if is_used(directory) {
-        if log.is_some() && adopted.is_none() {
+    if is_used(directory) && adopted.is_none() {
+        if log.is_some() {
             log::warn!(
                 "{} also holds rqlite's files, which this node neither reads nor updates. See: \
                  quorlited help moving",

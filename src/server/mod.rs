@@ -94,6 +94,9 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     extensions::load(&config.extensions, &config.folder)
         .map_err(|why| ServerError(format!("failed to load extensions: {why}")))?;
     restore::check_command(config)?;
+    if config.auto_restore.is_some() && restore::joins(config) {
+        Node::make_way(&settings::node(config, &parts, false)).map_err(sentence)?;
+    }
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
     if stop.is_set() {

@@ -266,3 +266,26 @@ fn a_node_that_is_told_to_stop_fetches_no_longer() {
     server.wait(WAIT_MAX);
     assert_eq!(leftovers(&server), Vec::<PathBuf>::new());
 }
+
+#[test]
+fn a_node_that_gives_up_its_unused_cluster_still_restores() {
+    let (folder, mut server) = (tempfile::tempdir().unwrap(), Server::fresh());
+    database(folder.path());
+    let config = json!({"type": "file", "sub": {"path": folder.path().join("made.sqlite")}});
+    let (file, other) = (folder.path().join("restore.json"), Server::fresh());
+    fs::write(&file, config.to_string()).unwrap();
+    server.kill9();
+    let join = other.raft().to_string();
+    server.change_flags(&[
+        "-auto-restore",
+        file.to_str().unwrap(),
+        "-join",
+        &join,
+        "-bootstrap-expect",
+        "2",
+    ]);
+    server.spawn();
+    let has_fetched = || server.log().contains("bytes was fetched from").then_some(());
+    eventually("the copy is fetched", super::shelf::WAIT_MAX, has_fetched);
+    assert!(server.log().contains("it starts as a new node"), "{}", server.log());
+}

@@ -180,8 +180,7 @@ impl Api {
         payload.extend(self.writing_user(request).iter().flat_map(|user| with_user(&[], user)));
         let allowance =
             if params.has(Flag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
-        let begin_by = Instant::now().checked_add(params.timeout);
-        let begin_by = begin_by.filter(|_| !params.timeout.is_zero());
+        let begin_by = params.turn_timeout.and_then(|wait| Instant::now().checked_add(wait));
         match self.node.execute_by(batch, &payload, wait_max, (allowance, begin_by)) {
             Ok(answer) => self.results(answer, held, params, call),
             Err(ProposeError::NotLeader) => {

@@ -40,6 +40,8 @@ const UNCHANGED: u16 = 304;
 const TOO_MANY: &str =
     "too many queries wait for a change: try again, ask another node, or raise -http-max-conns";
 
+const BEHIND: &str = "a long write keeps the leader from applying the newest change: try again";
+
 /// Answers once the result has another tag than `If-None-Match`, or else after `wait`.
 pub(super) fn watch(
     api: &Api,
@@ -52,6 +54,10 @@ pub(super) fn watch(
         Ok(submission) => submission,
         Err(refusal) => return refusal,
     };
+    // A follower may have applied a change before its leader has. It asks only once for each.
+    if params.origin == Origin::Node && api.node.wait_applied(params.timeout / 2).is_err() {
+        return reply::busy(BEHIND);
+    }
     let look = |request: &mut Request<'_>| look(api, request, params, &submission, call);
     if request.header("If-None-Match").is_none() {
         return look(request);

@@ -1,5 +1,8 @@
 //! Finds out whether a data directory was ever used, and replaces one that was not.
 
+use std::fs;
+use std::path::Path;
+
 use super::{Directory, SCAN_BYTES, StartError, forget, sentence};
 use crate::command::{Command, Pages, Work};
 use crate::memory;
@@ -12,9 +15,18 @@ use crate::storage::lock::DirectoryLock;
 const EMPTY_BYTES_MAX: u64 = 4096;
 
 impl Directory {
+    /// Whether a node has run in `directory`, and has left no database file with a table.
+    pub(in crate::node) fn may_be_unwritten(directory: &Path) -> bool {
+        let is_large = |file: fs::DirEntry| {
+            file.path().extension().is_some_and(|ending| ending == "sqlite")
+                && file.metadata().is_ok_and(|found| found.len() > EMPTY_BYTES_MAX)
+        };
+        fs::read_dir(directory.join("db")).is_ok_and(|files| !files.flatten().any(is_large))
+    }
+
     /// Whether the database or an entry that is not applied yet holds a write. In doubt, it does.
     pub(in crate::node) fn was_written_to(&self) -> Result<bool, StartError> {
-        let file = std::fs::metadata(self.machine.readers().path()).map_err(sentence)?;
+        let file = fs::metadata(self.machine.readers().path()).map_err(sentence)?;
         if self.machine.standing().changed.index > 0 || file.len() > EMPTY_BYTES_MAX {
             return Ok(true);
         }
@@ -36,12 +48,12 @@ impl Directory {
             && self.memberships.iter().all(|(_, all)| all.members.len() == 1 && all.since == 0)
     }
 
-    /// Moves the content aside, and opens the directory as that of a new node.
+    /// Moves the content aside, which leaves the directory of a new node.
     pub(in crate::node) fn begin_anew(
         self,
         settings: &Settings,
         why: &str,
-    ) -> Result<Self, StartError> {
+    ) -> Result<(), StartError> {
         let lock = self.close();
         let aside = forget::move_aside(&settings.directory)?;
         log::warn!(
@@ -50,7 +62,7 @@ impl Directory {
             aside.display()
         );
         drop(lock);
-        Self::open(settings)
+        Ok(())
     }
 
     /// Closes all files but the lock.

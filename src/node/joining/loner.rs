@@ -18,8 +18,9 @@ use crate::node::settings::Settings;
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this node is a cluster of its own and has data, but -join names another cluster, at \
-     {address}. To keep this cluster, start without -join. To join the other one, run `quorlited \
-     forget {directory}`, which moves the data here aside, and start again"
+     {address}. To keep this data, start without -join, and give the other nodes -join with \
+     this node's address alone. To join the other cluster, run `quorlited forget \
+     {directory}`, which moves the data here aside, and start again"
 )]
 struct HasData {
     address: String,
@@ -27,29 +28,39 @@ struct HasData {
 }
 
 /// Returns the directory to start with: this one, or an empty one in its place.
-pub(in crate::node) fn settle(
-    directory: Directory,
-    settings: &Settings,
-) -> Result<Directory, StartError> {
+pub(in crate::node) fn open(settings: &Settings) -> Result<Directory, StartError> {
+    settle(Directory::open(settings)?, settings)?.map_or_else(|| Directory::open(settings), Ok)
+}
+
+/// Empties the directory if the node would begin anew, so that a restore finds it unused.
+pub(in crate::node) fn make_way(settings: &Settings) -> Result<(), StartError> {
+    if Directory::may_be_unwritten(&settings.directory) {
+        settle(Directory::open(settings)?, settings)?;
+    }
+    Ok(())
+}
+
+/// Returns the directory, or `None` if its content was moved aside.
+fn settle(directory: Directory, settings: &Settings) -> Result<Option<Directory>, StartError> {
     let (own, flags) = (&directory.identity, &settings.cluster);
-    let Some((_, membership)) = directory.membership() else { return Ok(directory) };
+    let Some((_, membership)) = directory.membership() else { return Ok(Some(directory)) };
     if !membership.members.keys().eq([&own.id]) {
-        return Ok(directory);
+        return Ok(Some(directory));
     }
     // Every other way of founding names the cluster after an incarnation or has several members.
     let began_alone = membership.cluster != own.incarnation && directory.was_always_alone();
     let expects_others = flags.bootstrap_expect > 1 || flags.discovery.is_some();
     if began_alone && expects_others && !directory.was_written_to()? {
-        return directory.begin_anew(settings, "is now to find other nodes");
+        return directory.begin_anew(settings, "is now to find other nodes").map(|()| None);
     }
     let Some(address) = other_cluster(&membership.cluster, &own.incarnation, settings) else {
-        return Ok(directory);
+        return Ok(Some(directory));
     };
     if directory.was_written_to()? {
         let directory = settings.directory.display().to_string();
         return Err(sentence(HasData { address, directory }));
     }
-    directory.begin_anew(settings, &format!("-join names the cluster at {address}"))
+    directory.begin_anew(settings, &format!("-join names the cluster at {address}")).map(|()| None)
 }
 
 /// Returns an address of `-join` with another cluster, unless one has this `cluster`.
