@@ -173,6 +173,11 @@ fn with_account<T>(work: impl FnOnce(&mut Account) -> T) -> Option<T> {
     RUNNING.try_with(|running| running.try_borrow_mut().ok()?.as_mut().map(work)).ok().flatten()
 }
 
+/// Runs `work` outside this thread's job.
+pub(crate) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
+    Job(None).run(work)
+}
+
 /// Charges an allocation to this thread's job. It may wait.
 pub(crate) fn charge(bytes: usize) -> Result<(), Short> {
     with_account(|account| account.charge(bytes as u64)).unwrap_or(Ok(()))

@@ -20,7 +20,8 @@ mod shares;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 pub(crate) use job::{
-    Job, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage, used,
+    Job, charge, is_refused, keep, lend_to_writer, next_statement, refund, reserve, shortage,
+    uncharged, used,
 };
 pub(crate) use pool::{Held, NEVER_FITS, Patience, Pool, Short, Use};
 pub(crate) use shares::{Needs, Shares};

@@ -1,10 +1,13 @@
-//! Blocking queries and `ready --leader` on the nodes of a cluster.
+//! Blocking queries, `timeout` and `ready --leader` on the nodes of a cluster.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 use super::harness::{Cluster, Plan};
 use crate::client::program::{command, quorlite_alone};
+use crate::support::client::Client;
+use crate::support::eventually;
 
 #[test]
 fn a_watch_on_a_follower_outlasts_the_leader() {
@@ -36,4 +39,20 @@ fn a_watch_on_a_follower_outlasts_the_leader() {
     let ready =
         quorlite_alone(cluster.scratch(), &["-H", &leads, "-a", &follows, "ready", "--leader"]);
     ready.run().fails(3, "cannot reach");
+}
+
+#[test]
+fn a_follower_learns_that_its_write_was_dropped() {
+    let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
+    let leader = cluster.leader();
+    cluster.node(leader).execute(&["CREATE TABLE t (a)"]);
+    let endless = br#"["INSERT INTO t SELECT count(*) FROM generate_series(1, 1 << 60)"]"#;
+    let mut long = Client::connect(cluster.node(leader).http).unwrap();
+    long.send("POST", "/db/execute", &[], Some(endless)).unwrap();
+    let follower = cluster.node(cluster.others(leader)[0]);
+    eventually("the write is dropped", Duration::from_mins(1), || {
+        let reply = follower.request("POST", "/db/execute?timeout=2s", br#"["DELETE FROM t"]"#);
+        (reply.status() == 503 && reply.text().contains("nothing was written")).then_some(())
+    });
+    cluster.kill9(leader);
 }

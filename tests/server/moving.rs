@@ -98,6 +98,19 @@ fn an_adopted_copy_is_loaded_only_if_it_is_current_and_the_node_is_alone() {
 }
 
 #[test]
+fn an_outdated_copy_is_not_loaded_after_a_start_that_ended_early() {
+    let (adopted, mut server) = (rqlite(false), Server::fresh());
+    command("adopt", &adopted, 0, "is ready");
+    server.kill9();
+    leave_files(&server, false);
+    fs::rename(adopted.directory().join("restore"), server.directory().join("restore")).unwrap();
+    fs::write(server.directory().join("raft.db"), "a longer log").unwrap();
+    server.spawn();
+    assert_eq!(server.wait(Duration::from_mins(1)).code(), Some(1));
+    assert!(server.log().contains("has changed since it was adopted"), "{}", server.log());
+}
+
+#[test]
 fn a_node_that_may_have_followed_is_adopted_with_a_doubt() {
     let server = rqlite(false);
     leave_snapshot(&server, 11, &["1", "2", "3"]);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::support::client::Client;
 use crate::support::eventually;
 use crate::support::server::Server;
 
@@ -62,4 +63,34 @@ fn a_linearizable_read_does_not_wait_behind_a_strong_read() {
     });
     let reply = server.get("/db/query?level=linearizable&q=SELECT+count(*)+FROM+long");
     assert_eq!(reply.json()["results"][0]["values"], json!([[0]]), "{}", reply.text());
+}
+
+#[test]
+fn a_backup_does_not_wait_for_a_long_write_and_holds_nothing_of_it() {
+    let mut server = server();
+    // These rows are only in the cache.
+    server.execute(&["INSERT INTO t SELECT value FROM generate_series(1, 999)"]);
+    let endless = format!("DELETE FROM t; {}", count_to(1 << 60));
+    for (target, body) in [("/db/execute", json!([endless]).to_string()), ("/db/load", endless)] {
+        let mut long = server.client();
+        long.send("POST", target, &[], Some(body.as_bytes())).expect("it is sent");
+        await_busy(&server);
+        let path = server.scratch().join("backup.db");
+        std::fs::write(&path, server.get("/db/backup?fmt=delete").body).expect("it is saved");
+        let backup = rusqlite::Connection::open(&path).expect("it opens");
+        let sql = "SELECT count(*), (SELECT * FROM pragma_integrity_check) FROM t";
+        let found = backup.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
+        assert_eq!(found, Ok((999, "ok".to_owned())), "{target}");
+        server.kill9();
+        server.start();
+    }
+}
+
+fn await_busy(server: &Server) {
+    eventually("a write is dropped", PATIENCE, || {
+        // A write that begins just before the endless one gets no response.
+        let mut client = Client::connect_within(server.http(), Duration::from_secs(5)).ok()?;
+        let reply = client.request("POST", "/db/execute?timeout=1s", &[], br#"["SELECT 1"]"#);
+        (reply.ok()?.status() == 503).then_some(())
+    });
 }

@@ -207,6 +207,7 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "rustls-platform-verifier",
     "rusty-s3",
     "rustyline",
+    "scoped-tls-hkt",
     "sd-notify",
     "serde",
     "serde_json",

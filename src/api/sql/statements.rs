@@ -5,7 +5,7 @@
 //! pragmas that would change the database file outside the node's control.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::api::Api;
 use crate::api::body::{Form as BodyForm, Submission};
@@ -14,7 +14,7 @@ use crate::api::encode::rows::{self, Answering, Counted};
 use crate::api::encode::{behind, reply};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{FORWARD_BYTES, READ_BYTES, refusal};
-use crate::api::params::{self, Flag, Params};
+use crate::api::params::{self, Flag, Origin, Params};
 use crate::api::remote::{Carried, Task};
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::command::{Batch, Statement, with_user};
@@ -93,6 +93,16 @@ pub(in crate::api) fn request(api: &Api, request: &mut Request<'_>, params: &Par
         Ok(false) => api.write(request, params, submission, call),
         Err(error) => api.fail_results(error.into(), request, params, call.form),
     }
+}
+
+/// The leader drops a forwarded write this much before its `timeout`. The follower waits no longer
+/// than that, and could otherwise not tell its client that nothing was written.
+const WAY_BACK: Duration = Duration::from_millis(500);
+
+/// How long a write may wait for its turn.
+fn turn_timeout(params: &Params) -> Option<Duration> {
+    let way_back = if params.origin == Origin::Node { WAY_BACK } else { Duration::ZERO };
+    params.turn_timeout.map(|wait| wait.saturating_sub(way_back).max(wait / 2))
 }
 
 /// A request's output options, consistency level and start time.
@@ -180,7 +190,7 @@ impl Api {
         payload.extend(self.writing_user(request).iter().flat_map(|user| with_user(&[], user)));
         let allowance =
             if params.has(Flag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
-        let begin_by = params.turn_timeout.and_then(|wait| Instant::now().checked_add(wait));
+        let begin_by = turn_timeout(params).and_then(|wait| Instant::now().checked_add(wait));
         match self.node.execute_by(batch, &payload, wait_max, (allowance, begin_by)) {
             Ok(answer) => self.results(answer, held, params, call),
             Err(ProposeError::NotLeader) => {

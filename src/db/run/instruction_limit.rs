@@ -21,6 +21,9 @@ const DEFAULT_MAX: u64 = 20_000_000_000;
 /// Periods between two looks for a client that has gone: about 40 ms. Each is a system call.
 const PERIODS_PER_LOOK: u64 = 4_096;
 
+/// After this many periods a request is long, and those behind it go back to their queue: 40 ms.
+const PERIODS_OF_LONG: u64 = 4_096;
+
 /// Returns true once a statement's client has disconnected.
 pub(crate) type IsGone = Arc<dyn Fn() -> bool + Send + Sync>;
 
@@ -52,6 +55,8 @@ pub(in crate::db) enum Ended {
 /// The instruction counter of one write connection.
 pub(in crate::db) struct Meter {
     left: AtomicU64,
+    /// Periods of all statements so far.
+    passed: AtomicU64,
     state: AtomicU8,
     interrupter: Interrupter,
     is_gone: Mutex<Option<IsGone>>,
@@ -64,7 +69,8 @@ impl Meter {
         interrupter: Interrupter,
     ) -> Result<Arc<Self>> {
         let (left, state) = (AtomicU64::new(0), AtomicU8::new(RUNNING));
-        let meter = Arc::new(Self { left, state, interrupter, is_gone: Mutex::new(None) });
+        let (passed, is_gone) = (AtomicU64::new(0), Mutex::new(None));
+        let meter = Arc::new(Self { left, passed, state, interrupter, is_gone });
         meter.start(0);
         let counted = Arc::clone(&meter);
         let period = i32::try_from(PERIOD).expect("a thousand fits");
@@ -77,6 +83,17 @@ impl Meter {
     pub(in crate::db) fn start(&self, instructions_max: u64) {
         let max = if instructions_max == 0 { DEFAULT_MAX } else { instructions_max };
         self.left.store(max.div_ceil(PERIOD), Ordering::Relaxed);
+        // The short statements of a script never reach the progress handler.
+        meanwhile::pause();
+    }
+
+    pub(in crate::db) fn periods(&self) -> u64 {
+        self.passed.load(Ordering::Relaxed)
+    }
+
+    /// Whether requests have run so long since `periods` that no other should join them.
+    pub(in crate::db) fn is_long_since(&self, periods: u64) -> bool {
+        self.periods() - periods >= PERIODS_OF_LONG
     }
 
     /// Stops the next statements if their client goes.
@@ -94,6 +111,8 @@ impl Meter {
 
     fn tick(&self) -> bool {
         meanwhile::run();
+        meanwhile::pause();
+        self.passed.fetch_add(1, Ordering::Relaxed);
         if crate::memory::is_refused() {
             return true;
         }

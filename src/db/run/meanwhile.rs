@@ -9,6 +9,20 @@ thread_local! {
     static DUTY: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
 }
 
+scoped_tls_hkt::scoped_thread_local!(static mut PAUSE: for<'p> &'p mut (dyn FnMut() + 'p));
+
+/// Runs `work`, and calls `pause` between its statements and their instructions. Unlike the thread's
+/// callback, `pause` is never called from a VFS, so it may use other connections.
+pub(in crate::db) fn with_pauses<T>(pause: &mut dyn FnMut(), work: impl FnOnce() -> T) -> T {
+    PAUSE.set(pause, work)
+}
+
+pub(super) fn pause() {
+    if PAUSE.is_set() {
+        PAUSE.with(|pause| pause());
+    }
+}
+
 /// Sets this thread's callback. It runs thousands of times a second and must not use the
 /// connection.
 pub fn do_meanwhile(duty: impl FnMut() + 'static) {

@@ -14,6 +14,7 @@ use super::base::{Changed, Unwritten};
 use super::calls::Called;
 use super::changes::Chain;
 use super::draft::{self, Draft, Scratch, Step};
+use super::pausing::Pause;
 use super::place::Place;
 use crate::command::{Pages, Stamp};
 use crate::db::capture::{Recorder, Wanted};
@@ -118,7 +119,7 @@ impl StateMachine {
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
         let requests: Vec<_> = tasks.iter().copied().map(Request::Batch).collect();
-        self.draft_entries(&requests, false).map(|(mut parts, _)| parts.remove(0))
+        self.draft_entries(&requests, false, &mut |_| ()).map(|(mut parts, _)| parts.remove(0))
     }
 
     /// Like `draft`. Returns up to two entries, and the results of the calls.
@@ -130,11 +131,12 @@ impl StateMachine {
         &mut self,
         requests: &[Request<'_>],
         sets_apart: bool,
+        pause: Pause<'_>,
     ) -> Result<(Vec<Drafted>, Vec<Called>), Fault> {
         self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
         let drafted = self
             .within_budget(Job::of_writer(writer_bytes(), requests.len()), |machine| {
-                machine.draft_requests(requests, sets_apart)
+                machine.draft_requests(requests, sets_apart, pause)
             });
         // A rollback leaves its data in free pages, which must not reach the next entry.
         self.drafting.take_if(|drafting| {
@@ -173,18 +175,19 @@ impl StateMachine {
         &mut self,
         requests: &[Request<'_>],
         sets_apart: bool,
+        pause: Pause<'_>,
     ) -> Result<(Vec<Drafted>, Vec<Called>), Fault> {
         // The earlier calls of an open transaction had jobs of their own.
         let owed = os::lock(&self.drafting()?.draft).written_memory();
         memory::charge(owed).map_err(Fault::short_of)?;
         let (mut applied, mut trails, mut called) = (Vec::new(), Vec::new(), Vec::new());
+        let began = self.drafting()?.applier.writer.meter.periods();
         let mut runs_alone = vec![false; requests.len()];
         while applied.len() < requests.len() {
             let next = applied.len()..requests.len().min(applied.len() + TASKS_AT_ONCE);
-            let applier = &mut self.drafting()?.applier;
-            let committed = applier.apply_next(&requests[next.clone()], &mut runs_alone[next]);
-            // The failed request's partial changes cannot be separated from the rest.
-            let committed = committed.inspect_err(|_| self.drafting = None)?;
+            let committed = self.in_draft(pause, |applier| {
+                applier.apply_next(&requests[next.clone()], &mut runs_alone[next])
+            })?;
             called.extend(committed.called);
             if committed.applied.is_empty() || (sets_apart && committed.is_sweeping) {
                 let parts = [
@@ -198,7 +201,9 @@ impl StateMachine {
             }
             applied.extend(committed.applied);
             trails.extend(committed.trails);
-            if self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64 {
+            let is_full = self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64;
+            // The requests behind a long one may have timed out meanwhile.
+            if is_full || self.drafting()?.applier.writer.meter.is_long_since(began) {
                 break;
             }
         }
@@ -207,15 +212,28 @@ impl StateMachine {
 
     /// Runs a SQL script of any size atomically in the draft.
     pub fn draft_script(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
-        let allowance = writer_bytes() + memory::shares().borrowed_by_load();
-        self.within_budget(Job::of_writer(allowance, 1), |machine| machine.draft_file(stamp, path))
+        self.draft_script_with(stamp, path, &mut |_| ())
     }
 
-    fn draft_file(&mut self, stamp: Stamp, path: &Path) -> Result<Drafted, Fault> {
+    pub(crate) fn draft_script_with(
+        &mut self,
+        stamp: Stamp,
+        path: &Path,
+        pause: Pause<'_>,
+    ) -> Result<Drafted, Fault> {
+        let job = Job::of_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
+        self.within_budget(job, |machine| machine.draft_file(stamp, path, pause))
+    }
+
+    fn draft_file(
+        &mut self,
+        stamp: Stamp,
+        path: &Path,
+        pause: Pause<'_>,
+    ) -> Result<Drafted, Fault> {
         self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_shed());
         let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
-        let outcome = self.drafting()?.applier.apply_script(stamp, &mut file);
-        let outcome = outcome.inspect_err(|_| self.drafting = None)?;
+        let outcome = self.in_draft(pause, |applier| applier.apply_script(stamp, &mut file))?;
         let foreign_keys = self.drafting()?.applier.foreign_keys();
         self.drafted(vec![Applied { outcomes: vec![outcome], foreign_keys }], vec![None], Part::All)
     }
@@ -439,7 +457,7 @@ mod tests {
 
     use super::{Drafted, PagesTask, Written};
     use crate::command::{Batch, Changes, Pages, Stamp, Statement};
-    use crate::db::copies::snapshot::Limits;
+    use crate::db::copies::snapshot::{self, Limits};
     use crate::db::run::fault::Fault;
     use crate::db::run::vfs;
     use crate::db::state_machine::{Options, StateMachine};
@@ -524,6 +542,51 @@ mod tests {
     }
 
     #[test]
+    fn no_request_joins_a_long_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut machine = open(folder.path());
+        let long = batch(false, &["SELECT sum(value) FROM generate_series(1, 3000000)"]);
+        let short = batch(false, &["SELECT 1"]);
+        let mut count = |batches: &[&Batch]| draft(&mut machine, batches).unwrap().applied.len();
+        assert_eq!(count(&[&long, &short, &short]), 1);
+        assert_eq!(count(&[&short, &long, &short]), 2);
+        assert_eq!(count(&[&short, &short, &short]), 3);
+    }
+
+    #[test]
+    fn a_snapshot_amid_a_statement_changes_neither_of_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut machine = open(folder.path());
+        machine.allow_cache(64 << 20);
+        let fill = "INSERT INTO t SELECT value FROM generate_series(1, 20000)";
+        for sql in ["CREATE TABLE t(a)", fill, "UPDATE t SET a = 0 WHERE a = 20000"] {
+            let drafted = draft(&mut machine, &[&batch(false, &[sql])]).unwrap();
+            write(&mut machine, &drafted);
+        }
+        assert!(machine.cached_bytes() > 0);
+        let ahead = draft(&mut machine, &[&batch(false, &[fill])]).unwrap();
+        let (mut pauses, mut snapshot) = (0, None);
+        let mut pause = |machine: &mut StateMachine| {
+            pauses += 1;
+            if pauses == 50 {
+                let connection = snapshot::connect(&machine.readers().path()).unwrap();
+                snapshot = Some(machine.pin(connection).unwrap());
+            }
+        };
+        let batch = &batch(false, &["UPDATE t SET a = 2 * a"]);
+        let task = Task { id: EntryId::default(), stamp: Stamp::default(), batch };
+        let requests = [super::Request::Batch(task)];
+        let (parts, _) = machine.draft_entries(&requests, false, &mut pause).unwrap();
+        for drafted in [&ahead, &parts[0]] {
+            assert_eq!(write(&mut machine, drafted), Written::Done);
+        }
+        let sum =
+            |c: &rusqlite::Connection| c.query_row("SELECT sum(a) FROM t", [], |row| row.get(0));
+        assert_eq!(snapshot.unwrap().read(|c| Ok(sum(c))).unwrap(), Ok(199_990_000));
+        assert_eq!(machine.on_base(|c| sum(c)), Ok(800_000_000));
+    }
+
+    #[test]
     fn a_sweeping_request_gets_an_entry_of_its_own() {
         let insert = batch(false, &["INSERT INTO t VALUES(0)"]);
         let sweeping = [
@@ -552,12 +615,14 @@ mod tests {
                     machine.on_base(|c| c.query_row(sql, [], |row| row.get::<_, String>(0)));
                 (drafted.applied.len(), found.unwrap())
             };
-            let [before, own] = &machine.draft_entries(&tasks, true).unwrap().0[..] else {
+            let [before, own] = &machine.draft_entries(&tasks, true, &mut |_| ()).unwrap().0[..]
+            else {
                 panic!("{sql}")
             };
             assert_eq!(apply(&mut machine, before), (2, "7 15".to_owned()), "{sql}");
             assert_eq!(apply(&mut machine, own).0, 1, "{sql}");
-            let [after] = &machine.draft_entries(&tasks[3..], true).unwrap().0[..] else {
+            let [after] = &machine.draft_entries(&tasks[3..], true, &mut |_| ()).unwrap().0[..]
+            else {
                 panic!("{sql}")
             };
             assert_eq!(apply(&mut machine, after), (2, expected.to_owned()), "{sql}");

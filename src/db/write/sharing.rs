@@ -97,7 +97,7 @@ impl Applier {
 
     /// Runs requests in the open transaction, and says whether it may commit.
     fn share(&mut self, requests: &[Request<'_>]) -> Result<Sharing, Fault> {
-        let mut committed = Committed::default();
+        let (mut committed, began) = (Committed::default(), self.writer.meter.periods());
         for (place, request) in requests.iter().enumerate() {
             self.start(request.stamp());
             let limit = |own| match own {
@@ -120,7 +120,7 @@ impl Applier {
             committed.applied.push(Applied { outcomes, foreign_keys: self.foreign_keys });
             committed.trails.push(self.trail.get_mut().finish());
             committed.is_sweeping = self.is_sweeping();
-            if committed.is_sweeping {
+            if committed.is_sweeping || self.writer.meter.is_long_since(began) {
                 break;
             }
         }

@@ -330,8 +330,10 @@ fn a_read_only_transaction_in_the_draft_changes_nothing() {
     for sql in ["WITH a AS (SELECT 1) DELETE FROM t", "PRAGMA user_version=7"] {
         let mut db = Database::with("CREATE TABLE t AS SELECT 1 AS a");
         let call = call(&["BEGIN READONLY", "SELECT * FROM t", sql, "COMMIT"]);
-        let (parts, all) =
-            db.machine.draft_entries(&[Request::Call(Stamp::default(), &call)], true).unwrap();
+        let (parts, all) = db
+            .machine
+            .draft_entries(&[Request::Call(Stamp::default(), &call)], true, &mut |_| ())
+            .unwrap();
         assert_eq!(all[0].done[2..], [Done::Failed(Failure::read_only())], "{sql}");
         assert_eq!((all[0].end, parts[0].has_changes), (End::Aborted, false), "{sql}");
     }
@@ -350,7 +352,8 @@ fn a_rollback_within_one_call_leaves_nothing_in_its_entry() {
     let calls: Vec<_> = calls.iter().map(|call| Request::Call(Stamp::default(), call)).collect();
     let (mut all, mut bytes) = (Vec::new(), 0);
     while all.len() < calls.len() {
-        let (parts, called) = db.machine.draft_entries(&calls[all.len()..], true).unwrap();
+        let (parts, called) =
+            db.machine.draft_entries(&calls[all.len()..], true, &mut |_| ()).unwrap();
         bytes += parts.iter().map(|part| part.bytes().unwrap()).sum::<u64>();
         all.extend(called);
     }

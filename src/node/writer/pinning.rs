@@ -1,14 +1,18 @@
 //! Pins snapshots. A snapshot reads the files, so the cache must be flushed first.
 //!
 //! A pin waits while that happens in slices. Otherwise every backup would hold up writes.
+//! A pin does not wait for a long statement.
 
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
 use super::Writer;
+use super::saving::Saver;
 use crate::db::fault::Fault;
 use crate::db::snapshot::Unpinned;
+use crate::db::state_machine::StateMachine;
 use crate::node::messages::{Order, Pinned};
 use crate::os;
 
@@ -17,6 +21,9 @@ const FLUSHED_AT_ONCE_BYTES: u64 = 1 << 20;
 
 /// After this long a pin goes ahead of the writes. Its caller waits for much longer.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How often a running statement looks for pins. Ordinary writes end sooner, so no flush delays them.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Writer {
     /// Queues an order for a pin, and carries it out if that is quick.
@@ -34,19 +41,52 @@ impl Writer {
             return;
         }
         for (_, order) in std::mem::take(&mut self.waiting_pins) {
-            match order {
-                Order::Pin { connection, reply } => self.pin(connection, &reply),
-                Order::PinSlice { connection, reply } => {
-                    drop(reply.try_send(self.machine.pin_slice(connection)));
-                }
-                _ => unreachable!("only pins wait here"),
-            }
+            carry_out(&mut self.machine, order);
         }
     }
 
     pub(super) fn pin(&mut self, connection: Unpinned, reply: &Sender<Result<Pinned, Fault>>) {
-        let standing = self.machine.standing().clone();
-        let pinned = self.machine.pin(connection);
-        drop(reply.try_send(pinned.map(|snapshot| Pinned { snapshot, standing })));
+        pin(&mut self.machine, connection, reply);
     }
+}
+
+/// Returns the pause of a draft. It carries out pins once the draft has run for a while.
+pub(super) fn meanwhile(
+    saver: &Mutex<Saver>,
+    waiting: &mut Vec<(Instant, Order)>,
+) -> impl FnMut(&mut StateMachine) {
+    let mut looked_at = os::now();
+    move |machine| {
+        if os::since(looked_at) < LOOK_EVERY {
+            return;
+        }
+        let is_pin = |order: &Order| matches!(order, Order::Pin { .. } | Order::PinSlice { .. });
+        // The lock must be free during the flush, so that entries and votes are saved.
+        let pins = {
+            let mut saver = os::lock(saver);
+            saver.take_orders();
+            let (pins, others) = saver.visits.drain(..).partition(is_pin);
+            saver.visits = others;
+            pins
+        };
+        let earlier = waiting.drain(..).map(|(_, order)| order);
+        earlier.chain(pins).for_each(|order| carry_out(machine, order));
+        looked_at = os::now();
+    }
+}
+
+fn carry_out(machine: &mut StateMachine, order: Order) {
+    match order {
+        Order::Pin { connection, reply } => pin(machine, connection, &reply),
+        Order::PinSlice { connection, reply } => {
+            drop(reply.try_send(machine.pin_slice(connection)))
+        }
+        _ => unreachable!("only pins wait here"),
+    }
+}
+
+fn pin(machine: &mut StateMachine, connection: Unpinned, reply: &Sender<Result<Pinned, Fault>>) {
+    let standing = machine.standing().clone();
+    let pinned = machine.pin(connection);
+    drop(reply.try_send(pinned.map(|snapshot| Pinned { snapshot, standing })));
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::Writer;
+use super::{Writer, pinning};
 use crate::command::history::CUT;
 use crate::command::{Asked, Command, PagesEntry, Stamp};
 use crate::db::apply::{self, Applied, Task};
@@ -296,6 +296,7 @@ impl Writer {
 
     /// Runs the first requests in the draft. Returns their entries, and how many have run.
     fn draft(&mut self, requests: &[Request]) -> Result<(Vec<Drafted>, usize), Fault> {
+        let pause = &mut pinning::meanwhile(&self.saver, &mut self.waiting_pins);
         let mut all = Vec::with_capacity(requests.len());
         for &Request { stamp, ref job, .. } in requests {
             all.push(match job {
@@ -304,11 +305,12 @@ impl Writer {
                 }
                 Job::Call(errand) => apply::Request::Call(stamp, &errand.call),
                 Job::Script(staged) => {
-                    return Ok((vec![self.machine.draft_script(stamp, staged.path())?], 1));
+                    let drafted = self.machine.draft_script_with(stamp, staged.path(), pause)?;
+                    return Ok((vec![drafted], 1));
                 }
             });
         }
-        let (parts, called) = self.machine.draft_entries(&all, true)?;
+        let (parts, called) = self.machine.draft_entries(&all, true, pause)?;
         let logged: usize = parts.iter().map(|part| part.applied.len()).sum();
         let logged_calls = requests[..logged].iter().filter_map(Request::errand).count();
         let count = logged + called.len() - logged_calls;

@@ -2,7 +2,7 @@
 //!
 //! A statement may take minutes, and votes, appends and acknowledgements must not wait for it. So
 //! SQLite calls back here between instructions (`db::meanwhile`), on the writer thread, to write
-//! the log. Orders that need the database wait until the statement ends.
+//! the log. Orders that need the database wait until the statement ends, except for pins.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub(super) struct Saver {
     eager: os::Eager,
     unsaved: VecDeque<Append>,
     /// Orders that need the database.
-    visits: VecDeque<Order>,
+    pub(super) visits: VecDeque<Order>,
     /// Client requests waiting to run.
     pub(super) requests: VecDeque<Request>,
     /// The calls of transactions that have begun. They pass the others.
