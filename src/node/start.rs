@@ -116,6 +116,11 @@ impl Node {
         Ok(())
     }
 
+    /// Sets what this node calls when it has to be started again to join another cluster.
+    pub(crate) fn restart_by(&self, restart: impl Fn() + Send + Sync + 'static) {
+        self.neighbours.restart_by(Box::new(restart));
+    }
+
     /// Returns a handle to the node.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
@@ -185,8 +190,9 @@ fn refuse_copy(directory: &Directory, settings: &Settings) -> Result<(), StartEr
     else {
         return Ok(());
     };
-    let member_at = |address: &str| survivors::member_at(address, settings);
-    twins::check(&settings.own_member(&directory.identity), membership, member_at).map_err(sentence)
+    let (own, last) = (settings.own_member(&directory.identity), directory.log.last());
+    let info_at = |address: &str| survivors::ask(address, settings);
+    twins::check(&own, membership, || Some((last.term, last.index)), info_at).map_err(sentence)
 }
 
 /// Bootstraps a single-node cluster, unless the node has a membership or is going to join one.
@@ -199,7 +205,7 @@ pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<()
         if is_alone && !join.iter().all(is_own) && *bootstrap_expect == 0 {
             log::warn!(
                 "this node is the only one of its cluster and goes on as that, because -join reaches \
-                 no other cluster; -join is for nodes without data, and is tried at each start"
+                 no other cluster; -join is for nodes without data, and this node keeps asking"
             );
         }
         return Ok(());
@@ -208,6 +214,13 @@ pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<()
         let text = "node cannot join with itself unless bootstrapping: name another node by -join, \
                     or leave it out to begin a cluster of one";
         return Err(StartError(text.to_owned()));
+    }
+    if let Some(address) = directory.identity.recalled() {
+        log::info!(
+            "this node rejoins the cluster at {address}, which has called it as its member; if \
+             that cluster is gone for good, run `quorlited forget DIR`"
+        );
+        return Ok(());
     }
     // A node that is bound to a cluster must not start another.
     let waits = !join.is_empty() || *bootstrap_expect > 1 || directory.identity.cluster().is_some();

@@ -18,7 +18,9 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,9 +56,20 @@ const GRACE: Duration = Duration::from_secs(10);
 #[error("{0}")]
 pub struct ServerError(String);
 
-/// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
+/// Why a node has stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Signal,
+    /// It joins another cluster at its next start.
+    Restart,
+}
+
+/// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start, or has to start again.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    run_with_flags(config, std::iter::empty())
+    match serve(config, &read_extras(std::iter::empty())?)? {
+        End::Signal => Ok(()),
+        End::Restart => Err(sentence("start this node again, so that it joins its cluster")),
+    }
 }
 
 /// Like [`run`], and obeys the flags for which `Config` has no field. It is for `quorlited` alone.
@@ -65,24 +78,39 @@ pub fn run_with_flags(
     config: &Config,
     arguments: impl Iterator<Item = OsString>,
 ) -> Result<(), ServerError> {
+    if serve(config, &read_extras(arguments)?)? == End::Signal {
+        return Ok(());
+    }
+    // A new image keeps the process id for a supervisor, and no thread or file of the old node.
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    Err(ServerError(format!("cannot restart to join the cluster: {error}; start this node again")))
+}
+
+fn read_extras(arguments: impl Iterator<Item = OsString>) -> Result<Extras, ServerError> {
     let extras = Extras::from_arguments(arguments).map_err(|failure| ServerError(failure.text))?;
     db::connection::set_recursive_triggers(extras.recursive_triggers);
     db::redact::set_keeps_parameters(extras.keeps_parameters);
-    serve(config, &extras)
+    Ok(extras)
 }
 
-fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
+fn catch_signals() -> Result<Signals, ServerError> {
     // If SIGHUP is already ignored, as under nohup, keep ignoring it.
     let hangup = Some(SIGHUP).filter(|&signal| !os::is_ignored(signal));
-    let mut signals =
-        Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(sentence)?;
+    Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(sentence)
+}
+
+fn serve(config: &Config, extras: &Extras) -> Result<End, ServerError> {
+    let mut signals = catch_signals()?;
     os::outlive_file_limits().map_err(sentence)?;
     for notice in &config.notices {
         log::warn!("{notice}");
     }
     adopt::check_start(config).map_err(sentence)?;
     keep_private(&config.folder);
-    let Some(config) = &lan::settle(config, &mut signals)? else { return Ok(()) };
+    let Some(config) = &lan::settle(config, &mut signals)? else { return Ok(End::Signal) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     // SQLite takes its allocator only before its first use.
@@ -101,11 +129,13 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     let restore = restore::begin(config, &mut signals, &stop)?;
     if stop.is_set() {
         log::info!("received a signal before the node started, shutting down");
-        return Ok(());
+        return Ok(End::Signal);
     }
     let settings = settings::node(config, &parts, restore.is_some());
     let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
     let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
+    let waiting = signals.handle();
+    node.restart_by(move || waiting.close());
     let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
     let api_settings = settings::api(config, &parts);
@@ -130,8 +160,11 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     let supervisor = Supervisor::report(&node.handle(), config).map_err(sentence)?;
     let files = Files::watch(parts.watched()).map_err(sentence)?;
 
-    wait_for_end(&mut signals, &files);
-    supervisor.stopping();
+    let end = wait_for_end(&mut signals, &files);
+    // systemd would end a service that says that it stops.
+    if end == End::Signal {
+        supervisor.stopping();
+    }
     files.stop();
     let restored = restore::end(restore);
     // The next leader may be stopping too, so this one completes the archive first.
@@ -144,19 +177,28 @@ fn serve(config: &Config, extras: &Extras) -> Result<(), ServerError> {
     drop((backups, services));
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
+    restored.and(Ok(confirm(end, &mut signals)))
+}
+
+/// Lets a signal that has come meanwhile cancel a restart.
+fn confirm(end: End, signals: &mut Signals) -> End {
+    if end == End::Restart && signals.pending().all(|signal| signal == SIGHUP) {
+        return End::Restart;
+    }
     log::info!("Quorlite has stopped; for scripts: rqlite server stopped");
-    restored
+    End::Signal
 }
 
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
 fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals) {
-    if let Some(backups) = backups {
+    // A node that restarts was never written to, and must not swallow a signal here.
+    if let Some(backups) = backups.filter(|_| !signals.handle().is_closed()) {
         backups.drain(&mut || signals.pending().any(|signal| signal != SIGHUP));
     }
 }
 
-/// Blocks until SIGINT or SIGTERM, and reloads files on SIGHUP.
-fn wait_for_end(signals: &mut Signals, files: &Files) {
+/// Blocks until SIGINT or SIGTERM, or until the node closes `signals`. Reloads files on SIGHUP.
+fn wait_for_end(signals: &mut Signals, files: &Files) -> End {
     for signal in signals {
         if signal == SIGHUP {
             log::info!("received signal \"hangup\", reading files again");
@@ -165,8 +207,9 @@ fn wait_for_end(signals: &mut Signals, files: &Files) {
         }
         let name = if signal == SIGINT { "interrupt" } else { "terminated" };
         log::info!("received signal \"{name}\", shutting down");
-        break;
+        return End::Signal;
     }
+    End::Restart
 }
 
 /// Binds the listeners for clients and for nodes.

@@ -20,7 +20,7 @@ use super::limits::{
     BULK_REPLY_MAX, LARGE_BYTES, MESSAGE_BYTES_MAX, PIECE_BYTES, SETTINGS_BYTES_MAX,
     URGENT_REPLY_MAX,
 };
-use super::own::{Own, RECOVERY_HEADER, SECRET_HEADER};
+use super::own::{OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
 use super::receiving::{About, BUSY, MALFORMED, NO_ROOM, Piece, Receiving, Refusal, Taken};
 use super::rest::REST_HEADER;
 use super::sending::SNAPSHOT_PATH;
@@ -131,7 +131,7 @@ impl Inbound {
         }
         if *envelope.cluster != *cluster {
             self.own.complain_of_cluster(&envelope.from, &envelope.to);
-            return Err(Refusal::new(403, "this node belongs to another cluster"));
+            return Err(Refusal::new(403, OTHER_CLUSTER));
         }
         if envelope.to != *self.own.id() {
             let text = format!("this node is {}, and not {}", self.own.id(), envelope.to);

@@ -92,6 +92,7 @@ pub use interfaces::{
 };
 pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
 pub use links::Links;
+pub(crate) use own::id_of;
 pub use own::{Own, SECRET_HEADER, Secret};
 
 #[cfg(test)]

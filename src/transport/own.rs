@@ -2,10 +2,11 @@
 //!
 //! The secret is never printed and is compared in constant time.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
@@ -24,6 +25,9 @@ pub const SECRET_HEADER: &str = "x-quorlite-secret";
 /// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
+/// The refusal of a message from another cluster. The sender recognises it by these words.
+pub(super) const OTHER_CLUSTER: &str = "this node belongs to another cluster";
+
 /// The minimum interval between two warnings of one kind, so that they cannot fill the disk.
 const COMPLAIN_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
@@ -40,6 +44,10 @@ pub struct Own {
     complained_at: Mutex<Option<Instant>>,
     /// The time of the last warning about another cluster.
     mistaken_at: Mutex<Option<Instant>>,
+    /// The first node of another cluster that has called a member with this node's name here.
+    missed_by: OnceLock<String>,
+    /// The members at whose addresses another cluster has answered lately.
+    displaced: Mutex<BTreeSet<NodeId>>,
     /// The term of the last known manual recovery; 0 if none.
     recovery: AtomicU64,
     /// Candidates and leaders that send a lower recovery term are refused.
@@ -61,6 +69,8 @@ impl Own {
             cluster: Mutex::new(Arc::from("")),
             complained_at: Mutex::default(),
             mistaken_at: Mutex::default(),
+            missed_by: OnceLock::new(),
+            displaced: Mutex::default(),
             recovery: AtomicU64::new(0),
             fence: AtomicU64::new(0),
             rest: Rest::new(),
@@ -149,8 +159,26 @@ impl Own {
         );
     }
 
-    /// Logs a rate-limited warning that another cluster takes this node for its member `to`.
+    /// Returns a node of another cluster that has taken this node for its member of the same name.
+    pub(crate) fn missed_by(&self) -> Option<&str> {
+        self.missed_by.get().map(String::as_str)
+    }
+
+    pub(super) fn note_displaced(&self, member: &NodeId) {
+        os::lock(&self.displaced).insert(member.clone());
+    }
+
+    /// Returns the members at whose addresses another cluster has answered since the last call.
+    pub(crate) fn take_displaced(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut os::lock(&self.displaced))
+    }
+
+    /// Records that another cluster takes this node for its member `to`. The warning is
+    /// rate-limited.
     pub(super) fn complain_of_cluster(&self, from: &str, to: &str) {
+        if id_of(to) == id_of(&self.id) {
+            self.missed_by.get_or_init(|| id_of(from).to_owned());
+        }
         if is_due(&self.mistaken_at) {
             log::warn!(
                 "{from:?} of another cluster expects its member {to:?} at this address, and is \
@@ -160,6 +188,11 @@ impl Own {
             );
         }
     }
+}
+
+/// Strips the incarnation from a Raft ID.
+pub(crate) fn id_of(node: &str) -> &str {
+    node.rsplit_once('/').map_or(node, |(id, _)| id)
 }
 
 /// Whether a warning may be logged now. If so, records the time.

@@ -25,6 +25,7 @@ mod idle;
 mod kills;
 mod large;
 mod loads;
+mod loners;
 mod machines;
 mod members;
 mod partitions;

@@ -50,6 +50,9 @@ impl Api {
         if let Some(refusal) = self.refuse_if_legacy(&submission.statements) {
             return refusal;
         }
+        if let Some(why) = self.node.astray() {
+            return reply::text(503, &why);
+        }
         let has_leader =
             params.has(Flag::NoLeader) || self.queue.has_written_lately() || self.node.has_leader();
         if !has_leader {

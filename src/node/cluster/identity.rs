@@ -10,6 +10,7 @@
 //! * `cluster` is set when the node joins one. It never changes, so a node cannot vote in two
 //!   clusters. It is cleared only if the cluster was never founded (see `founding`).
 //! * `seen` is the address at which a new node has found a cluster. It then founds no other.
+//! * `recalled` is the address of a cluster that this node is to rejoin (see `recall`).
 //! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
@@ -47,6 +48,8 @@ pub(in crate::node) struct IdentityFile {
     forced: Option<Membership>,
     #[serde(skip_serializing_if = "Option::is_none")]
     seen: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recalled: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +98,8 @@ impl IdentityFile {
     ) -> Result<Self, IdentityError> {
         let incarnation = incarnation.unwrap_or_else(os::random_name);
         let path = directory.join(NAME);
-        let identity = Self { path, id, incarnation, cluster: None, forced: None, seen: None };
+        let (cluster, forced, seen, recalled) = (None, None, None, None);
+        let identity = Self { path, id, incarnation, cluster, forced, seen, recalled };
         identity.write()?;
         Ok(identity)
     }
@@ -119,7 +123,7 @@ impl IdentityFile {
             }
             None => {}
         }
-        let adopted = Self { cluster: Some(cluster.to_owned()), ..self.clone() };
+        let adopted = Self { cluster: Some(cluster.to_owned()), recalled: None, ..self.clone() };
         adopted.write()?;
         *self = adopted;
         Ok(())
@@ -146,6 +150,19 @@ impl IdentityFile {
             seen.write()?;
             *self = seen;
         }
+        Ok(())
+    }
+
+    /// Returns the address of the cluster that this node is to rejoin.
+    pub(in crate::node) fn recalled(&self) -> Option<&str> {
+        self.recalled.as_deref()
+    }
+
+    /// Durably records that this node is to rejoin the cluster at `address`.
+    pub(in crate::node) fn recall(&mut self, address: &str) -> Result<(), IdentityError> {
+        let recalled = Self { recalled: Some(address.to_owned()), ..self.clone() };
+        recalled.write()?;
+        *self = recalled;
         Ok(())
     }
 

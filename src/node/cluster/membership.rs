@@ -19,6 +19,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 
 use crate::raft::{Configuration, NodeId, Term};
+pub(in crate::node) use crate::transport::id_of;
 
 /// Limit on an address's length, because every membership entry holds all addresses.
 const ADDRESS_BYTES_MAX: usize = 512;
@@ -78,6 +79,11 @@ impl Membership {
         self.members.values().any(|member| !member.writes_pages)
     }
 
+    /// Whether the node with this Raft id is the only member.
+    pub(in crate::node) fn is_only(&self, node: &str) -> bool {
+        self.members.values().map(Member::node_id).eq([node])
+    }
+
     pub(in crate::node) fn voters(&self) -> usize {
         self.members.values().filter(|member| member.is_voter).count()
     }
@@ -88,11 +94,6 @@ impl Member {
     pub(in crate::node) fn node_id(&self) -> NodeId {
         format!("{}/{}", self.id, self.incarnation)
     }
-}
-
-/// Strips the incarnation from a Raft node id.
-pub(in crate::node) fn id_of(node: &str) -> &str {
-    node.rsplit_once('/').map_or(node, |(id, _)| id)
 }
 
 /// Whether `text` is a usable host:port, without scheme or path.

@@ -8,7 +8,7 @@ pub(super) mod forget;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
-mod unused;
+pub(super) mod unused;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -12,7 +12,7 @@ use crate::storage::Entry;
 use crate::storage::lock::DirectoryLock;
 
 /// The size of a database file that holds no table: one page of the default size.
-const EMPTY_BYTES_MAX: u64 = 4096;
+pub(in crate::node) const EMPTY_BYTES_MAX: u64 = 4096;
 
 impl Directory {
     /// Whether a node has run in `directory`, and has left no database file with a table.

@@ -6,13 +6,37 @@ use super::{Handle, Inner};
 use crate::command::{Batch, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
 use crate::memory::{self, Short};
+use crate::node::directory::unused::EMPTY_BYTES_MAX;
 use crate::node::messages::{Event, Order};
 use crate::node::proposals::{Proposal, Request};
 use crate::node::requests::{Answer, ProposeError};
 
 impl Handle {
-    /// Refuses writes until the initial restore is done.
+    /// Whether this node is a cluster of its own that was never written to. In doubt, it is not.
+    pub(in crate::node) fn is_unused(&self) -> bool {
+        let Inner { board, own, readers, .. } = &*self.inner;
+        board.consensus.with_raft(|view| view.membership.is_only(own.id()))
+            && board.has_applied_all()
+            && !board.is_restoring()
+            && board.writer.disk().changed.index == 0
+            && std::fs::metadata(readers.path()).is_ok_and(|file| file.len() <= EMPTY_BYTES_MAX)
+    }
+
+    /// Says why this node serves nobody, if it has lost its disk and founded a cluster by mistake.
+    pub(crate) fn astray(&self) -> Option<String> {
+        let caller = self.inner.own.missed_by().filter(|_| self.is_unused())?;
+        Some(format!(
+            "this node is empty, and node {caller:?} of another cluster calls it as its member. \
+             Unless it rejoins by itself in a few seconds, restart it with -join and the Raft \
+             address of that node. To keep it apart, remove it from that cluster and restart it"
+        ))
+    }
+
+    /// Refuses writes until the initial restore is done, and on a node that is astray.
     pub(super) fn check_ready(&self) -> Result<(), ProposeError> {
+        if let Some(why) = self.astray() {
+            return Err(ProposeError::NotReady(why));
+        }
         if !self.inner.board.is_restoring() {
             return Ok(());
         }

@@ -263,16 +263,15 @@ impl Handle {
         self.inner.backups.head(&self.inner.orders, format, compress)
     }
 
-    /// Fails if the database is damaged, because its backup could be mistaken for a good one.
+    /// Fails if the node is damaged or astray, because its backup could be mistaken for a good one.
     fn refuse_damaged(&self) -> Result<(), BackupError> {
+        self.astray().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
         self.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
     }
 
     /// Pins a snapshot of the current database for the caller to copy.
     pub fn pin(&self) -> Result<Content, String> {
-        if let Some(damage) = self.damage() {
-            return Err(damage);
-        }
+        self.refuse_damaged().map_err(|error| error.to_string())?;
         self.inner.backups.pin_content(&self.inner.orders).map_err(|error| error.to_string())
     }
 
@@ -433,10 +432,10 @@ impl Handle {
         self.inner.board.unapplied_since_start()
     }
 
-    /// Returns the fault that prevents applying entries, if any.
+    /// Returns the fault that prevents applying entries or serving clients, if any.
     pub fn fault(&self) -> Option<String> {
         let fault = self.inner.board.writer.fault().map(|fault| fault.to_string());
-        fault.or_else(|| self.inner.board.copying().refusal())
+        fault.or_else(|| self.inner.board.copying().refusal()).or_else(|| self.astray())
     }
 
     /// Returns the disk space status.

@@ -50,6 +50,7 @@ impl Handle {
     /// Waits until the query's level is met. Returns the index of a strong read's entry, or 0.
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let board = &self.inner.board;
+        self.refuse_astray()?;
         if query.level == Level::None
             && board.consensus.needs().has_others
             && let Some(damage) = self.damage()
@@ -79,9 +80,14 @@ impl Handle {
         }
     }
 
+    fn refuse_astray(&self) -> Result<(), ReadError> {
+        self.astray().map_or(Ok(()), |why| Err(ReadError::Unavailable(why)))
+    }
+
     /// Waits until this leader may read at level weak, or else at level linearizable.
     pub(super) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
         let board = &self.inner.board;
+        self.refuse_astray()?;
         if level != Level::Weak {
             return board.wait_applied(self.read_index(wait_max)?, wait_max).map_err(not_applied);
         }

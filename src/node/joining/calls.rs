@@ -5,8 +5,9 @@
 //! | `join` | `{"member":{..},"cluster":"...","known":false,"left":false}` | `{"cluster":"..."}`, or `{"leader":"host:port"}` |
 //! | `notify` | as `join`; announces the caller | as `info` |
 //! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
+//! | `recall` | as `claim`; takes back a member that has lost its disk (see `recall`) | `{}` |
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
-//! | `info` | empty | `{"member":{..},"cluster":"...","leader":"host:port","members":3,"since":0,"time":0,"version":"..."}` |
+//! | `info` | empty | `{"member":{..},"cluster":"...","leader":"host:port","members":3,"since":0,"time":0,"version":"...","last":[1,9],"unused":true}` |
 //!
 //! Five more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
@@ -23,7 +24,7 @@
 //! the permission for voters. The leader's check is the decisive one, because other nodes only
 //! return the leader's address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -36,16 +37,19 @@ use super::twins;
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::identity::{IdentityError, IdentityFile};
-use crate::node::cluster::membership::{Member, Membership};
+use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::requests::MemberError;
 use crate::os::lock;
-use crate::raft::Term;
+use crate::raft::{Index, NodeId, Term};
 
 /// How long an address from a `notify` call is remembered.
 const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Limit on remembered addresses. Further nodes have to send `notify` again.
 const NOTICES_MAX: usize = 256;
+
+/// The term and the index of a log's last entry. The greater one belongs to the newer log.
+pub(in crate::node) type Last = (Term, Index);
 
 /// The node operations that calls and joining need.
 pub(in crate::node) trait Door {
@@ -67,10 +71,38 @@ pub(in crate::node) trait Door {
     /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
     fn adopted(&self, cluster: &str);
 
-    /// Returns the node that answers at `address` within a short time.
-    fn member_at(&self, _address: &str) -> Option<Member> {
+    /// Returns what the node at `address` says about itself within a short time.
+    fn info_at(&self, _address: &str) -> Option<Info> {
         None
     }
+
+    /// Returns the end of this node's log, if it has one.
+    fn last(&self) -> Option<Last> {
+        None
+    }
+
+    /// On the leader, returns the last committed entry that the member `id` has confirmed, or 0.
+    fn confirmed(&self, _id: &str) -> Index {
+        0
+    }
+
+    /// Whether this node is a cluster of its own that was never written to.
+    fn is_unused(&self) -> bool {
+        false
+    }
+
+    /// Says why this node serves nobody, if it is unused and another cluster calls it as a member.
+    fn astray(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the members at whose addresses another cluster has answered since the last call.
+    fn take_displaced(&self) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
+
+    /// Has this unused node stopped and started again, so that `loner` lets it join a cluster.
+    fn restart(&self, _why: &str) {}
 
     /// Whether nodes are found by discovery. An address then says nothing about who has it.
     fn is_discovered(&self) -> bool {
@@ -106,7 +138,7 @@ pub enum Reach {
 
 /// Whether a call can lead to a membership change.
 pub(super) fn needs_rights(name: &str) -> bool {
-    matches!(name, "join" | "notify" | "claim" | "leave")
+    matches!(name, "join" | "notify" | "claim" | "recall" | "leave")
 }
 
 /// Returns the kind of member that the call `name` affects.
@@ -115,7 +147,7 @@ pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membersh
         return Reach::Nobody;
     }
     // Founders are voters, and an unidentified caller could be one.
-    let concerns_voter = name == "claim"
+    let concerns_voter = matches!(name, "claim" | "recall")
         || Request::from_json(question).map_or(true, |Request { member, .. }| {
             let members = membership.members.values();
             let replaced = members
@@ -196,6 +228,15 @@ impl Doorstep {
         lock(&self.identity).see(address)
     }
 
+    /// Remembers across the restart that this node is to rejoin the cluster at `address`.
+    pub(super) fn recall(&self, address: &str) -> Result<(), IdentityError> {
+        lock(&self.identity).recall(address)
+    }
+
+    pub(super) fn recalled(&self) -> Option<String> {
+        lock(&self.identity).recalled().map(str::to_owned)
+    }
+
     /// Fails if this node has ever found a cluster, which may only be switched off now.
     pub(super) fn check_unseen(&self) -> Result<(), Seen> {
         let address = lock(&self.identity).seen().map(str::to_owned);
@@ -254,7 +295,7 @@ impl Request {
 
 /// A node's response to `info`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Info {
+pub(in crate::node) struct Info {
     pub(super) member: Member,
     /// The cluster it belongs to, or has promised to belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -269,6 +310,12 @@ pub(super) struct Info {
     pub(super) since: Option<Term>,
     /// Its clock, in Unix milliseconds. Older versions omit it.
     pub(super) time: Option<i64>,
+    /// The end of its log. Older versions omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) last: Option<Last>,
+    /// It is a cluster of its own that was never written to. Older versions omit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) unused: bool,
 }
 
 impl Info {
@@ -289,20 +336,24 @@ pub(in crate::node) fn answer(
         "leave" => leave(question, door),
         "notify" => {
             let member = Request::from_json(question)?.member;
-            meet(&member, door).map_err(Refusal::Twin)?;
+            meet(&member, doorstep.own(), door).map_err(Refusal::Twin)?;
             doorstep.notice(&member.raft_address);
             Ok(info(doorstep, door))
         }
         "claim" => claim(question, doorstep, door),
+        "recall" => recall(question, doorstep, door),
         "info" => Ok(info(doorstep, door)),
         _ => Err(Refusal::UnknownCall(name.to_owned())),
     }
 }
 
 /// Records the address that a caller announces, unless the caller is a copy.
-fn meet(member: &Member, door: &dyn Door) -> Result<(), Twin> {
-    twins::check(member, &door.membership(), |address| door.member_at(address))?;
-    door.met(member);
+fn meet(member: &Member, own: &Member, door: &dyn Door) -> Result<(), Twin> {
+    twins::check_caller(member, door)?;
+    // Only a leader can tell an old copy, and it passes a true move on through the log.
+    if door.leader().is_none_or(|leader| leader == member.id || leader == own.id) {
+        door.met(member);
+    }
     Ok(())
 }
 
@@ -312,7 +363,10 @@ fn meet(member: &Member, door: &dyn Door) -> Result<(), Twin> {
 fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
     let Request { member, cluster, known: was_listed, left: has_left, .. } =
         Request::from_json(question)?;
-    if let Err(twin) = meet(&member, door) {
+    if let Some(why) = door.astray() {
+        return Err(Refusal::Astray(why));
+    }
+    if let Err(twin) = meet(&member, doorstep.own(), door) {
         // The refusal stops the caller, and a follower may list an outdated address.
         if door.leader().as_ref() != Some(&doorstep.own().id) {
             return redirect(door);
@@ -402,6 +456,19 @@ fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value
     Ok(json!({}))
 }
 
+/// Handles a leader's call to rejoin its cluster; see `recall`.
+fn recall(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
+    let Request { member: leader, to, .. } = Request::from_json(question)?;
+    let is_meant = to.as_ref() == Some(&doorstep.own().incarnation) && door.astray().is_some();
+    // With discovery, the service decides which cluster a new node joins.
+    if !is_meant || door.is_discovered() || !is_address(&leader.raft_address) {
+        return Err(Refusal::NotAstray);
+    }
+    doorstep.recall(&leader.raft_address)?;
+    door.restart(&format!("the cluster at {} calls it as its member", leader.raft_address));
+    Ok(json!({}))
+}
+
 fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
     let membership = door.membership();
     let leader = door.leader().and_then(|leader| membership.members.get(&leader));
@@ -413,5 +480,7 @@ fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         since: Some(membership.since),
         time: Some(clocks::own()),
+        last: door.last(),
+        unused: door.is_unused(),
     })
 }

@@ -57,6 +57,8 @@ pub(in crate::node) enum Setback {
         .0.join(", ")
     )]
     NoMajority(Vec<String>),
+    #[error("the nodes that answer are empty, and the one at {} may have data", .0.join(" or "))]
+    MayHaveData(Vec<String>),
     #[error("two nodes are called {id}, at {one} and {other}: one needs another -node-id")]
     SameId { id: String, one: String, other: String },
     #[error("node {0} is to found the cluster")]
@@ -103,14 +105,19 @@ pub(super) const TWIN_WORDS: &str = "two nodes run from copies of one data direc
 
 /// See `twins`.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "{TWIN_WORDS}: node {id} answers at {listed}, so the one at {other} is refused. Stop the copy, run \
-     `quorlited forget DIR` on it, and start it as a new node, with a -node-id of its own or none"
-)]
-pub(in crate::node) struct Twin {
-    pub(super) id: String,
-    pub(super) listed: String,
-    pub(super) other: String,
+pub(in crate::node) enum Twin {
+    #[error(
+        "{TWIN_WORDS}: node {id} answers at {listed}, so the one at {other} is refused. Stop the \
+         copy, run `quorlited forget DIR` on it, and start it as a new node, with a -node-id of \
+         its own or none"
+    )]
+    Running { id: String, listed: String, other: String },
+    #[error(
+        "{TWIN_WORDS}: the one at {other} lacks entries that node {id} has confirmed from \
+         {listed}, so it is an old copy and is refused. Run `quorlited forget DIR` on it, and \
+         start it with -join; it needs a -node-id of its own unless the original is gone for good"
+    )]
+    Stale { id: String, listed: String, other: String },
 }
 
 /// The node gives up, and the process ends.
@@ -145,6 +152,11 @@ pub(in crate::node) enum Refusal {
     NamelessClaim,
     #[error("node {0} has another data directory by now")]
     OtherIncarnation(String),
+    #[error("it is in use, has discovery, or was not called as a member of that cluster")]
+    NotAstray,
+    /// The words of `Handle::astray`.
+    #[error("{0}")]
+    Astray(String),
     #[error("node {0} has members already")]
     HasMembers(String),
     #[error(transparent)]

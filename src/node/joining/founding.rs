@@ -21,6 +21,12 @@
 //! A node that has seen a cluster records that durably. It neither founds another nor accepts a
 //! claim, because the first may only be switched off.
 //!
+//! # Unused clusters of one
+//!
+//! A node that is alone and was never written to gives up its cluster when it restarts with these
+//! flags (see `loner`), so it does not count as seen. It is joined only if no other cluster answers
+//! and no node is missing, because the missing one may have the data.
+//!
 //! # Attempts that fail
 //!
 //! A claim may fail, a node with a smaller id may arrive, and two nodes that see different peers
@@ -71,7 +77,7 @@ pub(super) fn round(
     if !door.membership().members.is_empty() {
         return Round::Done;
     }
-    let poll = Poll::take(addresses, doorstep, caller);
+    let poll = Poll::take(expected, addresses, doorstep, caller);
     poll.act(poll.voters(expected, doorstep.own()), doorstep, door, caller)
 }
 
@@ -83,7 +89,7 @@ pub(super) fn open_round(
     door: &dyn Door,
     caller: &dyn Caller,
 ) -> Round {
-    let poll = Poll::take(listed, doorstep, caller);
+    let poll = Poll::take(expected, listed, doorstep, caller);
     let voters = if poll.found.len() >= expected && !poll.has_majority_of(listed) {
         Err(Setback::NoMajority(listed.to_vec()))
     } else {
@@ -106,14 +112,23 @@ struct Poll {
     found: BTreeMap<String, Member>,
     /// The cluster that each incarnation is bound to.
     bound: BTreeMap<String, Option<String>>,
-    /// The response and the address of each node with a membership.
+    /// The response and the address of each node with a membership that is not unused.
     living: Vec<(Info, String)>,
+    /// The address of each unused cluster of one, by incarnation.
+    unused: BTreeMap<String, String>,
+    /// The listed addresses that are silent while fewer nodes than expected respond.
+    missing: Vec<String>,
     /// Whether the node votes, for each address that responded.
     votes: BTreeMap<String, bool>,
 }
 
 impl Poll {
-    fn take(addresses: &[String], doorstep: &Doorstep, caller: &dyn Caller) -> Self {
+    fn take(
+        expected: usize,
+        addresses: &[String],
+        doorstep: &Doorstep,
+        caller: &dyn Caller,
+    ) -> Self {
         let own = doorstep.own();
         let mut poll = Self { promise: doorstep.promise(), ..Self::default() };
         poll.found.insert(own.incarnation.clone(), own.clone());
@@ -128,11 +143,17 @@ impl Poll {
                 continue;
             }
             poll.bound.insert(info.member.incarnation.clone(), info.cluster.clone());
-            if info.members > 0 {
+            if info.unused {
+                poll.unused.insert(info.member.incarnation, address);
+            } else if info.members > 0 {
                 poll.living.push((info, address));
             } else if info.member.is_voter {
                 poll.found.insert(info.member.incarnation.clone(), info.member);
             }
+        }
+        if poll.found.len() + poll.unused.len() < expected {
+            let is_silent = |address: &&String| !poll.votes.contains_key(*address);
+            poll.missing = addresses.iter().filter(is_silent).cloned().collect();
         }
         poll
     }
@@ -189,6 +210,14 @@ impl Poll {
             return seen
                 .and_then(|()| release())
                 .map_or_else(Round::Waits, |()| self.join(doorstep));
+        }
+        if let Some(address) = self.unused.values().next() {
+            let free = release().and_then(|()| Ok(doorstep.check_unseen()?));
+            return match free {
+                Ok(()) if self.missing.is_empty() => Round::Join(vec![address.clone()]),
+                Ok(()) => Round::Waits(Setback::MayHaveData(self.missing.clone())),
+                Err(why) => Round::Waits(why),
+            };
         }
         let round = match doorstep.check_unseen().map_err(Setback::from).and(voters) {
             Ok(voters) => claim(&voters, doorstep, door, caller).map(|()| Round::Done),

@@ -10,6 +10,8 @@
 //! | not listed at startup | asks to join through `-join`, or else only announces its addresses |
 //! | left at its last stop | joins again (see `absence`) |
 //! | a copy of a member that runs | stops (see `twins`) |
+//! | alone, with `-join` | keeps asking for another cluster there (see `loner`) |
+//! | leads, and a member has lost its disk | calls it back (see `recall`) |
 //! | listed correctly | none |
 //!
 //! A member no longer needs `-join`, but can keep the same command line. `loner` has the exception.
@@ -25,6 +27,7 @@ mod founding;
 mod greeting;
 pub(super) mod loner;
 pub(super) mod neighbours;
+mod recall;
 mod register;
 pub(super) mod survivors;
 #[cfg(test)]
@@ -170,6 +173,7 @@ impl Joining<'_> {
         let is_new = !self.has_members();
         self.arrive()?;
         let mut watch = Watch { has_belonged: is_new, ..Watch::default() };
+        let (mut lookout, mut recalls) = (loner::Lookout::default(), Complaints::default());
         loop {
             self.check_record(&mut watch);
             if let Some(why) = watch.twin.take() {
@@ -177,6 +181,10 @@ impl Joining<'_> {
             }
             if self.is_stopped(POLL_EVERY) {
                 return Ok(());
+            }
+            self.recall_members(&mut recalls);
+            if lookout.is_due() {
+                self.look_for_cluster(&mut lookout);
             }
         }
     }

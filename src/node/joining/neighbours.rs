@@ -1,7 +1,8 @@
 //! Connects the logic in `calls`, `joining` and `founding` to the network and the running node.
 
+use std::collections::BTreeSet;
 use std::net::ToSocketAddrs as _;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use serde_json::Value;
 
 use super::absence::Absence;
-use super::calls::{self, Door, Doorstep, Info, Reach};
+use super::calls::{self, Door, Doorstep, Info, Last, Reach};
 use super::error::{LeaveError, Setback};
 use super::finding::Discovery;
 use super::{Caller, Joining, register};
@@ -22,6 +23,7 @@ use crate::node::requests::MemberError;
 use crate::node::scrub::{self, Digests};
 use crate::node::settings::{ClusterSettings, JoinAs};
 use crate::os;
+use crate::raft::{Index, NodeId};
 use crate::transport::{self, Own};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
@@ -30,6 +32,9 @@ const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long a member's old address may take to answer before the member counts as moved. Each
 /// announcement waits for it if that machine is off, so it is well below `POLL_SILENCE_MAX`.
 const OLD_ADDRESS_MAX: Duration = Duration::from_secs(2);
+
+/// Stops the node and starts it again.
+type Restart = Box<dyn Fn() + Send + Sync>;
 
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
@@ -42,6 +47,7 @@ pub struct Neighbours {
     join_as: Option<JoinAs>,
     is_discovered: bool,
     digests: Arc<Digests>,
+    restart: OnceLock<Restart>,
 }
 
 impl Neighbours {
@@ -54,7 +60,22 @@ impl Neighbours {
         let ClusterSettings { connect_timeout: silence_max, join_as, .. } = settings.clone();
         let absence = Absence::read(&handle.inner.identity.directory);
         let (is_discovered, digests) = (settings.discovery.is_some(), Arc::default());
-        Self { handle, own, doorstep, absence, silence_max, join_as, is_discovered, digests }
+        let restart = OnceLock::new();
+        Self {
+            handle,
+            own,
+            doorstep,
+            absence,
+            silence_max,
+            join_as,
+            is_discovered,
+            digests,
+            restart,
+        }
+    }
+
+    pub(in crate::node) fn restart_by(&self, restart: Restart) {
+        self.restart.get_or_init(|| restart);
     }
 
     /// Leaves the cluster until the next start. After an error this node may still be a member.
@@ -106,6 +127,9 @@ impl Neighbours {
         self: &Arc<Self>,
         mut settings: ClusterSettings,
     ) -> std::io::Result<Sender<()>> {
+        if self.membership().members.is_empty() {
+            settings.join.extend(self.doorstep.recalled());
+        }
         // All nodes may share one `-join` list, so skip this node's address.
         settings.join.retain(|address| *address != self.doorstep.own().raft_address);
         let (running, stop): (Sender<()>, Receiver<()>) = bounded(0);
@@ -214,13 +238,12 @@ impl Door for Neighbours {
     }
 
     fn met(&self, member: &Member) {
-        let is_elsewhere = self.handle.inner.board.consensus.with_raft(|view| {
+        // The listed address counts too, because a copy may have announced another one before.
+        let is_listed = self.handle.inner.board.consensus.with_raft(|view| {
             let known = view.membership.members.get(&member.id);
-            known.is_some_and(|known| {
-                known.incarnation == member.incarnation && known.raft_address != member.raft_address
-            })
+            known.is_some_and(|known| known.incarnation == member.incarnation)
         });
-        if is_elsewhere && is_address(&member.raft_address) {
+        if is_listed && is_address(&member.raft_address) {
             let event = Event::Met { id: member.node_id(), address: member.raft_address.clone() };
             drop(self.handle.inner.events.send(event));
         }
@@ -230,10 +253,42 @@ impl Door for Neighbours {
         self.own.set_cluster(cluster);
     }
 
-    fn member_at(&self, address: &str) -> Option<Member> {
+    fn info_at(&self, address: &str) -> Option<Info> {
         let way = transport::Way { secret: self.own.secret(), tls: self.own.tls(), user: None };
         let answer = transport::call(address, "info", &Value::Null, way, OLD_ADDRESS_MAX).ok()?;
-        Some(Info::from_json(&answer)?.member)
+        Info::from_json(&answer)
+    }
+
+    fn last(&self) -> Option<Last> {
+        let last = self.handle.inner.board.consensus.with_raft(|view| view.last);
+        (last.index > 0).then_some((last.term, last.index))
+    }
+
+    fn confirmed(&self, id: &str) -> Index {
+        // A later leader may have replaced entries that are not committed.
+        let commit = self.handle.inner.board.consensus.with_raft(|view| view.commit);
+        let peer = self.handle.peers().into_iter().find(|peer| peer.id == id);
+        peer.and_then(|peer| peer.matched).map_or(0, |matched| matched.min(commit))
+    }
+
+    fn is_unused(&self) -> bool {
+        self.handle.is_unused()
+    }
+
+    fn astray(&self) -> Option<String> {
+        self.handle.astray()
+    }
+
+    fn take_displaced(&self) -> BTreeSet<NodeId> {
+        self.own.take_displaced()
+    }
+
+    fn restart(&self, why: &str) {
+        let Some(restart) = self.restart.get() else {
+            return log::error!("this node was never written to, and {why}: restart it to join");
+        };
+        log::warn!("this node was never written to, and {why}: it restarts to join");
+        restart();
     }
 
     fn is_discovered(&self) -> bool {

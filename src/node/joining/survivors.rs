@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::calls::Info;
-use crate::node::cluster::membership::{Member, Membership};
+use crate::node::cluster::membership::Membership;
 use crate::node::settings::Settings;
 use crate::transport::{self, Way};
 
@@ -33,15 +33,10 @@ pub(in crate::node) fn living(
 }
 
 /// Calls `info` before this node runs.
-fn ask(address: &str, settings: &Settings) -> Option<Info> {
+pub(in crate::node) fn ask(address: &str, settings: &Settings) -> Option<Info> {
     let cluster = &settings.cluster;
     let way = Way { secret: cluster.secret.as_ref(), tls: cluster.tls.as_ref(), user: None };
     Info::from_json(&transport::call(address, "info", &json!({}), way, ASK_MAX).ok()?)
-}
-
-/// Returns the node that answers at `address`.
-pub(in crate::node) fn member_at(address: &str, settings: &Settings) -> Option<Member> {
-    Some(ask(address, settings)?.member)
 }
 
 /// Asks all other nodes at once, and returns those that answer.

@@ -1,32 +1,68 @@
 //! Tells a member that has moved from a copy of its data directory, such as a cloned card.
 //!
-//! Both show a known incarnation at a new address. But the original of a copy still answers at the
-//! listed address. It keeps its place, and the copy stops, because two nodes must not vote as one.
+//! Both show a known incarnation at a new address. Two nodes must not vote as one, so one stops:
+//!
+//! | at the listed address | the log at the new address | who is the member |
+//! |---|---|---|
+//! | anything | lacks entries that the member has confirmed | the listed one, even if it is off |
+//! | the same incarnation | is not newer than that one's | the listed one |
+//! | the same incarnation | is newer (Raft paper, 5.4.1) | the new one |
+//! | nobody, or another node | anything else | the new one |
+//!
+//! Only the leader knows what a member has confirmed, and only since its election. A copy that a
+//! later leader admits gets all committed entries from it, like any member that lags.
 
+use super::calls::{Door, Info, Last};
 use super::error::{Setback, TWIN_WORDS, Twin};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::transport::CallError;
 
-/// Fails if another node with the incarnation of `member` answers at its listed address.
+/// Fails if the calling `member` is a copy that must not take the place of the listed one.
+pub(super) fn check_caller(member: &Member, door: &dyn Door) -> Result<(), Twin> {
+    let membership = door.membership();
+    let Some(listed) = listed_elsewhere(member, &membership) else { return Ok(()) };
+    // A true member may confirm more at any time, so its log is asked for afterwards.
+    let confirmed = door.confirmed(&member.id);
+    let last = || {
+        let info = door.info_at(&member.raft_address)?;
+        info.last.filter(|_| info.member == *member)
+    };
+    if confirmed > 0 && last().is_some_and(|(_, index)| index < confirmed) {
+        let (listed, other) = (listed.raft_address.clone(), member.raft_address.clone());
+        return Err(Twin::Stale { id: member.id.clone(), listed, other });
+    }
+    check(member, &membership, last, |address| door.info_at(address))
+}
+
+/// Fails if another node with the incarnation of `member` answers at its listed address, unless
+/// the log of `member`, which ends at `last`, is known to be newer.
 pub(in crate::node) fn check(
     member: &Member,
     membership: &Membership,
-    member_at: impl FnOnce(&str) -> Option<Member>,
+    last: impl FnOnce() -> Option<Last>,
+    info_at: impl FnOnce(&str) -> Option<Info>,
 ) -> Result<(), Twin> {
+    let holder = listed_elsewhere(member, membership).and_then(|one| info_at(&one.raft_address));
     // A node that has moved may still answer at its old address, and then names the new one.
-    let is_twin = |one: &Member| {
-        one.incarnation == member.incarnation && one.raft_address != member.raft_address
+    let Some(holder) = holder.filter(|holder| is_twin(&holder.member, member)) else {
+        return Ok(());
     };
-    let listed = membership.members.get(&member.id).filter(|listed| is_twin(listed));
-    match listed.and_then(|listed| member_at(&listed.raft_address)).filter(is_twin) {
-        Some(Member { id, raft_address: listed, .. }) => {
-            Err(Twin { id, listed, other: member.raft_address.clone() })
-        }
-        None => Ok(()),
+    if holder.last.is_some() && last() > holder.last {
+        return Ok(());
     }
+    let Member { id, raft_address: listed, .. } = holder.member;
+    Err(Twin::Running { id, listed, other: member.raft_address.clone() })
 }
 
 /// Whether the leader has refused this node as a copy.
 pub(super) fn is_refusal(why: &Setback) -> bool {
     matches!(why, Setback::Call(CallError::Refused { text, .. }) if text.starts_with(TWIN_WORDS))
+}
+
+fn listed_elsewhere<'a>(member: &Member, membership: &'a Membership) -> Option<&'a Member> {
+    membership.members.get(&member.id).filter(|listed| is_twin(listed, member))
+}
+
+fn is_twin(one: &Member, other: &Member) -> bool {
+    one.incarnation == other.incarnation && one.raft_address != other.raft_address
 }

@@ -52,6 +52,46 @@ fn a_copy_is_refused_while_its_original_answers() {
     assert_eq!(world.listed()["c"].raft_address, "copy:2");
 }
 
+/// Starts a copy of the directory of `c` at `copy:2`, and returns its introduction.
+fn start_copy(world: &World) -> Value {
+    let (original, directory) = (world.at("c").1, tempfile::tempdir().unwrap());
+    let file = |folder: &TempDir| folder.path().join("identity");
+    std::fs::copy(file(&original.directory), file(&directory)).unwrap();
+    let identity = IdentityFile::read(directory.path()).unwrap().unwrap();
+    let own = Member { raft_address: "copy:2".to_owned(), ..member("c", &identity) };
+    let doorstep = Doorstep::new(own, identity);
+    let question = doorstep.introduction();
+    lock(&world.nodes).push(Arc::new(Fake { doorstep, directory, is_up: true }));
+    question
+}
+
+#[test]
+fn a_copy_that_lacks_confirmed_entries_is_refused_while_its_original_is_off() {
+    let world = World::of_three();
+    world.restart("c", false);
+    let copy = start_copy(&world);
+    lock(&world.confirmed).insert("c".to_owned(), 9);
+    lock(&world.logs).insert("copy:2".to_owned(), 8);
+    let why = world.ask_leader(&copy).unwrap_err();
+    assert!(twins::is_refusal(&why) && why.to_string().contains("an old copy"), "{why}");
+    assert_eq!(world.listed()["c"].raft_address, "c:2");
+    lock(&world.logs).insert("copy:2".to_owned(), 9);
+    world.ask_leader(&copy).expect("it has lost nothing, so it is a move");
+}
+
+#[test]
+fn of_two_that_run_the_one_with_the_newer_log_is_the_member() {
+    for (held, wins) in [(Some(8), true), (Some(9), false), (Some(10), false), (None, false)] {
+        let world = World::of_three();
+        let (listed, other) = (world.at("c").1.doorstep.introduction(), start_copy(&world));
+        lock(&world.logs).insert("copy:2".to_owned(), 9);
+        lock(&world.logs).extend(held.map(|index| ("c:2".to_owned(), index)));
+        assert_eq!(world.ask_leader(&other).is_ok(), wins, "{held:?}");
+        let is_refused = world.ask_leader(&listed).is_err_and(|why| twins::is_refusal(&why));
+        assert_eq!(is_refused, wins, "{held:?}");
+    }
+}
+
 #[test]
 fn who_has_seen_a_cluster_founds_none_even_after_a_restart() {
     let world = World::of_three();
@@ -76,7 +116,7 @@ fn who_has_seen_a_cluster_founds_none_even_after_a_restart() {
 #[test]
 fn random_mishaps_cost_no_member() {
     let (mut reused, mut copies, mut wiped) = (0, 0, 0);
-    for seed in 1..=20_u64 {
+    for seed in seeds(20) {
         let world = World { is_discovered: true, ..World::of_three() };
         world.start("d");
         world.start("e");

@@ -2,10 +2,12 @@
 //! nodes of a cluster stands in for the log.
 
 mod discovered;
+mod doors;
+mod loners;
 mod mishaps;
 mod setbacks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::absence::Absence;
-use super::calls::{self, Door, Doorstep, Info};
+use super::calls::{self, Door, Doorstep, Info, Last};
 use super::error::{Fatal, LeaveError, Setback};
 use super::founding::{self, Round};
 use super::{Caller, Joining, Watch};
@@ -23,6 +25,7 @@ use crate::node::cluster::membership::{Member, Membership};
 use crate::node::requests::MemberError;
 use crate::node::settings::ClusterSettings;
 use crate::os::lock;
+use crate::raft::{Index, NodeId};
 use crate::transport::CallError;
 
 /// A node, running or not.
@@ -42,6 +45,14 @@ struct World {
     /// Random generator state. If not 0, other nodes act between one node's calls.
     chance: Mutex<u64>,
     is_discovered: bool,
+    /// The last index in the log at each address.
+    logs: Mutex<BTreeMap<String, Index>>,
+    /// What the leader knows that each member has confirmed.
+    confirmed: Mutex<BTreeMap<String, Index>>,
+    /// The clusters that were never written to.
+    unwritten: Mutex<BTreeSet<String>>,
+    /// The addresses of the nodes that have asked for a restart.
+    restarts: Mutex<Vec<String>>,
 }
 
 /// One node's view of the world.
@@ -159,109 +170,6 @@ impl World {
         };
         let voters = cluster.members.values().filter(|member| member.is_voter);
         voters.filter(is_bound).count() * 2 > cluster.voters()
-    }
-}
-
-impl Door for At<'_> {
-    fn membership(&self) -> Membership {
-        let own = self.1.doorstep.cluster();
-        let of_own = |one: &&Membership| Some(&one.cluster) == own.as_ref();
-        let clusters = lock(&self.0.clusters).clone();
-        let found = clusters.iter().find(of_own).cloned().unwrap_or_default();
-        // The founder has the membership at once. The others get it by replication.
-        let founder = found.members.values().find(|one| one.incarnation == found.cluster);
-        let is_founder = founder.is_some_and(|founder| *founder == *self.1.doorstep.own());
-        if is_founder || self.0.is_live(&found) { found } else { Membership::default() }
-    }
-
-    /// The first voter that is up.
-    fn leader(&self) -> Option<String> {
-        let members = self.membership().members;
-        let nodes = lock(&self.0.nodes);
-        let is_up = |id: &str| nodes.iter().any(|one| one.is_up && one.doorstep.own().id == id);
-        members.values().find(|one| one.is_voter && is_up(&one.id)).map(|one| one.id.clone())
-    }
-
-    fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
-        if self.leader().as_ref() != Some(&self.1.doorstep.own().id) {
-            return Err(MemberError::NotLeader);
-        }
-        if !self.0.is_live(&self.membership()) {
-            return Err(MemberError::Unknown("no majority answers".to_owned()));
-        }
-        loop {
-            let membership = self.membership();
-            // Compare incarnations, so that a new node does not count as the one it replaces.
-            let nodes = lock(&self.0.nodes).clone();
-            let is_heard = |member: &Member| {
-                let mut up = nodes.iter().filter(|one| one.is_up);
-                up.any(|one| one.doorstep.own().incarnation == member.incarnation)
-            };
-            match changes::next(&membership, &request, is_heard) {
-                Ok(Change::Nothing) => return Ok(()),
-                Ok(Change::Propose(after)) => {
-                    let mut clusters = lock(&self.0.clusters);
-                    let at = clusters.iter().position(|one| one.cluster == after.cluster);
-                    clusters[at.unwrap()] = after;
-                }
-                Err(Refused(why)) => return Err(MemberError::Refused(why)),
-            }
-        }
-    }
-
-    fn found(&self, membership: Membership) -> Result<(), Setback> {
-        let bound = lock(&self.0.bound).clone();
-        for member in membership.members.values() {
-            assert_eq!(bound.get(&member.incarnation), Some(&membership.cluster), "bound first");
-        }
-        let mut clusters = lock(&self.0.clusters);
-        if clusters.iter().any(|one| one.cluster == membership.cluster) {
-            return Err(Setback::NotEmpty);
-        }
-        clusters.push(membership);
-        Ok(())
-    }
-
-    fn met(&self, _: &Member) {}
-
-    fn member_at(&self, address: &str) -> Option<Member> {
-        Some(Info::from_json(&self.call(address, "info", &Value::Null).ok()?)?.member)
-    }
-
-    fn is_discovered(&self) -> bool {
-        self.0.is_discovered
-    }
-
-    fn adopted(&self, cluster: &str) {
-        let read = IdentityFile::read(self.1.directory.path()).unwrap().unwrap();
-        assert_eq!(read.cluster().unwrap_or_default(), cluster, "durable before it is told");
-        let mut bound = lock(&self.0.bound);
-        if cluster.is_empty() {
-            let before = bound.remove(&read.incarnation);
-            let is_counted = lock(&self.0.clusters).iter().any(|one| {
-                Some(&one.cluster) == before.as_ref()
-                    && one.configuration().contains(&read.node_id())
-            });
-            assert!(!is_counted, "it might have been the majority of one");
-            return;
-        }
-        let first = bound.entry(read.incarnation).or_insert_with(|| cluster.to_owned());
-        assert_eq!(first, cluster, "bound for good");
-    }
-}
-
-impl Caller for At<'_> {
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
-        if *lock(&self.0.chance) != 0 {
-            self.0.meddle(&self.1.doorstep.own().id);
-        }
-        let nodes = lock(&self.0.nodes).clone();
-        let there =
-            nodes.iter().find(|one| one.is_up && one.doorstep.own().raft_address == address);
-        let there =
-            there.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
-        let at = At(self.0, Arc::clone(there));
-        calls::answer(name, question, &at.1.doorstep, &at).map_err(|why| refused(&why.to_string()))
     }
 }
 
@@ -438,11 +346,16 @@ fn one_founder_too_many_joins_the_cluster_of_the_other() {
     world.joined("e", &settings(&["b:2"], 0)).unwrap();
 }
 
+/// Returns the seeds of a simulation. `SIMULATE_JOINING` asks for more than `usual`.
+fn seeds(usual: u64) -> std::ops::RangeInclusive<u64> {
+    1..=std::env::var("SIMULATE_JOINING").map_or(usual, |text| text.parse().expect("a number"))
+}
+
 /// Interleaves rounds, crashes, restarts and lost disks, with more nodes than expected.
 #[test]
 fn two_clusters_never_live_at_once() {
     let mut founded = 0;
-    for seed in 1..=25_u64 {
+    for seed in seeds(25) {
         let world = World::of(&["a", "b", "c", "d"]);
         *lock(&world.chance) = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         for _ in 0..30 {

@@ -1,0 +1,179 @@
+//! Nodes that began alone, lost their disks or were copied end up in one cluster with all data.
+
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cluster::harness::{Between, Cluster, Plan};
+use crate::support::eventually;
+
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+const WRITE: [&str; 2] = ["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"];
+
+fn plan(nodes: usize) -> Plan {
+    Plan { nodes, between: Between::Nothing, ..Plan::default() }
+}
+
+/// Starts nodes without flags, so that each is a cluster of its own.
+fn lone_nodes(count: usize) -> Cluster {
+    let mut cluster = Cluster::prepare(plan(count)).expect("it needs nothing");
+    for _ in 0..count {
+        let number = cluster.add_node();
+        cluster.spawn(number);
+    }
+    cluster.await_all_ready(WAIT_MAX);
+    cluster
+}
+
+fn await_line(cluster: &Cluster, number: usize, words: &str) {
+    eventually(words, WAIT_MAX, || cluster.node(number).said().contains(words).then_some(()));
+}
+
+/// Waits until these nodes are ready and hold the row.
+fn await_row(cluster: &mut Cluster, numbers: &[usize]) {
+    for &number in numbers {
+        let node = cluster.node_mut(number);
+        eventually("the node has the row", WAIT_MAX, || {
+            assert_eq!(node.ended(), None, "node {number}");
+            let found = node.ask("/db/query?level=none&q=SELECT+n+FROM+t");
+            (found["results"][0]["values"] == json!([[1]]) && node.is_ready()).then_some(())
+        });
+    }
+}
+
+fn restart_with_list(cluster: &mut Cluster, number: usize) {
+    let all = cluster.nodes.iter().map(|node| node.advertised).collect();
+    let node = cluster.node_mut(number);
+    node.kill9();
+    node.join = all;
+    node.recipe.flags.extend(["-bootstrap-expect", "3"].map(str::to_owned));
+    cluster.spawn(number);
+    let started = "node HTTP API available";
+    eventually("it has started again", WAIT_MAX, || {
+        assert_eq!(cluster.node_mut(number).ended(), None, "node {number}");
+        (cluster.node(number).said().matches(started).count() == 2).then_some(())
+    });
+}
+
+#[test]
+fn empty_nodes_join_the_one_with_data_whenever_it_restarts() {
+    for order in [[3, 1, 2], [1, 3, 2], [1, 2, 3]] {
+        let mut cluster = lone_nodes(3);
+        cluster.node(3).execute(&WRITE);
+        order.into_iter().for_each(|number| restart_with_list(&mut cluster, number));
+        await_row(&mut cluster, &[1, 2, 3]);
+    }
+}
+
+#[test]
+fn empty_nodes_wait_for_the_one_that_is_off() {
+    let mut cluster = lone_nodes(3);
+    cluster.node(3).execute(&WRITE);
+    cluster.kill9(3);
+    restart_with_list(&mut cluster, 1);
+    await_line(&cluster, 1, "may have data");
+    restart_with_list(&mut cluster, 2);
+    restart_with_list(&mut cluster, 3);
+    await_row(&mut cluster, &[1, 2, 3]);
+}
+
+#[test]
+fn a_cluster_that_answers_late_is_joined_or_reported() {
+    let mut cluster = lone_nodes(3);
+    cluster.node(1).execute(&WRITE);
+    cluster.node(3).execute(&["CREATE TABLE own (n)"]);
+    cluster.kill9(1);
+    for number in [2, 3] {
+        cluster.kill9(number);
+        cluster.node_mut(number).join = vec![cluster.node(1).advertised];
+        cluster.spawn(number);
+    }
+    cluster.await_all_ready(WAIT_MAX);
+    cluster.spawn(1);
+    await_row(&mut cluster, &[2]);
+    await_line(&cluster, 3, "there are two clusters");
+    assert_eq!(cluster.node(3).rows("SELECT count(*) FROM own"), json!([[0]]));
+}
+
+/// Replaces the disk of the first node, which has no `-join`.
+fn lose_first_disk(nodes: usize) -> Cluster {
+    let mut cluster = Cluster::start(plan(nodes)).expect("it needs nothing");
+    cluster.node(1).execute(&WRITE);
+    cluster.converge(WAIT_MAX);
+    cluster.kill9(1);
+    cluster.node_mut(1).wipe();
+    cluster.spawn(1);
+    cluster
+}
+
+#[test]
+fn a_founder_with_a_new_disk_rejoins_as_a_learner() {
+    let mut cluster = lose_first_disk(3);
+    await_row(&mut cluster, &[1]);
+    await_line(&cluster, 1, "it restarts to join");
+    cluster.converge(WAIT_MAX);
+    assert!(cluster.node_mut(1).terminate().success(), "it is the same process");
+    cluster.spawn(1);
+    await_row(&mut cluster, &[1]);
+    assert!(!cluster.node(1).directory().join("forgotten-2").exists(), "it begins anew once");
+}
+
+#[test]
+fn a_founder_with_a_new_disk_serves_nobody_while_its_peer_has_no_majority() {
+    let cluster = lose_first_disk(2);
+    let (node, way_out) = (cluster.node(1), "restart it with -join");
+    eventually("it is not ready", WAIT_MAX, || {
+        let reply = node.try_request("GET", "/readyz", b"").ok()?;
+        (reply.status() == 503 && reply.text().contains(way_out)).then_some(())
+    });
+    for (method, target, body) in [
+        ("POST", "/db/execute", r#"["CREATE TABLE t (n)"]"#),
+        ("POST", "/db/execute?queue", r#"["CREATE TABLE t (n)"]"#),
+        ("POST", "/db/request", r#"["SELECT 1"]"#),
+        ("POST", "/db/query", r#"["SELECT 1"]"#),
+        ("POST", "/db/query?level=none", r#"["SELECT 1"]"#),
+        ("POST", "/db/load", "CREATE TABLE t (n);"),
+        ("GET", "/db/backup", ""),
+    ] {
+        let reply = node.request(method, target, body.as_bytes());
+        let (status, text) = (reply.status(), reply.text());
+        assert!(status >= 500 && text.contains(way_out), "{target}: {status} {text}");
+    }
+}
+
+#[test]
+fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
+    let plan = Plan { nodes: 3, between: Between::Nothing, ..Plan::steady() };
+    let mut cluster = Cluster::start(plan).expect("it needs nothing");
+    let leader = cluster.leader();
+    let [original, third] = cluster.others(leader)[..] else { panic!("there are three") };
+    let (directory, old) = (cluster.node(original).directory(), cluster.scratch().join("old"));
+    let directory = directory.to_owned();
+    cluster.kill9(original);
+    assert!(Command::new("cp").arg("-a").args([&directory, &old]).status().unwrap().success());
+    cluster.spawn(original);
+    cluster.await_all_ready(WAIT_MAX);
+    // The write is acknowledged only when the original has confirmed it.
+    cluster.kill9(third);
+    cluster.node(leader).execute(&WRITE);
+    cluster.spawn(third);
+    cluster.converge(WAIT_MAX);
+    cluster.kill9(original);
+
+    let spare = cluster.add_node();
+    let elsewhere = cluster.node(spare).raft;
+    cluster.node_mut(spare).retire();
+    let node = cluster.node_mut(original);
+    let home = node.raft;
+    (node.raft, node.advertised) = (elsewhere, elsewhere);
+    node.set_directory(&old);
+    node.spawn();
+    assert!(!node.await_end(WAIT_MAX).success());
+    assert!(node.said().contains("it is an old copy"));
+    (node.raft, node.advertised) = (home, home);
+    node.set_directory(&directory);
+    node.spawn();
+    await_row(&mut cluster, &[original]);
+}
