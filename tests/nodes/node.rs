@@ -78,6 +78,8 @@ pub(super) struct Node {
     pub(super) deaf_until: u64,
     /// Maximum duration of a sync in milliseconds.
     pub(super) sync_time: u64,
+    /// The first node bootstraps the cluster, but only with its first disk.
+    is_founder: bool,
 }
 
 impl Node {
@@ -97,13 +99,13 @@ impl Node {
             paused_until: 0,
             deaf_until: 0,
             sync_time: 0,
+            is_founder: place == 0,
         }
     }
 
     fn settings(&self) -> Settings {
         let never = Duration::MAX;
-        // The first node bootstraps the cluster, and the others join it.
-        let join = if self.place == 0 { Vec::new() } else { vec!["node-0:2".to_owned()] };
+        let join = if self.is_founder { Vec::new() } else { vec!["any-node:2".to_owned()] };
         Settings {
             directory: self.folder.clone(),
             id: Some(self.place.to_string()),
@@ -132,7 +134,7 @@ impl Node {
         let mut directory = Directory::open(&settings)
             .unwrap_or_else(|error| panic!("node {} does not start: {error}", self.place));
         let has_members = directory.membership().is_some();
-        if self.place == 0 || !has_members {
+        if self.is_founder || !has_members {
             begin(&settings, &mut directory).expect("it begins");
         }
         let wishes = Arc::new(Mutex::new(Wishes::default()));
@@ -182,6 +184,12 @@ impl Node {
         drop(running);
         fs::remove_dir_all(&self.folder).expect("its files can be removed");
         self.folder = next;
+    }
+
+    /// Gives a node that is down an empty disk.
+    pub(super) fn wipe(&mut self) {
+        fs::remove_dir_all(&self.folder).expect("its files can be removed");
+        self.is_founder = false;
     }
 
     /// Runs one turn of the writer. Returns true if the node was killed during a write.

@@ -21,6 +21,8 @@ pub(super) struct Plan {
     pub(super) checkpoints: u64,
     pub(super) transfers: u64,
     pub(super) removals: u64,
+    /// Only for runs without removals, because the two together can cost the majority for good.
+    pub(super) lost_disks: u64,
     /// Per thousand requests.
     pub(super) loads: u64,
     pub(super) large: u64,
@@ -40,6 +42,7 @@ impl Plan {
             checkpoints: rate(1_000, 30_000),
             transfers: rate(200, 3_000),
             removals: rate(100, 1_000),
+            lost_disks: 0,
             loads: rate(5, 150),
             large: rate(50, 600),
             torn: random.below(1_000),

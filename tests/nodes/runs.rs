@@ -86,6 +86,25 @@ fn whole_nodes_lose_nothing_and_hold_the_same() {
     }
 }
 
+/// `SIMULATE_JOINING` asks for more seeds.
+#[test]
+fn whole_nodes_lose_nothing_with_a_disk() {
+    let mut lost = 0;
+    for seed in 1..=setting("SIMULATE_JOINING").unwrap_or(SEEDS / 2) {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        if world.nodes.len() < 3 {
+            continue;
+        }
+        (world.plan.length, world.plan.removals) = (2 * SHORT_LENGTH, 0);
+        world.plan.lost_disks = 10_000;
+        world.run();
+        lost += world.counts.get("lost disks").copied().unwrap_or(0);
+    }
+    println!("{lost} disks were lost");
+    assert!(lost > 0, "no disk was lost");
+}
+
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn whole_nodes_lose_nothing_in_long_runs() {

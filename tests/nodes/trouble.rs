@@ -2,7 +2,7 @@
 
 use crossbeam_channel::bounded;
 
-use super::node::ELECTION;
+use super::node::{ELECTION, Node};
 use super::random::place;
 use super::world::World;
 use crate::node::cluster::changes::ChangeRequest;
@@ -25,12 +25,29 @@ impl World {
         }
     }
 
+    /// Whether it is committed that every node votes with its present disk, and one may be lost.
+    fn can_spare_disk(&self) -> bool {
+        let ids: Vec<_> = self.nodes.iter().filter_map(Node::speaker).map(|it| it.id).collect();
+        let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());
+        let knows = running.any(|running| {
+            let raft = running.parts.handle.inner.board.consensus.raft();
+            let voters = raft.membership.configuration();
+            raft.commit >= raft.membership_index && ids.iter().all(|id| voters.is_voter(id))
+        });
+        knows && ids.len() == self.nodes.len() && ids.len() >= 3
+    }
+
     /// Injects faults and operator actions at the rates of the plan.
     pub(super) fn trouble(&mut self) {
         let at = place(self.random.below(self.nodes.len() as u64));
         if self.happens(self.plan.kills) && self.nodes[at].running.is_some() {
             self.count("kills");
             self.kill(at);
+        }
+        if self.plan.lost_disks > 0 && self.happens(self.plan.lost_disks) && self.can_spare_disk() {
+            self.count("lost disks");
+            self.kill(at);
+            self.nodes[at].wipe();
         }
         if self.happens(self.plan.pauses) {
             self.nodes[at].paused_until = self.now + self.random.between(1, 5 * ELECTION);

@@ -309,7 +309,7 @@ impl World {
             let Some(other) = &node.running else { continue };
             let member = other.parts.consensus.own();
             let member = member.expect("it runs");
-            if !members.contains_key(&member.id) {
+            if members.get(&member.id).is_none_or(|listed| listed.node_id() != member.node_id()) {
                 let request = ChangeRequest::Join { member, cluster: None, may_replace: true };
                 let (reply, _) = bounded(1);
                 inner.events.send(Event::Change { request, reply }).expect("it runs");
