@@ -15,14 +15,14 @@
 //! | `copies/` | `/db/backup`, `/db/load`, `/boot`, deltas, `/db/inspect`, `/db/undo` |
 //! | `archive/` | `/db/archive` and the routes below it |
 //! | `cluster/` | `/nodes`, `/leader`, `/remove`, `/snapshot`, `/reap`, `/scrub`, `/repair` |
-//! | `monitoring/` | `/readyz`, `/status`, `/debug/vars`, `/metrics`, `/licenses` |
+//! | `monitoring/` | `/readyz`, `/status`, `/overview`, `/debug/vars`, `/metrics`, `/licenses` |
 //! | `console/` | `/console/` |
 //! | `encode/` | results and errors as responses |
 //! | `remote`, `forward/` | forwarding to the leader |
 //! | `scratch` | the temporary database for `/db/inspect` and for a past state |
 //! | `offline` | `/db/query` on a file, for the client |
 //!
-//! The module's one long-lived thread, `queue`, owns the batch of queued writes.
+//! The thread `queue` owns the batch of queued writes. The thread `activity` samples the last hour.
 
 mod archive;
 mod body;
@@ -60,7 +60,7 @@ use self::forward::remote::Remote;
 use self::forward::{Forwarder, SecretHeader};
 use self::guards::memory::Memory;
 use self::guards::once;
-use self::monitoring::backup_age;
+use self::monitoring::{activity, backup_age};
 use self::params::Params;
 use self::queue::Queue;
 use crate::auth::Users;
@@ -154,6 +154,7 @@ pub struct Api {
     /// Milliseconds since 1970 of the last backup; 0 before the first.
     last_backup: AtomicU64,
     last_backup_answer: backup_age::LastAnswer,
+    activity: activity::Activity,
     /// Sections of `/status` from optional parts, by key.
     sections: Mutex<Vec<(&'static str, Section)>>,
 }
@@ -188,6 +189,7 @@ pub fn start(
         started_wall: os::wall_clock(),
         last_backup: AtomicU64::new(0),
         last_backup_answer: backup_age::LastAnswer::default(),
+        activity: activity::Activity::default(),
         sections: Mutex::default(),
     };
     Ok((api, thread))

@@ -10,7 +10,7 @@ use super::cluster::{members, scrub};
 use super::copies::{backup, delta, digest, inspect, load, undo};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
-use super::monitoring::{leading, metrics, status};
+use super::monitoring::{leading, metrics, overview, status};
 use super::params::Params;
 use super::sql::{analyze, history, query, statements};
 use super::{Api, console};
@@ -184,6 +184,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Exact("/leader"), Permission::LeaderOps, members::leader, None, Some(JSON)),
     route(Post, Exact("/leader"), Permission::LeaderOps, members::step_down, None, Some(JSON)),
     route(Post, Exact("/clock"), Permission::LeaderOps, members::clock, None, None),
+    route(Get, Exact("/overview"), Permission::Status, overview::overview, None, Some(JSON)),
     route(Get, Exact("/licenses"), Permission::Status, metrics::licenses, None, Some(PLAIN)),
     route(Get, Exact("/debug/vars"), Permission::Status, metrics::vars, None, Some(JSON)),
     route(Get, Exact("/metrics"), Permission::Status, metrics::metrics, None, Some(metrics::PROMETHEUS)),

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::catalogue::{Catalogue, Entry, Log, moment};
@@ -26,6 +27,9 @@ const OTHERS: &str = "another cluster writes to this place, or has copies there:
 const NO_IDENTITY: &str = "the proof after each copy, and the past in the console and under \
     /db/archive. Run quorlite verify on a machine that has the key";
 
+/// The newest copies that the overview lists. An open console fetches them every few seconds.
+const LISTED_MAX: usize = 200;
+
 /// Clones are cheap and share their state.
 #[derive(Clone, Debug)]
 pub(super) struct TargetBoard {
@@ -42,6 +46,7 @@ struct State {
     encrypted_to: Vec<String>,
     has_identity: bool,
     is_append_only: bool,
+    verifies: bool,
     heartbeat_error: Option<String>,
     /// Number of copies that are not encrypted.
     clear: usize,
@@ -52,6 +57,8 @@ struct State {
     last_upload_bytes: u64,
     sequence: u64,
     kept: usize,
+    /// The newest copy comes first.
+    listed: Vec<Listed>,
     /// Number of other clusters' copies at the same target.
     others: usize,
     /// Time since the database last matched the newest verified copy.
@@ -80,6 +87,30 @@ impl State {
         });
         let all = [self.shrunk.clone(), others, clear, self.heartbeat_error.clone()];
         all.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
+    }
+}
+
+/// A copy in the overview.
+#[derive(Debug, Serialize)]
+struct Listed {
+    name: String,
+    taken_at: String,
+    index: u64,
+    stored_bytes: u64,
+    verified: bool,
+    encrypted: bool,
+}
+
+impl Listed {
+    fn of(copy: &Entry) -> Self {
+        Self {
+            name: copy.name.clone(),
+            taken_at: moment(copy.taken_at),
+            index: copy.index,
+            stored_bytes: copy.stored_bytes,
+            verified: copy.is_verified,
+            encrypted: !copy.encrypted_to.is_empty(),
+        }
     }
 }
 
@@ -141,6 +172,7 @@ impl TargetBoard {
             encrypted_to: plan.keys.short_names(),
             has_identity: !plan.keys.identities.is_empty(),
             is_append_only: plan.is_append_only,
+            verifies: plan.verify,
             ..State::default()
         };
         Self { state: Arc::new(Mutex::new(state)), archive: SharedStatus::new(plan.log.clone()) }
@@ -224,6 +256,7 @@ impl TargetBoard {
         self.with(|state| {
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
+            state.listed = catalogue.taken().rev().take(LISTED_MAX).map(Listed::of).collect();
             state.others = catalogue.others.len();
             let all = catalogue.taken().chain(&catalogue.others);
             state.clear = all.filter(|copy| copy.encrypted_to.is_empty()).count();
@@ -298,6 +331,16 @@ impl TargetBoard {
             failures: state.failures,
             kept: state.kept,
         })
+    }
+
+    /// The status with the list of copies.
+    pub(super) fn overview(&self) -> Value {
+        let mut all = self.status();
+        self.with(|state| {
+            all["verifies"] = json!(state.verifies);
+            all["copies"] = json!(state.listed);
+        });
+        all
     }
 
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.

@@ -153,6 +153,11 @@ impl Board {
         status
     }
 
+    /// The status of each target with its copies, for `/overview`.
+    pub(crate) fn overview(&self) -> Value {
+        self.0.iter().map(TargetBoard::overview).collect()
+    }
+
     /// Adds to the answer what a follower must know of the archive with the key `target`. For
     /// another key, it learns what all archives have.
     pub(super) fn tell_follower(&self, target: Option<&str>, answer: &mut Value) {

@@ -61,6 +61,8 @@ struct Shared {
     stop: Stop,
     /// The reason why delivery is stalled.
     trouble: Mutex<Option<String>>,
+    /// Why the last batch was given up, until another one arrives.
+    dropping: Mutex<Option<String>>,
     /// When the attempt in flight began.
     sending_since: Mutex<Option<Instant>>,
 }
@@ -94,6 +96,7 @@ impl Thread {
             outbox,
             stop,
             trouble,
+            dropping: Mutex::default(),
             sending_since: Mutex::default(),
         });
         let delivery = Delivery {
@@ -124,6 +127,7 @@ impl Thread {
                 "queue_bytes": backlog.bytes,
                 "queue_bytes_max": shared.config.capture.wanted.bytes_max,
                 "error": lock(&shared.trouble).clone().or(blocked),
+                "dropping": *lock(&shared.dropping),
             })
         }
     }
@@ -240,7 +244,7 @@ impl Delivery {
         let sent = config.endpoint.send(line.as_bytes(), stop);
         *lock(&self.shared.sending_since) = None;
         let Err(why) = sent else {
-            self.notice = None;
+            (self.notice, *lock(&self.shared.dropping)) = (None, None);
             stats::add(Stat::CdcSent, count);
             stats::add(Stat::CdcBytes, line.len() as u64);
             if self.failures > 0 {
@@ -262,6 +266,7 @@ impl Delivery {
         let text = format!("change events up to entry {index} are dropped (transmit_max_retries)");
         log::error!("{text}: {why}");
         self.notice = Some(notice_at(index, &text));
+        *lock(&self.shared.dropping) = Some(why);
         stats::add(Stat::CdcDropped, count);
         true
     }

@@ -122,6 +122,7 @@ impl Nodes {
                     }
                     "cdc" => cdc::answer(self.outbox.as_deref(), &question)
                         .map_err(|error| error.to_string()),
+                    "overview" => Ok(self.api.own_report()),
                     _ => self.neighbours.answer(name, &question),
                 };
                 match answer {

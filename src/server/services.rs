@@ -1,4 +1,4 @@
-//! Starts the optional threads beside the node, and adds their sections to `/status`.
+//! Starts the threads beside the node, and adds their sections to `/status`.
 
 use std::io;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use crate::{cdc, db, extensions, os};
 
 /// Dropping this stops the threads.
 pub(super) struct Services {
+    _activity: os::Worker,
     _cdc: Option<cdc::Thread>,
     _extensions: Option<extensions::Members>,
     /// It stops last, so that its last push counts the work of the others.
@@ -33,6 +34,7 @@ impl Services {
         }
         let has_extensions = !config.extensions.is_empty();
         Ok(Self {
+            _activity: api.record_activity()?,
             _cdc: parts.cdc.take().map(|cdc| deliver_changes(cdc, node, api)).transpose()?,
             _extensions: has_extensions.then(|| watch_extensions(config, node, api)).transpose()?,
             _metrics: push_metrics(parts.collector.take(), config, node, api)?,

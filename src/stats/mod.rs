@@ -6,7 +6,7 @@
 mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub use table::{Row, Stat, TABLE};
 
@@ -34,6 +34,20 @@ pub fn add(stat: Stat, n: u64) {
     COUNTERS[stat as usize].fetch_add(n, Ordering::Relaxed);
 }
 
+/// Returns the value of a counter.
+pub(crate) fn get(stat: Stat) -> u64 {
+    COUNTERS[stat as usize].load(Ordering::Relaxed)
+}
+
+/// Runs a client's write, and counts it with its time unless it is refused.
+pub(crate) fn timed_write<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    let began = Instant::now();
+    write().inspect(|_| {
+        add(Stat::Writes, 1);
+        add(Stat::WriteTime, u64::try_from(began.elapsed().as_micros()).unwrap_or(0));
+    })
+}
+
 /// Sets a gauge.
 pub fn set(stat: Stat, value: u64) {
     COUNTERS[stat as usize].store(value, Ordering::Relaxed);
@@ -54,7 +68,7 @@ pub fn add_blocks(stat: Stat, from: u64, to: u64) {
 
 /// Returns all counters with their current values.
 pub fn snapshot() -> impl Iterator<Item = (&'static Row, u64)> {
-    TABLE.iter().map(|row| (row, COUNTERS[row.stat as usize].load(Ordering::Relaxed)))
+    TABLE.iter().map(|row| (row, get(row.stat)))
 }
 
 #[cfg(test)]

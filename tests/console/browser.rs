@@ -125,6 +125,15 @@ impl Browser {
         self.home.path().join("downloads")
     }
 
+    /// Waits for a complete download, and removes it.
+    pub(crate) fn take_download(&self, name: &str) -> String {
+        let file = self.downloads().join(name);
+        let read = || std::fs::read_to_string(&file).ok().filter(|text| !text.is_empty());
+        let text = self.until(name, read);
+        std::fs::remove_file(file).expect("it can be removed");
+        text
+    }
+
     /// Runs the body of an asynchronous function in the page.
     pub(crate) fn script(&self, script: &str, arguments: &[&str]) -> Value {
         self.post("/execute/sync", &json!({"script": script, "args": arguments}))

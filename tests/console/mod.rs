@@ -1,8 +1,10 @@
 //! Tests the console: its routes over HTTP, and its page in Chromium.
 
 mod browser;
+mod health;
 mod page;
 mod routes;
+mod rows;
 
 use std::time::Duration;
 

@@ -38,7 +38,7 @@ fn data_is_text_exact_or_visibly_cut() {
         browser.view("Schema");
         browser.sees("1,000,000 rows");
         browser.press(MARKUP);
-        browser.press("First 100 rows");
+        browser.press("Browse rows");
         browser.sees("<b>100");
         assert_eq!(
             browser.script("return document.querySelectorAll('main img, td b').length", &[]),
@@ -143,6 +143,26 @@ fn an_admin_restores_a_download_and_a_reader_is_never_refused() {
         return [...new Set(all.map((it) => new URL(it.name).pathname))]
             .filter((path) => !path.startsWith('/console/'))";
         assert_eq!(browser.script(called, &[]), json!(["/db/query"]));
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn a_user_who_signs_out_leaves_no_password_and_no_text() {
+    story(|| {
+        let server = with_users(&["ready", "ui"]);
+        let url = format!("http://root:root@{}/console/sign-in", server.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        browser.visit(&format!("http://{}/console/#query", server.http()));
+        browser.run("SELECT 'secret'");
+        browser.sees("1 row");
+        browser.keys("header button", "Sign out", ENTER);
+        browser.sees("You are signed out");
+        browser.press("Sign in");
+        browser.sees("You may not use this view");
+        let left = "return [(await (await fetch('session')).json()).user,
+            JSON.stringify([localStorage, sessionStorage]).includes('secret')]";
+        assert_eq!(browser.script(left, &[]), json!([null, false]));
     });
 }
 

@@ -17,6 +17,7 @@
  * @property {number} [time]
  * @property {string} [error]
  * @property {string} [remark] The page adds it if the result alone would mislead.
+ * @property {import("./download.js").Read} [read] The page adds it if it may run the statement again.
  *
  * @typedef {{ results?: Result[], error?: string }} Answer
  */

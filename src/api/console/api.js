@@ -89,7 +89,7 @@ export async function json(path, options = {}) {
 /**
  * Runs statements. It hangs up once the last one has given more rows than the console keeps.
  * @param {string} path
- * @param {string[]} statements
+ * @param {(string | string[])[]} statements
  * @param {Options} options
  */
 export async function run(path, statements, options = {}) {
@@ -154,6 +154,21 @@ export async function upload(path, file, tell, options) {
   const headers = { "X-QUORLITE-OUTCOME": request.getResponseHeader("X-QUORLITE-OUTCOME") ?? "" };
   await judge(new Response(responseText, { status, headers }), options);
   return JSON.parse(responseText || "{}");
+}
+
+/**
+ * A browser forgets a password when the node refuses another one in its place. Unlike `fetch`, this
+ * request can name one, and its refusal opens no prompt.
+ */
+export async function forgetPassword() {
+  const request = new XMLHttpRequest();
+  request.open("GET", address("console/sign-in"), true, "signed-out", unique());
+  await new Promise((resolve) => {
+    request.onloadend = resolve;
+    request.send();
+  });
+  // The address may be closed for wrong passwords. The browser has dropped the right one anyway.
+  return [401, 429].includes(request.status);
 }
 
 /** @type {(title: string, error: unknown) => HTMLElement} */

@@ -24,9 +24,9 @@ export async function readSchema(level) {
   });
 }
 
-/** @type {(sql: string) => Promise<string[][]>} */
-export async function readTexts(sql) {
-  const [{ values = [] }] = succeeded(await run("db/query", [sql]));
+/** @type {(sql: string | string[], level?: string) => Promise<string[][]>} */
+export async function readTexts(sql, level = "weak") {
+  const [{ values = [] }] = succeeded(await run(`db/query?level=${level}`, [sql]));
   return values.map((cells) => cells.map(written));
 }
 

@@ -108,15 +108,26 @@ export function table(label, heads, body, className = "") {
   return el("div", frame, el("table", className, el("thead", {}, el("tr", {}, ...heads)), body));
 }
 
-/** @param {string} outline A path in a square of 24 units. */
-export function icon(outline) {
+/** @type {(viewBox: string, ...outlines: string[]) => SVGSVGElement} */
+export function drawing(viewBox, ...outlines) {
   const space = "http://www.w3.org/2000/svg";
   const svg = document.createElementNS(space, "svg");
-  svg.setAttribute("viewBox", "0 0 24 24");
+  svg.setAttribute("viewBox", viewBox);
   svg.ariaHidden = "true";
-  svg.appendChild(document.createElementNS(space, "path")).setAttribute("d", outline);
+  for (const outline of outlines)
+    svg.appendChild(document.createElementNS(space, "path")).setAttribute("d", outline);
   return svg;
 }
+
+/** @param {string} outline A path in a square of 24 units. */
+export const icon = (outline) => drawing("0 0 24 24", outline);
+
+/**
+ * A long address breaks before a dot or a colon, and not in the middle of its port.
+ * @param {string} text
+ */
+export const breakable = (text) =>
+  el("span", {}, ...text.split(/(?=[.:])/).flatMap((part) => [el("wbr"), part]));
 
 /**
  * Opens a dialog, and says whether the user chose `verb`. The focus begins on the safe button.

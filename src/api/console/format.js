@@ -11,21 +11,31 @@ export function bytes(value) {
   const power = Math.min(4, Math.floor(Math.log10(value) / 3));
   return power < 1
     ? count(value, "byte")
-    : `${(value / 1000 ** power).toFixed(1)} ${"kMGT"[power - 1]}B`;
+    : `${(value / 1000 ** power).toFixed(1)}\u00a0${"kMGT"[power - 1]}B`;
 }
 
 /** @param {number} seconds */
 export function duration(seconds) {
   if (seconds < 0.0001) return "< 0.1 ms";
   if (seconds < 1) return `${(seconds * 1000).toFixed(1)} ms`;
-  if (seconds < 60) return `${seconds.toFixed(1)} s`;
+  if (seconds < 60) return `${Number(seconds.toFixed(seconds < 10 ? 1 : 0))} s`;
   const minutes = Math.floor(seconds / 60);
   const hours = Math.floor(minutes / 60);
-  if (hours < 1) return `${minutes} min`;
+  if (minutes <= 60) return `${minutes} min`;
   return hours < 24
     ? `${hours} h ${minutes % 60} min`
     : `${Math.floor(hours / 24)} d ${hours % 24} h`;
 }
+
+/** @type {Record<string, number>} */
+const UNITS = { h: 3600, m: 60, s: 1, ms: 0.001 };
+
+/**
+ * Reads a duration of the server, such as 1h2m3.5s, to the millisecond.
+ * @param {string} text
+ */
+export const seconds = (text) =>
+  [...text.matchAll(/([\d.]+)(ms|[hms])/g)].reduce((sum, it) => sum + +it[1] * UNITS[it[2]], 0);
 
 /** @param {number | string} time */
 export const day = (time) => new Date(time).toLocaleDateString("en-GB", { dateStyle: "long" });

@@ -1,8 +1,21 @@
 // Starts the console: the theme, the user, and the view that the address names.
 
-import { call, explain, json, may, session } from "./api.js";
-import { button, byId, el, empty, fill, focus, heading, icon, row, stack, toast } from "./dom.js";
-import { recall, remember } from "./stored.js";
+import { address, call, explain, forgetPassword, json, may, session } from "./api.js";
+import {
+  breakable,
+  button,
+  byId,
+  el,
+  empty,
+  fill,
+  focus,
+  heading,
+  icon,
+  row,
+  stack,
+  toast,
+} from "./dom.js";
+import { forget, recall, remember } from "./stored.js";
 import { backupView } from "./views/backup.js";
 import { queryView } from "./views/query.js";
 import { restoreView } from "./views/restore.js";
@@ -79,8 +92,25 @@ function themeButton() {
   return toggle;
 }
 
+async function signOut() {
+  if (!(await forgetPassword())) return toast("You are still signed in. The node does not answer.");
+  forget(session.user ?? "");
+  // The browser may keep this page for its button "Back".
+  session.permissions = [];
+  built.clear();
+  fill(byId("views"));
+  fill(byId("account"), theme);
+  // This address has no password, unlike perhaps the current one.
+  const again = button("Sign in", () => location.replace(address("console/")), "primary");
+  const text = "The browser has forgotten your password, your history and your draft.";
+  fill(byId("main"), stack(empty("You are signed out", text), row(again)));
+}
+
 function account() {
-  if (session.user) return el("span", "quiet", el("span", "spoken", "Signed in as "), session.user);
+  if (session.user) {
+    const name = el("span", "quiet", el("span", "spoken", "Signed in as "), session.user);
+    return row(name, button("Sign out", signOut, "plain"));
+  }
   const signIn = () =>
     call("console/sign-in").then(
       () => location.reload(),
@@ -90,7 +120,7 @@ function account() {
 }
 
 const theme = themeButton();
-fill(byId("host"), location.host);
+fill(byId("host"), breakable(location.host));
 byId("skip").onclick = () => focus(byId("main"));
 try {
   Object.assign(session, await json("console/session"));

@@ -1,6 +1,7 @@
 // Shows the result of one statement. A value is exact, or it says that it is cut.
 
 import { ask, badge, button, copy, el, fill, notice, row, stack, table } from "./dom.js";
+import { download, save } from "./download.js";
 import { count, duration, number, shorten } from "./format.js";
 import { changesRows, verb } from "./sql.js";
 
@@ -57,16 +58,23 @@ function content(cell, column) {
 
 /**
  * NULL is an empty field, and an empty text is `""`.
- * @type {(columns: string[], rows: Cell[][]) => string}
+ * @type {(columns: string[], rows: Cell[][], write?: (cell: Cell) => string) => string}
  */
-export function toCsv(columns, rows) {
+export function toCsv(columns, rows, write = written) {
   /** @param {string} text */
   const field = (text) => (/^$|[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
   const lines = rows.map((cells) =>
-    cells.map((it) => (it.kind === "null" ? "" : field(written(it)))),
+    cells.map((it) => (it.kind === "null" ? "" : field(write(it)))),
   );
   return [columns.map(field), ...lines].map((line) => `${line.join(",")}\n`).join("");
 }
+
+/**
+ * A file has its blobs in base64, as the node writes them.
+ * @param {Cell} cell
+ */
+const inFile = ({ kind, text }) =>
+  kind === "blob" ? btoa(text.replace(/../g, (hex) => String.fromCharCode(+`0x${hex}`))) : text;
 
 /** @type {(columns: string[], rows: Cell[][]) => string} */
 export function toJson(columns, rows) {
@@ -80,29 +88,41 @@ export function toJson(columns, rows) {
   return `[${rows.map((cells) => `{${cells.map(pair).join(", ")}}`).join(",\n ")}]\n`;
 }
 
-/** @param {Result} result */
-function grid({ columns = [], types = [], values = [] }) {
+/** @param {number} columns */
+export const pageRows = (columns) => Math.min(PAGE_ROWS, Math.ceil(PAGE_CELLS / columns));
+
+/** @type {(result: Result, rows: Cell[][], sort?: (column: number) => unknown) => HTMLElement} */
+export function rowsTable({ columns = [], types = [], values = [] }, rows, sort) {
   const aligned = columns.map((_, at) =>
     values.some((cells) => cells[at].kind === "number") ? "number" : "",
   );
-  const heads = columns.map((name, at) =>
-    el("th", aligned[at], shorten(name, SHOWN_MAX), el("small", {}, types[at])),
+  const heads = columns.map((name, at) => {
+    const title = shorten(name, SHOWN_MAX);
+    const label = sort ? button(title, () => sort(at), "plain") : title;
+    return el("th", aligned[at], label, el("small", {}, types[at]));
+  });
+  const lines = rows.map((cells) =>
+    el("tr", {}, ...cells.map((it, at) => el("td", aligned[at], ...content(it, columns[at])))),
   );
-  const body = el("tbody");
-  const frame = table("Rows", heads, body, "values");
+  return table("Rows", heads, el("tbody", {}, ...lines), "values");
+}
+
+/** @param {Result} result */
+function grid(result) {
+  const { columns = [], values = [] } = result;
+  const frame = el("div");
   const place = el("span", { className: "quiet grow", role: "status" });
-  const step = Math.min(PAGE_ROWS, Math.ceil(PAGE_CELLS / columns.length));
-  /** @param {Cell[]} cells */
-  const line = (cells) =>
-    el("tr", {}, ...cells.map((it, at) => el("td", aligned[at], ...content(it, columns[at]))));
+  const step = pageRows(columns.length);
   let first = 0;
   /** @param {number} by */
   const turn = (by) => {
-    if (!values[first + by]) return;
+    if (by !== 0 && !values[first + by]) return;
     first += by;
-    fill(body, ...values.slice(first, first + step).map(line));
-    fill(place, `Rows ${number(first + 1)} to ${number(first + body.rows.length)}`);
-    frame.scrollTop = 0;
+    const rows = values.slice(first, first + step);
+    const left = frame.firstElementChild?.scrollLeft;
+    fill(frame, rowsTable(result, rows));
+    if (left) frame.firstElementChild?.scrollTo({ left });
+    fill(place, `Rows ${number(first + 1)} to ${number(first + rows.length)}`);
   };
   turn(0);
   const pager = row(
@@ -123,7 +143,7 @@ export function summary({ error, columns, values = [], hasMore, rows_affected = 
 
 /** @type {(result: Result, sql: string) => HTMLElement} */
 export function resultView(result, sql) {
-  const { error, columns, values = [], hasMore, time = 0 } = result;
+  const { error, columns, values = [], hasMore, read, time = 0 } = result;
   const said = summary(result, sql);
   if (error) return notice("bad", said, error);
   const title = el(
@@ -137,20 +157,26 @@ export function resultView(result, sql) {
   if (!columns) return row(title);
   const cut = values.some((cells) => cells.some(isCut)) ? " Very long values are cut." : "";
   const copied = `Copied ${said.toLowerCase()}.${cut}`;
+  const saving = stack();
+  // Only a read runs again, and only if the page lacks a part of its result.
+  const saveAll =
+    !hasMore && !cut
+      ? () => fill(saving, save(new Blob([toCsv(columns, values, inFile)]), "result"))
+      : read && (() => download(saving, read, "result"));
+  const rest = read
+    ? '"Download CSV" runs the query again, and saves them all.'
+    : "The page cannot show or save them.";
   return stack(
     row(
       title,
       row(
         button("Copy CSV", () => copy(toCsv(columns, values), copied), "plain"),
         button("Copy JSON", () => copy(toJson(columns, values), copied), "plain"),
+        saveAll && button("Download CSV", saveAll, "plain"),
       ),
     ),
-    hasMore &&
-      notice(
-        "warn",
-        "There are more rows",
-        "Narrow the query, or export all with the command quorlite query.",
-      ),
+    saving,
+    hasMore && notice("warn", "There are more rows", rest),
     ...grid(result),
   );
 }

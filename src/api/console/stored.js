@@ -21,6 +21,15 @@ export function remember(key, value, place = "localStorage") {
 }
 
 /**
+ * Removes what a user has typed. The listener runs after that of `keepDraft`.
+ * @param {string} user
+ */
+export function forget(user) {
+  remember(`history.${user}`, []);
+  addEventListener("pagehide", () => remember(`draft.${user}`, "", "sessionStorage"));
+}
+
+/**
  * Keeps the text of a field over a reload, until its tab is closed.
  * @type {(key: string, field: HTMLTextAreaElement) => void}
  */

@@ -17,6 +17,9 @@ const READ_FAULT_SHOWN: Duration = Duration::from_secs(60);
 /// append takes far less.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
+/// How long the checks for `/overview` wait for another node.
+const OVERVIEW_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// Returns the report with status 200 if the node is ready, else 503.
 pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let mut report = vec!["[+]node ok".to_owned()];
@@ -24,6 +27,14 @@ pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) ->
     let mut reply = reply::empty(if is_ready { 200 } else { 503 });
     reply.content = Content::Bytes(report.join("\n").into_bytes());
     reply
+}
+
+/// Returns the check that fails, if one does.
+pub(super) fn why_not_ready(api: &Api) -> Option<String> {
+    let (mut params, mut report) = (Params::default(), Vec::new());
+    params.timeout = OVERVIEW_WAIT_MAX;
+    let is_ready = check(api, &params, &mut report);
+    report.pop().filter(|_| !is_ready).map(|line| line.trim_start_matches("[+]").to_owned())
 }
 
 /// Reports the progress of an incoming database transfer, if any.

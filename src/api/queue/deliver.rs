@@ -79,7 +79,7 @@ impl Delivery {
             qualify_columns: false,
             instructions_max: self.instructions_max,
         };
-        match self.remote.node.execute(batch, payload, self.apply_timeout) {
+        match stats::timed_write(|| self.remote.node.execute(batch, payload, self.apply_timeout)) {
             Ok(answer) => {
                 Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
                     StatementResult::Failed(why) => Some(why),

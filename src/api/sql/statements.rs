@@ -191,7 +191,8 @@ impl Api {
         let allowance =
             if params.has(Flag::UseReserve) { Allowance::Reserve } else { Allowance::Usual };
         let begin_by = turn_timeout(params).and_then(|wait| Instant::now().checked_add(wait));
-        match self.node.execute_by(batch, &payload, wait_max, (allowance, begin_by)) {
+        let write = || self.node.execute_by(batch, &payload, wait_max, (allowance, begin_by));
+        match stats::timed_write(write) {
             Ok(answer) => self.results(answer, held, params, call),
             Err(ProposeError::NotLeader) => {
                 self.retry_elsewhere(request, params, &payload[..json_bytes], call.form)

@@ -27,6 +27,16 @@ impl super::Handle {
     pub fn folder(&self) -> &Path {
         &self.inner.identity.directory
     }
+
+    /// The size of the database with the pages in the WAL. `None` if it cannot be read now.
+    pub(crate) fn database_bytes(&self) -> Option<u64> {
+        let asked = ["PRAGMA page_count", "PRAGMA page_size"].map(Statement::plain);
+        let figures = self.inner.ask(&asked).ok()?.into_iter().map(|rows| match rows.values[..] {
+            [Value::Integer(number)] => u64::try_from(number).ok(),
+            _ => None,
+        });
+        figures.product()
+    }
 }
 
 impl Status {

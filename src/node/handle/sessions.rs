@@ -15,6 +15,7 @@ use crate::node::sessions::running::{Need, Progress, SessionError, Visit};
 use crate::node::sessions::session::Session;
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::tenure::SessionLimits;
+use crate::stats;
 
 /// The sessions, for `/status`.
 pub(crate) struct SessionsStatus {
@@ -72,7 +73,7 @@ impl Handle {
                     visit.is_fresh = true;
                 }
                 Need::Writer(errand) => {
-                    let answer = self.have_run(&errand, wait_max);
+                    let answer = stats::timed_write(|| self.have_run(&errand, wait_max));
                     session.absorb((&mut progress, visit), &errand, answer)?;
                 }
             }

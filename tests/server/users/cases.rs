@@ -64,6 +64,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 53] = [
     ("GET", "/leader", &["leader-ops"]),
     ("POST", "/leader", &["leader-ops"]),
     ("POST", "/clock", &["leader-ops"]),
+    ("GET", "/overview", &["status"]),
     ("GET", "/licenses", &["status"]),
     ("GET", "/debug/vars", &["status"]),
     ("GET", "/metrics", &["status"]),

@@ -1,9 +1,12 @@
-// Downloads a backup. The browser writes it straight to the disk, and marks a broken transfer.
+// Lists the scheduled backups, and downloads a new one.
+//
+// The browser writes it straight to the disk, and marks a broken transfer.
 
 import { address, attempt, call, Failure, may } from "../api.js";
 import { readSchema } from "../catalog.js";
 import { button, card, checkbox, el, heading, notice, row, stack } from "../dom.js";
 import { bytes } from "../format.js";
+import { scheduledBackups } from "../scheduled.js";
 
 const FORMATS = [
   ["binary", "SQLite file", "An exact copy in WAL mode. The usual choice."],
@@ -96,5 +99,11 @@ export function backupView() {
       el("small", {}, "The copy is of one moment. Writes go on meanwhile."),
     ),
   );
-  return { element: stack(heading("Backup"), form, outcome) };
+  const element = stack(heading("Backup"), form, outcome);
+  if (!may("status")) return { element };
+  const list = stack();
+  const reload = () =>
+    attempt(list, { doing: "Asking the leader", failed: "The list is unknown" }, scheduledBackups);
+  element.append(row(el("h2", "grow", "Scheduled backups"), button("Refresh", reload)), list);
+  return { element, onShow: reload };
 }

@@ -113,6 +113,9 @@ async function send(statements, parameters, signal) {
   });
   for (const [at, result] of results.entries()) {
     if (undone[at]) result.remark = "then rolled back";
+    // Alone, a read of a transaction would not see what it saw there.
+    if (may("query") && onlyReads(statements[at]) && !isWhole)
+      result.read = { statement: statements[at], parameters: `${parameters}` };
     if (isWhole && setsKeys(statements[at])) result.remark = "for this text only";
     if (result.error === ONLY_READS && !may("execute"))
       result.error = "Your user may only read. This statement needs the permission execute.";

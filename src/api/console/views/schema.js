@@ -1,6 +1,7 @@
 // The tables, views, indexes and triggers.
 
 import { attempt, may, run, succeeded } from "../api.js";
+import { columnsView, rowsView } from "../browse.js";
 import { cascades, countSql, isTable, readNumbers, readSchema } from "../catalog.js";
 import {
   ask,
@@ -17,7 +18,6 @@ import {
   toast,
 } from "../dom.js";
 import { count } from "../format.js";
-import { resultView } from "../results.js";
 import { coloured, quote } from "../sql.js";
 
 /**
@@ -31,12 +31,16 @@ const KINDS = { table: "Tables", view: "Views", index: "Indexes", trigger: "Trig
 function details(item, level, reload) {
   const { kind, name, sql } = item;
   const output = stack();
-  const select = `SELECT * FROM main.${quote(name)} LIMIT 100`;
+  const hasRows = isTable(item) || kind === "view";
+  const columns = stack();
+  if (hasRows)
+    attempt(columns, { doing: "Reading", failed: "Cannot read the columns" }, () =>
+      columnsView(item, level),
+    );
   const browse = () =>
-    attempt(output, { doing: "Reading", failed: "Cannot read the rows" }, async () => {
-      const [result] = await run(`db/query?level=${level}`, [select]);
-      return [resultView(result, select)];
-    });
+    attempt(output, { doing: "Reading", failed: "Cannot read the rows" }, () =>
+      rowsView(item, level),
+    );
   const drop = async () => {
     await attempt(
       output,
@@ -58,11 +62,11 @@ function details(item, level, reload) {
     );
   };
   const tools = row(
-    (isTable(item) || kind === "view") && button("First 100 rows", browse),
+    hasRows && button("Browse rows", browse),
     button("Copy SQL", () => copy(sql)),
     may("execute") && button(`Drop ${kind}`, drop, "danger"),
   );
-  return [el("pre", {}, coloured(sql)), tools, output];
+  return [columns, el("pre", {}, coloured(sql)), tools, output];
 }
 
 /**

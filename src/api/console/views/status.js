@@ -1,8 +1,10 @@
-// The state of this node, and the members of its cluster.
+// The health of the cluster, its last hour, its members, and the state of this node.
 
 import { call, explain, json } from "../api.js";
+import { charts } from "../charts.js";
 import {
   badge,
+  breakable,
   button,
   card,
   checkbox,
@@ -17,20 +19,12 @@ import {
   table,
   waiting,
 } from "../dom.js";
-import { bytes, clock, count, duration, moment, number, sentence } from "../format.js";
+import { bytes, clock, duration, moment, number } from "../format.js";
+import { judge, memberState } from "../health.js";
 import { recall, remember } from "../stored.js";
 
-/**
- * @typedef {object} Member
- * @property {string} id
- * @property {string} addr
- * @property {string} [api_addr]
- * @property {boolean} leader
- * @property {boolean} voter
- * @property {boolean} reachable
- * @property {number} time
- * @property {string} [error]
- */
+/** @import { Check, Member as Listed } from "../health.js" */
+/** @typedef {Listed & Omit<Check, "name">} Member */
 
 const REFRESH_MS = 5000;
 
@@ -44,7 +38,8 @@ const role = (it) => (it.leader ? "Leader" : it.voter ? "Follower" : "Read repli
 const COLUMNS = {
   Node: (it) => it.id,
   Role: role,
-  State: (it) => String(!it.reachable),
+  State: (it) => it.state,
+  Behind: (it) => String(it.behind ?? ""),
   Response: (it) => it.time.toFixed(9),
   Console: (it) => it.api_addr ?? "",
   "Raft address": (it) => it.addr,
@@ -56,7 +51,10 @@ function memberLine(it) {
   const cells = [
     el("b", {}, it.id),
     role(it),
-    it.reachable ? badge("good", "reachable") : badge("bad", "unreachable"),
+    badge(it.tone, it.state),
+    it.behind === undefined
+      ? "unknown"
+      : `${number(it.behind)} ${it.behind === 1 ? "entry" : "entries"}`,
     it.reachable && duration(it.time),
     href && el("a", { href }, it.api_addr),
     it.addr,
@@ -99,16 +97,14 @@ function memberTable() {
 }
 
 /** @param {any} status */
-function figures({ store, node, build, auto_backups: backups }) {
+function figures({ store, node, build }) {
   const { raft, sqlite3, leader, quorlite } = store;
   const uptime = (Date.parse(node.current_time) - Date.parse(node.start_time)) / 1000;
-  const kept = backups?.kept ? `${number(backups.kept)} kept` : "On";
-  const copied =
-    Date.parse(backups?.last_upload_time) > 0 && `last on ${moment(backups.last_upload_time)}`;
   return [
-    ["This node", store.node_id, `${raft.state} in term ${raft.term}`],
-    ["Leader", leader.node_id || "None", leader.addr],
-    ["Database", bytes(sqlite3.size ?? 0), `${bytes(quorlite.disk.free_bytes)} free on the disk`],
+    ["This node", breakable(store.node_id), `${raft.state} in term ${raft.term}`],
+    ["Leader", breakable(leader.node_id || "None"), breakable(leader.addr)],
+    ["Database", bytes(sqlite3.size ?? 0), `the WAL has ${bytes(sqlite3.wal_size)}`],
+    ["Free on the disk", bytes(quorlite.disk.free_bytes), `the node uses ${bytes(store.dir_size)}`],
     ["Uptime", duration(uptime), `since ${moment(node.start_time)}`],
     [
       "Applied entry",
@@ -120,74 +116,68 @@ function figures({ store, node, build, auto_backups: backups }) {
       raft.last_snapshot_index ? `Entry ${number(raft.last_snapshot_index)}` : "None yet",
       `the log has ${bytes(raft.log_size)}`,
     ],
-    [
-      "Scheduled backups",
-      backups ? kept : "Off",
-      backups ? copied || "the leader takes them" : "-auto-backup turns them on",
-    ],
     ["Version", build.quorlite_version, `SQLite ${sqlite3.version}, rqlite API ${build.version}`],
   ].map(([name, value, detail]) =>
     card(el("dt", {}, name), el("dd", {}, value, el("small", {}, detail))),
   );
 }
 
-/** @type {(status: any, members: Member[]) => HTMLElement} */
-function verdict({ store, auto_backups: backups }, members) {
-  const { fault, disk, scrub } = store.quorlite;
-  const troubles = [
-    fault,
-    disk.is_short && "The disk is nearly full, so this node refuses writes",
-    scrub?.damage && "A scrub has found damage in this node's database",
-    backups?.last_error && `The last backup failed: ${backups.last_error}`,
-    backups?.log?.alarm,
-    ...members.map((it) => !it.reachable && `Node ${it.id} does not answer: ${it.error}`),
-  ]
-    .filter(Boolean)
-    .map(sentence);
-  if (!store.leader.node_id)
-    return notice(
-      "bad",
-      "There is no leader",
-      "Writes need a majority of the voters.",
-      ...troubles,
-    );
-  if (!store.ready) return notice("warn", "This node is not ready", ...troubles);
-  if (troubles.length > 0) return notice("warn", "The cluster needs attention", ...troubles);
-  const who =
-    members.length > 1 ? `All ${count(members.length, "node")} answer` : "The node runs alone";
-  return notice("good", "The cluster is up", `${who}, and ${store.leader.node_id} leads.`);
-}
+/** @param {Check} check */
+const checkLine = ({ name, tone, state, detail }) =>
+  el(
+    "div",
+    "check",
+    el("b", {}, name),
+    el("span", {}, badge(tone, state)),
+    el("span", "quiet", detail),
+  );
 
 /** @returns {import("../main.js").View} */
 export function statusView() {
   const health = stack(waiting("Asking the nodes"));
   const cards = el("dl", "figures");
+  const checks = el("div", "card list");
+  const hour = el("div", "charts");
   const members = memberTable();
   const raw = el("pre");
   const rawTools = row(button("Copy", () => copy(raw.textContent ?? "")));
   const details = stack(
-    cards,
+    checks,
+    hour,
     members.element,
+    cards,
     card(folded(["Raw status"], () => [rawTools, raw])),
   );
   const updated = el("small");
   details.hidden = true;
   const read = async () => {
     const options = { signal: AbortSignal.timeout(SILENCE_MS) };
-    const [text, { nodes }] = await Promise.all([
+    const [text, { nodes }, overview] = await Promise.all([
       call("status?pretty", options).then((response) => response.text()),
       json("nodes?ver=2&nonvoters&timeout=2s", options),
+      json("overview", options),
     ]);
-    const status = JSON.parse(text);
-    fill(cards, ...figures(status));
+    const verdict = judge(overview, nodes);
+    fill(checks, ...verdict.checks.map(checkLine));
+    fill(hour, ...charts(overview.last_hour));
+    fill(cards, ...figures(JSON.parse(text)));
     fill(raw, text);
     fill(updated, `As of ${clock(Date.now())}`);
-    members.draw(nodes);
+    members.draw(
+      nodes.map((/** @type {Listed} */ it) => ({
+        ...it,
+        ...memberState(it, overview.members[it.id]),
+      })),
+    );
     details.hidden = false;
-    return verdict(status, nodes);
+    details.classList.remove("stale");
+    return notice(verdict.tone, verdict.title, ...verdict.texts);
   };
   const refresh = button("Refresh", async () => {
-    const said = await read().catch((error) => explain("The status is not current", error));
+    const said = await read().catch((error) => {
+      details.classList.add("stale");
+      return explain("The status is not current", error);
+    });
     // A screen reader would repeat the same sentence at every refresh.
     if (said.textContent !== health.textContent) fill(health, said);
   });

@@ -1,0 +1,48 @@
+// Saves rows as a CSV file. The browser gets a file only if it is complete.
+
+import { attempt, call, Failure } from "./api.js";
+import { button, el, notice, row, waiting } from "./dom.js";
+import { bytes } from "./format.js";
+
+/**
+ * @typedef {string | string[]} Statement The SQL alone, or followed by its parameters.
+ * @typedef {{ statement: Statement, parameters: string }} Read
+ */
+
+/** The browser needs the file's address until it has begun to save it. */
+const KEPT_MS = 60_000;
+
+/** @type {(file: Blob, name: string) => HTMLElement} */
+export function save(file, name) {
+  const href = URL.createObjectURL(file);
+  el("a", { href, download: `${name}.csv` }).click();
+  setTimeout(() => URL.revokeObjectURL(href), KEPT_MS);
+  return notice("", "Your browser has the file", `${name}.csv, ${bytes(file.size)}`);
+}
+
+/**
+ * Runs a read again for all its rows. /db/query refuses every write, and breaks the connection if
+ * an error comes after the first rows.
+ * @type {(place: HTMLElement, read: Read, name: string) => Promise<void>}
+ */
+export function download(place, { statement, parameters }, name) {
+  const stopper = new AbortController();
+  const doing = row(
+    waiting("Reading all rows"),
+    button("Stop", () => stopper.abort()),
+  );
+  return attempt(place, { doing, failed: "No file was saved" }, async () => {
+    const response = await call(`db/query?format=csv&${parameters}`, {
+      method: "POST",
+      headers: { "Content-Type": "application/json" },
+      body: JSON.stringify([statement]),
+      signal: stopper.signal,
+    });
+    const file = await response.blob().catch(() => null);
+    if (file) return [save(file, name)];
+    if (stopper.signal.aborted) throw new Failure("You stopped the request");
+    throw new Failure(
+      "The rows broke off, or the browser has no room for them. Try the command quorlite query",
+    );
+  });
+}

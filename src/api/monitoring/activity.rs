@@ -1,0 +1,143 @@
+//! The writes, their latency and the database's size over the last hour, for the console's charts.
+//!
+//! The thread `activity` takes the samples, and they are only in memory. Writes are counted on the
+//! leader, so the cluster's hour is the sum of its members' hours.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::api::Api;
+use crate::os::{self, Sleeper, Worker};
+use crate::stats::{self, Stat};
+
+/// A small chart has about one pixel for each step, and an idle node rarely wakes for it.
+const STEP: Duration = Duration::from_secs(15);
+
+/// The steps of one hour.
+const STEPS_MAX: usize = 240;
+
+/// How long a shutdown waits for a sample, which may wait for a read connection.
+const STOP_MAX: Duration = Duration::from_millis(100);
+
+/// One node's figures of one step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub(super) struct Step {
+    /// `None` if the node did not lead, and so knows nothing of the writes.
+    writes: Option<u64>,
+    /// The time that these writes took together.
+    micros: u64,
+    bytes: Option<u64>,
+}
+
+/// This node's steps, the oldest first.
+#[derive(Default)]
+pub(in crate::api) struct Activity(Mutex<VecDeque<Step>>);
+
+impl Activity {
+    pub(super) fn steps(&self) -> Vec<Step> {
+        os::lock(&self.0).iter().copied().collect()
+    }
+
+    /// Spreads a sample over `count` steps. There are several if the thread was held up.
+    fn push(&self, sample: Step, count: u64) {
+        let share = |total: u64, at: u64| total / count + u64::from(at < total % count);
+        let shares = (0..count).take(STEPS_MAX).map(|at| Step {
+            writes: sample.writes.map(|writes| share(writes, at)),
+            micros: share(sample.micros, at),
+            bytes: sample.bytes,
+        });
+        let mut steps = os::lock(&self.0);
+        for step in shares {
+            if steps.len() == STEPS_MAX {
+                steps.pop_front();
+            }
+            steps.push_back(step);
+        }
+    }
+}
+
+impl Api {
+    /// Starts the thread. Dropping the result stops it.
+    pub(crate) fn record_activity(self: &Arc<Self>) -> io::Result<Worker> {
+        let api = Arc::clone(self);
+        Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper))
+    }
+}
+
+fn record(api: &Api, sleeper: &Sleeper) {
+    let counters = || [Stat::Writes, Stat::WriteTime].map(stats::get);
+    let (mut due, mut before) = (Instant::now() + STEP, counters());
+    let (mut measured_at, mut bytes) = (None, None);
+    while sleeper.sleep(due.saturating_duration_since(Instant::now())) {
+        // An idle node runs no SQL.
+        let applied = Some(api.node.progress().1);
+        if applied != measured_at || bytes.is_none() {
+            (measured_at, bytes) = (applied, api.node.database_bytes());
+        }
+        let (now, mut count) = (counters(), 0);
+        while due <= Instant::now() {
+            (due, count) = (due + STEP, count + 1);
+        }
+        let (writes, micros) = (now[0] - before[0], now[1] - before[1]);
+        let writes = (writes > 0 || api.node.is_leader()).then_some(writes);
+        api.activity.push(Step { writes, micros, bytes }, count);
+        before = now;
+    }
+}
+
+/// Adds the members' steps, whose last ones are at most a step apart. The first member that knows a
+/// size gives it. A figure is null if no member knows it.
+pub(super) fn last_hour(members: &[Vec<Step>]) -> Value {
+    let length = members.iter().map(Vec::len).max().unwrap_or(0).min(STEPS_MAX);
+    let sums = (0..length).rev().map(|age| {
+        let steps = members.iter().filter_map(|steps| steps.iter().rev().nth(age));
+        steps.fold(Step::default(), |sum, step| Step {
+            writes: sum.writes.into_iter().chain(step.writes).reduce(u64::saturating_add),
+            micros: sum.micros.saturating_add(step.micros),
+            bytes: sum.bytes.or(step.bytes),
+        })
+    });
+    let sums: Vec<Step> = sums.collect();
+    let each = |figure: fn(&Step) -> Option<u64>| sums.iter().map(figure).collect::<Vec<_>>();
+    json!({
+        "step_seconds": STEP.as_secs(),
+        "writes": each(|step| step.writes),
+        "mean_write_us": each(|step| step.micros.checked_div(step.writes?)),
+        "database_bytes": each(|step| step.bytes),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn step(writes: Option<u64>, micros: u64, bytes: u64) -> Step {
+        Step { writes, micros, bytes: Some(bytes) }
+    }
+
+    #[test]
+    fn a_node_keeps_one_hour_and_spreads_a_late_sample() {
+        let activity = Activity::default();
+        activity.push(step(None, 0, 1), 100_000);
+        activity.push(step(Some(5), 50, 2), 2);
+        let steps = activity.steps();
+        assert_eq!(STEP * u32::try_from(steps.len()).unwrap(), Duration::from_hours(1));
+        let last = [step(None, 0, 1), step(Some(3), 25, 2), step(Some(2), 25, 2)];
+        assert!(steps.ends_with(&last));
+    }
+
+    #[test]
+    fn the_hour_spans_a_change_of_leader_and_has_a_gap_for_a_lost_one() {
+        let restarted = vec![step(Some(1), 50, 7), step(Some(0), 0, 8)];
+        let former = [None, Some(2), Some(3), None].map(|writes| step(writes, 30, 5)).to_vec();
+        let hour = last_hour(&[restarted, former]);
+        assert_eq!(hour["writes"], json!([null, 2, 4, 0]));
+        assert_eq!(hour["mean_write_us"], json!([null, 15, 20, null]));
+        assert_eq!(hour["database_bytes"], json!([5, 5, 7, 8]));
+    }
+}

@@ -1,0 +1,206 @@
+//! The cluster's health, its backups and its last hour, as a node that does not lead shows them.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::console::PATIENCE;
+use crate::console::browser::{Browser, story};
+use crate::support::eventually;
+use crate::support::server::{Options, Server};
+
+const ATTENTION: &str = "The cluster needs attention";
+
+/// Starts a leader with two targets and CDC. Each of the three works while its folder exists.
+fn leader_with_duties(retries: Option<u32>) -> Server {
+    let mut server = Options::default().build();
+    let path = |name: &str| server.scratch().join(name).to_string_lossy().into_owned();
+    for folder in ["usb", "nas", "events"] {
+        fs::create_dir(path(folder)).expect("it can be made");
+    }
+    let target = |label: &str| {
+        let sub = json!({"dir": path(label), "name": "app.db"});
+        json!({"label": label, "type": "file", "sub": sub, "interval": "1s", "timestamp": true})
+    };
+    let mut targets = [target("usb"), target("nas")];
+    targets[0]["log"] = json!("100ms");
+    let command = format!("cat > {}/last", path("events"));
+    let mut cdc = json!({"endpoint": "exec", "command": command});
+    if let Some(retries) = retries {
+        cdc["transmit_max_retries"] = json!(retries);
+    }
+    let (backups_file, cdc_file) = (path("backups.json"), path("cdc.json"));
+    fs::write(&backups_file, json!(targets).to_string()).expect("it can be written");
+    fs::write(&cdc_file, cdc.to_string()).expect("it can be written");
+    server.change_flags(&[
+        "-node-id=leader",
+        "-auto-backup",
+        &backups_file,
+        "-cdc-config",
+        &cdc_file,
+    ]);
+    server.start();
+    server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"]);
+    server
+}
+
+/// Starts a member that has neither backups nor CDC.
+fn replica(leader: &Server) -> Server {
+    let join = leader.raft().to_string();
+    Options::default().flags(&["-join", &join, "-raft-non-voter", "-node-id=replica"]).start()
+}
+
+/// Renames a folder, and writes so that the leader needs it.
+fn move_folder(leader: &Server, from: &str, to: &str) {
+    fs::rename(leader.scratch().join(from), leader.scratch().join(to)).expect("it can be moved");
+    leader.execute(&["INSERT INTO t VALUES (2)"]);
+}
+
+fn await_overview(server: &Server, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    eventually(what, PATIENCE, || Some(server.get("/overview").json()).filter(&holds))
+}
+
+#[test]
+fn a_replica_reports_the_leaders_duties_and_never_guesses() {
+    let mut leader = leader_with_duties(Some(0));
+    let replica = replica(&leader);
+    let of_leader = |what: &str, holds: &dyn Fn(&Value) -> bool| {
+        await_overview(&replica, what, |all| holds(&all["members"]["leader"]))
+    };
+    let all = of_leader("a copy is listed", &|it| it["backups"][1]["copies"][0].is_object());
+    let (target, own) = (&all["members"]["leader"]["backups"][1], &all["members"]["replica"]);
+    let copy = &target["copies"][0];
+    let file = leader.scratch().join("nas").join(copy["name"].as_str().unwrap());
+    assert_eq!(copy["stored_bytes"], file.metadata().unwrap().len());
+    assert_eq!((&own["leads"], &own["backups"]), (&json!(false), &Value::Null));
+
+    move_folder(&leader, "nas", "nas-away");
+    of_leader("one target fails", &|it| {
+        it["backups"][1]["last_error"].is_string() && it["backups"][0]["last_error"].is_null()
+    });
+    move_folder(&leader, "events", "events-away");
+    of_leader("events are dropped", &|it| it["cdc"]["dropping"].is_string());
+    move_folder(&leader, "events-away", "events");
+    of_leader("events arrive", &|it| it["cdc"].is_object() && it["cdc"]["dropping"].is_null());
+
+    leader.kill9();
+    let members = &replica.get("/overview").json()["members"];
+    assert!(members["leader"]["unknown"].is_string() && members["leader"]["backups"].is_null());
+    assert!(members["replica"]["not_ready"].is_string(), "{members}");
+}
+
+#[test]
+fn the_last_hour_has_the_writes_from_before_the_first_look() {
+    let leader = Server::fresh();
+    leader.execute(&["CREATE TABLE t AS SELECT zeroblob(100000) AS a"]);
+    assert_eq!(leader.post("/db/execute?queue&wait", &json!(["UPDATE t SET a = a"])).status(), 200);
+    let insert = json!({"stmt": {"sql": "INSERT INTO t VALUES (1)"}});
+    assert_eq!(leader.post("/v1/execute", &insert).status(), 200);
+    let bytes = leader.get("/status?key=store.sqlite3.size").json();
+    let figures = |all: &Value, name: &str| -> Vec<u64> {
+        all["last_hour"][name].as_array().unwrap().iter().filter_map(Value::as_u64).collect()
+    };
+    let all = await_overview(&replica(&leader), "the three writes are in the hour", |all| {
+        figures(all, "writes").iter().sum::<u64>() == 3
+            && figures(all, "database_bytes").last() == bytes.as_u64().as_ref()
+    });
+    assert!(figures(&all, "mean_write_us").iter().any(|micros| *micros > 0), "{all}");
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn the_page_of_a_replica_names_each_trouble() {
+    story(|| {
+        let mut leader = leader_with_duties(None);
+        let Some(browser) = Browser::open(&format!("http://{}/", leader.http())) else { return };
+        browser.sees("The cluster is up");
+        let replica = replica(&leader);
+        browser.visit(&format!("http://{}/console/#backup", replica.http()));
+        browser.sees("Target nas");
+        browser.sees("_app.db");
+        browser.view("Status");
+        browser.sees("The cluster survives no failure");
+        browser.sees("0 entries");
+        browser.sees("peak");
+        for folder in ["usb", "nas", "events"] {
+            move_folder(&leader, folder, &format!("{folder}-away"));
+        }
+        for text in [ATTENTION, "Backups (nas): ", "Archive (usb): ", "CDC: events wait"] {
+            browser.sees(text);
+        }
+        leader.kill9();
+        browser.sees("their state is unknown");
+        only_a_known_good_state_is_green(&browser);
+        an_address_breaks_before_its_port(&browser);
+    });
+}
+
+/// Changes one value of a healthy cluster of three at a time.
+fn only_a_known_good_state_is_green(browser: &Browser) {
+    const NOW: &str = "2026-01-01T12:00:00Z";
+    const EARLIER: &str = "2026-01-01T11:00:00Z";
+    let target = json!({
+        "kept": 1, "next_due": NOW, "last_upload_time": NOW, "last_upload_duration": "1.5s",
+        "verifies": true, "last_verified": true, "last_error": null, "alarm": null,
+        "warning": null, "running_since": null,
+        "log": {"alarm": null, "timeline": "t", "last_entry": 1, "lag_entries": 0, "gaps": []},
+    });
+    let report = |id: &str| {
+        let cdc = json!({"queue_bytes": 0, "error": null, "dropping": null});
+        json!({"id": id, "leads": id == "a", "time": NOW, "not_ready": null,
+            "has_backups": true, "backups": [target], "cdc": cdc})
+    };
+    let node = |id| json!({"id": id, "voter": true, "reachable": true, "behind": 0});
+    let healthy = json!({
+        "leader": "a",
+        "members": {"a": report("a"), "b": report("b"), "c": report("c")},
+        "nodes": (["a", "b", "c"].map(node)),
+    });
+    let script = "const { judge } = await import('/console/health.js');
+        const all = JSON.parse(arguments[0]);
+        const { tone, title, texts } = judge(all, all.nodes);
+        return [tone, title, ...texts].join(' | ')";
+    let old = json!({"unknown": "it answers with status 409"});
+    for (pointer, value, tone, words) in [
+        ("/members/b/backups/0/last_error", json!("as a former leader"), "good", "a leads"),
+        ("/leader", Value::Null, "bad", "no leader"),
+        ("/nodes/2/reachable", json!(false), "warn", "survives no failure"),
+        ("/nodes/2/voter", json!(false), "warn", "survives no failure"),
+        ("/nodes/2/behind", json!(20_000), "warn", "c is far behind"),
+        ("/members/c/not_ready", json!("no room"), "warn", "c: no room"),
+        ("/members/c", old.clone(), "warn", "needs an upgrade"),
+        ("/members/a", old, "warn", "state is unknown"),
+        ("/members/a/leads", json!(false), "warn", "state is unknown"),
+        ("/members/a/has_backups", json!(false), "bad", "the leader lacks -auto-backup"),
+        ("/members/b/cdc", Value::Null, "warn", "some voters lack -cdc-config"),
+        ("/members/a/cdc/error", json!("refused"), "bad", "events wait: refused"),
+        ("/members/a/cdc/dropping", json!("refused"), "bad", "events are dropped"),
+        ("/members/a/backups/0/last_error", json!("full"), "bad", "failed: full"),
+        ("/members/a/backups/0/alarm", json!("removed"), "bad", "Backups: removed"),
+        ("/members/a/backups/0/log/alarm", json!("slow"), "bad", "Archive: slow"),
+        ("/members/a/backups/0/kept", json!(0), "warn", "none yet"),
+        ("/members/a/backups/0/last_verified", json!(false), "warn", "verification"),
+        ("/members/a/backups/0/running_since", json!(EARLIER), "warn", "may hang"),
+        ("/members/a/backups/0/next_due", json!(EARLIER), "warn", "may hang"),
+        ("/members/a/backups/0/next_due", Value::Null, "warn", "not read the target"),
+    ] {
+        let mut changed = healthy.clone();
+        *changed.pointer_mut(pointer).expect("the healthy cluster has it") = value;
+        let said = browser.script(script, &[&changed.to_string()]);
+        let is_right = said.as_str().is_some_and(|it| it.starts_with(tone) && it.contains(words));
+        assert!(is_right, "{pointer}: {said}");
+    }
+}
+
+fn an_address_breaks_before_its_port(browser: &Browser) {
+    let script = "const { breakable } = await import('/console/dom.js');
+        const address = breakable('node.localhost:4002');
+        document.querySelector('dd').replaceChildren(address);
+        const lines = (node) => {
+            const range = new Range();
+            range.selectNode(node);
+            return range.getClientRects().length;
+        };
+        return [address.getClientRects().length > 1, address.lastChild.data, lines(address.lastChild)]";
+    assert_eq!(browser.script(script, &[]), json!([true, ":4002", 1]), "the port is on one line");
+}

@@ -1,0 +1,145 @@
+//! Browses tables, and saves rows as CSV files.
+
+use serde_json::{Value, json};
+
+use crate::console::browser::{Browser, ENTER, story};
+use crate::support::server::{Options, Server};
+
+const NUMBERS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
+
+/// Opens the rows of one table in a new page.
+fn browse(browser: &Browser, server: &Server, name: &str) {
+    browser.visit("about:blank");
+    browser.visit(&format!("http://{}/console/#schema", server.http()));
+    browser.press(name);
+    browser.press("Browse rows");
+    browser.sees("Rows 1 to");
+}
+
+/// Waits for a page, and returns its first column.
+fn firsts(browser: &Browser) -> Vec<Value> {
+    let read = "const rows = document.querySelector('.values')?.tBodies[0].rows;
+        return rows && [...rows].map((row) => row.cells[0].textContent)";
+    browser.until("a page is there", || browser.script(read, &[]).as_array().cloned())
+}
+
+fn filter(browser: &Browser, column: &str, test: &str, value: &str) -> Vec<Value> {
+    let choose = "const form = document.querySelector('form');
+        for (const at of [0, 1, 2]) form[at].value = arguments[at];
+        form.onchange()";
+    browser.script(choose, &[column, test, value]);
+    browser.press("Filter");
+    firsts(browser)
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn sorted_pages_have_each_row_once() {
+    story(|| {
+        let server = Server::fresh();
+        let rows = format!("{NUMBERS} SELECT i AS id, i % 2 AS odd FROM n LIMIT 250");
+        server.execute(&[
+            &format!("CREATE TABLE \"x'00'\" AS SELECT *, 0 AS rowid FROM ({rows})"),
+            "CREATE TABLE keyed (id, odd, PRIMARY KEY (odd, id)) WITHOUT ROWID",
+            &format!("INSERT INTO keyed {rows}"),
+            "CREATE VIEW \"a \"\"view\"\"?\" AS SELECT * FROM keyed ORDER BY random()",
+            "CREATE VIRTUAL TABLE words USING fts5(id, odd)",
+            "INSERT INTO words SELECT * FROM keyed",
+        ]);
+        let Some(browser) = Browser::open("about:blank") else { return };
+        let mut wanted: Vec<u32> = (1..=250).collect();
+        wanted.sort_by_key(|id| std::cmp::Reverse((id % 2, *id)));
+        let wanted: Vec<String> = wanted.iter().map(u32::to_string).collect();
+        for name in ["x'00'", "keyed", "a \"view\"?", "words"] {
+            browse(&browser, &server, name);
+            for arrow in ["ascending", "descending"] {
+                browser.press("odd");
+                browser.keys(&format!("[aria-sort={arrow}] button"), "odd", "");
+            }
+            let mut found = firsts(&browser);
+            for range in ["Rows 101 to 200", "Rows 201 to 250, the last"] {
+                browser.press("Next");
+                browser.sees(range);
+                found.extend(firsts(&browser));
+            }
+            assert_eq!(json!(found), json!(wanted), "{name}");
+            browser.press("Previous");
+            browser.sees("Rows 101 to 200");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn a_filter_finds_each_kind_of_value_and_is_never_sql() {
+    story(|| {
+        let server = Server::fresh();
+        server.execute(&[
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, \"a\"\"?\", code TEXT NOT NULL DEFAULT 'none',
+                twice AS (id * 2))",
+            "INSERT INTO t VALUES (1, 9223372036854775807, '7'), (2, 9223372036854775806, '007'),
+                (3, x'00ff', 'x''00ff'''), (4, NULL, '100%'), (5, ''' OR 1 --', 'Fiona')",
+        ]);
+        let Some(browser) = Browser::open("about:blank") else { return };
+        browse(&browser, &server, "t");
+        for text in ["primary key", "not null", "default 'none'", "generated"] {
+            browser.sees(text);
+        }
+        let odd = "a\"?";
+        for (column, test, value, ids) in [
+            (odd, "=", "9223372036854775807", &["1"][..]),
+            (odd, "<", "9223372036854775807", &["2"]),
+            (odd, "=", "x'00FF'", &["3"]),
+            (odd, "=", "' OR 1 --", &["5"]),
+            (odd, "!=", "x'00ff'", &["1", "2", "4", "5"]),
+            (odd, "is NULL", "", &["4"]),
+            ("code", "=", "007", &["2"]),
+            ("code", "=", "x'00ff'", &["3"]),
+            ("code", "=", "", &[]),
+            ("Any column", "contains", "%", &["4"]),
+            ("Any column", "contains", "FIO", &["5"]),
+            ("twice", ">=", "8", &["4", "5"]),
+        ] {
+            assert_eq!(json!(filter(&browser, column, test, value)), json!(ids), "{test} {value}");
+        }
+        browser.press("Download CSV");
+        let csv = "id,\"a\"\"?\",code,twice\n4,,100%,8\n5,' OR 1 --,Fiona,10\n";
+        assert_eq!(browser.take_download("t.csv"), csv);
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
+fn a_file_is_whole_or_missing_and_repeats_no_write() {
+    story(|| {
+        let leader = Server::fresh();
+        leader.execute(&["CREATE TABLE t (a)"]);
+        let join = leader.raft().to_string();
+        let replica =
+            Options::default().flags(&["-join", &join, "-raft-non-voter", "-node-id=r"]).start();
+        let url = format!("http://{}/console/#query", replica.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        let values = "~(1 << 63) AS a, x'00ff' AS b, NULL AS c, '' AS d, 'x,\"y' AS e";
+        browser.run(&format!("INSERT INTO t VALUES (1) RETURNING {values}"));
+        browser.press("Download CSV");
+        let of_node = leader.post("/db/query?format=csv", &json!([format!("SELECT {values}")]));
+        assert_eq!(browser.take_download("result.csv"), of_node.text());
+
+        browser.run(&format!("INSERT INTO t {NUMBERS} SELECT i FROM n LIMIT 20000 RETURNING a"));
+        browser.sees("The page cannot show or save them");
+        assert_eq!(browser.script("return /Download/.test(document.body.innerText)", &[]), false);
+        browser.run("SELECT a FROM t");
+        browser.press("Download CSV");
+        assert_eq!(browser.take_download("result.csv").lines().count(), 1 + 20_001);
+        assert_eq!(leader.value("SELECT count(*) FROM t"), 20_001);
+
+        browser.run(&format!("{NUMBERS} SELECT iif(i < 90000, i, json('no' || i)) FROM n"));
+        browser.press("Download CSV");
+        browser.sees("No file was saved");
+        browser.run(&format!("{NUMBERS} SELECT i FROM n"));
+        browser.press("Download CSV");
+        browser.keys("button", "Stop", ENTER);
+        browser.sees("You stopped the request");
+        assert_eq!(std::fs::read_dir(browser.downloads()).unwrap().count(), 0);
+    });
+}
