@@ -337,6 +337,8 @@ impl TargetBoard {
     pub(super) fn overview(&self) -> Value {
         let mut all = self.status();
         self.with(|state| {
+            // In the status, an alarm of the archive hides it.
+            all["doubt"] = json!(state.doubt.as_ref().map(Doubt::to_string));
             all["verifies"] = json!(state.verifies);
             all["copies"] = json!(state.listed);
         });

@@ -83,6 +83,17 @@ fn a_replica_reports_the_leaders_duties_and_never_guesses() {
     move_folder(&leader, "events-away", "events");
     of_leader("events arrive", &|it| it["cdc"].is_object() && it["cdc"]["dropping"].is_null());
 
+    let join = leader.raft().to_string();
+    let mut gone =
+        Options::default().flags(&["-join", &join, "-raft-non-voter", "-node-id=gone"]).start();
+    of_leader("a member has all entries", &|it| it["lacking"]["gone"] == 0);
+    gone.kill9();
+    move_folder(&leader, "usb", "usb-away");
+    of_leader("it lacks one", &|it| it["lacking"]["gone"].as_u64() > Some(0));
+    of_leader("the archive's alarm does not hide the doubt", &|it| {
+        it["backups"][0]["log"]["alarm"].is_string() && it["backups"][0]["doubt"].is_string()
+    });
+
     leader.kill9();
     let members = &replica.get("/overview").json()["members"];
     assert!(members["leader"]["unknown"].is_string() && members["leader"]["backups"].is_null());
@@ -141,7 +152,7 @@ fn only_a_known_good_state_is_green(browser: &Browser) {
     const EARLIER: &str = "2026-01-01T11:00:00Z";
     let target = json!({
         "kept": 1, "next_due": NOW, "last_upload_time": NOW, "last_upload_duration": "1.5s",
-        "verifies": true, "last_verified": true, "last_error": null, "alarm": null,
+        "verifies": true, "last_verified": true, "last_error": null, "doubt": null,
         "warning": null, "running_since": null,
         "log": {"alarm": null, "timeline": "t", "last_entry": 1, "lag_entries": 0, "gaps": []},
     });
@@ -176,7 +187,7 @@ fn only_a_known_good_state_is_green(browser: &Browser) {
         ("/members/a/cdc/error", json!("refused"), "bad", "events wait: refused"),
         ("/members/a/cdc/dropping", json!("refused"), "bad", "events are dropped"),
         ("/members/a/backups/0/last_error", json!("full"), "bad", "failed: full"),
-        ("/members/a/backups/0/alarm", json!("removed"), "bad", "Backups: removed"),
+        ("/members/a/backups/0/doubt", json!("removed"), "bad", "Backups: removed"),
         ("/members/a/backups/0/log/alarm", json!("slow"), "bad", "Archive: slow"),
         ("/members/a/backups/0/kept", json!(0), "warn", "none yet"),
         ("/members/a/backups/0/last_verified", json!(false), "warn", "verification"),

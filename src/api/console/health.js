@@ -69,14 +69,14 @@ function majority(members) {
     return { name, tone: "good", state: `survives ${count(up - needed, "failure")}`, detail };
   if (up < needed)
     return { name, tone: "bad", state: "lost", detail, trouble: "Too few voters answer" };
-  const remedy = up < voters.length ? "Bring the others back" : "Three voters survive one";
+  const remedy = up < voters.length ? "Bring the missing voters back" : "Use at least three voters";
   const trouble = `The cluster survives no failure: writes stop if a voter fails. ${remedy}`;
   return { name, tone: "warn", state: "survives no failure", detail, trouble };
 }
 
 /** @type {(target: any, now: string) => Omit<Check, "name">} */
 export function backupState(target, now) {
-  const { last_error, alarm, warning, running_since, next_due, kept } = target;
+  const { last_error, doubt, warning, running_since, next_due, kept } = target;
   /** @param {string} time */
   const since = (time) => (Date.parse(now) - Date.parse(time)) / 1000;
   const detail = [
@@ -93,7 +93,7 @@ export function backupState(target, now) {
   /** @type {[unknown, Tone, string, string][]} */
   const faults = [
     [last_error, "bad", "failing", `the last one failed: ${last_error}`],
-    [alarm && alarm !== target.log?.alarm, "bad", "in doubt", alarm],
+    [doubt, "bad", "in doubt", doubt],
     [isLate, "warn", "late", "the next one is late, so the target may hang"],
     [!running_since && !next_due, "warn", "unknown", "the leader has not read the target yet"],
     [kept === 0, "warn", "none yet", "there is none yet"],

@@ -127,8 +127,10 @@ function grid(result) {
   turn(0);
   const pager = row(
     place,
-    button("Previous", () => turn(-step)),
-    button("Next", () => turn(step)),
+    row(
+      button("Previous", () => turn(-step)),
+      button("Next", () => turn(step)),
+    ),
   );
   return [frame, values.length > step && pager];
 }

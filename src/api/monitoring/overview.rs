@@ -69,6 +69,10 @@ impl Api {
             backups.check_newest();
         }
         let cdc = os::lock(&self.sections).iter().find(|it| it.0 == "cdc").map(|it| it.1());
+        let (commit, _) = self.node.progress();
+        let lacking = self.node.peers().into_iter().filter_map(|peer| {
+            Some((peer.id, commit.saturating_sub(peer.matched.filter(|index| *index > 0)?)))
+        });
         json!({
             "id": self.node.cluster().id,
             "leads": leads,
@@ -77,6 +81,7 @@ impl Api {
             "has_backups": backups.is_some(),
             // What another node knows of the targets dates from the time when it led.
             "backups": backups.filter(|_| leads).map(Board::overview),
+            "lacking": lacking.collect::<Value>(),
             "cdc": cdc,
             "activity": self.activity.steps(),
         })

@@ -27,7 +27,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 53] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 54] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),

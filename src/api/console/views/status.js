@@ -20,7 +20,7 @@ import {
   waiting,
 } from "../dom.js";
 import { bytes, clock, duration, moment, number } from "../format.js";
-import { judge, memberState } from "../health.js";
+import { judge, memberState, ofLeader } from "../health.js";
 import { recall, remember } from "../stored.js";
 
 /** @import { Check, Member as Listed } from "../health.js" */
@@ -163,12 +163,13 @@ export function statusView() {
     fill(cards, ...figures(JSON.parse(text)));
     fill(raw, text);
     fill(updated, `As of ${clock(Date.now())}`);
-    members.draw(
-      nodes.map((/** @type {Listed} */ it) => ({
-        ...it,
-        ...memberState(it, overview.members[it.id]),
-      })),
-    );
+    /** @param {Listed} it Only the leader knows what an unreachable member lacks. */
+    const described = (it) => ({
+      behind: ofLeader(overview)?.lacking[it.id],
+      ...it,
+      ...memberState(it, overview.members[it.id]),
+    });
+    members.draw(nodes.map(described));
     details.hidden = false;
     details.classList.remove("stale");
     return notice(verdict.tone, verdict.title, ...verdict.texts);
