@@ -14,6 +14,9 @@ const PORTS: Range<u16> = 10_000..20_000;
 /// A process reserves this many ports at a time.
 const BLOCK: u16 = 100;
 
+/// Browsers refuse to connect to this port (Fetch Standard, "bad port").
+const BAD_PORT: u16 = 10080;
+
 /// The unused ports of the current block, and the reservations of all blocks of this process.
 static RESERVED: Mutex<(Range<u16>, Vec<UnixDatagram>)> = Mutex::new((0..0, Vec::new()));
 
@@ -21,7 +24,7 @@ static RESERVED: Mutex<(Range<u16>, Vec<UnixDatagram>)> = Mutex::new((0..0, Vec:
 pub(crate) fn free_port() -> u16 {
     let (unused, reservations) = &mut *quorlite::os::lock(&RESERVED);
     loop {
-        if let Some(port) = unused.find(|port| is_free(*port)) {
+        if let Some(port) = unused.find(|port| *port != BAD_PORT && is_free(*port)) {
             return port;
         }
         let found = PORTS.step_by(BLOCK.into()).find_map(|first| Some((first, reserve(first)?)));
