@@ -54,6 +54,9 @@ impl Api {
         body: Carried<'_>,
         task: Task,
     ) -> Option<Reply> {
+        if self.node.superseded().is_some() {
+            return Some(self.not_leader(request, params));
+        }
         if self.node.is_leader() {
             return None;
         }
@@ -131,6 +134,9 @@ impl Api {
             let mut refusal = reply::text(NOT_LEADER_STATUS, "not leader");
             refusal.headers.push((NOT_LEADER, "1".into()));
             return refusal;
+        }
+        if let Some(why) = self.node.superseded() {
+            return reply::text(503, &why);
         }
         if params.has(Flag::Redirect)
             && let Lookup::There(leader) = self.remote.find()

@@ -6,7 +6,7 @@ use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
 
 use super::archive::{changes, past, revert};
-use super::cluster::{members, scrub};
+use super::cluster::{members, scrub, takeover};
 use super::copies::{backup, delta, digest, inspect, load, undo};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
@@ -177,6 +177,10 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/inspect"), Permission::Load, inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), Permission::Snapshot, members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), Permission::Remove, members::remove, None, None),
+    route(Get, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
+    route(Post, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
+    route(Get, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
+    route(Post, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
     route(Get, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Head, Prefix("/readyz"), Permission::Ready, leading::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), Permission::Status, status::status, Some(Stat::StatusRequests), Some(JSON)),

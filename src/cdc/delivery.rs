@@ -70,7 +70,7 @@ struct Shared {
 struct Delivery {
     shared: Arc<Shared>,
     ask: Ask,
-    /// The JSON before the groups of a batch.
+    /// The first fields of a batch.
     head: String,
     /// Failures of the current batch.
     failures: u32,
@@ -88,7 +88,7 @@ impl Thread {
         let service =
             config.service_id.as_ref().map(|id| format!(r#""service_id":{},"#, json!(id)));
         let id = json!(node.cluster().id);
-        let head = format!(r#"{{{}"node_id":{id},"payload":["#, service.unwrap_or_default());
+        let head = format!(r#"{{{}"node_id":{id},"#, service.unwrap_or_default());
         let (stop, trouble) = (Stop::default(), Mutex::default());
         let shared = Arc::new(Shared {
             config,
@@ -237,7 +237,12 @@ impl Delivery {
     fn send(&mut self, batch: &Batch) -> bool {
         let Shared { config, stop, .. } = &*self.shared;
         let notice = self.notice.as_ref().map(|notice| format!("{notice},")).unwrap_or_default();
-        let line = format!("{}{notice}{}]}}\n", self.head, batch.groups.join(","));
+        // Indexes may repeat after a takeover, so the endpoint must be able to tell.
+        let history = self.shared.node.history_since_takeover();
+        let history = history.map(|name| format!(r#""history":{},"#, json!(name)));
+        let (head, history, groups) =
+            (&self.head, history.unwrap_or_default(), batch.groups.join(","));
+        let line = format!("{head}{history}\"payload\":[{notice}{groups}]}}\n");
         let count = batch.groups.len() as u64;
         stats::add(Stat::CdcRetries, u64::from(self.failures > 0));
         *lock(&self.shared.sending_since) = Some(os::now());

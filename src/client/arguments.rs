@@ -84,6 +84,10 @@ pub(super) enum Command {
     Scrub(node::Scrub),
     /// Replace the node's database with the leader's
     Repair(node::Repair),
+    /// Make a surviving node a cluster of its own
+    Takeover(node::Takeover),
+    /// Bring a node back after another one has taken over
+    Rejoin(node::Rejoin),
     /// Hash a password for the server's file of users
     HashPassword(HashPassword),
     /// Prove that the scheduled backups at their targets can be restored

@@ -201,6 +201,8 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
         | Command::Snapshot(_)
         | Command::Scrub(_)
         | Command::Repair(_)
+        | Command::Takeover(_)
+        | Command::Rejoin(_)
         | Command::Bench(_)
         | Command::Shell => Ok(None),
     }
@@ -234,6 +236,8 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Snapshot(asked) => asked.run(session),
         Command::Scrub(asked) => asked.run(session),
         Command::Repair(asked) => asked.run(session),
+        Command::Takeover(asked) => asked.run(session),
+        Command::Rejoin(asked) => asked.run(session),
         Command::Bench(asked) => asked.run(session),
         Command::Shell => shell::run(session),
         // Printed already, without a session.

@@ -29,6 +29,7 @@ pub static PAGES: &[Page] = &[
     page!("install", "Services, packages for boards, containers"),
     page!("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
+    page!("two-boxes", "Two machines: what they survive, takeover and rejoin"),
     page!("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),
     page!("transactions", "Applications: connect, transactions, what to retry"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),

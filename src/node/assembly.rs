@@ -22,6 +22,8 @@ use super::messages::{Task, Wires};
 use super::peer_requests::{Copies, Gate};
 use super::scrub::{self, ScrubHandle};
 use super::settings::{ClusterSettings, Settings};
+use super::takeover::desk::Desk;
+use super::takeover::files;
 use super::writer::Writer;
 use crate::db::work::Interrupter;
 use crate::storage::Reader;
@@ -69,6 +71,9 @@ pub(super) fn assemble<T>(
     let wires = Wires { events, orders, tasks, board: Arc::default(), sessions: Arc::default() };
     let board = || Arc::clone(&wires.board);
     wires.board.set_restoring(settings.restores);
+    if let Some(successor) = files::successor(&settings.directory).map_err(sentence)? {
+        wires.board.supersede(successor);
+    }
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
@@ -95,6 +100,7 @@ pub(super) fn assemble<T>(
     let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
 
     let doorstep = Doorstep::new(settings.own_member(&identity), identity.clone());
+    let desk = Desk::new(settings.clone(), settings.own_member(&identity));
     let Wires { events, orders, tasks, board, sessions } = wires;
     let identity = Identity { id: identity.id, directory: settings.directory.clone() };
     let scrub = ScrubHandle { tasks, state: Arc::default() };
@@ -112,6 +118,7 @@ pub(super) fn assemble<T>(
         outbox,
         scrub,
         identity,
+        desk,
         writer_pragmas,
         own: Arc::clone(&own),
         tick: settings.tick(),

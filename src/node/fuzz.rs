@@ -30,7 +30,7 @@ fn member(id: &str, is_voter: bool) -> Member {
 fn known() -> Membership {
     let members = [("1", true), ("2", true), ("3", false)];
     let members = members.map(|(id, is_voter)| (id.to_owned(), member(id, is_voter)));
-    Membership { cluster: "c".to_owned(), members: members.into(), since: 0 }
+    Membership { cluster: "c".to_owned(), members: members.into(), ..Membership::default() }
 }
 
 pub(crate) fn members(data: &[u8]) {

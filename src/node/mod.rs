@@ -38,6 +38,7 @@
 //! | `sessions/` | transactions and other state that span requests |
 //! | `cluster/` | the membership, the rules for changing it, identity and `peers.json` |
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
+//! | `takeover/` | a survivor goes on alone; the others stop and rejoin |
 //! | `scrub/` | finding and repairing corruption |
 //! | `directory/`, `assembly`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue/` | exporting a stopped node's data as one SQLite file |
@@ -98,6 +99,7 @@ mod sessions;
 mod settings;
 mod start;
 mod status;
+mod takeover;
 mod unarchived;
 mod writer;
 
@@ -137,3 +139,4 @@ pub use start::Node;
 pub use status::{
     BackupsStatus, Cluster, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults, Status,
 };
+pub(crate) use takeover::{Progress, Step};

@@ -71,6 +71,11 @@ impl Inbox for Gate {
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
         self.board.consensus.with_raft(|view| {
             let knows = view.membership.members.values().any(|one| one.node_id() == *sender);
+            // Such a node is not told of a removal: it finds its successor, and waits for a rejoin.
+            let mut former = view.membership.takeover.iter().flat_map(|it| &it.former);
+            if former.any(|one| one.node_id() == *sender) {
+                return Known::Stranger;
+            }
             // A sender with a newer membership may belong to it. Body transfers carry no index.
             let is_behind = (1..view.membership_index).contains(&membership_index);
             let is_committed = view.membership_index <= view.commit;

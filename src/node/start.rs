@@ -14,6 +14,8 @@ use super::joining::neighbours::Neighbours;
 use super::joining::{loner, survivors, twins};
 use super::messages::{Event, Task};
 use super::settings::{Capture, ClusterSettings, Settings};
+use super::takeover::desk::Outcome;
+use super::takeover::{order, successor};
 use super::writer::Writer;
 use super::{maintenance, scrub};
 use crate::db::work::Interrupter;
@@ -77,6 +79,11 @@ impl Node {
         loner::make_way(settings)
     }
 
+    /// Carries out a takeover or a rejoin that an earlier run has accepted.
+    pub(crate) fn carry_out(settings: &Settings) -> Result<Option<Outcome>, StartError> {
+        order::carry_out(settings)
+    }
+
     /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`].
     pub fn start_capturing(
         settings: &Settings,
@@ -91,8 +98,11 @@ impl Node {
         let is_alone = directory.membership().is_some_and(|(_, members)| {
             members.configuration().is_only_voter(&directory.identity.node_id())
         });
-        let mut node = run(directory, settings)?;
         if is_alone {
+            successor::look_at_start(&directory, settings);
+        }
+        let mut node = run(directory, settings)?;
+        if is_alone && node.handle.superseded().is_none() {
             await_lead(&node.handle);
         }
         node.maintenance = maintenance::start(&node.handle, settings).map_err(sentence)?;
@@ -114,11 +124,6 @@ impl Node {
         let joining = self.neighbours.start_joining(settings.cluster.clone());
         self.joining = Some(joining.map_err(sentence)?);
         Ok(())
-    }
-
-    /// Sets what this node calls when it has to be started again to join another cluster.
-    pub(crate) fn restart_by(&self, restart: impl Fn() + Send + Sync + 'static) {
-        self.neighbours.restart_by(Box::new(restart));
     }
 
     /// Returns a handle to the node.

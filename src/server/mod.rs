@@ -9,6 +9,7 @@ mod files;
 mod lan;
 mod nodes;
 mod parts;
+mod restart;
 mod restore;
 mod services;
 mod settings;
@@ -18,9 +19,7 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ use crate::config::extras::Extras;
 use crate::db;
 use crate::extensions;
 use crate::http;
-use crate::node::{Node, SessionLimits};
+use crate::node::{Node, SessionLimits, StartError};
 use crate::os;
 use crate::tls::Doorkeeper;
 use crate::transport;
@@ -56,20 +55,9 @@ const GRACE: Duration = Duration::from_secs(10);
 #[error("{0}")]
 pub struct ServerError(String);
 
-/// Why a node has stopped.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    Signal,
-    /// It joins another cluster at its next start.
-    Restart,
-}
-
-/// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start, or has to start again.
+/// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    match serve(config, &read_extras(std::iter::empty())?)? {
-        End::Signal => Ok(()),
-        End::Restart => Err(sentence("start this node again, so that it joins its cluster")),
-    }
+    serve(config, &extras(std::iter::empty())?, false).map(drop)
 }
 
 /// Like [`run`], and obeys the flags for which `Config` has no field. It is for `quorlited` alone.
@@ -78,39 +66,35 @@ pub fn run_with_flags(
     config: &Config,
     arguments: impl Iterator<Item = OsString>,
 ) -> Result<(), ServerError> {
-    if serve(config, &read_extras(arguments)?)? == End::Signal {
-        return Ok(());
+    match serve(config, &extras(arguments)?, true)? {
+        End::Stop => Ok(()),
+        End::Restart => Err(restart::again()),
     }
-    // A new image keeps the process id for a supervisor, and no thread or file of the old node.
-    let error = match std::env::current_exe() {
-        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
-        Err(error) => error,
-    };
-    Err(ServerError(format!("cannot restart to join the cluster: {error}; start this node again")))
 }
 
-fn read_extras(arguments: impl Iterator<Item = OsString>) -> Result<Extras, ServerError> {
+/// What follows the node's stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Stop,
+    /// A start has work to do: a takeover, a rejoin, or joining another cluster.
+    Restart,
+}
+
+fn extras(arguments: impl Iterator<Item = OsString>) -> Result<Extras, ServerError> {
     let extras = Extras::from_arguments(arguments).map_err(|failure| ServerError(failure.text))?;
     db::connection::set_recursive_triggers(extras.recursive_triggers);
     db::redact::set_keeps_parameters(extras.keeps_parameters);
     Ok(extras)
 }
 
-fn catch_signals() -> Result<Signals, ServerError> {
-    // If SIGHUP is already ignored, as under nohup, keep ignoring it.
-    let hangup = Some(SIGHUP).filter(|&signal| !os::is_ignored(signal));
-    Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(sentence)
-}
-
-fn serve(config: &Config, extras: &Extras) -> Result<End, ServerError> {
+fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, ServerError> {
     let mut signals = catch_signals()?;
-    os::outlive_file_limits().map_err(sentence)?;
     for notice in &config.notices {
         log::warn!("{notice}");
     }
     adopt::check_start(config).map_err(sentence)?;
     keep_private(&config.folder);
-    let Some(config) = &lan::settle(config, &mut signals)? else { return Ok(End::Signal) };
+    let Some(config) = &lan::settle(config, &mut signals)? else { return Ok(End::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     // SQLite takes its allocator only before its first use.
@@ -119,25 +103,22 @@ fn serve(config: &Config, extras: &Extras) -> Result<End, ServerError> {
     let limits = settings::clients(config, extras, os::raise_files_max());
     let connections_max = limits.connections_max;
     let (listener, nodes_listener) = bind_both(config, limits, &parts)?;
-    extensions::load(&config.extensions, &config.folder)
-        .map_err(|why| ServerError(format!("failed to load extensions: {why}")))?;
-    restore::check_command(config)?;
-    if config.auto_restore.is_some() && restore::joins(config) {
-        Node::make_way(&settings::node(config, &parts, false)).map_err(sentence)?;
-    }
+    let ordered = prepare_directory(config, &parts)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
     if stop.is_set() {
         log::info!("received a signal before the node started, shutting down");
-        return Ok(End::Signal);
+        return Ok(End::Stop);
     }
     let settings = settings::node(config, &parts, restore.is_some());
     let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
     let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
-    let waiting = signals.handle();
-    node.restart_by(move || waiting.close());
     let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
+    if may_restart {
+        let waiting = signals.handle();
+        node.handle().take_orders(Box::new(move || waiting.close()), ordered);
+    }
     let api_settings = settings::api(config, &parts);
     let (api, queue) =
         api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;
@@ -160,40 +141,71 @@ fn serve(config: &Config, extras: &Extras) -> Result<End, ServerError> {
     let supervisor = Supervisor::report(&node.handle(), config).map_err(sentence)?;
     let files = Files::watch(parts.watched()).map_err(sentence)?;
 
-    let end = wait_for_end(&mut signals, &files);
+    let mut end = wait_for_end(&mut signals, &files);
     // systemd would end a service that says that it stops.
-    if end == End::Signal {
+    if end == End::Stop {
         supervisor.stopping();
     }
     files.stop();
     let restored = restore::end(restore);
     // The next leader may be stopping too, so this one completes the archive first.
-    settle(backups.as_mut(), &mut signals);
-    node.hand_over();
+    settle(backups.as_mut(), &mut signals, &mut end);
+    if end == End::Stop {
+        node.hand_over();
+    }
     node.handle().end_watches();
     server.shutdown(GRACE);
     queue.stop();
-    settle(backups.as_mut(), &mut signals);
+    settle(backups.as_mut(), &mut signals, &mut end);
     drop((backups, services));
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
-    restored.and(Ok(confirm(end, &mut signals)))
+    restored.map(|()| last_word(end, &mut signals))
 }
 
-/// Lets a signal that has come meanwhile cancel a restart.
-fn confirm(end: End, signals: &mut Signals) -> End {
+fn catch_signals() -> Result<Signals, ServerError> {
+    // If SIGHUP is already ignored, as under nohup, keep ignoring it.
+    let hangup = Some(SIGHUP).filter(|&signal| !os::is_ignored(signal));
+    let signals = Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(sentence)?;
+    os::outlive_file_limits().map_err(sentence)?;
+    Ok(signals)
+}
+
+/// Does what must precede a restore. Returns the outcome of a takeover or rejoin, if one was due.
+fn prepare_directory(
+    config: &Config,
+    parts: &Parts,
+) -> Result<Option<Result<(), StartError>>, ServerError> {
+    extensions::load(&config.extensions, &config.folder)
+        .map_err(|why| ServerError(format!("failed to load extensions: {why}")))?;
+    restore::check_command(config)?;
+    let ordered = supervisor::patiently(|| Node::carry_out(&settings::node(config, parts, false)));
+    let ordered = ordered.map_err(sentence)?;
+    if config.auto_restore.is_some() && restore::joins(config) {
+        Node::make_way(&settings::node(config, parts, false)).map_err(sentence)?;
+    }
+    Ok(ordered)
+}
+
+/// A signal during the shutdown cancels a restart.
+fn last_word(end: End, signals: &mut Signals) -> End {
     if end == End::Restart && signals.pending().all(|signal| signal == SIGHUP) {
         return End::Restart;
     }
     log::info!("Quorlite has stopped; for scripts: rqlite server stopped");
-    End::Signal
+    End::Stop
 }
 
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.
-fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals) {
-    // A node that restarts was never written to, and must not swallow a signal here.
-    if let Some(backups) = backups.filter(|_| !signals.handle().is_closed()) {
-        backups.drain(&mut || signals.pending().any(|signal| signal != SIGHUP));
+fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut End) {
+    if let Some(backups) = backups {
+        backups.drain(&mut || {
+            let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
+            if is_signalled {
+                *end = End::Stop;
+            }
+            is_signalled
+        });
     }
 }
 
@@ -207,7 +219,7 @@ fn wait_for_end(signals: &mut Signals, files: &Files) -> End {
         }
         let name = if signal == SIGINT { "interrupt" } else { "terminated" };
         log::info!("received signal \"{name}\", shutting down");
-        return End::Signal;
+        return End::Stop;
     }
     End::Restart
 }

@@ -57,6 +57,19 @@ impl Supervisor {
     }
 }
 
+/// Runs long work before the node starts. After a restart in place, the watchdog is armed already.
+pub(super) fn patiently<T>(work: impl FnOnce() -> T) -> T {
+    let deadline = sd_notify::watchdog_enabled().filter(|time| !time.is_zero());
+    let _reassuring = deadline.map(|deadline| {
+        Worker::spawn("watchdog", Duration::ZERO, move |sleeper| {
+            while sleeper.sleep(deadline / LOOKS_PER_DEADLINE) {
+                tell(&[NotifyState::Watchdog]);
+            }
+        })
+    });
+    work()
+}
+
 /// Reports a stall, once per episode, so that the log explains the restart that may follow.
 fn complain(dead: Dead, status: &str) {
     let why = match dead {

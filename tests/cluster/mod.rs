@@ -35,4 +35,5 @@ mod script;
 mod sessions;
 mod slow;
 mod strangers;
+mod takeover;
 mod torture;

@@ -3,3 +3,4 @@
 pub(super) mod members;
 pub(super) mod peers;
 pub(super) mod scrub;
+pub(super) mod takeover;

@@ -23,7 +23,8 @@ const OVERVIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Returns the report with status 200 if the node is ready, else 503.
 pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) -> Reply {
     let mut report = vec!["[+]node ok".to_owned()];
-    let is_ready = params.has(Flag::NoLeader) || check(api, params, &mut report);
+    let is_ready = params.has(Flag::NoLeader)
+        || (!is_superseded(api, &mut report) && check(api, params, &mut report));
     let mut reply = reply::empty(if is_ready { 200 } else { 503 });
     reply.content = Content::Bytes(report.join("\n").into_bytes());
     reply
@@ -35,6 +36,13 @@ pub(super) fn why_not_ready(api: &Api) -> Option<String> {
     params.timeout = OVERVIEW_WAIT_MAX;
     let is_ready = check(api, &params, &mut report);
     report.pop().filter(|_| !is_ready).map(|line| line.trim_start_matches("[+]").to_owned())
+}
+
+/// Appends a line if another node has taken over.
+fn is_superseded(api: &Api, report: &mut Vec<String>) -> bool {
+    let Some(why) = api.node.superseded() else { return false };
+    report.push(format!("[+]store not ready: {why}"));
+    true
 }
 
 /// Reports the progress of an incoming database transfer, if any.
@@ -72,7 +80,8 @@ fn describe_missing(missing: &[&str], voters: usize) -> String {
     } else {
         format!(
             "a leader needs {needed} of {voters}, so start or reconnect them; if they are gone for \
-             good, list the remaining nodes in raft/peers.json (see \"quorlite help cluster\")"
+             good, run \"quorlite takeover\", or list the remaining nodes in raft/peers.json \
+             (see \"quorlite help cluster\")"
         )
     };
     format!("[+]voters that do not answer: {}; {advice}", missing.join(", "))

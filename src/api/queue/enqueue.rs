@@ -50,7 +50,7 @@ impl Api {
         if let Some(refusal) = self.refuse_if_legacy(&submission.statements) {
             return refusal;
         }
-        if let Some(why) = self.node.astray() {
+        if let Some(why) = self.node.astray().or_else(|| self.node.superseded()) {
             return reply::text(503, &why);
         }
         let has_leader =

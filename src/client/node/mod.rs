@@ -7,18 +7,21 @@
 //! | ready  | ready                      |
 //! | orders | remove, stepdown, snapshot |
 //! | damage | scrub, repair              |
+//! | takeover | takeover, rejoin         |
 
 mod damage;
 mod nodes;
 mod orders;
 mod ready;
 mod status;
+mod takeover;
 
 pub(super) use damage::{Repair, Scrub};
 pub(super) use nodes::{Leader, Nodes};
 pub(super) use orders::{Remove, Snapshot, Stepdown};
 pub(super) use ready::Ready;
 pub(super) use status::Status;
+pub(super) use takeover::{Rejoin, Takeover};
 
 use serde_json::Value;
 

@@ -8,6 +8,7 @@ use unicode_width::UnicodeWidthStr as _;
 use super::{fetch, raw};
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
+use crate::client::terminal;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Nodes {
@@ -36,18 +37,35 @@ pub(in crate::client) struct Leader {}
 
 impl Nodes {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let target = if self.all { "nodes?ver=2&nonvoters" } else { "nodes?ver=2" };
-        let nodes = fetch(&mut session.client, target)?["nodes"].take();
-        let Value::Array(nodes) = nodes else {
+        let nodes = fetch(&mut session.client, "nodes?ver=2&nonvoters")?["nodes"].take();
+        let Value::Array(mut nodes) = nodes else {
             return Err(Failure::refused("this server does not list its nodes"));
         };
+        let warning = warning(&nodes);
+        nodes.retain(|node| self.all || node["voter"] != false);
         let output = &mut session.output;
         match self.format {
             Format::Json => writeln!(output, "{:#}", Value::Array(nodes))?,
             Format::Table => write_table(output, &nodes)?,
         }
+        output.flush()?;
+        warning.into_iter().for_each(terminal::warn);
         Ok(())
     }
+}
+
+/// Warns of a cluster of several members that cannot lose another voter.
+fn warning(nodes: &[Value]) -> Option<String> {
+    let voters = nodes.iter().filter(|node| node["voter"] == true);
+    let all = voters.clone().count();
+    let (up, needed) = (voters.filter(|node| node["reachable"] == true).count(), all / 2 + 1);
+    let state = if up < needed { "has no majority" } else { "survives no failure" };
+    (nodes.len() > 1 && up <= needed).then(|| {
+        format!(
+            "warning: this cluster {state} (voters: {all}, reachable: {up}, needed: {needed}); see \
+             quorlite help two-boxes"
+        )
+    })
 }
 
 impl Leader {
@@ -106,5 +124,28 @@ fn raw_or_dash(value: &Value) -> String {
     match raw(value) {
         text if value.is_null() || text.is_empty() => "-".to_owned(),
         text => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_several_members_without_a_spare_voter_get_a_warning() {
+        // `v` is a voter, `x` one that is down, and `r` a replica.
+        let warned = |members: &str| {
+            let node = |kind| json!({ "voter": kind != 'r', "reachable": kind != 'x' });
+            warning(&members.chars().map(node).collect::<Vec<_>>()).unwrap_or_default()
+        };
+        for members in ["v", "vvv", "vvvvx", "vvvr"] {
+            assert_eq!(warned(members), "", "{members}");
+        }
+        for members in ["vv", "vr", "vvx", "vvvx", "vvr"] {
+            assert!(warned(members).contains("survives no failure"), "{members}");
+        }
+        assert!(warned("vx").contains("has no majority"));
     }
 }

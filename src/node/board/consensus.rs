@@ -26,6 +26,8 @@ pub(in crate::node) struct RaftView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct Needs {
     pub(in crate::node) has_others: bool,
+    /// A member has not answered this leader for an election timeout.
+    pub(in crate::node) has_silent: bool,
     /// The highest index held by all responsive members.
     pub(in crate::node) held_by_live: Option<Index>,
     /// The highest index held by all members.

@@ -8,8 +8,8 @@ mod consensus;
 mod elapsed;
 mod writer;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use self::consensus::ConsensusBoard;
@@ -18,6 +18,7 @@ use super::clocks::{self, Reading, SEED_STEP};
 use super::copying::Copying;
 use super::requests::ReadError;
 use super::status::ReadFaults;
+use super::takeover::files::Successor;
 use super::unarchived::Unarchived;
 use crate::command::Stamp;
 use crate::db::fault::FaultKind;
@@ -54,9 +55,15 @@ pub(super) struct Board {
     /// Result of the last clock comparison; `None` before the first.
     clock: Mutex<Option<Reading>>,
     read_faults: Mutex<ReadFaults>,
+    /// The node that has taken over without this one.
+    pub(super) successor: OnceLock<Successor>,
 }
 
 impl Board {
+    pub(super) fn supersede(&self, successor: Successor) {
+        log::error!("{}", self.successor.get_or_init(|| successor));
+    }
+
     pub(super) fn set_inherited(&self, commit: Index) {
         self.inherited.store(commit, Ordering::Release);
     }

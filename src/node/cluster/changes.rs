@@ -276,7 +276,7 @@ mod tests {
 
     fn cluster(voters: &[&str]) -> Membership {
         let members = voters.iter().map(|id| ((*id).to_owned(), member(id, "i", true)));
-        Membership { cluster: "c".to_owned(), members: members.collect(), since: 4 }
+        Membership { cluster: "c".to_owned(), members: members.collect(), since: 4, takeover: None }
     }
 
     /// Repeats a request until it is done, as a leader does. Returns the steps and the result.

@@ -36,12 +36,39 @@ pub(in crate::node) struct Membership {
     /// are ignored wherever they are in the log, so they cannot undo the recovery.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(in crate::node) since: Term,
+    /// The last takeover, if there was one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) takeover: Option<Takeover>,
+}
+
+/// A manual recovery that has begun a new history; see `takeover`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct Takeover {
+    /// The id of the node that went on alone.
+    pub(in crate::node) node: String,
+    /// The term at which it began.
+    pub(in crate::node) since: Term,
+    /// The random name of its history.
+    pub(in crate::node) history: String,
+    /// The members that it left out.
+    pub(in crate::node) former: Vec<Member>,
 }
 
 impl Membership {
     /// A cluster of one.
     pub(in crate::node) fn alone(cluster: String, member: Member) -> Self {
-        Self { cluster, members: BTreeMap::from([(member.id.clone(), member)]), since: 0 }
+        Self { cluster, members: BTreeMap::from([(member.id.clone(), member)]), ..Self::default() }
+    }
+
+    /// The name of this sequence of writes: the cluster's id, until a takeover.
+    pub(in crate::node) fn history(&self) -> &str {
+        self.takeover.as_ref().map_or(&self.cluster, |takeover| &takeover.history)
+    }
+
+    /// The nodes that the last takeover left out, and that have not come back.
+    pub(in crate::node) fn left_out(&self) -> impl Iterator<Item = &Member> {
+        let former = self.takeover.iter().flat_map(|takeover| &takeover.former);
+        former.filter(|one| !self.members.contains_key(&one.id))
     }
 
     /// Parses the output of [`Membership::encode`].
@@ -62,7 +89,9 @@ impl Membership {
         if term < before.since && self.since < before.since {
             return before.clone();
         }
-        Self { since: self.since.max(before.since), ..self }
+        // A leader of an older release drops the takeover from the entries that it writes.
+        let takeover = self.takeover.or_else(|| before.takeover.clone());
+        Self { since: self.since.max(before.since), takeover, ..self }
     }
 
     /// Converts the membership for the Raft core.

@@ -118,6 +118,11 @@ pub(in crate::node) fn set_aside(log: &Path) -> io::Result<()> {
     durable::rename(&log.join(NAME), &log.join(DONE))
 }
 
+/// The term at which a recovery begins on a node that has reached `term`.
+pub(in crate::node) const fn next_since(term: Term) -> Term {
+    (term / TERMS_PER_RECOVERY + 1) * TERMS_PER_RECOVERY
+}
+
 /// Builds the forced membership from the file's text and the current membership `known`. It takes
 /// effect from the next multiple of 2^20 above `term`.
 pub(in crate::node) fn membership(
@@ -129,7 +134,8 @@ pub(in crate::node) fn membership(
     let peers = parse(text)?;
     let mut forced = Membership {
         cluster: known.cluster.clone(),
-        since: (term / TERMS_PER_RECOVERY + 1) * TERMS_PER_RECOVERY,
+        since: next_since(term),
+        takeover: known.takeover.clone(),
         ..Membership::default()
     };
     for peer in peers {
@@ -230,7 +236,7 @@ mod tests {
 
     fn known() -> Membership {
         let members = ["1", "2", "3"].map(|id| (id.to_owned(), member(id))).into();
-        Membership { cluster: "c".to_owned(), members, since: 0 }
+        Membership { cluster: "c".to_owned(), members, ..Membership::default() }
     }
 
     #[test]

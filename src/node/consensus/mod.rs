@@ -153,6 +153,9 @@ impl Consensus {
 
     fn on_tick(&mut self) {
         self.core.saved(self.board.writer.saved());
+        if self.board.successor.get().is_some() {
+            self.core.set_removed(true);
+        }
         self.leave_bad_disk();
         self.core.tick();
         self.poll_introduction();

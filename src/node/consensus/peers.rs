@@ -354,6 +354,7 @@ impl Consensus {
         let mut needs = Needs::default();
         for id in others {
             needs.has_others = true;
+            needs.has_silent |= self.core.silent_ticks(id) >= Some(TICKS_PER_ELECTION);
             if self.board.copying().has(id) {
                 continue;
             }

@@ -130,7 +130,13 @@ impl Consensus {
         {
             let mut members = members.clone();
             members.members.insert(own.id.clone(), own);
-            if !self.propose_members(members, "the leader was started that way") {
+            let is_owed = self.owes_members && self.memberships.latest() == &members;
+            let why = if is_owed {
+                "the members were set by hand"
+            } else {
+                "the leader was started that way"
+            };
+            if !self.propose_members(members, why) {
                 return;
             }
         }

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{StartError, sentence};
+use crate::node::takeover::files::{SUPERSEDED, remove_order};
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 
@@ -16,7 +17,8 @@ const ASIDE: &str = "forgotten-";
 
 /// The files to move, in order. A node with an identity but no log refuses to start, so a crash
 /// midway cannot leave a node running on partial data.
-const CONTENT: [&str; 7] = ["raft", "db", "bodies", "cdc", "damage", "left", "identity"];
+const CONTENT: [&str; 8] =
+    ["raft", "db", "bodies", "cdc", "damage", "left", SUPERSEDED, "identity"];
 
 /// Moves the directory's content aside and returns instructions for the operator.
 pub fn forget(directory: &Path) -> Result<String, StartError> {
@@ -24,6 +26,7 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
         return Err(StartError(format!("{} is not a directory", directory.display())));
     }
     let _lock = DirectoryLock::take(directory).map_err(sentence)?;
+    remove_order(directory).map_err(sentence)?;
     let aside = move_aside(directory)?;
     Ok(format!(
         "What {} held is in {} now; nothing was deleted.\n\
@@ -38,7 +41,7 @@ pub fn forget(directory: &Path) -> Result<String, StartError> {
 }
 
 /// Returns the directory that has received the content. The caller holds the lock.
-pub(super) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
+pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
     let names: Vec<&str> =
         CONTENT.into_iter().filter(|name| directory.join(name).exists()).collect();
     if names.is_empty() {

@@ -21,6 +21,7 @@ use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::joining::survivors;
 use super::settings::Settings;
+use super::takeover::files::SUPERSEDED;
 use crate::command::Command;
 use crate::db::mark;
 use crate::db::state_machine::{self, StateMachine};
@@ -219,16 +220,29 @@ impl Directory {
             let text = format!("{why}: remove the file, and start this node normally");
             return Err(StartError(peers_file::refusal(&text)));
         }
+        self.force(&forced, &settings.directory, "peers.json")?;
+        peers_file::set_aside(&folder).map_err(sentence)
+    }
+
+    /// Durably sets the members by hand. The caller repeats this after a crash.
+    pub(super) fn force(
+        &mut self,
+        forced: &Membership,
+        directory: &Path,
+        means: &str,
+    ) -> Result<(), StartError> {
         self.identity.force(forced.clone()).map_err(sentence)?;
         if self.hard_state.term < forced.since {
             self.hard_state = HardState { term: forced.since, vote: None };
             self.log.set_hard_state(&self.hard_state);
             self.log.sync().map_err(sentence)?;
         }
-        peers_file::set_aside(&folder).map_err(sentence)?;
+        if durable::unlink(&directory.join(SUPERSEDED)).map_err(sentence)? {
+            durable::sync_folder(directory).map_err(sentence)?;
+        }
         stats::add(Stat::Recoveries, 1);
         let ids: Vec<&str> = forced.members.keys().map(String::as_str).collect();
-        log::warn!("the members were set by hand, by peers.json: {}", ids.join(", "));
+        log::warn!("the members were set by hand, by {means}: {}", ids.join(", "));
         self.drop_superseded();
         Ok(())
     }

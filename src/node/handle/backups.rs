@@ -205,7 +205,7 @@ impl Backups {
 
     /// Builds a tag from the cluster id and the last change. Equal tags mean equal content.
     pub(super) fn content_tag(&self, changed: EntryId, seed: u64) -> String {
-        let cluster = self.board.consensus.with_raft(|view| view.membership.cluster.clone());
+        let cluster = self.board.consensus.with_raft(|view| view.membership.history().to_owned());
         let EntryId { term, index } = changed;
         if seed == 0 {
             format!("{cluster}-{term}-{index}")

@@ -93,6 +93,7 @@ pub(super) struct Inner {
     pub(super) outbox: Option<Arc<Outbox>>,
     pub(super) scrub: ScrubHandle,
     pub(super) identity: Identity,
+    pub(super) desk: super::takeover::desk::Desk,
     /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
     pub(super) own: Arc<crate::transport::Own>,
@@ -280,9 +281,9 @@ impl Handle {
         self.inner.backups.content_tag_now()
     }
 
-    /// Returns the cluster id, which is the prefix of every content tag.
+    /// Returns the prefix of every content tag: the cluster id, or a new name after a takeover.
     pub fn cluster_name(&self) -> String {
-        self.inner.board.consensus.with_raft(|view| view.membership.cluster.clone())
+        self.inner.board.consensus.with_raft(|view| view.membership.history().to_owned())
     }
 
     /// Receives, validates and loads an upload. The answer holds the last statement's outcome for

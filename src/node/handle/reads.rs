@@ -51,6 +51,11 @@ impl Handle {
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let board = &self.inner.board;
         self.refuse_astray()?;
+        if (query.level != Level::None || query.freshness.is_some())
+            && let Some(why) = self.superseded()
+        {
+            return Err(ReadError::Unavailable(why));
+        }
         if query.level == Level::None
             && board.consensus.needs().has_others
             && let Some(damage) = self.damage()

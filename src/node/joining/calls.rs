@@ -7,7 +7,7 @@
 //! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
 //! | `recall` | as `claim`; takes back a member that has lost its disk (see `recall`) | `{}` |
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
-//! | `info` | empty | `{"member":{..},"cluster":"...","leader":"host:port","members":3,"since":0,"time":0,"version":"...","last":[1,9],"unused":true}` |
+//! | `info` | empty | an [`Info`] |
 //!
 //! Five more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
@@ -29,10 +29,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::error::{Refusal, Seen, Setback, Twin};
+use super::info::{Info, Last};
 use super::twins;
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
@@ -40,16 +41,13 @@ use crate::node::cluster::identity::{IdentityError, IdentityFile};
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::requests::MemberError;
 use crate::os::lock;
-use crate::raft::{Index, NodeId, Term};
+use crate::raft::{Index, NodeId};
 
 /// How long an address from a `notify` call is remembered.
 const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Limit on remembered addresses. Further nodes have to send `notify` again.
 const NOTICES_MAX: usize = 256;
-
-/// The term and the index of a log's last entry. The greater one belongs to the newer log.
-pub(in crate::node) type Last = (Term, Index);
 
 /// The node operations that calls and joining need.
 pub(in crate::node) trait Door {
@@ -106,6 +104,16 @@ pub(in crate::node) trait Door {
 
     /// Whether nodes are found by discovery. An address then says nothing about who has it.
     fn is_discovered(&self) -> bool {
+        false
+    }
+
+    /// Whether another node has taken over without this one.
+    fn is_superseded(&self) -> bool {
+        false
+    }
+
+    /// Like `is_superseded`, but it may ask the other nodes first.
+    fn look_for_successor(&self) -> bool {
         false
     }
 }
@@ -283,6 +291,8 @@ struct Request {
     #[serde(default)]
     left: bool,
     to: Option<String>,
+    /// The history in the log of a caller that has one.
+    history: Option<String>,
 }
 
 impl Request {
@@ -290,37 +300,6 @@ impl Request {
         let is_named = |member: &Member| !member.incarnation.is_empty() && !member.id.is_empty();
         let request = Self::deserialize(value).ok().filter(|request| is_named(&request.member));
         request.ok_or(Refusal::NoMember)
-    }
-}
-
-/// A node's response to `info`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::node) struct Info {
-    pub(super) member: Member,
-    /// The cluster it belongs to, or has promised to belong to.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) cluster: Option<String>,
-    /// The leader's Raft address, if known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) leader: Option<String>,
-    /// The number of members it knows; 0 before it has joined.
-    pub(super) members: u64,
-    pub(super) version: String,
-    /// See [`Membership::since`]. Older versions omit it.
-    pub(super) since: Option<Term>,
-    /// Its clock, in Unix milliseconds. Older versions omit it.
-    pub(super) time: Option<i64>,
-    /// The end of its log. Older versions omit it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) last: Option<Last>,
-    /// It is a cluster of its own that was never written to. Older versions omit it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) unused: bool,
-}
-
-impl Info {
-    pub(super) fn from_json(value: &Value) -> Option<Self> {
-        Self::deserialize(value).ok()
     }
 }
 
@@ -361,7 +340,7 @@ fn meet(member: &Member, own: &Member, door: &dyn Door) -> Result<(), Twin> {
 /// its addresses. It is refused if it has been removed, unless it `left` by itself. A former
 /// member never takes its id back from a successor.
 fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
-    let Request { member, cluster, known: was_listed, left: has_left, .. } =
+    let Request { member, cluster, known: was_listed, left: has_left, history, .. } =
         Request::from_json(question)?;
     if let Some(why) = door.astray() {
         return Err(Refusal::Astray(why));
@@ -377,10 +356,11 @@ fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value,
     let membership = door.membership();
     let holder = membership.members.get(&member.id);
     let is_known = holder.is_some_and(|holder| holder.incarnation == member.incarnation);
+    let is_of_other_history = history.is_some_and(|history| history != membership.history());
     let is_out = if holder.is_some() {
         !is_known && (was_listed || cluster.as_ref() == Some(&membership.cluster))
     } else {
-        was_listed && !has_left
+        (was_listed && !has_left) || (membership.takeover.is_some() && is_of_other_history)
     };
     if is_out {
         if door.leader().as_ref() != Some(&doorstep.own().id) {
@@ -482,5 +462,7 @@ fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
         time: Some(clocks::own()),
         last: door.last(),
         unused: door.is_unused(),
+        takeover: membership.takeover.clone(),
+        superseded: door.is_superseded(),
     })
 }

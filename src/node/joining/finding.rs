@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::calls::Info;
 use super::error::{Fatal, Setback};
 use super::founding::{self, Round};
+use super::info::Info;
 use super::register::{Record, Vacancy};
 use super::{Complaints, Joining, ROUND_EVERY};
 

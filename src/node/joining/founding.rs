@@ -50,8 +50,9 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::calls::{Caller, Door, Doorstep, Info, Promise};
+use super::calls::{Caller, Door, Doorstep, Promise};
 use super::error::Setback;
+use super::info::Info;
 use crate::node::cluster::membership::{Member, Membership};
 
 /// The result of one polling round.
@@ -292,5 +293,5 @@ fn claim(
     }
     let members = voters.iter().map(|voter| (voter.id.clone(), voter.clone())).collect();
     log::info!("founding cluster {cluster} of {} nodes", voters.len());
-    door.found(Membership { cluster, members, since: 0 })
+    door.found(Membership { cluster, members, ..Membership::default() })
 }

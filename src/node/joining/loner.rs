@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::calls::Info;
+use super::info::Info;
 use super::{Joining, survivors};
 use crate::node::directory::{Directory, StartError, sentence};
 use crate::node::settings::{ClusterSettings, Settings};

@@ -12,6 +12,7 @@
 //! | a copy of a member that runs | stops (see `twins`) |
 //! | alone, with `-join` | keeps asking for another cluster there (see `loner`) |
 //! | leads, and a member has lost its disk | calls it back (see `recall`) |
+//! | left out by a takeover | none (see `takeover`) |
 //! | listed correctly | none |
 //!
 //! A member no longer needs `-join`, but can keep the same command line. `loner` has the exception.
@@ -25,6 +26,7 @@ pub(super) mod error;
 pub(super) mod finding;
 mod founding;
 mod greeting;
+pub(super) mod info;
 pub(super) mod loner;
 pub(super) mod neighbours;
 mod recall;
@@ -175,7 +177,9 @@ impl Joining<'_> {
         let mut watch = Watch { has_belonged: is_new, ..Watch::default() };
         let (mut lookout, mut recalls) = (loner::Lookout::default(), Complaints::default());
         loop {
-            self.check_record(&mut watch);
+            if !self.door.look_for_successor() {
+                self.check_record(&mut watch);
+            }
             if let Some(why) = watch.twin.take() {
                 return Err(Fatal::Twin(why));
             }
@@ -313,6 +317,7 @@ impl Joining<'_> {
                 let asks_anew = known == Known::Not && (has_left || !self.settings.join.is_empty());
                 question["known"] = json!(!asks_anew);
                 question["left"] = json!(has_left);
+                question["history"] = json!(membership.history());
                 if !self.announce(&addresses, &question, watch) {
                     match self.discover_members() {
                         Ok(found) => _ = self.announce(&found, &question, watch),

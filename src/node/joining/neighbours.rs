@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::ToSocketAddrs as _;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -10,9 +10,10 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use serde_json::Value;
 
 use super::absence::Absence;
-use super::calls::{self, Door, Doorstep, Info, Last, Reach};
+use super::calls::{self, Door, Doorstep, Reach};
 use super::error::{LeaveError, Setback};
 use super::finding::Discovery;
+use super::info::{Info, Last};
 use super::{Caller, Joining, register};
 use crate::node::clocks::{self, Reading};
 use crate::node::cluster::changes::ChangeRequest;
@@ -22,6 +23,7 @@ use crate::node::messages::Event;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{self, Digests};
 use crate::node::settings::{ClusterSettings, JoinAs};
+use crate::node::takeover::files;
 use crate::os;
 use crate::raft::{Index, NodeId};
 use crate::transport::{self, Own};
@@ -32,9 +34,6 @@ const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long a member's old address may take to answer before the member counts as moved. Each
 /// announcement waits for it if that machine is off, so it is well below `POLL_SILENCE_MAX`.
 const OLD_ADDRESS_MAX: Duration = Duration::from_secs(2);
-
-/// Stops the node and starts it again.
-type Restart = Box<dyn Fn() + Send + Sync>;
 
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
@@ -47,7 +46,6 @@ pub struct Neighbours {
     join_as: Option<JoinAs>,
     is_discovered: bool,
     digests: Arc<Digests>,
-    restart: OnceLock<Restart>,
 }
 
 impl Neighbours {
@@ -60,22 +58,7 @@ impl Neighbours {
         let ClusterSettings { connect_timeout: silence_max, join_as, .. } = settings.clone();
         let absence = Absence::read(&handle.inner.identity.directory);
         let (is_discovered, digests) = (settings.discovery.is_some(), Arc::default());
-        let restart = OnceLock::new();
-        Self {
-            handle,
-            own,
-            doorstep,
-            absence,
-            silence_max,
-            join_as,
-            is_discovered,
-            digests,
-            restart,
-        }
-    }
-
-    pub(in crate::node) fn restart_by(&self, restart: Restart) {
-        self.restart.get_or_init(|| restart);
+        Self { handle, own, doorstep, absence, silence_max, join_as, is_discovered, digests }
     }
 
     /// Leaves the cluster until the next start. After an error this node may still be a member.
@@ -142,6 +125,12 @@ impl Neighbours {
                 register::keep(&*key, node.doorstep.own(), &*node, &stop);
             })?;
         }
+        if let Some(address) = files::rejoins_at(self.handle.folder())? {
+            let (node, stop) = (Arc::clone(self), stop.clone());
+            os::spawn("rejoining", move || node.end_rejoin(&stop))?;
+            settings.join.insert(0, address);
+            (settings.discovery, settings.bootstrap_expect) = (None, 0);
+        }
         let neighbours = Arc::clone(self);
         os::spawn("joining", move || {
             let joining = Joining {
@@ -161,6 +150,16 @@ impl Neighbours {
 }
 
 impl Neighbours {
+    /// Removes the order to rejoin once this node needs no address to find its cluster.
+    fn end_rejoin(&self, stop: &Receiver<()>) {
+        while !self.handle.is_caught_up() {
+            if stop.recv_timeout(super::ROUND_EVERY) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+        files::remove_order(self.handle.folder()).unwrap_or_else(|error| log::warn!("{error}"));
+    }
+
     /// Compares the local clock with the peers' clocks until the node stops.
     fn compare_clocks(&self, stop: &Receiver<()>) {
         let mut is_told = false;
@@ -284,7 +283,7 @@ impl Door for Neighbours {
     }
 
     fn restart(&self, why: &str) {
-        let Some(restart) = self.restart.get() else {
+        let Some(restart) = self.handle.inner.desk.restart() else {
             return log::error!("this node was never written to, and {why}: restart it to join");
         };
         log::warn!("this node was never written to, and {why}: it restarts to join");
@@ -293,6 +292,14 @@ impl Door for Neighbours {
 
     fn is_discovered(&self) -> bool {
         self.is_discovered
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.handle.superseded().is_some()
+    }
+
+    fn look_for_successor(&self) -> bool {
+        self.handle.look_for_successor()
     }
 }
 

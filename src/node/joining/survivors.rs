@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::calls::Info;
+use super::info::Info;
 use crate::node::cluster::membership::Membership;
 use crate::node::settings::Settings;
 use crate::transport::{self, Way};
@@ -40,7 +40,7 @@ pub(in crate::node) fn ask(address: &str, settings: &Settings) -> Option<Info> {
 }
 
 /// Asks all other nodes at once, and returns those that answer.
-pub(super) fn ask_all<'a>(
+pub(in crate::node) fn ask_all<'a>(
     addresses: impl Iterator<Item = &'a str>,
     settings: &Settings,
 ) -> Vec<(String, Info)> {

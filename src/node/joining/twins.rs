@@ -12,8 +12,9 @@
 //! Only the leader knows what a member has confirmed, and only since its election. A copy that a
 //! later leader admits gets all committed entries from it, like any member that lags.
 
-use super::calls::{Door, Info, Last};
+use super::calls::Door;
 use super::error::{Setback, TWIN_WORDS, Twin};
+use super::info::{Info, Last};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::transport::CallError;
 

@@ -43,6 +43,17 @@ pub struct Rescued {
 pub fn rescue(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
     check_target(directory, file)?;
     let _lock = DirectoryLock::take_to_read(directory).map_err(sentence)?;
+    export(directory, file)
+}
+
+/// Like [`rescue`], for a `file` in the data directory. The caller holds that directory's lock.
+pub(super) fn in_place(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
+    // A crash may have left it.
+    fs::remove_dir_all(Scratch::folder_for(file)).ok();
+    export(directory, file)
+}
+
+fn export(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
     let scratch = Scratch::copy(directory, file)?;
     let rescued = write(directory, file, &scratch);
     // Report the original paths, not those of the copies.

@@ -31,12 +31,16 @@ impl Drop for Scratch {
 }
 
 impl Scratch {
-    /// Copies the node's files, if there is enough disk space for the whole rescue.
-    pub(super) fn copy(directory: &Path, file: &Path) -> Result<Self, StartError> {
+    pub(super) fn folder_for(file: &Path) -> PathBuf {
         let mut name = OsString::from(".");
         name.push(file.file_name().unwrap_or_default());
         name.push(ENDING);
-        let folder = file.with_file_name(name);
+        file.with_file_name(name)
+    }
+
+    /// Copies the node's files, if there is enough disk space for the whole rescue.
+    pub(super) fn copy(directory: &Path, file: &Path) -> Result<Self, StartError> {
+        let folder = Self::folder_for(file);
         DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => StartError(format!(
                 "{} is there already, from another run for {}: remove it if that has ended",

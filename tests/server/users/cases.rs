@@ -27,7 +27,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 54] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 58] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -57,6 +57,10 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 54] = [
     ("POST", "/repair", &["snapshot"]),
     ("POST", "/reap", &["snapshot"]),
     ("DELETE", "/remove", &["remove"]),
+    ("GET", "/takeover", &["remove"]),
+    ("POST", "/takeover", &["remove"]),
+    ("GET", "/rejoin", &["remove"]),
+    ("POST", "/rejoin", &["remove"]),
     ("GET", "/readyz", &["ready"]),
     ("HEAD", "/readyz", &["ready"]),
     ("GET", "/status", &["status"]),

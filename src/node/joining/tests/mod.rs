@@ -15,9 +15,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::absence::Absence;
-use super::calls::{self, Door, Doorstep, Info, Last};
+use super::calls::{self, Door, Doorstep};
 use super::error::{Fatal, LeaveError, Setback};
 use super::founding::{self, Round};
+use super::info::{Info, Last};
 use super::{Caller, Joining, Watch};
 use crate::node::cluster::changes::{self, Change, ChangeRequest, Refused};
 use crate::node::cluster::identity::IdentityFile;

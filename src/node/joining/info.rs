@@ -1,0 +1,47 @@
+//! What a node tells other nodes about itself.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::node::cluster::membership::{Member, Takeover};
+use crate::raft::{Index, Term};
+
+/// The term and the index of a log's last entry. The greater one belongs to the newer log.
+pub(in crate::node) type Last = (Term, Index);
+
+/// A node's response to `info`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct Info {
+    pub(in crate::node) member: Member,
+    /// The cluster it belongs to, or has promised to belong to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) cluster: Option<String>,
+    /// The leader's Raft address, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) leader: Option<String>,
+    /// The number of members it knows; 0 before it has joined.
+    pub(in crate::node) members: u64,
+    pub(in crate::node) version: String,
+    /// See `Membership::since`. Older versions omit it.
+    pub(in crate::node) since: Option<Term>,
+    /// Its clock, in Unix milliseconds. Older versions omit it.
+    pub(in crate::node) time: Option<i64>,
+    /// The end of its log. Older versions omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) last: Option<Last>,
+    /// It is a cluster of its own that was never written to. Older versions omit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) unused: bool,
+    /// The takeover that began its history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) takeover: Option<Takeover>,
+    /// Another node has taken over without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) superseded: bool,
+}
+
+impl Info {
+    pub(in crate::node) fn from_json(value: &Value) -> Option<Self> {
+        Self::deserialize(value).ok()
+    }
+}

@@ -1,0 +1,108 @@
+//! Two files of the data directory, each one JSON value that is replaced atomically.
+//!
+//! * `order` holds a command from its acceptance until it is carried out.
+//! * `superseded` names the node that has taken over without this one.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::raft::Term;
+use crate::storage::durable;
+
+const ORDER: &str = "order";
+pub(in crate::node) const SUPERSEDED: &str = "superseded";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Order {
+    Takeover {
+        history: String,
+    },
+    /// It stays until the node is a member, because the flags may name no node to join.
+    Rejoin {
+        id: String,
+        /// The incarnation whose data is put aside.
+        incarnation: String,
+        cluster: String,
+        /// The Raft address to join.
+        address: String,
+        /// The name of the file in the data directory that gets the data.
+        file: String,
+    },
+}
+
+/// The node that has taken over.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::node) struct Successor {
+    pub(super) node: String,
+    /// The Raft address at which its cluster answered.
+    pub(super) address: String,
+    /// The term at which its history begins.
+    pub(super) since: Term,
+    pub(super) is_rival: bool,
+}
+
+impl fmt::Display for Successor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let node = &self.node;
+        if self.is_rival {
+            return write!(
+                f,
+                "node {node} and this node have both taken over, so this node accepts no write: \
+                 run `quorlite takeover` again on the one whose data is to stay, then `quorlite \
+                 rejoin` on the other"
+            );
+        }
+        write!(
+            f,
+            "node {node} has taken over, so this node has old data and accepts no write: run \
+             `quorlite rejoin` on this node"
+        )
+    }
+}
+
+pub(in crate::node) fn successor(directory: &Path) -> io::Result<Option<Successor>> {
+    read_json(&directory.join(SUPERSEDED))
+}
+
+pub(super) fn order(directory: &Path) -> io::Result<Option<Order>> {
+    read_json(&directory.join(ORDER))
+}
+
+impl Order {
+    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
+        durable::replace(&directory.join(ORDER), json!(self).to_string().as_bytes())
+    }
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    let read = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+    };
+    read.map(Some).map_err(|error| durable::at(path, &error))
+}
+
+/// Returns an unused path for the data of a node that rejoins.
+pub(super) fn free_file(directory: &Path) -> io::Result<PathBuf> {
+    let directory = std::path::absolute(directory)?;
+    let mut paths = (1..u32::MAX).map(|n| directory.join(format!("before-rejoin-{n}.sqlite")));
+    paths.find(|path| !path.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
+}
+
+/// Returns the Raft address that this node is to rejoin, if it is.
+pub(in crate::node) fn rejoins_at(directory: &Path) -> io::Result<Option<String>> {
+    Ok(match order(directory)? {
+        Some(Order::Rejoin { address, .. }) => Some(address),
+        Some(Order::Takeover { .. }) | None => None,
+    })
+}
+
+pub(in crate::node) fn remove_order(directory: &Path) -> io::Result<()> {
+    let path = directory.join(ORDER);
+    if path.exists() { durable::remove(&path) } else { Ok(()) }
+}

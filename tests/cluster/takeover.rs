@@ -1,0 +1,260 @@
+//! `quorlite takeover` and `quorlite rejoin`: losing a majority, and getting the nodes back.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::client::program::{Ran, quorlite_alone};
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::cluster::links::Rule;
+use crate::support::eventually;
+
+const ALL: &str = "SELECT name FROM t ORDER BY name";
+
+fn quorlite(cluster: &Cluster, number: usize, words: &[&str]) -> Ran {
+    let address = cluster.node(number).http.to_string();
+    quorlite_alone(cluster.scratch(), &[&["-H", &address], words].concat()).run()
+}
+
+fn insert(cluster: &Cluster, number: usize, name: &str) {
+    let sql = format!("INSERT OR IGNORE INTO t VALUES ('{name}')");
+    eventually("a write is accepted", CONVERGE_MAX, || {
+        cluster.try_write(number, &sql).then_some(())
+    });
+}
+
+/// Writes the row `both`, and waits until every node has it.
+fn fill(mut cluster: Cluster) -> Cluster {
+    let sql = "CREATE TABLE IF NOT EXISTS t (name TEXT PRIMARY KEY)";
+    eventually("there is a table", CONVERGE_MAX, || cluster.try_write(1, sql).then_some(()));
+    insert(&cluster, 1, "both");
+    cluster.converge(CONVERGE_MAX);
+    cluster
+}
+
+fn voters(nodes: usize) -> Cluster {
+    fill(Cluster::start(Plan { nodes, ..Plan::default() }).expect("proxies need no rights"))
+}
+
+fn cut(cluster: &Cluster) {
+    cluster.links().set_all(cluster.nodes.len(), Rule { is_cut: true, ..Rule::default() });
+}
+
+/// Repeats the command while the node still believes in its leader.
+fn take_over(cluster: &Cluster, number: usize) -> String {
+    eventually("the node takes over", CONVERGE_MAX, || {
+        let ran = quorlite(cluster, number, &["takeover", "--yes"]);
+        assert!(ran.status == Some(0) || ran.stderr.contains("a majority"), "{ran:?}");
+        (ran.status == Some(0)).then_some(ran.stderr)
+    })
+}
+
+/// Waits until the node gives this reason for not being ready, and checks what it refuses.
+fn await_stopped(cluster: &Cluster, number: usize, why: &str) {
+    let node = cluster.node(number);
+    eventually("the node knows of the takeover", CONVERGE_MAX, || {
+        let reply = node.try_request("GET", "/readyz", b"").ok()?;
+        (reply.status() == 503 && reply.text().contains(why)).then_some(())
+    });
+    assert!(node.said().contains(why), "the log has it");
+    quorlite(cluster, number, &["execute", "INSERT INTO t VALUES ('refused')"]).fails(4, why);
+    let levels = ["weak", "linearizable", "strong", "none&freshness=1h"];
+    let reads = levels.map(|level| format!("/db/query?level={level}"));
+    for target in reads.iter().map(String::as_str).chain(["/db/execute?queue&noleader"]) {
+        let reply = node.request("POST", target, json!([ALL]).to_string().as_bytes());
+        assert!(reply.status() == 503 && reply.text().contains(why), "{target}: {}", reply.text());
+    }
+}
+
+/// Returns the rows that the node has put aside, as plain SQLite reads them.
+fn rejoin(cluster: &Cluster, number: usize) -> Vec<String> {
+    names_in(Path::new(quorlite(cluster, number, &["rejoin"]).expect().trim_end()))
+}
+
+fn names_in(file: &Path) -> Vec<String> {
+    let database = rusqlite::Connection::open(file).expect("it is a database");
+    let mut query = database.prepare(ALL).expect("it has the table");
+    query.query_map([], |row| row.get(0)).and_then(Iterator::collect).expect("it can be read")
+}
+
+fn assert_all_have(cluster: &mut Cluster, names: &[&str]) {
+    cluster.converge(CONVERGE_MAX);
+    let rows: Value = names.iter().map(|name| json!([name])).collect();
+    for node in cluster.nodes.iter().filter(|node| node.is_running()) {
+        assert_eq!(node.rows(ALL), rows, "{}", node.id());
+    }
+}
+
+#[test]
+fn one_of_two_is_lost_and_regained() {
+    let mut cluster = voters(2);
+    let listed = quorlite(&cluster, 2, &["nodes"]);
+    assert!(listed.status == Some(0) && listed.stderr.contains("warning: this"), "{listed:?}");
+    quorlite(&cluster, 2, &["takeover", "--yes"]).fails(1, "a majority of the voters answers");
+    quorlite(&cluster, 2, &["rejoin"]).fails(1, "nothing to rejoin");
+
+    cluster.kill9(1);
+    quorlite(&cluster, 2, &["takeover"]).fails(2, "It has every acknowledged write");
+    assert!(!cluster.node(2).is_ready(), "nothing was changed");
+    take_over(&cluster, 2);
+    assert!(cluster.node_mut(2).ended().is_none(), "it is the same process");
+    cluster.kill9(2);
+    cluster.spawn(2);
+    insert(&cluster, 2, "later");
+    assert_eq!(quorlite(&cluster, 2, &["nodes"]).stderr, "", "one node gets no warning");
+    quorlite(&cluster, 2, &["takeover", "--yes"]).fails(1, "a cluster of its own already");
+
+    let term = cluster.role(2);
+    cluster.spawn(1);
+    await_stopped(&cluster, 1, "node n2 has taken over");
+    quorlite(&cluster, 1, &["takeover", "--yes"]).fails(1, "run `quorlite rejoin` here");
+    // The first node has no -join.
+    assert_eq!(rejoin(&cluster, 1), ["both"]);
+    assert_eq!(cluster.role(2), term, "the survivor was not disturbed");
+    for number in [1, 2] {
+        cluster.kill9(number);
+        cluster.spawn(number);
+    }
+    insert(&cluster, 1, "together");
+    assert_all_have(&mut cluster, &["both", "later", "together"]);
+}
+
+#[test]
+fn a_kill_after_an_accepted_order_only_delays_it() {
+    let mut cluster = voters(2);
+    let order_and_kill = |cluster: &mut Cluster, number, target| {
+        eventually("the order is accepted", CONVERGE_MAX, || {
+            (cluster.node(number).request("POST", target, b"").status() == 202).then_some(())
+        });
+        cluster.kill9(number);
+        cluster.spawn(number);
+    };
+    cluster.kill9(2);
+    order_and_kill(&mut cluster, 1, "/takeover");
+    insert(&cluster, 1, "later");
+    cluster.spawn(2);
+    await_stopped(&cluster, 2, "node n1 has taken over");
+    order_and_kill(&mut cluster, 2, "/rejoin");
+    assert_all_have(&mut cluster, &["both", "later"]);
+    assert_eq!(names_in(&cluster.node(2).directory().join("before-rejoin-1.sqlite")), ["both"]);
+}
+
+#[test]
+fn a_voter_behind_a_cut_link_stops_and_the_histories_stay_apart() {
+    let mut cluster = Cluster::prepare(Plan::default()).expect("proxies need no rights");
+    let path = |name: &str| cluster.scratch().join(name).display().to_string();
+    let (backups, archive) = (path("backups"), path("backups.json"));
+    let sub = json!({ "dir": backups, "name": "db" });
+    let plan =
+        json!({ "type": "file", "sub": sub, "interval": "24h", "timestamp": true, "log": "1s" });
+    fs::write(&archive, plan.to_string()).unwrap();
+    for number in [1, 2] {
+        cluster.add_node();
+        let flags = ["-auto-backup", &archive].map(str::to_owned);
+        cluster.node_mut(number).recipe.flags.extend(flags);
+    }
+    cluster.node_mut(2).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.node_mut(2).join = vec![cluster.node(1).advertised];
+    cluster.spawn(1);
+    cluster.spawn(2);
+    let mut cluster = fill(cluster);
+    let await_archived = |cluster: &Cluster, position: usize, rows: &str| {
+        eventually("the timeline has its own rows", CONVERGE_MAX, || {
+            let list = fs::read_to_string(format!("{backups}/db.log/timelines")).ok()?;
+            let timeline = format!("--timeline={}", list.lines().nth(position)?);
+            let words =
+                ["query", "-f", "csv", "--from", &archive, "--at", "latest", &timeline, ALL];
+            (quorlite_alone(cluster.scratch(), &words).run().stdout == rows).then_some(())
+        });
+    };
+    await_archived(&cluster, 0, "name\nboth\n");
+
+    cut(&cluster);
+    assert!(take_over(&cluster, 2).contains("the other side accepts writes until"));
+    insert(&cluster, 1, "old");
+    insert(&cluster, 2, "new");
+    await_archived(&cluster, 0, "name\nboth\nold\n");
+    await_archived(&cluster, 1, "name\nboth\nnew\n");
+
+    cluster.heal_network();
+    await_stopped(&cluster, 1, "node n2 has taken over");
+    // It remembers, though it is a majority and nobody answers.
+    cluster.node_mut(2).terminate();
+    cluster.kill9(1);
+    cluster.spawn(1);
+    await_stopped(&cluster, 1, "node n2 has taken over");
+    quorlite(&cluster, 1, &["rejoin"]).fails(1, "no leader answers at");
+    cluster.spawn(2);
+    insert(&cluster, 2, "new");
+    assert_eq!(rejoin(&cluster, 1), ["both", "old"]);
+    assert_all_have(&mut cluster, &["both", "new"]);
+}
+
+#[test]
+fn two_takeovers_stop_both_nodes_until_one_is_chosen() {
+    let mut cluster = voters(2);
+    let (cdc, events) = (cluster.scratch().join("cdc.json"), cluster.scratch().join("events"));
+    let endpoint = json!({ "endpoint": "exec", "command": format!("cat >> {}", events.display()) });
+    fs::write(&cdc, endpoint.to_string()).unwrap();
+    for number in [1, 2] {
+        cluster.kill9(number);
+        let flags = ["-cdc-config".to_owned(), cdc.display().to_string()];
+        cluster.node_mut(number).recipe.flags.extend(flags);
+        cluster.spawn(number);
+    }
+    cluster.converge(CONVERGE_MAX);
+    cut(&cluster);
+    for (number, name) in [(1, "first"), (2, "second")] {
+        take_over(&cluster, number);
+        insert(&cluster, number, name);
+    }
+    let histories = ["first", "second"].map(|name| {
+        eventually("the event is delivered with a history", CONVERGE_MAX, || {
+            let all = fs::read_to_string(&events).ok()?;
+            let batch: Value = all.lines().find(|line| line.contains(name))?.parse().ok()?;
+            batch["history"].as_str().map(str::to_owned)
+        })
+    });
+    assert_ne!(histories[0], histories[1]);
+    cluster.heal_network();
+    for number in [1, 2] {
+        await_stopped(&cluster, number, "have both taken over");
+    }
+    quorlite(&cluster, 2, &["rejoin"]).fails(1, "first run `quorlite takeover` again");
+    take_over(&cluster, 1);
+    assert_eq!(rejoin(&cluster, 2), ["both", "second"]);
+    assert_all_have(&mut cluster, &["both", "first"]);
+}
+
+#[test]
+fn a_mistaken_takeover_is_outranked_by_one_that_knows_of_it() {
+    let mut cluster = voters(2);
+    cut(&cluster);
+    take_over(&cluster, 2);
+    insert(&cluster, 2, "mistake");
+    cluster.heal_network();
+    await_stopped(&cluster, 1, "node n2 has taken over");
+    cluster.kill9(2);
+    assert!(take_over(&cluster, 1).contains("lacks all writes that node n2"));
+    cluster.spawn(2);
+    await_stopped(&cluster, 2, "node n1 has taken over");
+    assert_eq!(rejoin(&cluster, 2), ["both", "mistake"]);
+    assert_all_have(&mut cluster, &["both"]);
+}
+
+#[test]
+fn the_rest_of_a_minority_follows_the_survivor() {
+    let mut cluster = voters(4);
+    cluster.kill9(1);
+    quorlite(&cluster, 4, &["takeover", "--yes"]).fails(1, "a majority of the voters answers");
+    cluster.kill9(2);
+    let (survivor, other) = eventually("the longer log takes over", CONVERGE_MAX, || {
+        let takes_over = |number| quorlite(&cluster, number, &["takeover", "-y"]).status == Some(0);
+        [(3, 4), (4, 3)].into_iter().find(|(number, _)| takes_over(*number))
+    });
+    insert(&cluster, survivor, "later");
+    await_stopped(&cluster, other, "has taken over");
+    assert_eq!(rejoin(&cluster, other), ["both"]);
+    assert_all_have(&mut cluster, &["both", "later"]);
+}
