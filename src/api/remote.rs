@@ -57,6 +57,7 @@ impl Api {
         if self.node.superseded().is_some() {
             return Some(self.not_leader(request, params));
         }
+        self.node.await_hand_over();
         if self.node.is_leader() {
             return None;
         }
@@ -161,6 +162,8 @@ fn unauthorised(request: &Request<'_>, task: Task) -> Reply {
         Task::Transfer => "load",
         Task::Backup => "backup",
         Task::Small if request.method == Method::Delete => "remove",
+        Task::Small if request.path == "/promote" => "promote",
+        Task::Small if request.path == "/demote" => "demote",
         Task::Small => "stepdown",
     };
     reply::text(401, &format!("remote {what} not authorized"))

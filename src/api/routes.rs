@@ -6,7 +6,7 @@ use Method::{Delete, Get, Head, Post};
 use Path::{Exact, Prefix};
 
 use super::archive::{changes, past, revert};
-use super::cluster::{members, scrub, takeover};
+use super::cluster::{members, roles, scrub, takeover};
 use super::copies::{backup, delta, digest, inspect, load, undo};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
@@ -32,6 +32,7 @@ pub(super) enum Permission {
     BackupAndLoad,
     Load,
     Snapshot,
+    Join,
     Remove,
     Status,
     LeaderOps,
@@ -54,6 +55,7 @@ impl Permission {
             Self::BackupAndLoad => &[auth::Permission::Backup, auth::Permission::Load],
             Self::Load => &[auth::Permission::Load],
             Self::Snapshot => &[auth::Permission::Snapshot],
+            Self::Join => &[auth::Permission::Join],
             Self::Remove => &[auth::Permission::Remove],
             Self::Status => &[auth::Permission::Status],
             Self::LeaderOps => &[auth::Permission::LeaderOps],
@@ -177,6 +179,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/db/inspect"), Permission::Load, inspect::inspect, None, Some(JSON)),
     route(Post, Exact("/reap"), Permission::Snapshot, members::reap, Some(Stat::UserReaps), Some(JSON)),
     route(Delete, Prefix("/remove"), Permission::Remove, members::remove, None, None),
+    route(Post, Exact("/promote"), Permission::Join, roles::promote, None, None),
+    route(Post, Exact("/demote"), Permission::Remove, roles::demote, None, None),
     route(Get, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
     route(Post, Exact("/takeover"), Permission::Remove, takeover::takeover, None, Some(JSON)),
     route(Get, Exact("/rejoin"), Permission::Remove, takeover::rejoin, None, Some(JSON)),
@@ -221,6 +225,8 @@ const FORWARDED: &[Path] = &[
     Exact("/db/undo"),
     Prefix("/db/archive"),
     Prefix("/remove"),
+    Exact("/promote"),
+    Exact("/demote"),
     Exact("/leader"),
     Exact("/clock"),
 ];

@@ -76,6 +76,10 @@ pub(super) enum Command {
     Leader(node::Leader),
     /// Remove a node from the cluster
     Remove(node::Remove),
+    /// Make a read replica a voter
+    Promote(node::Assign),
+    /// Make a voter a read replica
+    Demote(node::Assign),
     /// Transfer leadership to another node
     Stepdown(node::Stepdown),
     /// Take a snapshot and truncate the node's log

@@ -35,7 +35,7 @@
 //! | `witness`    | what the live cluster knows about an archive                    |
 //! | `reindex`    | builds broken indexes anew in a temporary copy                  |
 //! | `local`      | a backup or the live database as a plain SQLite file            |
-//! | `node`       | status, nodes, ready, leader, remove, stepdown, snapshot, scrub |
+//! | `node`       | status, nodes, ready, leader, remove, promote, stepdown, snapshot, scrub |
 //! | `hashing`    | hash-password                                                   |
 //! | `offsite`    | verify, prune                                                   |
 //! | `keygen`     | keygen                                                          |
@@ -197,6 +197,8 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
         | Command::Ready(_)
         | Command::Leader(_)
         | Command::Remove(_)
+        | Command::Promote(_)
+        | Command::Demote(_)
         | Command::Stepdown(_)
         | Command::Snapshot(_)
         | Command::Scrub(_)
@@ -232,6 +234,8 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Ready(asked) => asked.run(session),
         Command::Leader(asked) => asked.run(session),
         Command::Remove(asked) => asked.run(session),
+        Command::Promote(asked) => asked.run(session, "promote"),
+        Command::Demote(asked) => asked.run(session, "demote"),
         Command::Stepdown(asked) => asked.run(session),
         Command::Snapshot(asked) => asked.run(session),
         Command::Scrub(asked) => asked.run(session),

@@ -18,6 +18,8 @@ pub(crate) struct Extras {
     pub(crate) memory_bytes_max: Option<u64>,
     /// Whether `-http-max-conns` was given, and so does not follow from the budget.
     pub(crate) names_connections: bool,
+    /// How much this node is preferred as the leader.
+    pub(crate) priority: u32,
     /// The three `-tx-` flags. `None` means no limit.
     pub(crate) idle_max: Option<Duration>,
     pub(crate) blocking_idle_max: Option<Duration>,
@@ -33,6 +35,7 @@ impl Extras {
             keeps_parameters: !values.switch("history-no-parameters"),
             memory_bytes_max: Some(values.count("memory-max")).filter(|bytes| *bytes > 0),
             names_connections: named.contains(&"http-max-conns"),
+            priority: u32::try_from(values.whole("raft-priority")).unwrap_or(u32::MAX),
             idle_max: values.span("tx-idle-timeout").if_positive(),
             blocking_idle_max: values.span("tx-blocking-idle-timeout").if_positive(),
             blocking_max: values.span("tx-blocking-timeout").if_positive(),

@@ -107,6 +107,11 @@ pub(super) const TOPICS: &[Topic] = &[
                 "Maximum wait for the -bootstrap-expect nodes; 0: no limit",
             ),
             Flag("raft-non-voter", Switch(false), "Join as a non-voting read replica"),
+            Flag(
+                "raft-priority",
+                Whole(1),
+                "The voter with the highest leads; 0: only if no other can",
+            ),
             Flag("raft-shutdown-stepdown", Switch(true), "Hand over leadership before stopping"),
             Flag("raft-remove-shutdown", Switch(false), "Stop when removed from the cluster"),
             Flag("raft-cluster-remove-shutdown", Switch(false), "Leave the cluster when stopping"),

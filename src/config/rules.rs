@@ -247,6 +247,9 @@ fn check_numbers(values: &Values) -> Checked<()> {
     for name in ["write-queue-timeout", "join-interval"] {
         ensure(values.span(name) >= Span::default(), || format!("-{name} must not be negative"))?;
     }
+    ensure(u32::try_from(values.whole("raft-priority")).is_ok(), || {
+        format!("-raft-priority must be from 0 to {}", u32::MAX)
+    })?;
     let expected = values.whole("bootstrap-expect");
     ensure((0..=BOOTSTRAP_EXPECT_MAX).contains(&expected), || {
         format!("-bootstrap-expect must be from 0 to {BOOTSTRAP_EXPECT_MAX}")

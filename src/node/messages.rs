@@ -10,6 +10,7 @@ use crossbeam_channel::Sender;
 use super::board::Board;
 use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::Membership;
+use super::cluster::ranking::Report;
 use super::joining::error::Setback;
 use super::proposals::{NewEntry, Proposal, Request};
 use super::requests::MemberError;
@@ -77,6 +78,12 @@ pub(super) enum Event {
     SetClockBack { reply: Sender<Result<(), MemberError>> },
     /// Transfer leadership to the named node, or to the most suitable voter.
     StepDown { to: Option<String>, reply: Sender<Result<(), MemberError>> },
+    /// Say whether this node should lead.
+    Report { reply: Sender<Report> },
+    /// A voter has said whether it should lead, or has not answered.
+    Reported { from: NodeId, report: Option<Report> },
+    /// A member has restarted, perhaps too fast for a heartbeat to fail.
+    Restarted { id: NodeId },
     /// Tell the writer to stop, then exit.
     Stop,
 }

@@ -20,6 +20,7 @@
 //! | `joining` | the join state | | this node's addresses to peers |
 //! | `discovery` | | | the addresses of the voters to Consul or etcd |
 //! | `clocks` | | the peers' times | the clock skew to the board |
+//! | `ranking` | | the voters to ask for their priority | their reports to the consensus state |
 //! | `maintenance` | its schedule | | proposals of VACUUM and PRAGMA optimize |
 //! | `scrub` | its schedule, running repairs | scrub and repair tasks | pin and hold orders to the writer; calls to peers |
 //! | callers (`api-N`, `node-N`) | a borrowed or pinned read connection | their own replies | events; pin and checkpoint orders |
@@ -36,7 +37,7 @@
 //! | `consensus/` | the consensus thread and its private state |
 //! | `writer/` | the writer thread and its private state |
 //! | `sessions/` | transactions and other state that span requests |
-//! | `cluster/` | the membership, the rules for changing it, identity and `peers.json` |
+//! | `cluster/` | the membership, the rules for changing it and its leader, identity and `peers.json` |
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
 //! | `takeover/` | a survivor goes on alone; the others stop and rejoin |
 //! | `scrub/` | finding and repairing corruption |
@@ -108,6 +109,7 @@ mod writer;
 mod simulation;
 
 pub use cluster::membership::Member;
+pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub use copying::IncomingCopy;
 pub use directory::StartError;
 pub use directory::forget::forget;

@@ -205,6 +205,15 @@ pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<()
     let ClusterSettings { join, bootstrap_expect, is_voter, .. } = &settings.cluster;
     let is_own = |address: &String| *address == settings.raft_address;
     if let Some((_, membership)) = directory.membership() {
+        let own = membership.members.get(&directory.identity.id);
+        if own.is_some_and(|own| (own.is_voter || own.is_joining) != *is_voter) {
+            let (role, order) =
+                if *is_voter { ("a read replica", "promote") } else { ("a voter", "demote") };
+            log::info!(
+                "this node stays {role}: -raft-non-voter counts only for a new member, and \
+                 quorlite {order} changes the role"
+            );
+        }
         let is_alone = membership.members.len() == 1
             && membership.members.contains_key(&directory.identity.id);
         if is_alone && !join.iter().all(is_own) && *bootstrap_expect == 0 {

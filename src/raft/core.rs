@@ -138,6 +138,10 @@ pub struct Core {
     pub(super) failures: u64,
     /// Whether this node would be unable to write as leader.
     pub(super) is_unfit: bool,
+    /// Whether this node should lead only if no other can.
+    pub(super) is_reluctant: bool,
+    /// This node has refused a pre-vote for an older log since it last heard from a leader.
+    pub(super) is_needed: bool,
     /// Ticks that a sync takes on this node's disk.
     pub(super) disk_ticks: u32,
     /// The elections that this node has started since it last heard from a leader.
@@ -189,6 +193,8 @@ impl Core {
             saved_number: 0,
             failures: 0,
             is_unfit: false,
+            is_reluctant: false,
+            is_needed: false,
             disk_ticks: 0,
             vain_campaigns: 0,
             is_removed: false,

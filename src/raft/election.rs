@@ -27,6 +27,9 @@ const SYNCS_PER_VOTE: u32 = 2;
 /// two elections. If none has won by then, none is a better choice.
 const UNFIT_PATIENCE: u32 = 4;
 
+/// The same for a node that should lead only if no other can. It is a better choice than an unfit one.
+const RELUCTANT_PATIENCE: u32 = 3;
+
 impl Core {
     /// Reports that the leader's process has died, which cuts the election timeout short. The
     /// voters campaign in order of name to avoid a split vote.
@@ -48,6 +51,16 @@ impl Core {
     /// than all others and ignores leadership transfers.
     pub fn set_unfit(&mut self, is_unfit: bool) {
         self.is_unfit = is_unfit;
+    }
+
+    pub(crate) fn is_unfit(&self) -> bool {
+        self.is_unfit
+    }
+
+    /// Sets whether this node campaigns later than the others, unless its log is newer than that of
+    /// a candidate. It still accepts a transfer.
+    pub(crate) fn set_reluctant(&mut self, is_reluctant: bool) {
+        self.is_reluctant = is_reluctant;
     }
 
     /// Sets how long a sync takes on this node's disk. Elections allow time for saving votes.
@@ -97,6 +110,7 @@ impl Core {
             self.follow(Some(from.clone()));
         }
         self.elapsed_ticks = 0;
+        self.is_needed = false;
     }
 
     pub(super) fn draw_patience(&mut self) {
@@ -129,9 +143,12 @@ impl Core {
         let is_alone = self.configuration().is_only_voter(&self.id);
         let waits_for_disk = matches!(self.role, Role::Candidate { .. });
         let syncs = if is_electing { SYNCS_PER_VOTE.saturating_mul(self.disk_ticks) } else { 0 };
-        let patience =
-            self.patience_ticks.saturating_mul(if self.is_unfit { UNFIT_PATIENCE } else { 1 });
-        let patience = patience.saturating_add(syncs);
+        let factor = match (self.is_unfit, self.is_reluctant && !self.is_needed) {
+            (true, _) => UNFIT_PATIENCE,
+            (false, true) => RELUCTANT_PATIENCE,
+            (false, false) => 1,
+        };
+        let patience = self.patience_ticks.saturating_mul(factor).saturating_add(syncs);
         if (is_alone && !waits_for_disk) || self.elapsed_ticks >= patience {
             self.pre_campaign();
         }
@@ -159,6 +176,7 @@ impl Core {
         let own = self.hard_state.term;
         let is_free = !self.is_removed && !self.hears_leader();
         let granted = term > own && is_free && self.is_up_to_date(last);
+        self.is_needed |= is_free && !self.is_up_to_date(last);
         let payload = Payload::PreVoteReply { granted };
         // A refusal carries this node's term. A sender with an older term needs it to ever win.
         let message = Message { term: if granted { term } else { own }, payload };

@@ -113,6 +113,26 @@ mod tests {
     }
 
     #[test]
+    fn a_reluctant_voter_campaigns_late_unless_its_log_is_needed() {
+        let ticks_to_campaign = |is_asked_with_older_log| {
+            let mut a = core("a");
+            a.found(Configuration::new(["a", "b", "c"].map(str::to_owned), [])).unwrap();
+            a.set_reluctant(true);
+            if is_asked_with_older_log {
+                let payload = Payload::PreVote { last: EntryId::default() };
+                a.step(&"b".to_owned(), super::super::Message { term: 2, payload });
+            }
+            let campaigns = |_: &u32| {
+                a.tick();
+                matches!(a.role(), Role::PreCandidate { .. })
+            };
+            (1..100).find(campaigns).unwrap()
+        };
+        assert!((30..60).contains(&ticks_to_campaign(false)));
+        assert!((10..20).contains(&ticks_to_campaign(true)));
+    }
+
+    #[test]
     fn a_founder_leads_once_a_majority_of_those_it_names_has_voted() {
         let voters = Configuration::new(["a", "b", "c"].map(str::to_owned), []);
         let (mut a, mut b) = (core("a"), core("b"));

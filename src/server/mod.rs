@@ -113,6 +113,7 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     let settings = settings::node(config, &parts, restore.is_some());
     let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
     let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
+    node.handle().set_priority(extras.priority);
     let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
     if may_restart {

@@ -29,6 +29,7 @@ mod loners;
 mod machines;
 mod members;
 mod partitions;
+mod roles;
 mod room;
 mod rot;
 mod script;

@@ -17,7 +17,7 @@ use crate::api::remote::{Carried, Task};
 use crate::api::{Api, body};
 use crate::duration;
 use crate::http::{Reply, Request};
-use crate::node::{Cluster, Member, MemberError};
+use crate::node::{Cluster, Member, MemberError, PRIORITY_DEFAULT};
 use crate::stats::{self, Stat};
 
 /// Polling interval while waiting for a leadership transfer.
@@ -227,6 +227,10 @@ fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Healt
     fields.insert("leader".to_owned(), json!(leads));
     fields.insert("time".to_owned(), json!(time.as_secs_f64()));
     fields.insert("time_s".to_owned(), json!(duration::print(time)));
+    let priority = health.and_then(|health| health.priority);
+    if let Some(priority) = priority.filter(|priority| *priority != u64::from(PRIORITY_DEFAULT)) {
+        fields.insert("priority".to_owned(), json!(priority));
+    }
     if let Err(why) = version {
         fields.insert("error".to_owned(), json!(why.to_string()));
     }

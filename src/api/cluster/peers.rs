@@ -15,7 +15,7 @@ use crate::stats::{self, Stat};
 use crate::{db, os};
 
 /// Timeout for a probe.
-const ASK_MAX: Duration = Duration::from_secs(1);
+pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// How long a cached scheme is trusted. A restart can change it, which would break redirects.
 const SCHEME_AGE_MAX: Duration = Duration::from_secs(5);
@@ -66,13 +66,20 @@ pub(in crate::api) struct Health {
     pub(in crate::api) time: Duration,
     /// The member's commit and applied indexes. Older versions do not report them.
     pub(in crate::api) progress: Option<(u64, u64)>,
+    /// The member's `-raft-priority`, if it has said.
+    pub(in crate::api) priority: Option<u64>,
 }
 
 impl Api {
     /// Builds this node's response to a probe.
     pub fn node_info(&self) -> Value {
         let (commit, applied) = self.node.progress();
+        let no_room =
+            || self.node.disk().is_short.then(|| "there is no room on its disk".to_owned());
         json!({
+            "priority": self.node.priority(),
+            "cdc": self.node.outbox().is_some(),
+            "trouble": self.node.fault().or_else(|| self.node.damage()).or_else(no_room),
             "commit": commit,
             "applied": applied,
             "extensions": db::extensions::names(),
@@ -117,10 +124,11 @@ impl Api {
     /// Probes one member. This node always counts as reachable.
     fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> Health {
         let began = Instant::now();
-        let mut progress = None;
+        let (mut progress, mut priority) = (None, None);
         let version = if member.id == cluster.id {
             stats::add(Stat::InfoRequestsLocal, 1);
             progress = Some(self.node.progress());
+            priority = Some(self.node.priority().into());
             Ok(RQLITE_VERSION.to_owned())
         } else {
             let forwarder = &self.remote.forwarder;
@@ -128,13 +136,14 @@ impl Api {
             answer.map_err(Unreached::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());
+                priority = info["priority"].as_u64();
                 // A version that omits the field has no TLS support.
                 let is_https = info["https"].as_bool().unwrap_or(false);
                 self.schemes.note(&member.raft_address, is_https);
                 Ok(version)
             })
         };
-        Health { version, time: began.elapsed(), progress }
+        Health { version, time: began.elapsed(), progress, priority }
     }
 
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.

@@ -16,8 +16,19 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    /// Looks up the leader. Waits briefly if this node was elected but cannot serve yet.
+    /// Looks up the leader. Waits briefly if the leadership is being handed over.
     pub(crate) fn find(&self) -> Lookup {
+        match self.look() {
+            Lookup::Nobody => {
+                self.node.await_hand_over();
+                self.look()
+            }
+            found @ (Lookup::Here | Lookup::There(_)) => found,
+        }
+    }
+
+    /// Waits briefly if this node was elected but cannot serve yet.
+    fn look(&self) -> Lookup {
         let began = Instant::now();
         loop {
             if self.node.is_leader() {

@@ -247,6 +247,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
         },
         "fault": status.fault,
         "caught_up": status.is_caught_up,
+        "priority": api.node.priority(),
         "written": written(),
         "log_start_index": status.log_start.index,
         "log_start_term": status.log_start.term,

@@ -6,6 +6,7 @@
 //! | nodes  | nodes, leader              |
 //! | ready  | ready                      |
 //! | orders | remove, stepdown, snapshot |
+//! |        | promote, demote            |
 //! | damage | scrub, repair              |
 //! | takeover | takeover, rejoin         |
 
@@ -18,7 +19,7 @@ mod takeover;
 
 pub(super) use damage::{Repair, Scrub};
 pub(super) use nodes::{Leader, Nodes};
-pub(super) use orders::{Remove, Snapshot, Stepdown};
+pub(super) use orders::{Assign, Remove, Snapshot, Stepdown};
 pub(super) use ready::Ready;
 pub(super) use status::Status;
 pub(super) use takeover::{Rejoin, Takeover};

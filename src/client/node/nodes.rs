@@ -79,10 +79,18 @@ impl Leader {
 }
 
 fn write_table(output: &mut dyn Write, nodes: &[Value]) -> Result<(), Failure> {
-    let mut rows =
-        vec![["id", "api", "raft", "role", "state", "version", "behind"].map(str::to_owned)];
-    rows.extend(nodes.iter().map(row));
-    let mut widths = [0; 7];
+    let mut rows = vec![
+        ["id", "api", "raft", "role", "state", "version", "behind"].map(str::to_owned).to_vec(),
+    ];
+    rows.extend(nodes.iter().map(|node| row(node).to_vec()));
+    // The server names only a priority that is not the default.
+    if nodes.iter().any(|node| !node["priority"].is_null()) {
+        let cells = nodes.iter().map(|node| raw_or_dash(&node["priority"]));
+        for (row, cell) in rows.iter_mut().zip(["priority".to_owned()].into_iter().chain(cells)) {
+            row.push(cell);
+        }
+    }
+    let mut widths = [0; 8];
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = cell.width().max(*width);

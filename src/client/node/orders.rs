@@ -1,4 +1,4 @@
-//! The `remove`, `stepdown` and `snapshot` commands.
+//! The `remove`, `promote`, `demote`, `stepdown` and `snapshot` commands.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -35,6 +35,13 @@ pub(in crate::client) struct Remove {
 }
 
 #[derive(Debug, clap::Args)]
+pub(in crate::client) struct Assign {
+    /// The node's id, as `quorlite nodes --all` shows it
+    #[arg(value_name = "NODE_ID")]
+    id: String,
+}
+
+#[derive(Debug, clap::Args)]
 pub(in crate::client) struct Stepdown {
     /// The new leader [default: any]
     #[arg(value_name = "NODE_ID")]
@@ -66,6 +73,27 @@ impl Remove {
         }
         let target = if self.force { "remove?force" } else { "remove" };
         order(session, "DELETE", target, &json!({ "id": self.id }), Effect::Some)
+    }
+}
+
+impl Assign {
+    /// `route` is `promote` or `demote`.
+    pub(in crate::client) fn run(&self, session: &mut Session, route: &str) -> Result<(), Failure> {
+        let body = json!({ "id": self.id }).to_string();
+        let answer = session.client.send(Call {
+            method: "POST",
+            target: route,
+            headers: &[],
+            body: Body::Json(body.as_bytes()),
+            effect: Effect::Some,
+            patience: Patience::Whole,
+        })?;
+        if answer.status == 404 {
+            let text =
+                format!("{route} needs Quorlite 0.3.0 or later on this node and on the leader");
+            return Err(Failure::refused(text));
+        }
+        answer.successful().map(drop)
     }
 }
 

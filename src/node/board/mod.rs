@@ -6,15 +6,20 @@
 mod changes;
 mod consensus;
 mod elapsed;
+mod turnstile;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, Sender, bounded};
+
 use self::consensus::ConsensusBoard;
+use self::turnstile::Turnstile;
 use self::writer::WriterBoard;
 use super::clocks::{self, Reading, SEED_STEP};
+use super::cluster::ranking::PRIORITY_DEFAULT;
 use super::copying::Copying;
 use super::requests::ReadError;
 use super::status::ReadFaults;
@@ -24,15 +29,42 @@ use crate::command::Stamp;
 use crate::db::fault::FaultKind;
 use crate::db::readers::ReadError as QueryError;
 use crate::os::{self, lock};
-use crate::raft::{EntryId, Index};
+use crate::raft::{EntryId, Index, NodeId};
 
 pub(super) use consensus::{Needs, RaftView};
+pub(super) use turnstile::Pass;
 pub(super) use writer::{Holding, NotApplied};
+
+/// Limit on waiting inquiries, far above the number of voters. One more is dropped and repeated.
+const INQUIRIES_MAX: usize = 64;
+
+/// A voter that the leader wants to ask for its report.
+#[derive(Debug)]
+pub(super) struct Inquiry {
+    pub(super) id: NodeId,
+    pub(super) address: String,
+    /// The ids of the members that it must reach.
+    pub(super) reached: Vec<String>,
+}
+
+/// The queue from the consensus thread to the `ranking` thread.
+#[derive(Debug)]
+pub(super) struct Inquiries(pub(super) Sender<Inquiry>, pub(super) Receiver<Inquiry>);
+
+impl Default for Inquiries {
+    fn default() -> Self {
+        let (sender, receiver) = bounded(INQUIRIES_MAX);
+        Self(sender, receiver)
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Board {
     pub(super) consensus: ConsensusBoard,
     pub(super) writer: WriterBoard,
+    pub(super) turnstile: Turnstile,
+    pub(super) inquiries: Inquiries,
+    priority: OnceLock<u32>,
     /// The commit index when this node last became the leader.
     inherited: AtomicU64,
     /// The first commit index learned after startup, plus 1; 0 until then.
@@ -62,6 +94,14 @@ pub(super) struct Board {
 impl Board {
     pub(super) fn supersede(&self, successor: Successor) {
         log::error!("{}", self.successor.get_or_init(|| successor));
+    }
+
+    pub(super) fn set_priority(&self, priority: u32) {
+        self.priority.get_or_init(|| priority);
+    }
+
+    pub(super) fn priority(&self) -> u32 {
+        self.priority.get().copied().unwrap_or(PRIORITY_DEFAULT)
     }
 
     pub(super) fn set_inherited(&self, commit: Index) {

@@ -17,6 +17,7 @@
 //! | remove | known id | removed, unless it is the last voter |
 //! | any, not forced | the new voters would lack a responsive majority | refused |
 //! | promote | joining learner | becomes a voter |
+//! | assign | known id | becomes a voter if it responds, or a replica unless it is the last voter |
 //!
 //! A responsive member is never replaced by a node that claims its id or address. The operator must
 //! resolve that conflict.
@@ -48,6 +49,12 @@ pub(in crate::node) enum ChangeRequest {
     Promote {
         /// The node id, without the incarnation.
         id: String,
+    },
+    /// Makes a member a voter or a read replica, by an operator's order.
+    Assign {
+        /// The node id, without the incarnation.
+        id: String,
+        is_voter: bool,
     },
 }
 
@@ -86,18 +93,23 @@ pub(in crate::node) fn next(
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
         ChangeRequest::Promote { id } => promote(membership, id),
+        ChangeRequest::Assign { id, is_voter } => assign(membership, id, *is_voter, &is_heard)?,
     };
     if let Change::Propose(after) = &change
         && !matches!(request, ChangeRequest::Remove { is_forced: true, .. })
         && membership.configuration().voters_changed(&after.configuration()) > 0
     {
-        check_majority(after, is_heard)?;
+        check_majority(after, request, is_heard)?;
     }
     Ok(change)
 }
 
 /// Requires a responsive majority after the change, or the cluster could commit nothing more.
-fn check_majority(after: &Membership, is_heard: impl Fn(&Member) -> bool) -> Result<(), Refused> {
+fn check_majority(
+    after: &Membership,
+    request: &ChangeRequest,
+    is_heard: impl Fn(&Member) -> bool,
+) -> Result<(), Refused> {
     let voters = after.members.values().filter(|member| member.is_voter);
     let silent: Vec<&str> =
         voters.filter(|member| !is_heard(member)).map(|member| member.id.as_str()).collect();
@@ -105,10 +117,13 @@ fn check_majority(after: &Membership, is_heard: impl Fn(&Member) -> bool) -> Res
     if alive * 2 > all {
         return Ok(());
     }
+    let force = match request {
+        ChangeRequest::Assign { .. } => "",
+        _ => ", or force it by DELETE /remove?force (quorlite remove --force)",
+    };
     Err(Refused(format!(
         "the cluster would stop: only {alive} of the {all} voters that are left would answer, for {} \
-         does not; start or remove that one first, or force it by DELETE /remove?force (quorlite \
-         remove --force)",
+         does not; start or remove that one first{force}",
         silent.join(" and ")
     )))
 }
@@ -245,6 +260,27 @@ fn promote(membership: &Membership, id: &str) -> Change {
         }
         Some(_) | None => Change::Nothing,
     }
+}
+
+fn assign(
+    membership: &Membership,
+    id: &str,
+    is_voter: bool,
+    is_heard: &impl Fn(&Member) -> bool,
+) -> Result<Change, Refused> {
+    let Some(member) = membership.members.get(id) else {
+        return Err(Refused(format!("the cluster has no node {id} (see quorlite nodes --all)")));
+    };
+    if member.is_voter == is_voter && !member.is_joining {
+        return Ok(Change::Nothing);
+    }
+    if is_voter && !is_heard(member) {
+        return Err(Refused(format!("node {id} does not answer the leader: start it first")));
+    }
+    if member.is_voter && membership.voters() == 1 {
+        return Err(Refused(format!("node {id} is the only voter: promote another node first")));
+    }
+    Ok(with(membership, Member { is_voter, is_joining: false, ..member.clone() }))
 }
 
 fn with(membership: &Membership, member: Member) -> Change {
@@ -436,6 +472,28 @@ mod tests {
         let four = cluster(&["a", "b", "c", "d"]);
         let steps = story(&four, &remove("b", false), &["a/i", "b/i", "c/i"]).0;
         assert_eq!(steps, ["a/i@a:2 c/i@c:2 d/i@d:2"], "two of three are enough");
+    }
+
+    #[test]
+    fn an_operator_assigns_a_role_that_a_join_keeps() {
+        let assign = |id: &str, is_voter| ChangeRequest::Assign { id: id.to_owned(), is_voter };
+        let (three, all) = (cluster(&["a", "b", "c"]), ["a/i", "b/i", "c/i"]);
+        let (steps, two) = story(&three, &assign("c", false), &all[..2]);
+        assert_eq!(steps, ["a/i@a:2 b/i@b:2 c/i-@c:2"]);
+        assert_eq!(story(&two, &joins(&member("c", "i", true)), &all).0, [""; 0]);
+        assert_eq!(story(&two, &assign("c", true), &all).1, three);
+        assert_eq!(story(&three, &joins(&member("c", "i", false)), &all).0, [""; 0]);
+        for (before, request, why) in [
+            (&two, assign("c", true), "node c does not answer the leader: start it first"),
+            (&three, assign("b", false), "for c does not; start or remove that one first"),
+            (&cluster(&["a"]), assign("a", false), "only voter: promote another node first"),
+            (&three, assign("x", true), "no node x (see quorlite nodes --all)"),
+        ] {
+            let (steps, after) = story(before, &request, &all[..2]);
+            assert!(steps[0].ends_with(why) && after == *before, "{steps:?}");
+        }
+        let joining = story(&cluster(&["a"]), &joins(&member("b", "i", true)), &all).1;
+        assert_eq!(story(&joining, &assign("b", false), &all).0, ["a/i@a:2 b/i-@b:2"]);
     }
 
     #[test]

@@ -5,3 +5,4 @@ pub(super) mod identity;
 pub(super) mod membership;
 pub(super) mod news;
 pub(super) mod peers_file;
+pub(super) mod ranking;

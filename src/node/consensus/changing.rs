@@ -1,8 +1,7 @@
-//! Carries out membership changes and leadership transfers, one committed change at a time.
+//! Carries out membership changes, one committed change at a time.
 //!
 //! `changes` computes the new membership. The Raft core decides whether it may be proposed now.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::Instant;
@@ -29,17 +28,13 @@ const WAITING_MAX: usize = 64;
 /// member. An earlier one may have been on its way when its sender died.
 const IN_FLIGHT_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
-type Reply = Sender<Result<(), MemberError>>;
+pub(super) type Reply = Sender<Result<(), MemberError>>;
 
 /// State of queued and running membership changes.
 pub(super) struct Changes {
     waiting: VecDeque<(ChangeRequest, Option<Reply>)>,
     /// The step that is in the log but not yet committed.
     pending: Option<(Index, ChangeRequest, Option<Reply>)>,
-    /// The caller waiting for a leadership transfer.
-    handing_over: Option<Reply>,
-    /// The voters that this transfer has tried. Empty if the caller named one.
-    tried: Vec<NodeId>,
     /// The last log index at each recent tick, covering one election timeout.
     ends: VecDeque<Index>,
     /// Ticks for which the first queued request has waited to hear from every voter.
@@ -61,8 +56,6 @@ impl Changes {
         Self {
             waiting: VecDeque::new(),
             pending: None,
-            handing_over: None,
-            tried: Vec::new(),
             ends: VecDeque::new(),
             waited_ticks: None,
             silent_since: BTreeMap::new(),
@@ -109,9 +102,14 @@ impl Consensus {
         }
         while self.changes.pending.is_none() && !self.core.is_transferring() {
             let Some((request, _)) = self.changes.waiting.front() else { return };
-            if matches!(request, ChangeRequest::Remove { is_forced: false, .. })
-                && !self.knows_who_lives()
-            {
+            let needs_lives = matches!(
+                request,
+                ChangeRequest::Remove { is_forced: false, .. } | ChangeRequest::Assign { .. }
+            );
+            if needs_lives && !self.knows_who_lives() {
+                return;
+            }
+            if self.is_demoting_itself() && !self.drain_for_demotion() {
                 return;
             }
             self.changes.waited_ticks = None;
@@ -147,12 +145,24 @@ impl Consensus {
         }
     }
 
+    /// Whether the change that is under way or next takes the vote from this node.
+    pub(super) fn is_demoting_itself(&self) -> bool {
+        let pending = self.changes.pending.as_ref().map(|(_, request, _)| request);
+        let request = pending.or_else(|| self.changes.waiting.front().map(|(request, _)| request));
+        matches!(request, Some(ChangeRequest::Assign { id, is_voter: false }) if *id == self.own.id)
+    }
+
     /// Whether every voter has responded or timed out since the first call for this request. A
     /// voter that has just died must not count towards the remaining majority.
     fn knows_who_lives(&mut self) -> bool {
         let waited = *self.changes.waited_ticks.get_or_insert(0);
-        let voters = self.core.configuration().voters().iter();
-        let mut others = voters.filter(|id| **id != self.own.node_id());
+        let configuration = self.core.configuration();
+        let is_promotion = matches!(
+            self.changes.waiting.front(),
+            Some((ChangeRequest::Assign { is_voter: true, .. }, _))
+        );
+        let mut others =
+            configuration.members().filter(|id| is_promotion || configuration.is_voter(id));
         others.all(|id| self.core.silent_ticks(id).is_none_or(|silent| is_known(silent, waited)))
     }
 
@@ -162,7 +172,27 @@ impl Consensus {
             let silent = self.core.silent_ticks(&id);
             id == self.own.node_id() || silent.is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
         };
-        changes::next(self.memberships.latest(), request, is_heard)
+        let members = self.memberships.latest();
+        let change = changes::next(members, request, is_heard)?;
+        if let (ChangeRequest::Assign { id, is_voter: true }, Change::Propose(_)) =
+            (request, &change)
+            && !members.members.get(id).is_some_and(|member| self.is_level(&member.node_id()))
+        {
+            return Err(changes::Refused(format!(
+                "node {id} has not caught up yet: try again when quorlite nodes --all shows that \
+                 it is not behind"
+            )));
+        }
+        Ok(change)
+    }
+
+    /// The end of the log an election timeout ago. Who holds it has caught up (thesis, 4.2.1).
+    pub(super) fn level(&self) -> Index {
+        self.changes.ends.front().copied().unwrap_or(Index::MAX)
+    }
+
+    pub(super) fn is_level(&self, id: &NodeId) -> bool {
+        self.core.matched(id).is_some_and(|matched| matched > 0 && matched >= self.level())
     }
 
     /// Queues promotions for learners that have caught up, and removals for long-absent members.
@@ -173,10 +203,7 @@ impl Consensus {
         let members = self.memberships.latest();
         for member in members.members.values() {
             let id = member.node_id();
-            // Promote a learner that lags by at most an election timeout (thesis, 4.2.1).
-            let matched = self.core.matched(&id).unwrap_or(0);
-            let end = self.changes.ends.front();
-            if member.is_joining && matched > 0 && end.is_some_and(|end| matched >= *end) {
+            if member.is_joining && self.is_level(&id) {
                 let request = ChangeRequest::Promote { id: member.id.clone() };
                 self.changes.waiting.push_back((request, None));
             }
@@ -325,78 +352,6 @@ impl Consensus {
                 answer(reply, Err(MemberError::Unknown(text.to_owned())));
             }
         }
-        if !self.core.is_transferring()
-            && let Some(reply) = self.changes.handing_over.take()
-        {
-            if let Some(next) = self.next_successor()
-                && self.core.transfer(&next).is_ok()
-            {
-                self.changes.tried.push(next);
-                self.changes.handing_over = Some(reply);
-                return;
-            }
-            let result = Err(MemberError::late_hand_over());
-            answer(Some(reply), if is_leader { result } else { Ok(()) });
-        }
-    }
-
-    /// Transfers leadership to the named node, or to the most suitable voter.
-    pub(super) fn hand_over(&mut self, name: Option<&str>, reply: Reply) {
-        let result = self.choose_successor(name).and_then(|to| {
-            self.core.transfer(&to).map(|()| to).map_err(|refusal| match refusal {
-                Refusal::NotLeader => MemberError::NotLeader,
-                Refusal::Transferring => {
-                    MemberError::Refused("leadership transfer in progress".to_owned())
-                }
-                Refusal::NoSuchVoter | Refusal::Pending | Refusal::Unsafe => {
-                    MemberError::Refused("cannot find peer".to_owned())
-                }
-            })
-        });
-        match result {
-            Ok(to) => {
-                self.changes.tried = if name.is_none() { vec![to] } else { Vec::new() };
-                self.changes.handing_over = Some(reply);
-            }
-            Err(error) => answer(Some(reply), Err(error)),
-        }
-    }
-
-    /// Another voter to try if the chosen one is dead. It looked alive if it had only just died.
-    fn next_successor(&self) -> Option<NodeId> {
-        let tried = &self.changes.tried;
-        if self.responds(tried.last()?) {
-            return None;
-        }
-        self.choose_successor(None).ok().filter(|next| self.responds(next) && !tried.contains(next))
-    }
-
-    fn responds(&self, id: &NodeId) -> bool {
-        self.core.silent_ticks(id).is_some_and(|silent| silent < TICKS_PER_ELECTION / 2)
-    }
-
-    fn choose_successor(&self, name: Option<&str>) -> Result<NodeId, MemberError> {
-        if !self.core.is_leader() {
-            return Err(MemberError::NotLeader);
-        }
-        let refused = |text: &str| MemberError::Refused(text.to_owned());
-        let members = &self.memberships.latest().members;
-        if let Some(name) = name {
-            let member = members.get(name).ok_or_else(|| refused("node not found in cluster"))?;
-            if !member.is_voter {
-                return Err(refused("the node does not vote, so it cannot lead"));
-            }
-            return Ok(member.node_id());
-        }
-        let own = self.own.node_id();
-        let voters = members.values().filter(|member| member.is_voter);
-        let others = voters.map(Member::node_id).filter(|id| *id != own);
-        // Prefer responsive voters, then the longest log, then the latest response.
-        let best = others.max_by_key(|id| {
-            let silent = self.core.silent_ticks(id).unwrap_or(u32::MAX);
-            (self.responds(id), self.core.matched(id).unwrap_or(0), Reverse(silent))
-        });
-        best.ok_or_else(|| refused("cannot find peer"))
     }
 
     fn note_own_removal(&mut self) {
@@ -431,7 +386,7 @@ impl Consensus {
 }
 
 /// Sends the result, ignoring a caller that has stopped waiting.
-fn answer(reply: Option<Reply>, result: Result<(), MemberError>) {
+pub(super) fn answer(reply: Option<Reply>, result: Result<(), MemberError>) {
     if let Some(reply) = reply {
         drop(reply.try_send(result));
     }

@@ -2,7 +2,8 @@
 //!
 //! It must never touch a disk, wait for a socket or run SQL, so that votes and heartbeats continue
 //! during a long statement. More of its methods are in `proposing` (client writes), `peers` (other
-//! nodes), `changing` (membership and leadership) and `resting` (when ticks run).
+//! nodes), `changing` (membership), `transferring` and `yielding` (leadership) and `resting` (when
+//! ticks run).
 
 mod changing;
 mod handing;
@@ -12,7 +13,9 @@ mod moves;
 mod peers;
 mod proposing;
 mod resting;
+mod transferring;
 mod turns;
+mod yielding;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,6 +28,8 @@ use self::harmless::Harmless;
 use self::memberships::Memberships;
 use self::peers::Peers;
 use self::proposing::Placed;
+use self::transferring::Transfer;
+use self::yielding::Yielding;
 use super::board::Board;
 use super::cluster::changes::ReapAfter;
 use super::cluster::membership::{Member, id_of};
@@ -62,6 +67,8 @@ pub(super) struct Consensus {
     tick: Duration,
     peers: Peers,
     changes: Changes,
+    transfer: Transfer,
+    yielding: Yielding,
     state: State,
 }
 
@@ -147,6 +154,8 @@ impl Consensus {
             ),
             owes_members: directory.owes_members,
             wants_foreign_keys: settings.foreign_keys && !enforces,
+            transfer: Transfer::default(),
+            yielding: Yielding::default(),
             state: State::default(),
         }
     }
@@ -163,6 +172,7 @@ impl Consensus {
         self.check_peers();
         self.changes.tick();
         self.go_on_with_changes();
+        self.follow_priorities();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
             self.state.gives_up_at = None;
             self.order(Order::GiveUp);
@@ -206,6 +216,9 @@ impl Consensus {
             Event::SendCopy { to, reply } => self.send_copy(&to, &reply),
             Event::SetClockBack { reply } => self.set_clock_back(&reply),
             Event::StepDown { to, reply } => self.hand_over(to.as_deref(), reply),
+            Event::Report { reply } => self.report(&reply),
+            Event::Reported { from, report } => self.note_report(&from, report),
+            Event::Restarted { id } => self.yielding.ranking.forget(&id),
             // Sync progress was already read above.
             Event::Saved | Event::Stop => {}
         }
@@ -235,6 +248,7 @@ impl Consensus {
             None => {}
         }
         self.finish_changes();
+        self.finish_transfer();
         let seen = Published {
             term: self.core.term(),
             last: self.core.last().index,
@@ -249,6 +263,7 @@ impl Consensus {
             self.state.published = Some(seen);
             self.publish_state(is_leading);
         }
+        self.note_leader();
     }
 
     fn carry_out_all(&mut self) {

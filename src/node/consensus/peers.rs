@@ -174,7 +174,14 @@ impl Consensus {
             Payload::Append { commit, .. } | Payload::Heartbeat { commit, .. } => Some(*commit),
             _ => None,
         };
+        let is_transfer = matches!(
+            message.payload,
+            Payload::TimeoutNow | Payload::Vote { is_transfer: true, .. }
+        );
         self.core.step(&from, message);
+        if is_transfer && self.core.leader().is_none() {
+            self.hold_requests(TICKS_PER_ELECTION);
+        }
         self.heard(&from, commit, is_append);
     }
 
@@ -370,6 +377,7 @@ impl Consensus {
 
     /// Handles an unreachable member. If the leader's process is gone, skips the election timeout.
     pub(super) fn lost_sight_of(&mut self, id: &NodeId, is_refused: bool) {
+        self.yielding.ranking.forget(id);
         let is_silent = self.core.ticks_without_leader() >= PROBE_TICKS;
         if is_refused && is_silent && self.core.leader() == Some(id) {
             log::info!("the leader's process is gone: asking for an election");

@@ -81,7 +81,13 @@ impl Consensus {
         if let Event::Unreachable { from: id, .. } | Event::AppendEnded { to: id } = event {
             return self.core.silent_ticks(id).is_some_and(|ticks| ticks >= TICKS_PER_ELECTION);
         }
-        matches!(event, Event::Pulse { .. } | Event::Peers { .. })
+        matches!(
+            event,
+            Event::Pulse { .. }
+                | Event::Peers { .. }
+                | Event::Report { .. }
+                | Event::Reported { .. }
+        )
     }
 
     fn may_rest(&self) -> bool {

@@ -11,6 +11,7 @@ pub(super) mod liveness;
 pub(super) mod reads;
 pub(super) mod report;
 pub(super) mod restoring;
+mod roles;
 mod sessions;
 mod watching;
 
@@ -192,6 +193,8 @@ impl Handle {
         wait_max: Duration,
         (allowance, staged, begin_by): (Allowance, Option<&Arc<Staged>>, Option<Instant>),
     ) -> Result<Answer, ProposeError> {
+        // A staged file belongs to a load, which has a pass already.
+        let _pass = staged.is_none().then(|| self.inner.board.turnstile.enter());
         // A file replaces a damaged database without reading it.
         let replaces = matches!(work, Work::Load { only_if_empty: false, .. });
         self.check_fault(replaces)?;
@@ -304,6 +307,7 @@ impl Handle {
         wait_max: Duration,
         replaces: Replaces,
     ) -> Result<Answer, LoadError> {
+        let _pass = self.inner.board.turnstile.enter();
         if !self.inner.board.consensus.is_leading() {
             return Err(LoadError::Propose(ProposeError::NotLeader));
         }

@@ -36,7 +36,10 @@ impl Handle {
     }
 
     /// Keeps a session until its next request.
-    pub(crate) fn keep_session(&self, session: Session, user: Option<&str>) -> SessionKey {
+    pub(crate) fn keep_session(&self, mut session: Session, user: Option<&str>) -> SessionKey {
+        if session.is_autocommit() || session.loss().is_some() {
+            session.pass = None;
+        }
         self.inner.sessions.put(session, user, self.term())
     }
 
@@ -59,6 +62,7 @@ impl Handle {
         wait_max: Duration,
     ) -> Result<Vec<Done>, SessionError> {
         let (Inner { board, readers, .. }, mut progress) = (&*self.inner, Progress::new(steps));
+        session.pass.get_or_insert_with(|| board.turnstile.enter());
         // Even a statement that is only compiled needs the tables that earlier leaders made.
         self.await_leader(Level::Weak, wait_max).map_err(SessionError::Read)?;
         loop {

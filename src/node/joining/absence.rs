@@ -1,8 +1,11 @@
-//! The empty file `left`, which says that this node asked to leave its cluster when it stopped.
+//! The file `left`, which says that this node asked to leave its cluster when it stopped.
 //!
 //! Such a node joins again at its next start. A node that somebody else removed does not. The file
 //! is written before the request, because the response may be lost. It is removed if the response
 //! shows that the request changed nothing.
+//!
+//! The file is empty, unless the node had another role than its flags give it. It then holds
+//! `voter` or `replica`, so that a restart does not undo `promote` or `demote`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -14,6 +17,9 @@ use crate::node::requests::MemberError;
 use crate::os::lock;
 use crate::storage::durable;
 
+const VOTER: &[u8] = b"voter";
+const REPLICA: &[u8] = b"replica";
+
 pub(in crate::node) fn path(directory: &Path) -> PathBuf {
     directory.join("left")
 }
@@ -22,12 +28,24 @@ pub(super) struct Absence {
     path: PathBuf,
     /// An earlier run wrote the file, and this run has neither joined nor begun to leave.
     is_returning: Mutex<bool>,
+    /// Whether the file said at the start that this node votes.
+    role: Option<bool>,
 }
 
 impl Absence {
     pub(super) fn read(directory: &Path) -> Self {
         let path = path(directory);
-        Self { is_returning: Mutex::new(path.exists()), path }
+        let role = match std::fs::read(&path).as_deref() {
+            Ok(VOTER) => Some(true),
+            Ok(REPLICA) => Some(false),
+            Ok(_) | Err(_) => None,
+        };
+        Self { is_returning: Mutex::new(path.exists()), role, path }
+    }
+
+    /// Whether this node returns as a voter, if its flags do not decide that.
+    pub(super) fn role(&self) -> Option<bool> {
+        self.role.filter(|_| self.is_returning())
     }
 
     pub(super) fn is_returning(&self) -> bool {
@@ -45,8 +63,14 @@ impl Absence {
         let leader = door.leader().ok_or(LeaveError::NoLeader)?;
         let membership = door.membership();
         let leader = membership.members.get(&leader).ok_or(LeaveError::UnlistedLeader)?;
-        durable::replace(&self.path, b"")?;
         let id = doorstep.own().id.clone();
+        let listed = membership.members.get(&id).map(|own| own.is_voter || own.is_joining);
+        let role = match listed.or(self.role).filter(|votes| *votes != doorstep.own().is_voter) {
+            Some(true) => VOTER,
+            Some(false) => REPLICA,
+            None => b"",
+        };
+        durable::replace(&self.path, role)?;
         let why = match door.change(ChangeRequest::Remove { id, is_forced: false }) {
             Ok(()) => return Ok(()),
             Err(error @ MemberError::Unknown(_)) => return Err(LeaveError::Change(error)),

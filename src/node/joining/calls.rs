@@ -9,9 +9,10 @@
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
 //! | `info` | empty | an [`Info`] |
 //!
-//! Five more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
+//! Six more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
-//! which lists the backups and the age of the latest. `greeting` handles `greet`.
+//! which lists the backups and the age of the latest. `greeting` handles `greet`, and `inquiry`
+//! handles `rank`.
 //!
 //! Absent values are omitted, and an error is a text message. The listener authorizes the caller,
 //! so this module trusts the request. The leader decides on membership (see `changes`).

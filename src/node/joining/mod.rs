@@ -27,6 +27,7 @@ pub(super) mod finding;
 mod founding;
 mod greeting;
 pub(super) mod info;
+mod inquiry;
 pub(super) mod loner;
 pub(super) mod neighbours;
 mod recall;
@@ -306,7 +307,8 @@ impl Joining<'_> {
             Known::Not if watch.has_belonged || membership.members.is_empty() => return,
             Known::Not => self.settings.join.clone(),
         };
-        let (member, cluster) = (own.clone(), self.doorstep.cluster());
+        let is_voter = self.absence.role().unwrap_or(own.is_voter);
+        let (member, cluster) = (Member { is_voter, ..own.clone() }, self.doorstep.cluster());
         let request = ChangeRequest::Join { member, cluster, may_replace: false };
         match self.door.change(request) {
             Ok(()) => watch.has_belonged = true,
@@ -316,6 +318,7 @@ impl Joining<'_> {
                 // Discovery alone must not undo a removal.
                 let asks_anew = known == Known::Not && (has_left || !self.settings.join.is_empty());
                 question["known"] = json!(!asks_anew);
+                question["member"]["voter"] = json!(is_voter);
                 question["left"] = json!(has_left);
                 question["history"] = json!(membership.history());
                 if !self.announce(&addresses, &question, watch) {

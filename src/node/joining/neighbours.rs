@@ -14,7 +14,7 @@ use super::calls::{self, Door, Doorstep, Reach};
 use super::error::{LeaveError, Setback};
 use super::finding::Discovery;
 use super::info::{Info, Last};
-use super::{Caller, Joining, register};
+use super::{Caller, Joining, inquiry, register};
 use crate::node::clocks::{self, Reading};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
@@ -70,6 +70,10 @@ impl Neighbours {
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
         let answer = match name {
             "greet" => Ok(super::greeting::answer(question, &self.doorstep, self)),
+            "rank" => {
+                return inquiry::answer(question, &self.handle, self)
+                    .map_err(|why| why.to_string());
+            }
             "digest" => self.digests.answer(&self.handle, question),
             "body" => scrub::answer_body(&self.handle, question),
             "state" => scrub::answer_repair(&self.handle, question),
@@ -105,7 +109,7 @@ impl Neighbours {
         self.own.admits(header)
     }
 
-    /// Starts the threads `joining`, `clocks` and `discovery`. Dropping the sender stops them.
+    /// Starts the threads `joining`, `clocks`, `ranking` and `discovery`, until the sender is dropped.
     pub(in crate::node) fn start_joining(
         self: &Arc<Self>,
         mut settings: ClusterSettings,
@@ -119,6 +123,10 @@ impl Neighbours {
         super::greeting::start(self, &self.doorstep, &settings.join)?;
         let (neighbours, stops) = (Arc::clone(self), stop.clone());
         os::spawn("clocks", move || neighbours.compare_clocks(&stops))?;
+        let node = Arc::clone(self);
+        os::spawn("started", move || inquiry::announce(node.doorstep.own(), &*node))?;
+        let (node, stops) = (Arc::clone(self), stop.clone());
+        os::spawn("ranking", move || inquiry::keep_asking(&node.handle, &*node, &stops))?;
         if let Some(Discovery::Register(key)) = settings.discovery.clone() {
             let (node, stop) = (Arc::clone(self), stop.clone());
             os::spawn("discovery", move || {
@@ -318,8 +326,11 @@ impl Caller for Neighbours {
             tls: self.own.tls(),
             user: user.as_deref(),
         };
-        let limit =
-            if matches!(name, "info" | "notify") { POLL_SILENCE_MAX } else { Duration::MAX };
+        let limit = if matches!(name, "info" | "notify" | "rank") {
+            POLL_SILENCE_MAX
+        } else {
+            Duration::MAX
+        };
         Ok(transport::call(address, name, question, way, self.silence_max.min(limit))?)
     }
 }

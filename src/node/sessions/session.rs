@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::errand::Ticket;
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
 use crate::db::view::View;
+use crate::node::board::Pass;
 use crate::raft::EntryId;
 
 /// A session and its entry in the table, without what they point to.
@@ -18,6 +19,8 @@ pub(crate) struct Session {
     /// The SQL that the client has stored, by its number.
     pub(crate) texts: BTreeMap<i32, String>,
     pub(super) transaction: Transaction,
+    /// Keeps the leadership here during a request, and between those of a transaction.
+    pub(in crate::node) pass: Option<Pass>,
 }
 
 pub(super) enum Transaction {
@@ -48,7 +51,7 @@ pub(super) struct Snapshot {
 
 impl Session {
     pub(crate) fn new(context: Context) -> Self {
-        Self { context, texts: BTreeMap::new(), transaction: Transaction::None }
+        Self { context, texts: BTreeMap::new(), transaction: Transaction::None, pass: None }
     }
 
     /// Stands for a session that this leader does not have, until its client rolls back.

@@ -8,7 +8,7 @@ use crate::support::server::{Server, free_port};
 
 use super::run;
 
-const COMMANDS: [&str; 29] = [
+const COMMANDS: [&str; 31] = [
     "query",
     "watch",
     "execute",
@@ -28,6 +28,8 @@ const COMMANDS: [&str; 29] = [
     "ready",
     "leader",
     "remove",
+    "promote",
+    "demote",
     "stepdown",
     "snapshot",
     "scrub",

@@ -27,7 +27,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 58] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 60] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -57,6 +57,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 58] = [
     ("POST", "/repair", &["snapshot"]),
     ("POST", "/reap", &["snapshot"]),
     ("DELETE", "/remove", &["remove"]),
+    ("POST", "/promote", &["join"]),
+    ("POST", "/demote", &["remove"]),
     ("GET", "/takeover", &["remove"]),
     ("POST", "/takeover", &["remove"]),
     ("GET", "/rejoin", &["remove"]),
@@ -89,7 +91,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 58] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 23] = [
+pub(super) const FORWARDED: [&str; 25] = [
     "/db/execute",
     "/db/query",
     "/db/request",
@@ -106,6 +108,8 @@ pub(super) const FORWARDED: [&str; 23] = [
     "/db/archive/preview",
     "/db/archive/revert",
     "/remove",
+    "/promote",
+    "/demote",
     "/leader",
     "/clock",
     "/v2/pipeline",

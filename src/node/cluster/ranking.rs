@@ -1,0 +1,320 @@
+//! Decides when a leader hands over to a voter with a higher `-raft-priority`. Pure.
+//!
+//! The priority is not in the log. The leader asks each voter for a [`Report`] once in its term, and
+//! again after a restart. It keeps asking only those that outrank it or have a trouble.
+//!
+//! A voter must be able to lead for a while without a break. That time doubles whenever the voter
+//! loses or misses the leadership again, so one that crashes in a loop does little harm.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::settings::TICKS_PER_ELECTION;
+use crate::raft::{Index, NodeId};
+
+/// The priority of a node without the flag, and of a release that lacks it.
+pub(crate) const PRIORITY_DEFAULT: u32 = 1;
+
+/// The unit of all times here: an election timeout, which is a second by default.
+const TIMEOUT: u64 = TICKS_PER_ELECTION as u64;
+
+/// How long a voter must be able to lead before it is asked to. Most crashes at a start come sooner.
+const STEADY: u64 = 10 * TIMEOUT;
+
+/// The same if the leader has priority 0. It leaves time for the reports of all voters.
+const STEADY_FOR_LAST_RESORT: u64 = 2 * TIMEOUT;
+
+/// How often repeated falls double the wait. By default the longest is about ten minutes.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// Falls are forgotten after this time without another. It is well above the longest wait.
+const FALLS_KEPT: u64 = 1800 * TIMEOUT;
+
+/// How long the result of a `stepdown` stands. It leaves time to stop the node for maintenance.
+const STEPDOWN_STANDS: u64 = 600 * TIMEOUT;
+
+/// An older report does not justify a hand-over. Two questions fit into this time.
+const REPORT_AGE_MAX: u64 = 3 * TIMEOUT;
+
+/// What a voter says of itself, in response to the call `rank`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct Report {
+    pub(in crate::node) priority: u32,
+    /// Whether it could take writes as the leader.
+    pub(in crate::node) is_fit: bool,
+    pub(in crate::node) applied: Index,
+    /// Whether the present leader follows from its recent `stepdown`.
+    pub(in crate::node) has_stepped_down: bool,
+    /// Whether it reaches all members that the question names.
+    pub(in crate::node) reaches_all: bool,
+}
+
+impl Report {
+    /// Stands for the report of a release that does not know the call.
+    pub(in crate::node) const OF_OLDER_RELEASE: Self = Self {
+        priority: PRIORITY_DEFAULT,
+        is_fit: true,
+        applied: Index::MAX,
+        has_stepped_down: false,
+        reaches_all: true,
+    };
+}
+
+/// Why a voter should not lead now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::node) enum Hindrance {
+    #[error("it cannot take writes now (see its /readyz)")]
+    Unfit,
+    #[error("it is behind")]
+    Behind,
+    #[error("it does not reach all members that this node reaches")]
+    CutOff,
+}
+
+/// What a leader knows of another voter.
+#[derive(Debug, Default)]
+struct Rival {
+    /// The last report, and the tick of its arrival.
+    report: Option<(Report, u64)>,
+    is_asked: bool,
+    /// The tick from which it may be asked again.
+    ask_at: u64,
+    /// The tick since which nothing has hindered it.
+    able_since: Option<u64>,
+    /// A hindrance has been logged.
+    is_told: bool,
+}
+
+/// This node's last `stepdown`.
+#[derive(Clone, Copy, Debug)]
+struct Stepdown {
+    at: u64,
+    has_successor: bool,
+}
+
+/// The knowledge from which a node chooses its successor.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Ranking {
+    now: u64,
+    rivals: BTreeMap<NodeId, Rival>,
+    /// How often each node has lost or missed the leadership, and the tick of the last time.
+    falls: BTreeMap<NodeId, (u32, u64)>,
+    leader: Option<NodeId>,
+    stepdown: Option<Stepdown>,
+}
+
+impl Ranking {
+    pub(in crate::node) fn tick(&mut self) {
+        self.now += 1;
+        self.falls.retain(|_, (_, at)| self.now - *at < FALLS_KEPT);
+        self.stepdown.take_if(|stepdown| self.now - stepdown.at >= STEPDOWN_STANDS);
+    }
+
+    /// Must see each leader, on every node, because any voter may have to judge its predecessor.
+    pub(in crate::node) fn note_leader(&mut self, id: &NodeId) {
+        if self.leader.as_ref() == Some(id) {
+            return;
+        }
+        if let Some(former) = self.leader.replace(id.clone()) {
+            self.note_fall(&former);
+        }
+        self.stepdown.take_if(|stepdown| std::mem::replace(&mut stepdown.has_successor, true));
+    }
+
+    /// Notes that a node has lost the leadership, or has not taken it. Its wait begins anew.
+    pub(in crate::node) fn note_fall(&mut self, id: &NodeId) {
+        let count = self.falls.get(id).map_or(0, |(count, _)| *count);
+        self.falls.insert(id.clone(), (count.saturating_add(1), self.now));
+        self.forget(id);
+    }
+
+    /// Sets whether this node gives up the leadership by an operator's order.
+    pub(in crate::node) fn set_stepping_down(&mut self, is_ordered: bool) {
+        self.stepdown = is_ordered.then_some(Stepdown { at: self.now, has_successor: false });
+    }
+
+    pub(in crate::node) fn has_stepped_down(&self) -> bool {
+        self.stepdown.is_some()
+    }
+
+    /// Forgets a voter that may have restarted, perhaps with another priority.
+    pub(in crate::node) fn forget(&mut self, id: &NodeId) {
+        self.rivals.remove(id);
+    }
+
+    /// Takes the other voters that respond, or none unless this node leads. Returns those to ask,
+    /// each with whether it outranks this node.
+    pub(in crate::node) fn review(&mut self, own: u32, voters: &[&NodeId]) -> Vec<(NodeId, bool)> {
+        self.rivals.retain(|id, _| voters.contains(&id));
+        for id in voters {
+            if !self.rivals.contains_key(*id) {
+                self.rivals.insert((*id).clone(), Rival::default());
+            }
+        }
+        let due = self.rivals.iter_mut().filter_map(|(id, rival)| {
+            let report = rival.report.as_ref().map(|(report, _)| report);
+            let outranks = report.map_or(PRIORITY_DEFAULT, |report| report.priority) > own;
+            let may_change = report.is_none_or(|it| !it.is_fit || it.has_stepped_down);
+            let is_due = (outranks || may_change) && !rival.is_asked && self.now >= rival.ask_at;
+            is_due.then(|| {
+                (rival.is_asked, rival.ask_at) = (true, self.now + TIMEOUT);
+                (id.clone(), outranks)
+            })
+        });
+        due.collect()
+    }
+
+    /// Takes a voter's report, or `None` if the call failed. The voter is behind unless it has
+    /// applied the entry `level`. Returns the first lasting hindrance of one that outranks this node.
+    pub(in crate::node) fn note_report(
+        &mut self,
+        own: u32,
+        id: &NodeId,
+        report: Option<Report>,
+        level: Index,
+    ) -> Option<Hindrance> {
+        let rival = self.rivals.get_mut(id)?;
+        rival.is_asked = false;
+        let able_since = rival.able_since.take();
+        let report = report?;
+        let hindrance = match report {
+            Report { is_fit: false, .. } => Some(Hindrance::Unfit),
+            Report { applied, .. } if applied < level => Some(Hindrance::Behind),
+            Report { reaches_all: false, .. } => Some(Hindrance::CutOff),
+            Report { .. } => None,
+        };
+        rival.able_since = hindrance.is_none().then(|| able_since.unwrap_or(self.now));
+        // Most voters are behind for a moment after an election.
+        let is_lasting = rival.report.is_some() && able_since.is_none();
+        let is_news = is_lasting && report.priority > own;
+        rival.report = Some((report, self.now));
+        hindrance.filter(|_| is_news && !std::mem::replace(&mut rival.is_told, true))
+    }
+
+    /// The voter that should lead instead of this node now.
+    pub(in crate::node) fn successor(&self, own: u32) -> Option<&NodeId> {
+        let mut reports = self.rivals.values().filter_map(|rival| rival.report.as_ref());
+        if reports.any(|(report, _)| report.has_stepped_down) {
+            return None;
+        }
+        let steady = if own == 0 { STEADY_FOR_LAST_RESORT } else { STEADY };
+        let able = self.rivals.iter().filter_map(|(id, rival)| {
+            let (report, at) = rival.report.as_ref()?;
+            // One fall is usual: a restart.
+            let doublings = self.falls.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
+            let due = rival.able_since? + (steady << doublings);
+            let is_fresh = self.now - at <= REPORT_AGE_MAX;
+            (is_fresh && report.priority > own).then_some((report.priority, Reverse(due), id))
+        });
+        // The best is awaited, which saves a second hand-over.
+        let (_, Reverse(due), id) = able.max()?;
+        (self.now >= due).then_some(id)
+    }
+
+    /// The priority of a voter as far as it is known, or 0 if it could take no writes.
+    pub(in crate::node) fn rank(&self, id: &NodeId) -> u32 {
+        let report = self.rivals.get(id).and_then(|rival| rival.report.as_ref());
+        report.map_or(PRIORITY_DEFAULT, |(it, _)| if it.is_fit { it.priority } else { 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(priority: u32) -> Report {
+        Report { priority, applied: 5, ..Report::OF_OLDER_RELEASE }
+    }
+
+    /// Leads for up to `timeouts`. Returns the successor and its time, and the number of questions.
+    fn lead(
+        ranking: &mut Ranking,
+        own: u32,
+        voters: &[(&str, Report)],
+        timeouts: u64,
+    ) -> (Option<(String, u64)>, usize) {
+        let voters: BTreeMap<NodeId, _> =
+            voters.iter().map(|(id, it)| ((*id).into(), it)).collect();
+        let mut questions = 0;
+        for tick in 0..timeouts * TIMEOUT {
+            ranking.tick();
+            for (id, _) in ranking.review(own, &voters.keys().collect::<Vec<_>>()) {
+                questions += 1;
+                ranking.note_report(own, &id, Some(voters[&id].clone()), 5);
+            }
+            if let Some(id) = ranking.successor(own) {
+                return (Some((id.clone(), tick / TIMEOUT)), questions);
+            }
+        }
+        (None, questions)
+    }
+
+    fn choice(own: u32, voters: &[(&str, Report)]) -> Option<(String, u64)> {
+        lead(&mut Ranking::default(), own, voters, 100).0
+    }
+
+    #[test]
+    fn equal_voters_are_asked_once_and_never_take_over() {
+        let voters = [("a", report(1)), ("b", Report::OF_OLDER_RELEASE), ("c", report(0))];
+        assert_eq!(lead(&mut Ranking::default(), 1, &voters, 1000), (None, 3));
+        assert_eq!(choice(0, &[("a", report(0))]), None);
+    }
+
+    #[test]
+    fn the_highest_voter_that_is_able_takes_over() {
+        assert_eq!(choice(1, &[("a", report(3)), ("b", report(2))]), Some(("a".into(), 10)));
+        assert_eq!(choice(0, &[("a", Report::OF_OLDER_RELEASE)]), Some(("a".into(), 2)));
+        for hindered in [
+            Report { is_fit: false, ..report(3) },
+            Report { applied: 4, ..report(3) },
+            Report { reaches_all: false, ..report(3) },
+        ] {
+            assert_eq!(choice(1, &[("a", hindered.clone())]), None);
+            assert_eq!(choice(1, &[("a", hindered), ("b", report(2))]), Some(("b".into(), 10)));
+        }
+    }
+
+    #[test]
+    fn a_voter_that_keeps_restarting_never_takes_over() {
+        let mut ranking = Ranking::default();
+        for _ in 0..100 {
+            assert_eq!(lead(&mut ranking, 1, &[("a", report(2))], 9).0, None);
+            ranking.forget(&"a".into());
+        }
+    }
+
+    #[test]
+    fn a_voter_that_keeps_falling_waits_ever_longer_until_it_is_forgiven() {
+        let mut ranking = Ranking::default();
+        let wait = |ranking: &mut Ranking| {
+            let (_, waited) = lead(ranking, 1, &[("a", report(2))], 1000).0.unwrap();
+            ranking.note_leader(&"a".into());
+            ranking.note_leader(&"own".into());
+            waited
+        };
+        assert_eq!([(); 9].map(|()| wait(&mut ranking)), [10, 10, 20, 40, 80, 160, 320, 640, 640]);
+        lead(&mut ranking, 1, &[], FALLS_KEPT / TIMEOUT);
+        assert_eq!(wait(&mut ranking), 10);
+    }
+
+    #[test]
+    fn a_stepdown_stands_for_one_successor_and_a_limited_time() {
+        let stepped_down = Report { has_stepped_down: true, ..report(1) };
+        assert_eq!(choice(0, &[("a", stepped_down), ("b", report(2))]), None);
+        let stepped_down = || {
+            let mut ranking = Ranking::default();
+            ranking.note_leader(&"own".into());
+            ranking.set_stepping_down(true);
+            ranking.note_leader(&"a".into());
+            lead(&mut ranking, 1, &[], 599);
+            assert!(ranking.has_stepped_down());
+            ranking
+        };
+        let (mut later, mut elected) = (stepped_down(), stepped_down());
+        lead(&mut later, 1, &[], 1);
+        elected.note_leader(&"b".into());
+        assert!(!later.has_stepped_down() && !elected.has_stepped_down());
+    }
+}
