@@ -299,6 +299,8 @@ mod tests {
         let links =
             Links::new(Arc::clone(&own), log.reader(), Arc::new(copies), claims, Arc::new(gate));
         let mut consensus = Consensus {
+            transfer: crate::node::consensus::Transfer::default(),
+            yielding: crate::node::consensus::Yielding::default(),
             core,
             events: event_queue,
             writer,
