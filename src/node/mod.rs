@@ -37,7 +37,7 @@
 //! | `consensus/` | the consensus thread and its private state |
 //! | `writer/` | the writer thread and its private state |
 //! | `sessions/` | transactions and other state that span requests |
-//! | `cluster/` | the membership, the rules for changing it and its leader, identity and `peers.json` |
+//! | `cluster/` | the membership, the rules for changing it, priorities, identity and `peers.json` |
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
 //! | `takeover/` | a survivor goes on alone; the others stop and rejoin |
 //! | `scrub/` | finding and repairing corruption |

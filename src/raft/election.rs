@@ -27,7 +27,7 @@ const SYNCS_PER_VOTE: u32 = 2;
 /// two elections. If none has won by then, none is a better choice.
 const UNFIT_PATIENCE: u32 = 4;
 
-/// The same for a node that should lead only if no other can. It is a better choice than an unfit one.
+/// The same for a node that should lead only if no other can. It comes before an unfit one.
 const RELUCTANT_PATIENCE: u32 = 3;
 
 impl Core {

@@ -1,6 +1,6 @@
 //! Decides when a leader hands over to a voter with a higher `-raft-priority`. Pure.
 //!
-//! The priority is not in the log. The leader asks each voter for a [`Report`] once in its term, and
+//! The priority is not in the log. The leader asks each voter for a [`Report`] once a term, and
 //! again after a restart. It keeps asking only those that outrank it or have a trouble.
 //!
 //! A voter must be able to lead for a while without a break. That time doubles whenever the voter
@@ -20,7 +20,7 @@ pub(crate) const PRIORITY_DEFAULT: u32 = 1;
 /// The unit of all times here: an election timeout, which is a second by default.
 const TIMEOUT: u64 = TICKS_PER_ELECTION as u64;
 
-/// How long a voter must be able to lead before it is asked to. Most crashes at a start come sooner.
+/// How long a voter must be able to lead first. Most crashes at a start come sooner.
 const STEADY: u64 = 10 * TIMEOUT;
 
 /// The same if the leader has priority 0. It leaves time for the reports of all voters.
@@ -167,7 +167,7 @@ impl Ranking {
     }
 
     /// Takes a voter's report, or `None` if the call failed. The voter is behind unless it has
-    /// applied the entry `level`. Returns the first lasting hindrance of one that outranks this node.
+    /// applied the entry `level`. Returns the first lasting hindrance of a preferred voter.
     pub(in crate::node) fn note_report(
         &mut self,
         own: u32,

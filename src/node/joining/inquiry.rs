@@ -3,7 +3,7 @@
 //! The request is `{"reached":["3"]}`, the ids of the members that the voter must reach. The
 //! response is a `Report`. The call changes nothing.
 //!
-//! A member that starts sends `{"started":"2/9a3e..."}` to the others, so that the leader asks anew.
+//! A member that starts sends `{"started":"2/9a3e..."}` to the others. The leader then asks anew.
 
 use std::thread;
 

@@ -109,7 +109,7 @@ impl Neighbours {
         self.own.admits(header)
     }
 
-    /// Starts the threads `joining`, `clocks`, `ranking` and `discovery`, until the sender is dropped.
+    /// Starts `joining`, `clocks`, `ranking` and `discovery`. Dropping the sender stops them.
     pub(in crate::node) fn start_joining(
         self: &Arc<Self>,
         mut settings: ClusterSettings,
