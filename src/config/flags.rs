@@ -391,6 +391,6 @@ mod tests {
         assert_eq!(names.len(), 68 + 26, "flags");
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 68 + 25, "no name twice");
+        assert_eq!(names.len(), 68 + 26, "no name twice");
     }
 }

@@ -15,7 +15,10 @@ use crate::support::hrana::Stream;
 const WAIT_MAX: Duration = Duration::from_secs(180);
 
 fn quorlite(cluster: &Cluster, asked: usize, arguments: &[&str]) -> Ran {
-    let (home, port) = (tempfile::tempdir().unwrap(), cluster.node(asked).http.port().to_string());
+    let (home, port) = (
+        tempfile::tempdir().expect("a folder can be made"),
+        cluster.node(asked).http.port().to_string(),
+    );
     quorlite_alone(home.path(), &[&["-H", "127.0.0.1", "-p", &port], arguments].concat()).run()
 }
 
@@ -30,7 +33,7 @@ fn add(cluster: &mut Cluster, flags: &[&str]) {
 }
 
 fn restart(cluster: &mut Cluster, number: usize, flags: &[&str]) {
-    assert!(cluster.node_mut(number).terminate().success());
+    assert!(cluster.node_mut(number).terminate().success(), "it stops cleanly");
     cluster.node_mut(number).recipe.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
     cluster.spawn(number);
     cluster.await_all_ready(WAIT_MAX);

@@ -9,14 +9,6 @@ use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::raft::{NodeId, Refusal};
 
-#[derive(Default)]
-pub(super) struct Transfer {
-    /// The caller that waits for it.
-    reply: Option<Reply>,
-    /// The voters that it has tried. Empty if the caller named one.
-    tried: Vec<NodeId>,
-}
-
 impl Consensus {
     /// Transfers leadership to the named node, or to the most suitable voter.
     pub(super) fn hand_over(&mut self, name: Option<&str>, reply: Reply) {

@@ -7,9 +7,10 @@
 use crossbeam_channel::Sender;
 
 use super::Consensus;
+use super::succession::Phase;
 use crate::node::board::Inquiry;
 use crate::node::cluster::membership::id_of;
-use crate::node::cluster::ranking::{Ranking, Report};
+use crate::node::cluster::ranking::Report;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::raft::NodeId;
 
@@ -19,27 +20,6 @@ const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
 /// A transfer ends within an election timeout, and its election takes less than another.
 const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
-
-#[derive(Default)]
-pub(super) struct Yielding {
-    pub(super) ranking: Ranking,
-    phase: Phase,
-    /// This node has closed its turnstile.
-    is_closed: bool,
-    /// Ticks since it was closed for this leader's demotion.
-    demotion_ticks: Option<u32>,
-}
-
-#[derive(Default)]
-enum Phase {
-    #[default]
-    Idle,
-    /// The requests that were running at the start must end first.
-    Marked,
-    /// The turnstile has been closed for this many ticks.
-    Draining(u32),
-    Transferring(NodeId),
-}
 
 impl Consensus {
     /// Asks the voters that are due, and takes the next step of a hand-over. Called on every tick.
