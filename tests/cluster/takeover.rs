@@ -87,6 +87,26 @@ fn assert_all_have(cluster: &mut Cluster, names: &[&str]) {
 }
 
 #[test]
+fn a_founder_with_a_new_disk_is_called_back_after_a_takeover() {
+    let mut cluster = voters(2);
+    cluster.kill9(1);
+    take_over(&cluster, 2);
+    cluster.kill9(2);
+    cluster.node_mut(1).wipe();
+    cluster.spawn(1);
+    eventually("it is a cluster of its own", CONVERGE_MAX, || {
+        cluster.node(1).is_ready().then_some(())
+    });
+    cluster.spawn(2);
+    insert(&cluster, 2, "later");
+    eventually("it is called back", CONVERGE_MAX, || {
+        let rows = cluster.node(1).ask("/db/query?level=none&q=SELECT+count(*)+FROM+t");
+        (rows["results"][0]["values"] == json!([[2]])).then_some(())
+    });
+    assert_all_have(&mut cluster, &["both", "later"]);
+}
+
+#[test]
 fn one_of_two_is_lost_and_regained() {
     let mut cluster = voters(2);
     let listed = quorlite(&cluster, 2, &["nodes"]);

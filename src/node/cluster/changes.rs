@@ -250,6 +250,8 @@ fn remove(membership: &Membership, id: &str) -> Result<Change, Refused> {
     }
     let mut after = membership.clone();
     after.members.remove(id);
+    // Otherwise a node that has rejoined would count as left out again, and be called back.
+    after.takeover.iter_mut().for_each(|takeover| takeover.former.retain(|one| one.id != id));
     Ok(Change::Propose(after))
 }
 

@@ -440,7 +440,7 @@ fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value
 /// Handles a leader's call to rejoin its cluster; see `recall`.
 fn recall(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
     let Request { member: leader, to, .. } = Request::from_json(question)?;
-    let is_meant = to.as_ref() == Some(&doorstep.own().incarnation) && door.astray().is_some();
+    let is_meant = to.as_ref() == Some(&doorstep.own().incarnation) && door.is_unused();
     // With discovery, the service decides which cluster a new node joins.
     if !is_meant || door.is_discovered() || !is_address(&leader.raft_address) {
         return Err(Refusal::NotAstray);

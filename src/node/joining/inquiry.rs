@@ -65,7 +65,7 @@ pub(super) fn answer(
     let ids = question["reached"].as_array().map(Vec::as_slice).unwrap_or_default();
     let members = door.membership().members;
     let answers = |member: &Member| {
-        door.member_at(&member.raft_address).is_some_and(|there| there.id == member.id)
+        door.info_at(&member.raft_address).is_some_and(|there| there.member.id == member.id)
     };
     let reaches_all = thread::scope(|scope| {
         let named = members.values().filter(|member| ids.iter().any(|id| *id == member.id));

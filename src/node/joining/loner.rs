@@ -98,7 +98,8 @@ fn settle(directory: Directory, settings: &Settings) -> Result<Option<Directory>
         let why = format!("-join names the cluster at {address}");
         return directory.begin_anew(settings, &why).map(|()| None);
     }
-    match rival(others, flags) {
+    // The flags of a survivor name the nodes that it has left out, and those may have new disks.
+    match rival(others, flags).filter(|_| membership.takeover.is_none()) {
         Some(address) => {
             Err(sentence(HasData { address, directory: settings.directory.display().to_string() }))
         }
@@ -128,6 +129,8 @@ impl Joining<'_> {
             if has_waited || !lookout.has_waited {
                 self.door.restart(&format!("-join names the cluster at {address}"));
             }
+        } else if membership.takeover.is_some() && others.iter().all(|(_, info)| info.unused) {
+            // `recall` brings those back.
         } else if let Some(address) = rival(others, self.settings) {
             let has_data = HasData { address, directory: "DIR".to_owned() };
             log::error!("there are two clusters: {has_data}");

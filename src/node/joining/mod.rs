@@ -187,8 +187,9 @@ impl Joining<'_> {
             if self.is_stopped(POLL_EVERY) {
                 return Ok(());
             }
-            self.recall_members(&mut recalls);
-            if lookout.is_due() {
+            let is_due = lookout.is_due();
+            self.recall_members(&mut recalls, is_due);
+            if is_due {
                 self.look_for_cluster(&mut lookout);
             }
         }

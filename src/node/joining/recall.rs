@@ -7,6 +7,8 @@
 //! 4. It joins as any new disk does: under a new incarnation and as a learner. So it never votes
 //!    on the strength of promises that it has lost.
 //!
+//! A survivor of a takeover sends no messages to the nodes that it left out, so it asks them.
+//!
 //! The call needs the secret, the certificate and the permission of a voter's `join`. Whoever may
 //! make it could also join this node and lead it, so it gives a stranger nothing new.
 
@@ -16,16 +18,18 @@ use super::{Complaints, Joining};
 
 impl Joining<'_> {
     /// On the leader, recalls the voters at whose addresses an unused node of their id answers.
-    pub(super) fn recall_members(&self, complaints: &mut Complaints) {
+    pub(super) fn recall_members(&self, complaints: &mut Complaints, asks_former: bool) {
         let displaced = self.door.take_displaced();
-        if displaced.is_empty() || self.door.leader().as_ref() != Some(&self.doorstep.own().id) {
+        if (displaced.is_empty() && !asks_former)
+            || self.door.leader().as_ref() != Some(&self.doorstep.own().id)
+        {
             return;
         }
-        for member in self.door.membership().members.values() {
-            // A node without flags would come back as a voter.
-            if !displaced.contains(&member.node_id()) || !(member.is_voter || member.is_joining) {
-                continue;
-            }
+        let membership = self.door.membership();
+        let listed = membership.members.values().filter(|one| displaced.contains(&one.node_id()));
+        let missed = listed.chain(membership.left_out().filter(|_| asks_former));
+        // A node without flags would come back as a voter.
+        for member in missed.filter(|one| one.is_voter || one.is_joining) {
             let (id, address) = (&member.id, &member.raft_address);
             let found = self.door.info_at(address);
             let Some(found) = found.filter(|info| info.unused && info.member.id == *id) else {
