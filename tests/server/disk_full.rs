@@ -230,7 +230,7 @@ fn an_update_too_large_for_the_disk_is_refused_and_changes_nothing() {
     disk.fill(8 << 20);
     // The update passes the growth limit because it adds no pages, but its changes do not fit.
     let change = "UPDATE t SET b = randomblob(1000000) WHERE id <= 20";
-    let reply = server.post("/db/execute?timeout=1s", &json!([change]));
+    let reply = server.post("/db/execute", &json!([change]));
     assert!(reply.is_refusal() && reply.text().contains("full"), "{}", reply.text());
     let unchanged = "SELECT count(*) FROM t WHERE b = zeroblob(1000000) OR b = 'before'";
     assert_eq!(server.value(unchanged), json!(21));

@@ -93,7 +93,8 @@ impl Meter {
 
     /// Whether requests have run so long since `periods` that no other should join them.
     pub(in crate::db) fn is_long_since(&self, periods: u64) -> bool {
-        self.periods() - periods >= PERIODS_OF_LONG
+        // A connection that was opened anew meanwhile has begun to count again.
+        self.periods().saturating_sub(periods) >= PERIODS_OF_LONG
     }
 
     /// Stops the next statements if their client goes.

@@ -292,6 +292,8 @@ struct Request {
     #[serde(default)]
     left: bool,
     to: Option<String>,
+    /// The id of a node that a takeover has left out.
+    former: Option<String>,
     /// The history in the log of a caller that has one.
     history: Option<String>,
 }
@@ -439,8 +441,10 @@ fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value
 
 /// Handles a leader's call to rejoin its cluster; see `recall`.
 fn recall(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
-    let Request { member: leader, to, .. } = Request::from_json(question)?;
-    let is_meant = to.as_ref() == Some(&doorstep.own().incarnation) && door.is_unused();
+    let Request { member: leader, to, former, .. } = Request::from_json(question)?;
+    let is_former = former.as_ref() == Some(&doorstep.own().id) && door.is_unused();
+    let is_missed = is_former || door.astray().is_some();
+    let is_meant = to.as_ref() == Some(&doorstep.own().incarnation) && is_missed;
     // With discovery, the service decides which cluster a new node joins.
     if !is_meant || door.is_discovered() || !is_address(&leader.raft_address) {
         return Err(Refusal::NotAstray);

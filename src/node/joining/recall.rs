@@ -37,6 +37,9 @@ impl Joining<'_> {
             };
             let mut question = self.doorstep.introduction();
             question["to"] = json!(found.member.incarnation);
+            if !membership.members.contains_key(id) {
+                question["former"] = json!(id);
+            }
             match self.caller.call(address, "recall", &question) {
                 Ok(_) => log::info!("node {id} at {address} has lost its data, and is to rejoin"),
                 Err(why) => complaints.log(format!(
