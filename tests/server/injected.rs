@@ -121,7 +121,7 @@ fn write_until_refused(server: &Server, failure: &Failure) -> (BTreeSet<i64>, St
             // Only a node without room may leave a write unanswered. All others get their time.
             let seconds = if failure.says.contains("is full") { 5 } else { 60 };
             client.raw().set_read_timeout(Some(Duration::from_secs(seconds)))?;
-            client.request("POST", "/db/execute?timeout=1s", &[], body.as_bytes())
+            client.request("POST", "/db/execute", &[], body.as_bytes())
         });
         match reply {
             Ok(reply) if reply.is_success() => drop(done.insert(id)),
@@ -306,7 +306,7 @@ fn survive(what: &str, inject: &str) -> (bool, bool) {
         for id in 0..WRITES {
             let blob = "ab".repeat(200);
             let body = json!([["INSERT INTO t VALUES(?, ?)", id, blob]]).to_string();
-            match ask(&server, "POST", "/db/execute?timeout=1s", body.as_bytes()) {
+            match ask(&server, "POST", "/db/execute", body.as_bytes()) {
                 Some(reply) if reply.is_success() => drop(done.insert(id)),
                 Some(_) => has_refused = true,
                 None => {}
