@@ -50,6 +50,8 @@ pub(in crate::node) struct Takeover {
     pub(in crate::node) since: Term,
     /// The random name of its history.
     pub(in crate::node) history: String,
+    /// The histories that it continues, or that it was ordered in place of.
+    pub(in crate::node) replaces: Vec<String>,
     /// The members that it left out.
     pub(in crate::node) former: Vec<Member>,
 }
@@ -63,6 +65,16 @@ impl Membership {
     /// The name of this sequence of writes: the cluster's id, until a takeover.
     pub(in crate::node) fn history(&self) -> &str {
         self.takeover.as_ref().map_or(&self.cluster, |takeover| &takeover.history)
+    }
+
+    /// The histories that takeovers have replaced by this one.
+    pub(in crate::node) fn replaced(&self) -> &[String] {
+        self.takeover.as_ref().map_or(&[], |takeover| &takeover.replaces)
+    }
+
+    /// Whether `history` is neither this one, nor one that it has replaced.
+    pub(in crate::node) fn is_foreign(&self, history: &str) -> bool {
+        history != self.history() && !self.replaced().iter().any(|one| one == history)
     }
 
     /// The nodes that the last takeover left out, and that have not come back.

@@ -43,6 +43,8 @@ pub(in crate::node) struct Successor {
     pub(super) address: String,
     /// The term at which its history begins.
     pub(super) since: Term,
+    /// Its history, and those that this has replaced.
+    pub(super) histories: Vec<String>,
     pub(super) is_rival: bool,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Every step can be repeated, so the start after a crash completes the command.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -62,16 +63,24 @@ fn alone(
         last: (last.term, last.index),
         successor: files::successor(&settings.directory).map_err(sentence)?,
     };
-    if let Err(why) = rules::check_takeover(&view, &view.ask(settings)) {
+    let answers = view.ask(settings);
+    if let Err(why) = rules::check_takeover(&view, &answers) {
         return Ok(Err(why));
     }
+    let rival = view.successor_in(&answers).map(|(rival, _)| rival);
     let View { own, membership: known, successor, .. } = view;
     // A takeover that knows of another one outranks it.
-    let term = directory.hard_state.term.max(last.term).max(successor.map_or(0, |it| it.since));
+    let outranked = || successor.iter().chain(&rival);
+    let term =
+        outranked().fold(directory.hard_state.term.max(last.term), |term, it| term.max(it.since));
+    let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced());
+    let histories: BTreeSet<&str> =
+        histories.map(String::as_str).chain([known.history()]).collect();
+    let replaces = histories.into_iter().map(str::to_owned).collect();
     let since = peers_file::next_since(term);
     let others = known.members.values().filter(|one| one.id != own.id);
     let former = others.chain(known.left_out()).cloned().collect();
-    let takeover = Some(Takeover { node: own.id.clone(), since, history, former });
+    let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former });
     let alone = Membership::alone(known.cluster, Member { is_voter: true, ..own });
     Ok(Ok(Membership { since, takeover, ..alone }))
 }

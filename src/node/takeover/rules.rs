@@ -75,9 +75,14 @@ impl View {
 
     /// The takeover that an answer tells of, if it has left this node out.
     fn foreign<'a>(&self, info: &'a Info) -> Option<&'a Takeover> {
-        info.takeover.as_ref().filter(|takeover| {
-            takeover.since >= self.membership.since && takeover.history != self.membership.history()
-        })
+        let own = &self.membership;
+        let takeover = info.takeover.as_ref().filter(|it| own.is_foreign(&it.history))?;
+        // A later recovery by `peers.json` goes on with its history, and outranks the takeover.
+        (takeover.since >= own.since || !self.is_replaced_by(takeover)).then_some(takeover)
+    }
+
+    fn is_replaced_by(&self, takeover: &Takeover) -> bool {
+        takeover.replaces.iter().any(|history| history == self.membership.history())
     }
 
     /// The answer that tells of the latest takeover without this node.
@@ -90,7 +95,8 @@ impl View {
             node: takeover.node.clone(),
             address: info.member.raft_address.clone(),
             since: takeover.since,
-            is_rival: takeover.since == self.membership.since,
+            histories: takeover.replaces.iter().chain([&takeover.history]).cloned().collect(),
+            is_rival: takeover.since == self.membership.since || !self.is_replaced_by(takeover),
         };
         Some((successor, info))
     }
