@@ -13,6 +13,9 @@ use crate::stats::{self, Stat};
 /// The authentication challenge, with rqlite's realm.
 const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
 
+/// Marks the refusals of a node that has to rejoin. It has done nothing, so a client may try another.
+const OUT: &str = "X-QUORLITE-OUT";
+
 const NEEDS_UI: &str = "The console needs the password of a user with the permission ui. Check \
     the users file, and reload this page to sign in again.";
 
@@ -33,7 +36,11 @@ impl Api {
 
     fn answer_from(&self, request: &mut Request<'_>, origin: Origin) -> Reply {
         stats::add(Stat::AllRequests, 1);
+        let is_out = self.node.superseded().or_else(|| self.node.astray()).is_some();
         let mut reply = self.route(request, origin);
+        if is_out && reply.status == 503 {
+            reply.headers.push((OUT, "1".into()));
+        }
         if reply.status >= 400 {
             stats::add(Stat::Refusals, 1);
         }

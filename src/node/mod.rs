@@ -141,4 +141,4 @@ pub use start::Node;
 pub use status::{
     BackupsStatus, Cluster, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults, Status,
 };
-pub(crate) use takeover::{Progress, Step};
+pub(crate) use takeover::{Progress, Step, desk::Process};

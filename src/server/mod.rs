@@ -118,7 +118,7 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
     if may_restart {
         let waiting = signals.handle();
-        node.handle().take_orders(Box::new(move || waiting.close()), ordered);
+        node.handle().take_orders(restart::process(config, move || waiting.close(), ordered));
     }
     let api_settings = settings::api(config, &parts);
     let (api, queue) =

@@ -8,7 +8,7 @@ use super::files::Watched;
 use crate::auth::{Credentials, Users};
 use crate::backup;
 use crate::cdc;
-use crate::config::Config;
+use crate::config::{Config, DiscoveryMode};
 use crate::discovery::Service;
 use crate::node::JoinAs;
 use crate::otlp::Collector;
@@ -41,6 +41,14 @@ impl Parts {
         let collector = encryption::collector(config)?;
         let discovery = discovery(config)?;
         Ok(Self { encryption, users, discovery, join_as, backups, cdc, collector })
+    }
+
+    /// Fails as a start would.
+    pub(super) fn check(mut config: Config) -> Result<(), ServerError> {
+        // That one would begin to answer on the network.
+        config.cluster.discovery.take_if(|wanted| wanted.mode == DiscoveryMode::Lan);
+        Self::read(&config)?;
+        super::restore::check_command(&config)
     }
 
     /// The backup status. Available only until `backups` is taken to start them.

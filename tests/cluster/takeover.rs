@@ -115,7 +115,7 @@ fn one_of_two_is_lost_and_regained() {
     quorlite(&cluster, 2, &["rejoin"]).fails(1, "nothing to rejoin");
 
     cluster.kill9(1);
-    quorlite(&cluster, 2, &["takeover"]).fails(2, "It has every acknowledged write");
+    quorlite(&cluster, 2, &["takeover"]).fails(2, "It has every committed write");
     assert!(!cluster.node(2).is_ready(), "nothing was changed");
     take_over(&cluster, 2);
     assert!(cluster.node_mut(2).ended().is_none(), "it is the same process");
@@ -277,4 +277,63 @@ fn the_rest_of_a_minority_follows_the_survivor() {
     await_stopped(&cluster, other, "has taken over");
     assert_eq!(rejoin(&cluster, other), ["both"]);
     assert_all_have(&mut cluster, &["both", "later"]);
+}
+
+#[test]
+fn a_survivor_that_has_moved_tells_the_other_box_and_clients_go_past_that() {
+    let mut cluster = voters(2);
+    // Only this one has -join, and that names the old address.
+    cluster.kill9(2);
+    take_over(&cluster, 1);
+    cluster.kill9(1);
+    cluster.move_node(1);
+    cluster.spawn(1);
+    insert(&cluster, 1, "later");
+    cluster.spawn(2);
+    await_stopped(&cluster, 2, "node n1 has taken over");
+    let survivor = cluster.node(1).http.to_string();
+    quorlite(&cluster, 2, &["-a", &survivor, "execute", "INSERT INTO t VALUES ('past')"]).expect();
+    assert_eq!(rejoin(&cluster, 2), ["both"]);
+    assert_all_have(&mut cluster, &["both", "later", "past"]);
+}
+
+#[test]
+fn members_that_have_removed_the_survivor_still_stop() {
+    let mut cluster = voters(3);
+    cluster.kill9(2);
+    cluster.kill9(3);
+    take_over(&cluster, 1);
+    cluster.kill9(1);
+    cluster.spawn(2);
+    cluster.spawn(3);
+    eventually("it is removed", CONVERGE_MAX, || {
+        (quorlite(&cluster, 2, &["remove", "n1"]).status == Some(0)).then_some(())
+    });
+    cluster.spawn(1);
+    for number in [2, 3] {
+        await_stopped(&cluster, number, "node n1 has taken over");
+    }
+}
+
+#[test]
+fn takeover_names_queued_writes_and_refuses_a_restart_that_would_fail() {
+    let mut cluster = voters(2);
+    let users = cluster.scratch().join("users.json");
+    let all = r#"[{"username": "*", "perms": ["all"]}]"#;
+    fs::write(&users, all).unwrap();
+    cluster.kill9(1);
+    cluster.kill9(2);
+    cluster.node_mut(2).recipe.flags.extend(["-auth".to_owned(), users.display().to_string()]);
+    cluster.spawn(2);
+    let queued = br#"["INSERT INTO t VALUES ('a')", "INSERT INTO t VALUES ('b')"]"#;
+    eventually("writes are queued", CONVERGE_MAX, || {
+        cluster.node(2).try_request("POST", "/db/execute?queue&noleader", queued).ok()
+    });
+    let asked = quorlite(&cluster, 2, &["takeover"]);
+    assert!(asked.stderr.contains("without -auto-backup and -cdc-config"), "{asked:?}");
+    asked.fails(2, "in its queue are lost: 2");
+    fs::write(&users, "[{").unwrap();
+    quorlite(&cluster, 2, &["takeover", "--yes"]).fails(1, "would not start again");
+    fs::write(&users, all).unwrap();
+    take_over(&cluster, 2);
 }

@@ -22,6 +22,9 @@ pub(in crate::api) fn rejoin(api: &Api, request: &mut Request<'_>, params: &Para
 fn answer(step: Step, api: &Api, request: &Request<'_>, params: &Params) -> Reply {
     let orders = request.method == Method::Post;
     let mut plan = api.node.plan(step);
+    if let (Ok(plan), queued @ 1..) = (&mut plan, api.queue.unwritten()) {
+        plan.warning += &format!(" Statements that wait in its queue are lost: {queued}.");
+    }
     if orders {
         plan = plan.and_then(|plan| api.node.order(&plan).map(|()| plan));
     }

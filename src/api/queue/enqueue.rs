@@ -79,8 +79,11 @@ impl Api {
             (None, None)
         };
         let is_alone = must_be_alone(&submission.statements);
+        let (unwritten, number) = (&self.queue.signs.unwritten, count(&submission.statements));
+        unwritten.fetch_add(number, Ordering::Relaxed);
         let message = Message::Write(Item { submission, credentials, is_alone, waiter });
-        match self.queue.messages.send_timeout(message, params.timeout) {
+        let sent = self.queue.messages.send_timeout(message, params.timeout);
+        match sent.inspect_err(|_| _ = unwritten.fetch_sub(number, Ordering::Relaxed)) {
             Ok(()) => {}
             Err(SendTimeoutError::Timeout(_)) => {
                 return reply::text(503, "queue is full: try again later");

@@ -79,6 +79,8 @@ struct Signs {
     /// Time of the last written batch in milliseconds since `started`; 0 if none.
     last_written: AtomicU64,
     is_stopping: AtomicBool,
+    /// Statements that were accepted, and are neither written nor given up.
+    unwritten: AtomicU64,
 }
 
 enum Message {
@@ -98,6 +100,7 @@ pub(super) fn start(
         started: Instant::now(),
         last_written: AtomicU64::new(0),
         is_stopping: AtomicBool::new(false),
+        unwritten: AtomicU64::new(0),
     });
     let instructions_max = limits.write_time_max.map_or(0, instructions);
     let is_transaction = settings.transaction;
@@ -132,6 +135,10 @@ impl Queue {
     /// Returns the settings and the last sequence number, for `/status`.
     pub(super) fn state(&self) -> (QueueSettings, u64) {
         (self.settings, self.sequence.load(Ordering::Relaxed) - 1)
+    }
+
+    pub(super) fn unwritten(&self) -> u64 {
+        self.signs.unwritten.load(Ordering::Relaxed)
     }
 
     /// Whether a batch was written recently, which implies that there is a leader.
@@ -169,7 +176,9 @@ impl Writer {
                 Pending { credentials: first.credentials.clone(), ..Pending::default() };
             pending.add(first);
             let end = self.collect(&mut pending);
+            let number = count(&pending.statements);
             self.flush(pending);
+            self.signs.unwritten.fetch_sub(number, Ordering::Relaxed);
             next = match end {
                 End::Ready => self.receive(),
                 End::Other(item) => Some(item),

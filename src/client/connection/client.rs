@@ -38,6 +38,9 @@ const NO_ANSWER: &str = "no answer from ";
 /// The number of unapplied log entries that may be committed.
 const UNAPPLIED_HEADER: &str = "x-quorlite-unapplied";
 
+/// The node has to rejoin its cluster, and has done nothing.
+const OUT_HEADER: &str = "x-quorlite-out";
+
 /// Maximum total wait for retries after status 429.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 
@@ -228,10 +231,18 @@ impl Client {
 
     fn send_to_any(&mut self, call: &mut Call<'_>) -> Result<Answer, Failure> {
         let count = self.settings.nodes.len();
-        let mut reasons = Vec::new();
+        let (mut reasons, mut out) = (Vec::new(), None);
         for step in 0..count {
             let at = (self.current + step) % count;
-            match self.follow(&self.settings.nodes[at], call) {
+            let followed = self.follow(&self.settings.nodes[at], call).and_then(|answer| {
+                if answer.header(OUT_HEADER).is_none() || count == 1 {
+                    return Ok(answer);
+                }
+                let why = format!("{} has to rejoin its cluster", place(&answer.url));
+                out = Some(answer);
+                Err(Lost::Unsent(why))
+            });
+            match followed {
                 Ok(answer) => {
                     (self.current, self.missed[at]) = (at, false);
                     return Ok(answer);
@@ -257,6 +268,9 @@ impl Client {
                     reasons.push(why);
                 }
             }
+        }
+        if let Some(answer) = out {
+            return Ok(answer);
         }
         let text = match reasons.as_slice() {
             [reason] if reason.starts_with(NO_ANSWER) => reason.clone(),

@@ -44,11 +44,7 @@ struct Patience {
 
 impl Takeover {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        session.client.stay();
-        let plan = fetch(&mut session.client, "takeover")?;
-        if let Some(why) = plan["refusal"].as_str() {
-            return Err(Failure::refused(why));
-        }
+        let plan = plan(session, "takeover")?;
         let warning = plan["warning"].as_str().ok_or_else(Failure::not_of_this_api)?;
         if self.yes {
             session.terminal.remark(warning);
@@ -68,12 +64,23 @@ impl Takeover {
 
 impl Rejoin {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        session.client.stay();
+        plan(session, "rejoin")?;
         let accepted = order(session, "rejoin", self.patience.wait)?;
         let id = raw(&accepted["id"]);
         session.terminal.remark(format_args!("node {id} has rejoined; its former data is in"));
         Ok(writeln!(session.output, "{}", raw(&accepted["file"]))?)
     }
+}
+
+/// Asks the node what the order would do, and fails if it would refuse.
+fn plan(session: &mut Session, step: &str) -> Result<Value, Failure> {
+    session.client.stay();
+    let answer = session.client.get(step)?;
+    if answer.status == 404 {
+        return Err(Failure::refused(format!("{step} needs Quorlite 0.3.0 or later on this node")));
+    }
+    let plan = read(answer.successful()?)?;
+    plan["refusal"].as_str().map(Failure::refused).map_or(Ok(plan), Err)
 }
 
 /// Gives the order, waits until the node has carried it out, and returns the node's acceptance.

@@ -132,7 +132,7 @@ impl Consensus {
             members.members.insert(own.id.clone(), own);
             let is_owed = self.owes_members && self.memberships.latest() == &members;
             let why = if is_owed {
-                "the members were set by hand"
+                "the members were set by a takeover or by peers.json"
             } else {
                 "the leader was started that way"
             };

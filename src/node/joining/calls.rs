@@ -7,7 +7,7 @@
 //! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
 //! | `recall` | as `claim`; takes back a member that has lost its disk (see `recall`) | `{}` |
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
-//! | `info` | empty | an [`Info`] |
+//! | `info` | empty, or news of a takeover (see `takeover::successor`) | an [`Info`] |
 //!
 //! Six more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
@@ -107,6 +107,9 @@ pub(in crate::node) trait Door {
     fn is_discovered(&self) -> bool {
         false
     }
+
+    /// Notes what the question of an `info` call says of a takeover.
+    fn hear_of_takeover(&self, _question: &Value) {}
 
     /// Whether another node has taken over without this one.
     fn is_superseded(&self) -> bool {
@@ -324,7 +327,10 @@ pub(in crate::node) fn answer(
         }
         "claim" => claim(question, doorstep, door),
         "recall" => recall(question, doorstep, door),
-        "info" => Ok(info(doorstep, door)),
+        "info" => {
+            door.hear_of_takeover(question);
+            Ok(info(doorstep, door))
+        }
         _ => Err(Refusal::UnknownCall(name.to_owned())),
     }
 }

@@ -291,15 +291,19 @@ impl Door for Neighbours {
     }
 
     fn restart(&self, why: &str) {
-        let Some(restart) = self.handle.inner.desk.restart() else {
+        let Some(process) = self.handle.inner.desk.process.get() else {
             return log::error!("this node was never written to, and {why}: restart it to join");
         };
         log::warn!("this node was never written to, and {why}: it restarts to join");
-        restart();
+        (process.restart)();
     }
 
     fn is_discovered(&self) -> bool {
         self.is_discovered
+    }
+
+    fn hear_of_takeover(&self, question: &Value) {
+        self.handle.hear_of_takeover(question);
     }
 
     fn is_superseded(&self) -> bool {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::info::Info;
 use crate::node::cluster::membership::Membership;
@@ -34,9 +34,13 @@ pub(in crate::node) fn living(
 
 /// Calls `info` before this node runs.
 pub(in crate::node) fn ask(address: &str, settings: &Settings) -> Option<Info> {
+    ask_with(address, &json!({}), settings)
+}
+
+fn ask_with(address: &str, question: &Value, settings: &Settings) -> Option<Info> {
     let cluster = &settings.cluster;
     let way = Way { secret: cluster.secret.as_ref(), tls: cluster.tls.as_ref(), user: None };
-    Info::from_json(&transport::call(address, "info", &json!({}), way, ASK_MAX).ok()?)
+    Info::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
 }
 
 /// Asks all other nodes at once, and returns those that answer.
@@ -44,8 +48,16 @@ pub(in crate::node) fn ask_all<'a>(
     addresses: impl Iterator<Item = &'a str>,
     settings: &Settings,
 ) -> Vec<(String, Info)> {
+    ask_all_with(addresses, &json!({}), settings)
+}
+
+pub(in crate::node) fn ask_all_with<'a>(
+    addresses: impl Iterator<Item = &'a str>,
+    question: &Value,
+    settings: &Settings,
+) -> Vec<(String, Info)> {
     let addresses: BTreeSet<&str> = addresses.filter(|one| *one != settings.raft_address).collect();
-    let ask = |address: &str| Some((address.to_owned(), ask(address, settings)?));
+    let ask = |address: &str| Some((address.to_owned(), ask_with(address, question, settings)?));
     thread::scope(|scope| {
         let asked: Vec<_> =
             addresses.into_iter().map(|address| scope.spawn(move || ask(address))).collect();

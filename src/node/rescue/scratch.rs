@@ -134,7 +134,7 @@ fn check_room(directory: &Path, file: &Path, files: &[(PathBuf, u64)]) -> Result
         return Ok(());
     }
     Err(StartError(format!(
-        "{} has {free} bytes free, and {needed} are needed: give a file on another disk",
+        "{} has {free} bytes free, and {needed} are needed for the file",
         folder.display()
     )))
 }

@@ -10,27 +10,34 @@ use crate::node::settings::Settings;
 /// An error says why an order was dropped. The node then starts as it was.
 pub(crate) type Outcome = Result<(), StartError>;
 
-pub(in crate::node) type Restart = Box<dyn Fn() + Send + Sync>;
+/// What the process around a node knows and can do.
+pub(crate) struct Process {
+    /// Makes it stop the node and start again.
+    pub(crate) restart: Box<dyn Fn() + Send + Sync>,
+    /// Says why such a start would fail.
+    pub(crate) obstacle: fn() -> Option<String>,
+    /// Those flags for a leader's duties that it was started without.
+    pub(crate) lacking_flags: Vec<&'static str>,
+    /// The outcome of the order that this start has carried out.
+    pub(crate) outcome: Option<Outcome>,
+}
 
 /// What a running node keeps for `takeover`.
 pub(in crate::node) struct Desk {
     pub(super) settings: Settings,
     pub(super) own: Member,
-    /// The way to start again, and the outcome of the order that this start has carried out.
-    pub(super) process: OnceLock<(Restart, Option<Outcome>)>,
+    /// A node inside another program has none.
+    pub(in crate::node) process: OnceLock<Process>,
     pub(super) is_ordered: Mutex<bool>,
     /// When the members that a takeover left out were last asked.
     pub(super) asked_former_at: Mutex<Option<Instant>>,
+    /// The Raft address of a node that has said that it has taken over.
+    pub(super) told: Mutex<Option<String>>,
 }
 
 impl Desk {
     pub(in crate::node) fn new(settings: Settings, own: Member) -> Self {
-        let (is_ordered, asked_former_at) = Default::default();
-        Self { settings, own, process: OnceLock::new(), is_ordered, asked_former_at }
-    }
-
-    /// The way to stop the process's node and start again. A library's node has none.
-    pub(in crate::node) fn restart(&self) -> Option<&Restart> {
-        self.process.get().map(|(restart, _)| restart)
+        let (is_ordered, asked_former_at, told) = Default::default();
+        Self { settings, own, process: OnceLock::new(), is_ordered, asked_former_at, told }
     }
 }

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use self::desk::{Desk, Outcome, Restart};
+use self::desk::{Desk, Process};
 use self::files::Order;
 use self::rules::View;
 use super::handle::Handle;
@@ -60,9 +60,9 @@ pub(crate) enum Progress {
 }
 
 impl Handle {
-    /// Allows orders. `restart` must make the process stop the node and start again.
-    pub(crate) fn take_orders(&self, restart: Restart, last: Option<Outcome>) {
-        self.inner.desk.process.get_or_init(|| (restart, last));
+    /// Allows orders, and other restarts.
+    pub(crate) fn take_orders(&self, process: Process) {
+        self.inner.desk.process.get_or_init(|| process);
     }
 
     /// Asks the other nodes, and returns what `step` would do. Changes nothing.
@@ -71,13 +71,15 @@ impl Handle {
         if *lock(&desk.is_ordered) {
             return Err(Refusal::UnderWay);
         }
-        match step {
-            Step::Takeover => self.plan_takeover(),
-            Step::Rejoin => self.plan_rejoin(),
-        }
+        let process = desk.process.get().ok_or(Refusal::Embedded)?;
+        let plan = match step {
+            Step::Takeover => self.plan_takeover(&process.lacking_flags)?,
+            Step::Rejoin => self.plan_rejoin()?,
+        };
+        (process.obstacle)().map_or(Ok(plan), |why| Err(Refusal::NoRestart(why)))
     }
 
-    fn plan_takeover(&self) -> Result<Plan, Refusal> {
+    fn plan_takeover(&self, lacking_flags: &[&str]) -> Result<Plan, Refusal> {
         if let Some(why) = self.fault().or_else(|| self.damage()) {
             return Err(Refusal::Unsound(why));
         }
@@ -91,7 +93,11 @@ impl Handle {
             return Err(Refusal::Majority);
         }
         let lacking = consensus.known_commit().saturating_sub(view.last.1);
-        let warning = rules::cost(&view, &answers, lacking);
+        let mut warning = rules::cost(&view, &answers, lacking);
+        if !lacking_flags.is_empty() {
+            let flags = lacking_flags.join(" and ");
+            warning += &format!(" It runs without {flags}: add what the others had.");
+        }
         Ok(Plan { warning, file: None, order: Order::Takeover { history: os::random_name() } })
     }
 
@@ -144,7 +150,7 @@ impl Handle {
     /// Durably records the plan, and makes the process start again.
     pub(crate) fn order(&self, plan: &Plan) -> Result<(), Refusal> {
         let desk = &self.inner.desk;
-        let restart = desk.restart().ok_or(Refusal::Embedded)?;
+        let process = desk.process.get().ok_or(Refusal::Embedded)?;
         let mut is_ordered = lock(&desk.is_ordered);
         if *is_ordered {
             return Err(Refusal::UnderWay);
@@ -152,7 +158,7 @@ impl Handle {
         plan.order.write(&desk.settings.directory)?;
         *is_ordered = true;
         log::warn!("by order: {} The node starts again for that", plan.warning);
-        restart();
+        (process.restart)();
         Ok(())
     }
 
@@ -162,7 +168,7 @@ impl Handle {
         if *lock(&desk.is_ordered) {
             return Some(Progress::Running);
         }
-        if let Err(why) = desk.process.get()?.1.as_ref()? {
+        if let Err(why) = desk.process.get()?.outcome.as_ref()? {
             return Some(Progress::Failed(why.to_string()));
         }
         let is_member = self.view().listed().is_some_and(|own| !own.is_joining);
@@ -189,6 +195,7 @@ impl Handle {
             membership: raft.membership,
             last: (raft.last.term, raft.last.index),
             successor: board.successor.get().cloned(),
+            told: lock(&self.inner.desk.told).clone(),
         }
     }
 }
@@ -199,7 +206,9 @@ impl View {
         let nodes = self.membership.members.values().chain(self.membership.left_out());
         let addresses = nodes.map(|one| one.raft_address.as_str());
         let successor = self.successor.iter().map(|one| one.address.as_str());
-        let answers = survivors::ask_all(addresses.chain(successor), settings).into_iter();
+        let named = self.told.iter().chain(&settings.cluster.join).map(String::as_str);
+        let addresses = addresses.chain(successor).chain(named);
+        let answers = survivors::ask_all_with(addresses, &self.news(), settings).into_iter();
         let is_other = |info: &Info| {
             info.cluster.as_ref() == Some(&self.membership.cluster)
                 && info.member.node_id() != self.own.node_id()

@@ -62,6 +62,7 @@ fn alone(
         membership: directory.membership().map(|(_, known)| known.clone()).unwrap_or_default(),
         last: (last.term, last.index),
         successor: files::successor(&settings.directory).map_err(sentence)?,
+        told: None,
     };
     let answers = view.ask(settings);
     if let Err(why) = rules::check_takeover(&view, &answers) {
@@ -98,8 +99,8 @@ fn put_aside(folder: &Path, incarnation: &str, file: &Path) -> Result<Outcome, S
         Err(why) => {
             files::remove_order(folder).map_err(sentence)?;
             return Ok(Err(StartError(format!(
-                "this node's data cannot be saved: {why}. To join without that file, stop the \
-                 node, run `quorlited forget {}`, and start it with -join",
+                "this node's data cannot be saved: {why}. Make room and run `quorlite rejoin` again. \
+                 To join without that file, stop the node, run `quorlited forget {}`, and start it with -join",
                 folder.display()
             ))));
         }

@@ -15,6 +15,8 @@ pub(super) struct View {
     /// The end of its log, ordered as an election orders it.
     pub(super) last: (Term, Index),
     pub(super) successor: Option<Successor>,
+    /// The Raft address of a node that says that it has taken over.
+    pub(super) told: Option<String>,
 }
 
 /// Why a step is not taken. Nothing was changed.
@@ -59,6 +61,8 @@ pub(crate) enum Refusal {
     UnderWay,
     #[error("this node runs inside another program, which it cannot restart: use raft/peers.json")]
     Embedded,
+    #[error("this node would not start again, so nothing was done: {0}")]
+    NoRestart(String),
     #[error("{0}")]
     Files(#[from] io::Error),
 }
@@ -158,7 +162,7 @@ pub(super) fn cost(view: &View, answers: &[Info], lacking: u64) -> String {
     } else if may_split {
         "Acknowledged writes that have not reached it are lost.".to_owned()
     } else {
-        "It has every acknowledged write, unless the members were changed without it.".to_owned()
+        "It has every committed write, unless the members were changed without it.".to_owned()
     };
     let split = if may_split {
         " If only the link is cut, the other side accepts writes until the link is back, and \
@@ -200,12 +204,31 @@ mod tests {
     fn view(ids: &[&str]) -> View {
         let members = ids.iter().map(|id| ((*id).to_owned(), member(id))).collect();
         let membership = Membership { cluster: "c".to_owned(), members, ..Membership::default() };
-        View { own: member(ids[0]), membership, last: (2, 10), successor: None }
+        View { own: member(ids[0]), membership, last: (2, 10), successor: None, told: None }
     }
 
     fn answer(id: &str, last: (Term, Index)) -> Info {
         let info = json!({ "member": member(id), "members": 2, "version": "", "last": last });
         Info::from_json(&info).unwrap()
+    }
+
+    #[test]
+    fn only_a_takeover_that_names_a_history_replaces_it() {
+        let takeover = |history: &str, since, replaces: &[&str]| {
+            let replaces = replaces.iter().map(|one| (*one).to_owned()).collect();
+            let (node, history) = (history.to_owned(), history.to_owned());
+            Some(Takeover { node, since, history, replaces, former: Vec::new() })
+        };
+        let mut own = view(&["a"]);
+        (own.membership.since, own.membership.takeover) = (20, takeover("own", 20, &["c", "old"]));
+        let is_rival = |takeover| {
+            let answers = [Info { takeover, ..answer("b", (1, 1)) }];
+            own.successor_in(&answers).map(|(successor, _)| successor.is_rival)
+        };
+        assert_eq!(is_rival(takeover("later", 30, &["c", "own"])), Some(false));
+        assert_eq!(is_rival(takeover("twice", 30, &["c", "once"])), Some(true));
+        assert_eq!(is_rival(takeover("once", 10, &["c"])), Some(true));
+        assert_eq!(is_rival(takeover("old", 10, &["c"])), None);
     }
 
     #[test]

@@ -79,7 +79,7 @@ fn carry_out(machine: &mut StateMachine, order: Order) {
     match order {
         Order::Pin { connection, reply } => pin(machine, connection, &reply),
         Order::PinSlice { connection, reply } => {
-            drop(reply.try_send(machine.pin_slice(connection)))
+            drop(reply.try_send(machine.pin_slice(connection)));
         }
         _ => unreachable!("only pins wait here"),
     }

@@ -97,7 +97,7 @@ fn only_the_leader_recalls_and_only_an_unused_node_with_a_members_id() {
     let world = World::of_three();
     let recall = |by: &str| {
         world.joining(by, &settings(&[], 0), |one| {
-            one.recall_members(&mut Complaints::default(), false)
+            one.recall_members(&mut Complaints::default(), false);
         });
         world.take_restarts()
     };
