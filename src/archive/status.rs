@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::index::{Base, Index, Proof};
 use super::settings::Settings;
+use super::store::Flaw;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled copy is taken even if they changed nothing.
@@ -153,6 +154,13 @@ impl Status {
             .map(|base| (base.name.as_str(), &base.proof))
     }
 
+    /// Whether a proof has failed because this copy is damaged. The index stores only the sentence.
+    pub(crate) fn blames(&self, name: &str) -> bool {
+        let start = Flaw::BadCopy { name: name.to_owned(), why: String::new() }.to_string();
+        let mut bases = self.index.iter().flat_map(|index| &index.bases);
+        bases.any(|base| matches!(&base.proof, Proof::Failed(why) if why.starts_with(&start)))
+    }
+
     /// The ranges of entries that cannot be restored: from a break up to the next copy.
     fn gaps(&self) -> Vec<[u64; 2]> {
         let Some(index) = &self.index else { return Vec::new() };
@@ -233,5 +241,14 @@ mod tests {
         assert!(status.alarm().unwrap().contains("until the next copy"));
         status.behind_since = os::now().checked_sub(Duration::from_secs(1));
         assert!(status.alarm().unwrap().contains("hangs"));
+    }
+
+    #[test]
+    fn a_failed_proof_blames_only_the_copy_that_it_names() {
+        let mut index = Index::parse("t", include_bytes!("index.golden.json")).unwrap();
+        let why = Flaw::BadCopy { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
+        index.bases[0].proof = Proof::Failed(why.to_string());
+        let status = Status { index: Some(index), ..Status::default() };
+        assert_eq!(["1_db", "2_db", "1_d"].map(|name| status.blames(name)), [true, false, false]);
     }
 }

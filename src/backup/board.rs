@@ -3,13 +3,14 @@
 //! The backup thread writes it, and any thread may read it. Ages of copies that this process took
 //! or confirmed use the monotonic clock. Ages read from the catalogue use the wall clock.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::catalogue::{Catalogue, Entry, Log, moment};
+use super::catalogue::{Catalogue, Entry, Log, Takeover, moment};
 use super::config::Plan;
 use super::watch::{Doubt, Lookup, Watch};
 use crate::archive::{Base, SharedStatus, Status};
@@ -59,6 +60,11 @@ struct State {
     kept: usize,
     /// The newest copy comes first.
     listed: Vec<Listed>,
+    /// The names and times of the copies that their last lookup found missing or changed.
+    missed: BTreeSet<(String, i64)>,
+    takeover: Option<Takeover>,
+    /// Number of this cluster's copies from before that takeover.
+    earlier: usize,
     /// Number of other clusters' copies at the same target.
     others: usize,
     /// Time since the database last matched the newest verified copy.
@@ -91,27 +97,39 @@ impl State {
 }
 
 /// A copy in the overview.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 struct Listed {
+    #[serde(skip)]
+    key: (String, i64),
     name: String,
     taken_at: String,
     index: u64,
     stored_bytes: u64,
     verified: bool,
     encrypted: bool,
+    broken: bool,
+    before_takeover: bool,
 }
 
 impl Listed {
-    fn of(copy: &Entry) -> Self {
+    fn of(copy: &Entry, takeover: Option<&Takeover>) -> Self {
         Self {
+            key: key(copy),
             name: copy.name.clone(),
             taken_at: moment(copy.taken_at),
             index: copy.index,
             stored_bytes: copy.stored_bytes,
             verified: copy.is_verified,
             encrypted: !copy.encrypted_to.is_empty(),
+            broken: copy.is_broken,
+            before_takeover: copy.is_before(takeover),
         }
     }
+}
+
+/// The name alone does not identify a copy, because a newer one may take it.
+fn key(copy: &Entry) -> (String, i64) {
+    (copy.name.clone(), copy.taken_at)
 }
 
 /// How old a copy is.
@@ -228,6 +246,21 @@ impl TargetBoard {
         self.with(|state| state.running_since.is_some())
     }
 
+    pub(super) fn looked_up(&self, copy: &Entry, is_stored: bool) {
+        self.with(|state| {
+            if is_stored { state.missed.remove(&key(copy)) } else { state.missed.insert(key(copy)) }
+        });
+    }
+
+    pub(super) fn has_missed(&self, copy: &Entry) -> bool {
+        self.with(|state| state.missed.contains(&key(copy)))
+    }
+
+    /// Sets the takeover that tells this cluster's earlier copies from those of another cluster.
+    pub(super) fn follows(&self, takeover: Option<Takeover>) {
+        self.with(|state| state.takeover = takeover);
+    }
+
     /// Updates the status from a freshly read catalogue.
     pub(super) fn read(&self, catalogue: &Catalogue) {
         self.with(|state| {
@@ -256,8 +289,13 @@ impl TargetBoard {
         self.with(|state| {
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
-            state.listed = catalogue.taken().rev().take(LISTED_MAX).map(Listed::of).collect();
-            state.others = catalogue.others.len();
+            let takeover = state.takeover.as_ref();
+            let (earlier, others): (Vec<_>, Vec<_>) =
+                catalogue.taken_by_others().partition(|copy| copy.is_before(takeover));
+            (state.earlier, state.others) = (earlier.len(), others.len());
+            let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
+            state.listed = listed.map(|copy| Listed::of(copy, takeover)).collect();
+            state.missed.retain(|missed| catalogue.taken().any(|copy| key(copy) == *missed));
             let all = catalogue.taken().chain(&catalogue.others);
             state.clear = all.filter(|copy| copy.encrypted_to.is_empty()).count();
         });
@@ -336,11 +374,17 @@ impl TargetBoard {
     /// The status with the list of copies.
     pub(super) fn overview(&self) -> Value {
         let mut all = self.status();
+        let (mut copies, missed) = self.with(|state| (state.listed.clone(), state.missed.clone()));
+        for copy in &mut copies {
+            copy.broken |= missed.contains(&copy.key) || self.archive(|log| log.blames(&copy.name));
+            copy.verified &= !copy.broken;
+        }
+        all["copies"] = json!(copies);
         self.with(|state| {
             // In the status, an alarm of the archive hides it.
             all["doubt"] = json!(state.doubt.as_ref().map(Doubt::to_string));
             all["verifies"] = json!(state.verifies);
-            all["copies"] = json!(state.listed);
+            all["before_takeover"] = json!(state.earlier);
         });
         all
     }

@@ -35,6 +35,32 @@ impl Runner {
 
     /// Whether the target still holds the very file that was uploaded. True if it cannot tell.
     pub(super) fn is_stored(&mut self, copy: &Entry) -> Result<bool, BackupError> {
+        self.compare(copy).inspect(|is_stored| self.board.looked_up(copy, *is_stored))
+    }
+
+    /// Records which copies were found changed, so that the next leader knows it too. A missing
+    /// file is not recorded, because its disk may come back.
+    pub(super) fn record_broken(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
+        let mut broken = Vec::new();
+        for copy in catalogue.taken().filter(|copy| !copy.is_broken) {
+            if self.board.has_missed(copy)
+                && !self.is_stored(copy)?
+                && matches!(self.target.find(&copy.name)?, Found::Bytes(_))
+            {
+                broken.push(copy.clone());
+            }
+        }
+        if broken.is_empty() {
+            return Ok(());
+        }
+        self.update(catalogue, |now| {
+            for copy in &mut now.entries {
+                copy.is_broken |= broken.contains(copy);
+            }
+        })
+    }
+
+    fn compare(&mut self, copy: &Entry) -> Result<bool, BackupError> {
         let is_there = match self.target.find(&copy.name)? {
             Found::Unknown => return Ok(true),
             Found::Absent => false,

@@ -1,5 +1,6 @@
 //! The database that backups are taken of.
 
+use super::catalogue::Takeover;
 use super::error::BackupError;
 use crate::archive::{self, NotLeading};
 use crate::node::{Content, Handle};
@@ -14,6 +15,9 @@ pub(super) trait Origin: Send {
 
     /// The name of the cluster, with which each tag begins.
     fn cluster_name(&self) -> String;
+
+    /// The last takeover, if there was one.
+    fn takeover(&self) -> Option<Takeover>;
 
     /// The tag that a copy taken now would have: equal tags mean equal content.
     fn content_tag(&self) -> String;
@@ -40,6 +44,10 @@ impl Origin for Handle {
 
     fn cluster_name(&self) -> String {
         Self::cluster_name(self)
+    }
+
+    fn takeover(&self) -> Option<Takeover> {
+        self.last_takeover().map(|(cluster_id, since)| Takeover { cluster_id, since })
     }
 
     fn content_tag(&self) -> String {

@@ -128,6 +128,45 @@ impl Runner {
         Ok(is_stored)
     }
 
+    /// Forgets the copies of others whose files are gone. It removes no file.
+    pub(super) fn forget_others(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
+        if catalogue.taken_by_others().next().is_none() || !self.is_in_sight(catalogue)? {
+            return Ok(());
+        }
+        // A listing saves a lookup for each copy, where the target allows one.
+        let files = self.target.place.list("").ok().flatten().unwrap_or_default();
+        let listed: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
+        let names = catalogue.taken_by_others().map(|copy| copy.name.clone());
+        let suspects = self.absent(names.filter(|name| !listed.contains(name)))?;
+        if suspects.is_empty() || !self.is_in_sight(catalogue)? {
+            return Ok(());
+        }
+        let missing = self.absent(suspects)?;
+        let (mut gone, present): (Vec<_>, Vec<_>) =
+            catalogue.taken_by_others().cloned().partition(|copy| missing.contains(&copy.name));
+        // Another cluster that still has a copy may be running, and then keeps its own list.
+        let takeover = self.origin.takeover();
+        gone.retain(|copy| {
+            copy.is_before(takeover.as_ref())
+                || present.iter().all(|other| other.cluster() != copy.cluster())
+        });
+        if gone.is_empty() {
+            return Ok(());
+        }
+        self.update(catalogue, |now| now.others.retain(|copy| !gone.contains(copy)))
+    }
+
+    /// Whether the target shows this cluster's newest copy. If the nodes keep the catalogue, it
+    /// must show two, because one may have gone to a bare mount point.
+    fn is_in_sight(&self, catalogue: &Catalogue) -> Result<bool, BackupError> {
+        let needed = if self.target.is_shared() { 1 } else { 2 };
+        let mut shown = 0;
+        for copy in catalogue.taken().rev().take(needed) {
+            shown += usize::from(matches!(self.target.find(&copy.name)?, Found::Bytes(_)));
+        }
+        Ok(shown == needed)
+    }
+
     /// Forgets a lost copy that a new one has made up for, or the next proof would ask for it.
     pub(super) fn forget_lost(&mut self, catalogue: &mut Catalogue, name: &str) {
         if self.target.find(name) == Ok(Found::Absent)

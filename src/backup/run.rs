@@ -98,6 +98,12 @@ impl Runner {
     pub(super) fn run(&mut self) -> Result<Outcome, BackupError> {
         let mut catalogue = self.load()?;
         let outcome = self.run_with(&mut catalogue)?;
+        if let Err(why) = self.forget_others(&mut catalogue) {
+            log::warn!("the catalogue may name backups of others that are gone: {why}");
+        }
+        if let Err(why) = self.record_broken(&mut catalogue) {
+            log::warn!("the catalogue may not say that a backup is broken: {why}");
+        }
         self.board.kept(&catalogue);
         Ok(outcome)
     }
@@ -268,6 +274,8 @@ impl Runner {
             packed: self.plan.pack.name().to_owned(),
             log: log.map(|(timeline, start)| Log { timeline, start }),
             is_extra: self.board.archive(|log| log.is_unscheduled),
+            cluster_id: self.origin.takeover().map(|takeover| takeover.cluster_id),
+            is_broken: false,
         };
         self.update(catalogue, |now| now.begin(begun.clone()))?;
         let copy = Copy {

@@ -149,3 +149,23 @@ fn no_room_for_the_staged_copy_is_said_before_any_work() {
     assert!(!server.directory().join("auto-backup.tmp").exists());
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
 }
+
+#[test]
+fn a_copy_that_was_cut_short_is_listed_as_broken_also_after_a_restart() {
+    let shelf = Shelf::new();
+    let mut server = server(&shelf.config(&json!({ "timestamp": true })));
+    let name = await_backup(&server)["last_name"].as_str().expect("a name").to_owned();
+    fs::write(shelf.folder().join(&name), [0; 10]).expect("a file can be written");
+    for _ in 0..2 {
+        await_backup(&server);
+        let all = server.get("/overview").json();
+        let leader = &all["members"][all["leader"].as_str().expect("it leads")];
+        let copies = leader["backups"][0]["copies"].as_array().expect("a list");
+        assert!(copies.iter().any(|copy| copy["name"] == name), "{all}");
+        for copy in copies {
+            let is_cut = copy["name"] == name;
+            assert_eq!((&copy["broken"], &copy["verified"]), (&json!(is_cut), &json!(!is_cut)));
+        }
+        server.restart();
+    }
+}

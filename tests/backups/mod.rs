@@ -17,4 +17,4 @@ mod restore_cluster;
 mod s3;
 mod s3_backups;
 mod s3_faults;
-mod shelf;
+pub(crate) mod shelf;

@@ -81,3 +81,23 @@ fn clusters_at_one_place_remove_only_their_own_copies() {
     listed.retain(|copy| shelf.copies().iter().any(|name| copy["name"] == name.as_str()));
     assert_eq!(listed.len(), 4, "{catalogue}");
 }
+
+#[test]
+fn the_warning_ends_when_the_copies_of_the_other_cluster_are_deleted() {
+    let shelf = Shelf::new();
+    let config = shelf.config(&json!({ "timestamp": true }));
+    await_backup(&server(&config));
+    let theirs = shelf.copies();
+    let new = server(&config);
+    assert_eq!(await_backup(&new)["others"], theirs.len());
+    fs::rename(shelf.folder(), shelf.beside("away")).expect("it can be moved");
+    await_failure(&new, "mount its disk");
+    fs::rename(shelf.beside("away"), shelf.folder()).expect("it can be moved");
+    assert!(await_backup(&new)["warning"].is_string(), "a target that was away forgets nothing");
+    for name in &theirs {
+        fs::remove_file(shelf.folder().join(name)).expect("it is still there");
+    }
+    let shown = await_backup(&new);
+    assert_eq!((&shown["others"], &shown["warning"]), (&json!(0), &json!(null)));
+    assert_eq!(shown["kept"], shelf.catalogue()["copies"].as_array().expect("a list").len());
+}

@@ -6,7 +6,17 @@ import { bytes, moment, number, sentence } from "./format.js";
 import { backupState, ofLeader } from "./health.js";
 
 /** @param {any} copy */
-function line({ name, taken_at, stored_bytes, index, verified, encrypted }) {
+function line({
+  name,
+  taken_at,
+  stored_bytes,
+  index,
+  verified,
+  encrypted,
+  broken,
+  before_takeover,
+}) {
+  const sound = verified ? badge("good", "verified") : badge("", "not verified");
   return el(
     "tr",
     {},
@@ -17,9 +27,11 @@ function line({ name, taken_at, stored_bytes, index, verified, encrypted }) {
     el(
       "td",
       {},
-      verified ? badge("good", "verified") : badge("", "not verified"),
+      broken ? badge("bad", "broken or missing") : sound,
       " ",
       encrypted && badge("", "encrypted"),
+      " ",
+      before_takeover && badge("", "before the takeover"),
     ),
   );
 }
@@ -36,7 +48,7 @@ export async function scheduledBackups() {
   if (targets.length === 0)
     return [empty("The leader takes no backups", "The flag -auto-backup turns them on.")];
   return targets.map((target) => {
-    const { label, copies, kept } = target;
+    const { label, copies, kept, before_takeover } = target;
     const { tone, state, detail, trouble } = backupState(target, leader.time);
     const heads = ["Taken", "File", "Size", "Entry", "State"].map((name) =>
       el("th", ["Size", "Entry"].includes(name) ? "number" : "", name),
@@ -51,7 +63,10 @@ export async function scheduledBackups() {
       ),
       trouble && notice(tone, sentence(trouble)),
       copies.length > 0 && table(title, heads, el("tbody", {}, ...copies.map(line))),
-      copies.length < kept && el("small", {}, `These are the newest ${copies.length}.`),
+      copies.length < kept + before_takeover &&
+        el("small", {}, `These are the newest ${copies.length}.`),
+      before_takeover > 0 &&
+        el("small", {}, "Copies from before the takeover stay until you delete them."),
     );
   });
 }

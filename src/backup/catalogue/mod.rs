@@ -5,7 +5,8 @@
 //! copies never depends on a clock.
 //!
 //! Several clusters may share a target, after a restore into a new cluster or by mistake. Each
-//! counts and removes only its own copies, and preserves the entries of the others.
+//! counts and removes only its own copies, and preserves the entries of the others while their
+//! files exist. The copies from before a takeover are treated like those of another cluster.
 //!
 //! # States of a copy
 //!
@@ -18,6 +19,7 @@
 //! | taken | set aside | another cluster needs the name | that cluster's leader |
 //! | taken | removed | `keep` no longer retains it | the leader of its own cluster |
 //! | taken | lost | the file is missing or changed, so a new copy is taken | the leader that notices |
+//! | taken | forgotten | the file of another cluster is gone | the leader that notices |
 
 use std::collections::BTreeMap;
 
@@ -91,6 +93,21 @@ pub(super) struct Entry {
     /// Taken outside the timetable, after a load or a gap. It does not count for `keep`.
     #[serde(rename = "extra", default, deserialize_with = "lenient")]
     pub(super) is_extra: bool,
+    /// The cluster's id, if a takeover has put another name into the tag.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(super) cluster_id: Option<String>,
+    /// A leader has found another file under its name.
+    #[serde(rename = "broken", default, deserialize_with = "lenient")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_broken: bool,
+}
+
+/// The last takeover of a cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Takeover {
+    pub(super) cluster_id: String,
+    /// The term at which its history begins.
+    pub(super) since: u64,
 }
 
 /// Where the archive's log continues a copy.
@@ -110,6 +127,12 @@ impl Entry {
     /// The name of the copy's cluster, from the tag `CLUSTER-TERM-INDEX`.
     pub(super) fn cluster(&self) -> &str {
         self.tag.rsplitn(3, '-').nth(2).unwrap_or_default()
+    }
+
+    /// Whether it belongs to a history that the takeover has ended.
+    pub(super) fn is_before(&self, takeover: Option<&Takeover>) -> bool {
+        let id = self.cluster_id.as_deref().unwrap_or(self.cluster());
+        takeover.is_some_and(|takeover| takeover.cluster_id == id && self.term < takeover.since)
     }
 }
 
@@ -248,6 +271,11 @@ impl Catalogue {
     /// The copies whose upload has completed.
     pub(super) fn taken(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.entries.iter().filter(|entry| entry.is_taken)
+    }
+
+    /// The completed copies of other clusters, and those from before a takeover.
+    pub(super) fn taken_by_others(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.others.iter().filter(|entry| entry.is_taken)
     }
 
     pub(super) fn newest(&self) -> Option<&Entry> {
