@@ -33,6 +33,15 @@ fn filter(browser: &Browser, column: &str, test: &str, value: &str) -> Vec<Value
 }
 
 #[test]
+fn only_an_exact_csv_keeps_a_real_apart_from_an_integer() {
+    let server = Server::fresh();
+    let csv = |more: &str| {
+        server.post(&format!("/db/query?format=csv{more}"), &json!(["SELECT 2.0 a, 2 b"])).text()
+    };
+    assert_eq!([csv(""), csv("&exact")], ["a,b\n2,2\n", "a,b\n2.0,2\n"]);
+}
+
+#[test]
 #[ignore = "needs chromedriver"]
 fn sorted_pages_have_each_row_once() {
     story(|| {
@@ -119,11 +128,17 @@ fn a_file_is_whole_or_missing_and_repeats_no_write() {
             Options::default().flags(&["-join", &join, "-raft-non-voter", "-node-id=r"]).start();
         let url = format!("http://{}/console/#query", replica.http());
         let Some(browser) = Browser::open(&url) else { return };
-        let values = "~(1 << 63) AS a, x'00ff' AS b, NULL AS c, '' AS d, 'x,\"y' AS e";
+        let values = "~(1 << 63) AS a, x'00ff' AS b, NULL AS c, '' AS d, 'x,\"y' AS e, \
+            2.0 AS f, -1e20 AS g, 1e300 AS h, 1e999 AS i, '\\N' AS [j|k]";
         browser.run(&format!("INSERT INTO t VALUES (1) RETURNING {values}"));
         browser.press("Download CSV");
-        let of_node = leader.post("/db/query?format=csv", &json!([format!("SELECT {values}")]));
-        assert_eq!(browser.take_download("result.csv"), of_node.text());
+        let of_page = browser.take_download("result.csv");
+        assert!(of_page.contains(",2.0,"), "{of_page}");
+        leader.execute(&[&format!("CREATE TABLE kinds AS SELECT {values}")]);
+        browse(&browser, &leader, "kinds");
+        browser.press("Download CSV");
+        assert_eq!(browser.take_download("kinds.csv"), of_page);
+        browser.visit(&url);
 
         browser.run(&format!("INSERT INTO t {NUMBERS} SELECT i FROM n LIMIT 20000 RETURNING a"));
         browser.sees("The page cannot show or save them");

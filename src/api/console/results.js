@@ -57,16 +57,20 @@ function content(cell, column) {
 }
 
 /**
- * NULL is an empty field, and an empty text is `""`.
+ * NULL is an empty field, and an empty text is `""`. It quotes what the node quotes.
  * @type {(columns: string[], rows: Cell[][], write?: (cell: Cell) => string) => string}
  */
 export function toCsv(columns, rows, write = written) {
   /** @param {string} text */
-  const field = (text) => (/^$|[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
+  const quoted = (text) => `"${text.replaceAll('"', '""')}"`;
+  /** @param {string} text */
+  const field = (text) => (/^(\\N)?$|[",\r\n]/.test(text) ? quoted(text) : text);
+  /** @param {string} name */
+  const head = (name) => (/^ | $|[;\t|]/.test(name) ? quoted(name) : field(name));
   const lines = rows.map((cells) =>
     cells.map((it) => (it.kind === "null" ? "" : field(write(it)))),
   );
-  return [columns.map(field), ...lines].map((line) => `${line.join(",")}\n`).join("");
+  return [columns.map(head), ...lines].map((line) => `${line.join(",")}\n`).join("");
 }
 
 /**

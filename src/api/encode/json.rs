@@ -117,6 +117,15 @@ pub(in crate::api) fn push_double(out: &mut Vec<u8>, value: f64) {
     }
 }
 
+/// Like [`push_double`], but the number never looks like an integer.
+pub(super) fn push_real(out: &mut Vec<u8>, value: f64) {
+    let start = out.len();
+    push_double(out, value);
+    if out[start..].iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9')) {
+        out.extend(b".0");
+    }
+}
+
 /// Appends `"base64"`.
 pub(in crate::api) fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');

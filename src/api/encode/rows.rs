@@ -74,7 +74,7 @@ impl Answering {
             None => reading.run(&statements, receiver),
         };
         if let Some(text) = form.text {
-            let mut written = Written::new(outlet, text);
+            let mut written = Written::new(outlet, text, form);
             let ran = run(&mut written);
             count(written.counted);
             return written.finish(ran);

@@ -5,7 +5,7 @@
 
 use super::dates;
 use super::json::{
-    push_array, push_base64, push_byte_array, push_double, push_integer, push_string,
+    push_array, push_base64, push_byte_array, push_double, push_integer, push_real, push_string,
 };
 use super::pieces::{self, Spill};
 use super::results::Form;
@@ -265,13 +265,7 @@ fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, rendering: Rendering, blob_ar
         (Cell::Real(value), Rendering::Lossless) if value.is_infinite() => {
             out.extend(if *value > 0.0 { &b"9.0e+999"[..] } else { b"-9.0e+999" });
         }
-        (Cell::Real(value), Rendering::Exact | Rendering::Lossless) => {
-            let start = out.len();
-            push_double(out, *value);
-            if out[start..].iter().all(|byte| matches!(byte, b'-' | b'0'..=b'9')) {
-                out.extend(b".0");
-            }
-        }
+        (Cell::Real(value), Rendering::Exact | Rendering::Lossless) => push_real(out, *value),
         (Cell::Real(value), _) => push_double(out, *value),
         (Cell::Text(text), Rendering::Moment) => match dates::from_text(text) {
             Some(moment) => push_string(out, &moment),

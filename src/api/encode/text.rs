@@ -9,9 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::errors::Failure;
-use super::json::{push_double, push_integer};
+use super::json::{push_double, push_integer, push_real};
 use super::pieces;
 use super::reply::{PLAIN, SQL_FAILED};
+use super::results::Form;
 use super::rows::{Counted, KEPT_BYTES_MAX};
 use super::sink::Sink;
 use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
@@ -56,6 +57,8 @@ impl Text {
 pub(super) struct Written<'s> {
     sink: &'s mut dyn Sink,
     text: Text,
+    /// Whether a real never looks like an integer.
+    is_exact: bool,
     /// Not sent yet.
     kept: Vec<u8>,
     width: usize,
@@ -70,9 +73,19 @@ pub(super) struct Written<'s> {
 type Spills<'w> = Option<&'w dyn Fn() -> bool>;
 
 impl<'s> Written<'s> {
-    pub(super) fn new(sink: &'s mut dyn Sink, text: Text) -> Self {
+    pub(super) fn new(sink: &'s mut dyn Sink, text: Text, form: Form) -> Self {
+        let is_exact = form.exact || form.lossless;
         let counted = Counted { outcomes: 0, failures: 0 };
-        Self { sink, text, kept: Vec::new(), width: 0, error: None, is_lost: false, counted }
+        Self {
+            sink,
+            text,
+            is_exact,
+            kept: Vec::new(),
+            width: 0,
+            error: None,
+            is_lost: false,
+            counted,
+        }
     }
 
     /// Returns the last bytes unsent.
@@ -99,6 +112,7 @@ impl<'s> Written<'s> {
                 Cell::Integer(value) => push_integer(&mut self.kept, value),
                 Cell::Real(f64::INFINITY) => self.kept.extend(b"Infinity"),
                 Cell::Real(f64::NEG_INFINITY) => self.kept.extend(b"-Infinity"),
+                Cell::Real(value) if self.is_exact => push_real(&mut self.kept, value),
                 Cell::Real(value) => push_double(&mut self.kept, value),
                 Cell::Text(text) => self.push_text(&text, needs_quotes, spills),
                 Cell::Blob([]) => self.push_text("", needs_quotes, spills),
