@@ -121,6 +121,10 @@ impl Browser {
         self.post("/url", &json!({ "url": url }));
     }
 
+    pub(crate) fn reload(&self) {
+        self.post("/refresh", &json!({}));
+    }
+
     pub(crate) fn downloads(&self) -> PathBuf {
         self.home.path().join("downloads")
     }

@@ -168,6 +168,22 @@ fn a_user_who_signs_out_leaves_no_password_and_no_text() {
 
 #[test]
 #[ignore = "needs chromedriver"]
+fn a_password_in_the_address_does_not_undo_signing_out() {
+    story(|| {
+        let server = with_users(&["ready"]);
+        let url = format!("http://root:root@{}/console/#query", server.http());
+        let Some(browser) = Browser::open(&url) else { return };
+        browser.sees("Run");
+        browser.view("Schema");
+        browser.keys("header button", "Sign out", ENTER);
+        browser.sees("You are signed out");
+        browser.reload();
+        assert_eq!(browser.script("return document.querySelector('nav')", &[]), json!(null));
+    });
+}
+
+#[test]
+#[ignore = "needs chromedriver"]
 fn the_timeline_of_a_follower_brings_the_customers_back() {
     story(|| {
         let (leader, entry) = after_an_accident(Options::default());

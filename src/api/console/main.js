@@ -100,7 +100,6 @@ async function signOut() {
   built.clear();
   fill(byId("views"));
   fill(byId("account"), theme);
-  // This address has no password, unlike perhaps the current one.
   const again = button("Sign in", () => location.replace(address("console/")), "primary");
   const text = "The browser has forgotten your password, your history and your draft.";
   fill(byId("main"), stack(empty("You are signed out", text), row(again)));
@@ -119,20 +118,27 @@ function account() {
   return session.has_users && button("Sign in", signIn, "plain");
 }
 
+async function start() {
+  try {
+    Object.assign(session, await json("console/session"));
+    fill(byId("account"), theme, account());
+    fill(byId("views"), ...VIEWS.filter(isAllowed).map((view) => view.link));
+    addEventListener("hashchange", () => {
+      scrollTo(0, 0);
+      focus(byId("main"));
+      show();
+    });
+    show();
+  } catch (error) {
+    const again = button("Try again", () => location.reload());
+    fill(byId("main"), stack(explain("The console cannot start", error), row(again)));
+  }
+}
+
 const theme = themeButton();
 fill(byId("host"), breakable(location.host));
 byId("skip").onclick = () => focus(byId("main"));
-try {
-  Object.assign(session, await json("console/session"));
-  fill(byId("account"), theme, account());
-  fill(byId("views"), ...VIEWS.filter(isAllowed).map((view) => view.link));
-  addEventListener("hashchange", () => {
-    scrollTo(0, 0);
-    focus(byId("main"));
-    show();
-  });
-  show();
-} catch (error) {
-  const again = button("Try again", () => location.reload());
-  fill(byId("main"), stack(explain("The console cannot start", error), row(again)));
-}
+// A password in the address would undo "Sign out" at a reload or a step back. The browser has
+// stored it by now. `location` hides it.
+if (new URL(document.baseURI).username) location.replace(address(`console/${location.hash}`));
+else await start();
