@@ -91,7 +91,11 @@ fn a_cluster_is_looked_after() {
     assert_eq!(voters.lines().count(), 3, "{voters}");
     let all = quorlite(&second, &["nodes", "--all"]).run().expect();
     assert!(all.contains("non-voter"), "{all}");
+    assert!(!quorlite(&second, &["nodes"]).run().stderr.contains("replicas"));
     third.kill9();
+    let listed = quorlite(&second, &["nodes", "-t", "5s"]).run();
+    assert!(listed.stderr.contains("read replicas that do not answer: three;"), "{listed:?}");
+    assert_eq!(listed.expect().lines().count(), 3);
     let all = quorlite(&second, &["nodes", "--all", "-t", "5s"]).run().expect();
     assert!(all.lines().any(|line| line.starts_with("three") && line.contains("unreachable")));
 

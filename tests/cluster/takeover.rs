@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::backups::shelf::Shelf;
 use crate::client::program::{Ran, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
@@ -58,6 +59,13 @@ fn await_stopped(cluster: &Cluster, number: usize, why: &str) {
         (reply.status() == 503 && reply.text().contains(why)).then_some(())
     });
     assert!(node.said().contains(why), "the log has it");
+    let listed = quorlite(cluster, number, &["nodes"]);
+    assert!(listed.status == Some(0) && listed.stderr.contains(why), "{listed:?}");
+    assert_eq!(listed.stderr.lines().count(), 1, "{listed:?}");
+    let overview = node.ask("/overview");
+    for said in [&overview["superseded"], &overview["members"][&node.id()]["not_ready"]] {
+        assert!(said.as_str().is_some_and(|said| said.contains(why)), "{overview}");
+    }
     quorlite(cluster, number, &["execute", "INSERT INTO t VALUES ('refused')"]).fails(4, why);
     let levels = ["weak", "linearizable", "strong", "none&freshness=1h"];
     let reads = levels.map(|level| format!("/db/query?level={level}"));
@@ -336,4 +344,41 @@ fn takeover_names_queued_writes_and_refuses_a_restart_that_would_fail() {
     quorlite(&cluster, 2, &["takeover", "--yes"]).fails(1, "would not start again");
     fs::write(&users, all).unwrap();
     take_over(&cluster, 2);
+}
+
+#[test]
+fn backups_from_before_two_takeovers_are_listed_and_kept_without_a_warning() {
+    let mut cluster = voters(2);
+    let shelf = Shelf::new();
+    let config = shelf.config(&json!({ "timestamp": true, "keep": 1 }));
+    for number in [1, 2] {
+        cluster.kill9(number);
+        cluster.node_mut(number).recipe.flags.extend(["-auto-backup".to_owned(), config.clone()]);
+        cluster.spawn(number);
+    }
+    // Waits for the leader's list of one current copy and `earlier` ones. Returns their names.
+    let await_list = |cluster: &Cluster, earlier: usize| -> Vec<String> {
+        eventually("the leader lists the copies", CONVERGE_MAX, || {
+            let all = cluster.node(2).ask("/overview");
+            let target = &all["members"][all["leader"].as_str()?]["backups"][0];
+            let copies = target["copies"].as_array().filter(|_| target["kept"] == 1)?;
+            assert_eq!((&target["warning"], &target["others"]), (&Value::Null, &json!(0)));
+            let before = copies.iter().filter(|copy| copy["before_takeover"] == true);
+            let names: Vec<_> = before.filter_map(|it| it["name"].as_str()).collect();
+            (names.len() == earlier).then(|| names.into_iter().map(str::to_owned).collect())
+        })
+    };
+    for round in 0..2 {
+        await_list(&cluster, round);
+        cluster.kill9(1);
+        take_over(&cluster, 2);
+        cluster.spawn(1);
+        await_stopped(&cluster, 1, "node n2 has taken over");
+        rejoin(&cluster, 1);
+        insert(&cluster, 2, &format!("round {round}"));
+    }
+    let earlier = await_list(&cluster, 2);
+    fs::remove_file(shelf.folder().join(&earlier[0])).expect("keep has left it");
+    assert_eq!(await_list(&cluster, 1), earlier[1..]);
+    assert!(shelf.copies().contains(&earlier[1]));
 }

@@ -164,6 +164,7 @@ fn only_a_known_good_state_is_green(browser: &Browser) {
     let node = |id| json!({"id": id, "voter": true, "reachable": true, "behind": 0});
     let healthy = json!({
         "leader": "a",
+        "superseded": null,
         "members": {"a": report("a"), "b": report("b"), "c": report("c")},
         "nodes": (["a", "b", "c"].map(node)),
     });
@@ -174,6 +175,7 @@ fn only_a_known_good_state_is_green(browser: &Browser) {
     let old = json!({"unknown": "it answers with status 409"});
     for (pointer, value, tone, words) in [
         ("/members/b/backups/0/last_error", json!("as a former leader"), "good", "a leads"),
+        ("/superseded", json!("run rejoin"), "bad", "has taken over | Run rejoin."),
         ("/leader", Value::Null, "bad", "no leader"),
         ("/nodes/2/reachable", json!(false), "warn", "survives no failure"),
         ("/nodes/2/voter", json!(false), "warn", "survives no failure"),

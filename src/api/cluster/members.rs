@@ -42,7 +42,11 @@ pub(in crate::api) fn nodes(api: &Api, _: &mut Request<'_>, params: &Params) -> 
         (member.id.clone(), node)
     });
     let answer = if params.wants_node_list {
-        json!({ "nodes": described.map(|(_, node)| node).collect::<Vec<_>>() })
+        let mut list = json!({ "nodes": described.map(|(_, node)| node).collect::<Vec<_>>() });
+        if let Some(why) = api.node.superseded() {
+            list["superseded"] = json!(why);
+        }
+        list
     } else {
         Value::Object(described.collect())
     };

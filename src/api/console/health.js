@@ -23,7 +23,11 @@ import { bytes, count, duration, number, seconds, sentence } from "./format.js";
  * @property {string} [detail]
  * @property {string} [trouble] A sentence for the verdict.
  *
- * @typedef {{ leader: string | null, members: Record<string, any>, last_hour: any }} Overview
+ * @typedef {object} Overview
+ * @property {string | null} leader
+ * @property {string | null} superseded What this node says if another one has taken over.
+ * @property {Record<string, any>} members
+ * @property {any} last_hour
  */
 
 /** Members are asked at slightly different moments, so a busy one always seems a little behind. */
@@ -178,6 +182,15 @@ function duties(overview, members) {
 
 /** @type {(overview: Overview, members: Member[]) => { checks: Check[], tone: Tone, title: string, texts: string[] }} */
 export function judge(overview, members) {
+  if (overview.superseded) {
+    const detail = "The members below are those from before it.";
+    return {
+      checks: [{ name: "Takeover", tone: "bad", state: "left out", detail }],
+      tone: "bad",
+      title: "Another node has taken over",
+      texts: [sentence(overview.superseded)],
+    };
+  }
   const checks = [majority(members), ...duties(overview, members)];
   const states = members.map((it) => memberState(it, overview.members[it.id]));
   const strangers = Object.keys(overview.members).filter((id) =>

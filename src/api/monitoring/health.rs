@@ -34,7 +34,7 @@ pub(in crate::api) fn readyz(api: &Api, _: &mut Request<'_>, params: &Params) ->
 pub(super) fn why_not_ready(api: &Api) -> Option<String> {
     let (mut params, mut report) = (Params::default(), Vec::new());
     params.timeout = OVERVIEW_WAIT_MAX;
-    let is_ready = check(api, &params, &mut report);
+    let is_ready = !is_superseded(api, &mut report) && check(api, &params, &mut report);
     report.pop().filter(|_| !is_ready).map(|line| line.trim_start_matches("[+]").to_owned())
 }
 

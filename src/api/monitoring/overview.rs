@@ -41,7 +41,12 @@ pub(in crate::api) fn overview(api: &Api, _: &mut Request<'_>, params: &Params) 
         members.insert(id.clone(), report);
     }
     let last_hour = activity::last_hour(&hours);
-    let overview = json!({ "leader": cluster.leader, "members": members, "last_hour": last_hour });
+    let overview = json!({
+        "leader": cluster.leader,
+        "superseded": api.node.superseded(),
+        "members": members,
+        "last_hour": last_hour,
+    });
     json_reply(&overview, params)
 }
 

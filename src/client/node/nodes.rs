@@ -37,11 +37,15 @@ pub(in crate::client) struct Leader {}
 
 impl Nodes {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let nodes = fetch(&mut session.client, "nodes?ver=2&nonvoters")?["nodes"].take();
-        let Value::Array(mut nodes) = nodes else {
+        let mut answer = fetch(&mut session.client, "nodes?ver=2&nonvoters")?;
+        let Value::Array(mut nodes) = answer["nodes"].take() else {
             return Err(Failure::refused("this server does not list its nodes"));
         };
-        let warning = warning(&nodes);
+        let warnings = match answer["superseded"].as_str() {
+            // Its members are those from before the takeover, so their state says nothing.
+            Some(why) => [Some(format!("warning: {why}")), None],
+            None => [warning(&nodes), silent_replicas(&nodes)],
+        };
         nodes.retain(|node| self.all || node["voter"] != false);
         let output = &mut session.output;
         match self.format {
@@ -49,7 +53,7 @@ impl Nodes {
             Format::Table => write_table(output, &nodes)?,
         }
         output.flush()?;
-        warning.into_iter().for_each(terminal::warn);
+        warnings.into_iter().flatten().for_each(terminal::warn);
         Ok(())
     }
 }
@@ -64,6 +68,18 @@ fn warning(nodes: &[Value]) -> Option<String> {
         format!(
             "warning: this cluster {state} (voters: {all}, reachable: {up}, needed: {needed}); see \
              quorlite help two-boxes"
+        )
+    })
+}
+
+/// Warns of read replicas that do not answer. Without `--all`, the list does not show them.
+fn silent_replicas(nodes: &[Value]) -> Option<String> {
+    let silent = nodes.iter().filter(|node| node["voter"] == false && node["reachable"] == false);
+    let ids: Vec<String> = silent.map(|node| raw(&node["id"])).collect();
+    (!ids.is_empty()).then(|| {
+        format!(
+            "warning: read replicas that do not answer: {}; start them, or run quorlite remove ID",
+            ids.join(", ")
         )
     })
 }
