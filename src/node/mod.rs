@@ -108,6 +108,7 @@ mod writer;
 #[path = "../../tests/nodes/mod.rs"]
 mod simulation;
 
+pub(crate) use cluster::membership::Fork;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub use copying::IncomingCopy;

@@ -54,6 +54,19 @@ pub(in crate::node) struct Takeover {
     pub(in crate::node) replaces: Vec<String>,
     /// The members that it left out.
     pub(in crate::node) former: Vec<Member>,
+    #[serde(default)]
+    pub(in crate::node) fork: Fork,
+}
+
+/// Where a takeover has left the history that its node had.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fork {
+    /// The name of that history.
+    pub(crate) history: String,
+    /// The term and index of the last entry that the node had of it.
+    pub(crate) last: (Term, u64),
+    /// The time of the takeover, in milliseconds since 1970.
+    pub(crate) unix_ms: i64,
 }
 
 impl Membership {

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::Handle;
 use crate::command::history;
+use crate::node::cluster::membership::Fork;
 use crate::node::requests::Content;
 use crate::raft::{EntryKind, Index};
 use crate::storage::outbox::Outbox;
@@ -71,6 +72,17 @@ impl Handle {
     /// The current Raft term.
     pub fn term(&self) -> u64 {
         self.inner.board.consensus.with_raft(|view| view.term)
+    }
+
+    /// The histories that takeovers have replaced by that of [`Self::cluster_name`].
+    pub(crate) fn replaced_histories(&self) -> Vec<String> {
+        self.inner.board.consensus.with_raft(|view| view.membership.replaced().to_vec())
+    }
+
+    /// Where the last takeover began this history, if there was one.
+    pub(crate) fn fork(&self) -> Option<Fork> {
+        let consensus = &self.inner.board.consensus;
+        consensus.with_raft(|view| Some(view.membership.takeover.as_ref()?.fork.clone()))
     }
 
     /// Takes the database as a recent load left it, if the node has pinned one for the archive.

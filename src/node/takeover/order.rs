@@ -10,11 +10,12 @@ use super::desk::Outcome;
 use super::files::{self, Order};
 use super::rules::{self, View};
 use crate::node::cluster::identity::IdentityFile;
-use crate::node::cluster::membership::{Member, Membership, Takeover};
+use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;
 use crate::node::directory::{Directory, StartError, forget, sentence};
 use crate::node::rescue;
 use crate::node::settings::Settings;
+use crate::os;
 use crate::storage::lock::DirectoryLock;
 
 /// Carries out the order, if there is one. After an error the node must not start.
@@ -81,7 +82,9 @@ fn alone(
     let since = peers_file::next_since(term);
     let others = known.members.values().filter(|one| one.id != own.id);
     let former = others.chain(known.left_out()).cloned().collect();
-    let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former });
+    let unix_ms = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+    let fork = Fork { history: known.history().to_owned(), last: (last.term, last.index), unix_ms };
+    let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former, fork });
     let alone = Membership::alone(known.cluster, Member { is_voter: true, ..own });
     Ok(Ok(Membership { since, takeover, ..alone }))
 }
