@@ -10,6 +10,13 @@ use super::target::Found;
 const RENEW_MS: i64 = 23 * 3_600_000;
 
 impl Runner {
+    /// Fails if the target has a copy of a cluster that has taken over from this one.
+    pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
+        catalogue.successor_of(&self.origin.cluster_name()).map_or(Ok(()), |copy| {
+            Err(BackupError::Replaced { target: self.target.describe(), copy: copy.name.clone() })
+        })
+    }
+
     /// Whether the newest copy is current, still stored, and verified if the plan requires it.
     pub(super) fn is_unchanged(
         &mut self,
@@ -25,6 +32,11 @@ impl Runner {
     pub(super) fn is_good(&mut self, copy: &Entry) -> Result<bool, BackupError> {
         let may_expire = self.plan.is_append_only && now().saturating_sub(copy.taken_at) > RENEW_MS;
         let suits = copy.encrypted_to == self.plan.keys.short_names() && !may_expire;
+        // Another cluster has set it aside, and the configured name holds that cluster's data.
+        let is_aside = !self.plan.timestamp && copy.name != self.target.name();
+        // An older release drops the list when it saves the catalogue.
+        let has_rank = copy.replaces == self.origin.replaced();
+        let suits = suits && !is_aside && has_rank;
         Ok(suits && (copy.is_verified || !self.plan.verify) && self.is_stored(copy)?)
     }
 

@@ -16,8 +16,10 @@ pub(super) trait Origin: Send {
     /// The name of the cluster, with which each tag begins.
     fn cluster_name(&self) -> String;
 
-    /// The last takeover, if there was one.
-    fn takeover(&self) -> Option<Takeover>;
+    /// The names that the cluster had before its takeovers, and those of their losers.
+    fn replaced(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// The tag that a copy taken now would have: equal tags mean equal content.
     fn content_tag(&self) -> String;
@@ -46,8 +48,8 @@ impl Origin for Handle {
         Self::cluster_name(self)
     }
 
-    fn takeover(&self) -> Option<Takeover> {
-        self.last_takeover().map(|(cluster_id, since)| Takeover { cluster_id, since })
+    fn replaced(&self) -> Vec<String> {
+        self.replaced_histories()
     }
 
     fn content_tag(&self) -> String {

@@ -97,6 +97,7 @@ impl Runner {
     /// Takes a backup, unless nothing has changed.
     pub(super) fn run(&mut self) -> Result<Outcome, BackupError> {
         let mut catalogue = self.load()?;
+        self.check_not_replaced(&catalogue)?;
         let outcome = self.run_with(&mut catalogue)?;
         if let Err(why) = self.forget_others(&mut catalogue) {
             log::warn!("the catalogue may name backups of others that are gone: {why}");
@@ -274,7 +275,7 @@ impl Runner {
             packed: self.plan.pack.name().to_owned(),
             log: log.map(|(timeline, start)| Log { timeline, start }),
             is_extra: self.board.archive(|log| log.is_unscheduled),
-            cluster_id: self.origin.takeover().map(|takeover| takeover.cluster_id),
+            replaces: self.origin.replaced(),
             is_broken: false,
         };
         self.update(catalogue, |now| now.begin(begun.clone()))?;

@@ -180,7 +180,14 @@ impl Timed {
             return;
         }
         match self.runner.load() {
-            Ok(catalogue) => self.resume(&catalogue),
+            Ok(catalogue) => {
+                self.resume(&catalogue);
+                // The next backup may be a day away.
+                if let Err(why) = self.runner.check_not_replaced(&catalogue) {
+                    log::warn!("{why}");
+                    self.board.failed(&why);
+                }
+            }
             Err(why) => {
                 let place = self.runner.target.describe();
                 log::warn!("cannot list the backups at {place}: {why}");

@@ -90,6 +90,20 @@ fn a_copy_that_arrives_after_the_check_stays() {
 }
 
 #[test]
+fn a_copy_serves_no_longer_once_it_is_set_aside_or_has_another_rank() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut runner = runner(folder.path(), false);
+    let mut serves = |name: &str, replaces| {
+        fs::write(folder.path().join(name), "ours").unwrap();
+        let copy = Entry { name: name.into(), stored_bytes: 4, replaces, ..Entry::default() };
+        runner.is_good(&Entry { is_verified: true, ..copy }).unwrap()
+    };
+    assert!(serves("b", Vec::new()));
+    assert!(!serves("1_b", Vec::new()));
+    assert!(!serves("b", vec!["they".to_owned()]));
+}
+
+#[test]
 fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
     for is_taken in [false, true] {
         let folder = tempfile::tempdir().unwrap();

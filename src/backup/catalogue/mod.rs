@@ -8,6 +8,9 @@
 //! counts and removes only its own copies, and preserves the entries of the others while their
 //! files exist. The copies from before a takeover are treated like those of another cluster.
 //!
+//! A takeover gives a cluster a new name. Its copies list the names that it has replaced, and
+//! outrank all copies with those names, even later ones.
+//!
 //! # States of a copy
 //!
 //! | from | to | when | changed by |
@@ -21,6 +24,7 @@
 //! | taken | lost | the file is missing or changed, so a new copy is taken | the leader that notices |
 //! | taken | forgotten | the file of another cluster is gone | the leader that notices |
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
@@ -93,6 +97,9 @@ pub(super) struct Entry {
     /// Taken outside the timetable, after a load or a gap. It does not count for `keep`.
     #[serde(rename = "extra", default, deserialize_with = "lenient")]
     pub(super) is_extra: bool,
+    /// The clusters that this copy's cluster has replaced by takeovers.
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Vec::is_empty")]
+    pub(super) replaces: Vec<String>,
     /// The cluster's id, if a takeover has put another name into the tag.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(super) cluster_id: Option<String>,
@@ -162,6 +169,8 @@ pub(super) struct Candidate {
     pub(super) changed: u64,
     /// Whether an archive continues it.
     pub(super) is_archived: bool,
+    /// The clusters that its cluster has replaced by takeovers.
+    pub(super) replaces: Vec<String>,
 }
 
 impl Candidate {
@@ -171,7 +180,8 @@ impl Candidate {
         if self.cluster == other.cluster && !self.cluster.is_empty() {
             return self.entry > other.entry;
         }
-        self.taken_at > other.taken_at
+        !other.replaces.contains(&self.cluster)
+            && (self.replaces.contains(&other.cluster) || self.taken_at > other.taken_at)
     }
 }
 
@@ -204,6 +214,7 @@ impl Catalogue {
     }
 
     /// Lists all copies in restore order: verified before unverified, each group newest first.
+    /// The copies of a replaced cluster come behind those of its successors.
     ///
     /// Begun copies are included. A file gets its name only when it is complete, and a crash may
     /// have prevented the catalogue update.
@@ -214,7 +225,7 @@ impl Catalogue {
         let begun = catalogue.entries.iter().filter(|entry| !entry.is_taken);
         let begun: Vec<&String> = begun.map(|entry| &entry.name).collect();
         let mut candidates: Vec<Candidate> = Vec::new();
-        for entry in verified.into_iter().chain(others) {
+        for entry in successors_first([verified, others].concat()) {
             if !candidates.iter().any(|known| known.name == entry.name) {
                 // If a replacement was begun, the file may be the old copy or the new one.
                 let sha256 = entry.stored_sha256.clone().filter(|_| !begun.contains(&&entry.name));
@@ -228,6 +239,7 @@ impl Catalogue {
                     entry: (sure.term, sure.index),
                     changed: sure.changed().unwrap_or(sure.index),
                     is_archived: entry.log.is_some(),
+                    replaces: sure.replaces.clone(),
                 });
             }
         }
@@ -284,6 +296,12 @@ impl Catalogue {
 
     pub(super) fn newest_verified(&self) -> Option<&Entry> {
         self.taken().rev().find(|entry| entry.is_verified)
+    }
+
+    /// A copy of a cluster that has replaced this one by a takeover.
+    pub(super) fn successor_of(&self, cluster: &str) -> Option<&Entry> {
+        let mut all = self.entries.iter().chain(&self.others);
+        all.rfind(|entry| entry.replaces.iter().any(|replaced| replaced == cluster))
     }
 
     /// Whether a copy of any cluster has this name.
@@ -346,6 +364,20 @@ impl Catalogue {
     pub(super) fn forget(&mut self, name: &str) {
         self.entries.retain(|entry| entry.name != name);
     }
+}
+
+/// Moves each copy behind the last one that replaces its cluster. Unrelated copies keep their order.
+fn successors_first(copies: Vec<&Entry>) -> impl Iterator<Item = &Entry> {
+    let mut behind = BTreeMap::new();
+    for (at, copy) in copies.iter().enumerate() {
+        behind.extend(copy.replaces.iter().map(|cluster| (cluster.clone(), at)));
+    }
+    let mut copies: Vec<_> = copies.into_iter().enumerate().collect();
+    // A successor has replaced more clusters than any of those.
+    copies.sort_by_key(|(at, copy)| {
+        (*behind.get(copy.cluster()).unwrap_or(at).max(at), Reverse(copy.replaces.len()))
+    });
+    copies.into_iter().map(|(_, copy)| copy)
 }
 
 /// Leaves out a table whose count is no number.

@@ -127,3 +127,32 @@ fn a_begun_replacement_does_not_make_the_old_file_look_newer() {
     let catalogue = Catalogue::of(9, vec![entry(5, true), entry(9, false)]);
     assert_eq!(Catalogue::candidates(&catalogue.to_bytes()).unwrap()[0].entry, (0, 5));
 }
+
+#[test]
+fn a_takeover_outranks_even_the_later_copies_of_what_it_has_replaced() {
+    let mut catalogue = Catalogue::default();
+    let copies: [(&str, &[&str]); 6] = [
+        ("stranger", &[]),
+        ("old", &[]),
+        ("mistake", &["old"]),
+        ("new", &["old", "mistake"]),
+        ("mistake", &["old"]),
+        ("old", &[]),
+    ];
+    for (sequence, (cluster, replaces)) in (1..).zip(copies) {
+        catalogue.finish(Entry {
+            name: sequence.to_string(),
+            sequence,
+            is_taken: true,
+            taken_at: sequence.cast_signed(),
+            tag: format!("{cluster}-1-{sequence}"),
+            replaces: replaces.iter().map(ToString::to_string).collect(),
+            ..Entry::default()
+        });
+    }
+    let found = Catalogue::candidates(&catalogue.to_bytes()).unwrap();
+    let names: Vec<&str> = found.iter().map(|copy| copy.name.as_str()).collect();
+    assert_eq!(names, ["4", "5", "3", "6", "2", "1"]);
+    assert!(found[0].beats(&found[3]) && !found[3].beats(&found[0]), "also across targets");
+    assert!(catalogue.successor_of("mistake").is_some() && catalogue.successor_of("new").is_none());
+}

@@ -20,7 +20,9 @@ impl Choice {
         let candidates = catalogue.map(Catalogue::candidates).transpose()?.unwrap_or_default();
         warn_of_others(&candidates);
         let parsed = catalogue.and_then(|bytes| Catalogue::parse(bytes).ok());
-        let newest = parsed.as_ref().and_then(Catalogue::newest);
+        let newest = parsed
+            .as_ref()
+            .and_then(|all| all.taken().rfind(|copy| all.successor_of(copy.cluster()).is_none()));
         if let Some(Log { timeline, .. }) = newest.and_then(|copy| copy.log.as_ref()) {
             // By then, the latest state of all is that of the cluster which is starting now.
             log::warn!(
@@ -77,7 +79,9 @@ impl Choice {
 fn warn_of_others(candidates: &[Candidate]) {
     let mut newest: Vec<&Candidate> = Vec::new();
     for candidate in candidates {
-        if !newest.iter().any(|known| known.cluster == candidate.cluster) {
+        let cluster = &candidate.cluster;
+        if !newest.iter().any(|known| known.cluster == *cluster || known.replaces.contains(cluster))
+        {
             newest.push(candidate);
         }
     }

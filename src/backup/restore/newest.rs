@@ -37,8 +37,9 @@ pub(crate) fn check_latest(
     for location in locations.iter().filter(|_| locations.len() > 1) {
         let Ok(mut source) = open(location, &stop) else { continue };
         let Ok(Some(copy)) = source.best() else { continue };
-        if !copy.is_archived && archive.cluster() == Some(&copy.cluster) && copy.changed > end.entry
-        {
+        let is_later = archive.cluster() == Some(&copy.cluster) && copy.changed > end.entry;
+        let has_taken_over = copy.replaces.iter().any(|old| archive.cluster() == Some(old));
+        if !copy.is_archived && (is_later || has_taken_over) {
             return Err(ArchiveError::Usage(format!(
                 "the archive ends at {end}, but {} of {} is later. Get that with restore \
                  --newest-copy, or the end of the archive with --before {}",
