@@ -10,6 +10,7 @@ use super::moment::{Moment, Point};
 use super::reader::Archive;
 use super::rebuild::{Step, empty};
 use super::store::ArchiveError;
+use super::takeover;
 use crate::encrypt::Identities;
 use crate::stop::Stop;
 
@@ -59,7 +60,10 @@ impl Choice {
     }
 
     /// Takes the timeline that has the best state for `moment`.
-    pub(crate) fn pick(self, moment: Moment, warn: Tell<'_>) -> Result<Archive, ArchiveError> {
+    pub(crate) fn pick(mut self, moment: Moment, warn: Tell<'_>) -> Result<Archive, ArchiveError> {
+        // A replaced cluster may still write to a target that its successor has not reached.
+        let in_force = takeover::in_force(&self.timelines().collect::<Vec<_>>(), moment)?;
+        self.prefer(|archive| in_force.contains(archive.timeline()));
         let picked = self.targets.into_iter().map(|all| Archive::pick(all, moment));
         let mut picked = picked.collect::<Result<Vec<_>, _>>()?;
         if picked.len() == 1 {

@@ -35,6 +35,21 @@ pub(super) struct Index {
     /// Whether the last leader encrypted the log.
     #[serde(rename = "encrypted", default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_encrypted: bool,
+    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
+    pub(super) takeover: Option<Takeover>,
+}
+
+/// The takeover with which the history of a timeline began.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Takeover {
+    /// In milliseconds since 1970.
+    pub(super) unix_ms: i64,
+    /// The clusters whose timelines end with it, whatever they have written since.
+    pub(super) replaces: Vec<String>,
+    /// The timeline of the history that the node had, if that is at this target.
+    pub(super) parent: Option<String>,
+    /// The term and index of the last entry that the node had of that history.
+    pub(super) last: (u64, u64),
 }
 
 /// A copy that entries can be applied to.

@@ -9,10 +9,10 @@
 //! NAME.log/TIMELINE.12345    the detached body of entry 12345
 //! ```
 //!
-//! A *timeline* is one sequence of entries. A cluster has one, unless its data is set back by hand.
-//! A *run* is the series of files that one leader writes. No other node writes to it, so a leader
-//! that was deposed without knowing it cannot overwrite its successor's entries. A *break* is a
-//! load or a gap: the log cannot be replayed across it, so it makes a copy due.
+//! A *timeline* is one sequence of entries. A cluster has one, until a takeover or until its data
+//! is set back by hand. A *run* is the series of files that one leader writes. No other node writes
+//! to it, so a leader that was deposed without knowing it cannot overwrite its successor's entries.
+//! A *break* is a load or a gap: the log cannot be replayed across it, so it makes a copy due.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -21,6 +21,7 @@
 //! | `moment` | times as people write them |
 //! | `location`, `choice` | the targets of a configuration; choosing among them |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
+//! | `takeover` | which timeline counts before and after a takeover |
 //! | `download` | unpacking a stored copy |
 //! | `requests` | what a revert must know of the log |
 //! | `settings`, `cluster` | the configuration; who may write |
@@ -49,6 +50,7 @@ pub(crate) mod requests;
 mod settings;
 mod status;
 mod store;
+mod takeover;
 mod thread;
 mod writer;
 

@@ -8,6 +8,7 @@ use super::index::{Base, Index, is_name};
 use super::log_file::{Defect, command_of, time_of};
 use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveError, Flaw, Found, Store};
+use super::takeover::Heir;
 use crate::command::history;
 use crate::os;
 use crate::stop::Stop;
@@ -30,12 +31,15 @@ pub struct Archive {
     pub(super) has_rivals: bool,
     /// The archives at the other targets, each with its state for the wanted moment.
     pub(super) spares: Vec<(Point, Archive)>,
+    /// Set if it stands in for a timeline that a takeover began.
+    pub(super) heir: Option<Heir>,
 }
 
 impl Archive {
     pub(super) fn new(store: &Store, index: Index, stop: &Stop) -> Self {
         let (store, stop, spares) = (store.clone(), stop.clone(), Vec::new());
-        Self { store, index, stop, reserve: None, reindexes: false, has_rivals: false, spares }
+        let (reserve, heir) = (None, None);
+        Self { store, index, stop, reserve, reindexes: false, has_rivals: false, spares, heir }
     }
 
     /// Opens the named timeline, or all that have a copy. There is at least one.
@@ -211,7 +215,7 @@ impl Archive {
     }
 
     /// Names a state and the options that give it.
-    fn way_to(&self, point: Point) -> String {
+    pub(super) fn way_to(&self, point: Point) -> String {
         let timeline = self.others().map(|_| format!("--timeline={} ", self.timeline()));
         format!("{point}: get it with {}--before {}", timeline.unwrap_or_default(), point.entry + 1)
     }

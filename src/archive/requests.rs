@@ -40,13 +40,13 @@ impl Archive {
         if !index.bases.is_empty() {
             self.index = index;
         }
-        Ok(end)
+        Ok(end.min(self.last_shared()))
     }
 
     /// The first archived entry from `entry` on that replaced the whole database.
     pub(crate) fn load_since(&self, entry: u64) -> Option<u64> {
         let mut loads = self.index.breaks.iter().filter(|found| found.is_load);
-        loads.find(|load| load.first >= entry).map(|load| load.first)
+        loads.find(|load| (entry..=self.last_shared()).contains(&load.first)).map(|load| load.first)
     }
 
     /// Visits the statements after `entry`, the newest first. They come from the node's log as far

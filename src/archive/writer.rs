@@ -16,6 +16,7 @@ use super::index::{Base, Break, Index, PIECES_MAX, Proof, Run};
 use super::log_file::{self, Defect, Summary, ZSTD_LEVEL, body_of, is_load};
 use super::presence::Presence;
 use super::store::{ArchiveError, Flaw, Store};
+use super::takeover;
 use crate::encrypt::WasEncrypted;
 use crate::node::Handle;
 use crate::places::PlaceError;
@@ -138,6 +139,9 @@ impl Writer {
             (Index { timeline, expired: applied, ..Index::default() }, applied)
         });
         index.is_encrypted = store.keys.recipients.is_some();
+        if index.takeover.is_none() {
+            index.takeover = takeover::of(node, store)?;
+        }
         index.runs.retain(|run| !run.files.is_empty());
         let name = format!("{:020}-{:016x}", archived + 1, os::random_u64());
         index.runs.push(Run { name, files: 0..0 });

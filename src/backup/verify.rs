@@ -29,10 +29,7 @@ pub(crate) fn verify(
 ) -> Result<Verified, ArchiveError> {
     let stop = Stop::default();
     if ["log", "at", "before"].iter().any(|name| fields.take(name).is_some()) {
-        let verify = || {
-            let newest = Archive::all(&location.store(&stop)?, None, &stop)?.pop();
-            newest.expect("there is one").verify(scratch)
-        };
+        let verify = || Archive::newest(&location.store(&stop)?, &stop)?.verify(scratch);
         let (copy, end, proven_from) = match verify() {
             // Retention may have removed a file during the first attempt.
             Err(ArchiveError::Damaged(_)) => verify(),

@@ -99,10 +99,10 @@ impl Origin {
         let mut choice = self.open_all(session)?;
         // An entry's number comes from the history of the live cluster.
         if choice.timelines().count() > 1
-            && matches!(moment, Moment::Before(_))
+            && let Moment::Before(entry) = moment
             && witness::prefer_own(&mut choice, &mut session.client)
         {
-            return Ok(choice.pick(moment, &mut warn)?);
+            return Ok(choice.pick(moment, &mut warn)?.or_ancestor(entry.saturating_sub(1))?);
         }
         let archive = choice.pick(moment, &mut warn)?;
         if self.timeline.is_none()
@@ -117,6 +117,8 @@ impl Origin {
     pub(super) fn locate(&self, moment: Moment, session: &mut Session) -> Result<State, Failure> {
         let (mut state, is_end) = self.find(moment, session)?;
         let before = if let Moment::Before(entry) = moment { Some(entry) } else { None };
+        // Behind the shared entries, an ancestor has other statements than the live cluster.
+        let before = before.filter(|entry| *entry <= state.archive.last_shared());
         let left_out = before.map(|entry| changes_of(&state.archive, entry)).transpose()?;
         let left_out = left_out.unwrap_or_default();
         let end = if is_end { ", where the archive ends" } else { "" };

@@ -97,13 +97,15 @@ impl Revert {
     fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Failure> {
         let (entry, terminal) = (self.entry, session.terminal);
         let asks = !self.dry_run && !self.yes && question::has_listener()?;
-        let mut archive = self.origin.open(Moment::Before(entry), session)?;
+        // After a takeover, this must be the timeline that has the entry itself.
+        let mut archive = self.origin.open(Moment::Before(entry + 1), session)?;
         let checked = self.await_archive(&mut archive, 0, session)?;
         let (state, _) = self.origin.find(Moment::Before(entry), session)?;
         state.require_cluster(session)?;
+        let (after, _) = self.origin.find(Moment::Before(entry + 1), session)?;
         let requests = archive.requests(entry)?;
         let before = Local::past(&state)?;
-        let after = Local::past(&self.origin.find(Moment::Before(entry + 1), session)?.0)?;
+        let after = Local::past(&after)?;
         let waiting = terminal.waiting("comparing");
         let mut plan =
             Plan::of(entry, &before.path, &after.path).map_err(|it| self.refusal(it, report))?;
@@ -162,6 +164,13 @@ impl Revert {
             )));
         }
         let wanted = self.entry.max(forgotten);
+        if wanted > archive.last_shared() {
+            return Err(self.refused(&format!(
+                "it is from before a takeover, and the node's log no longer shows all that was \
+                 written since; quorlite restore --before {} --table NAME gets a table back",
+                self.entry
+            )));
+        }
         let _waiting = session.terminal.waiting("waiting for the archive");
         while end < wanted {
             if os::now() > deadline {

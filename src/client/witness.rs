@@ -21,12 +21,9 @@ fn get(target: &str, client: &mut Client) -> Result<Value, Failure> {
 pub(super) fn is_of(page: &Value, archive: &Archive) -> bool {
     // Older servers do not name their timeline, but its first millisecond tells it from others.
     let oldest = json!({ "entry": archive.first().entry, "unix_ms": archive.first().time });
-    let is_listed =
-        page["timelines"].as_array().is_some_and(|all| all.contains(&json!(archive.timeline())));
-    is_listed
-        || page["timeline"]
-            .as_str()
-            .map_or(page["oldest"] == oldest, |name| name == archive.timeline())
+    let timeline = archive.stands_for();
+    let is_listed = page["timelines"].as_array().is_some_and(|all| all.contains(&json!(timeline)));
+    is_listed || page["timeline"].as_str().map_or(page["oldest"] == oldest, |name| name == timeline)
 }
 
 /// Leaves only the timelines that the cluster writes. Returns false, and leaves all, if it has none.

@@ -1,5 +1,7 @@
 //! `quorlite takeover` and `quorlite rejoin`: losing a majority, and getting the nodes back.
 
+mod backups;
+
 use std::fs;
 use std::path::Path;
 

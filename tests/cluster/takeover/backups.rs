@@ -1,0 +1,141 @@
+//! Backups and the archive on both sides of a takeover.
+
+use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{ALL, fill, insert, names_in, quorlite, take_over};
+use crate::client::program::Ran;
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::support::eventually;
+
+/// Starts a voter and a replica that have the row `both`, and share a target.
+fn start(mut plan: Value) -> Cluster {
+    let mut cluster = Cluster::prepare(Plan::default()).expect("proxies need no rights");
+    plan["type"] = json!("file");
+    plan["sub"] = json!({ "dir": cluster.scratch().join("backups"), "name": "db" });
+    let config = config(&cluster);
+    fs::write(&config, plan.to_string()).expect("it is written");
+    for number in [1, 2] {
+        cluster.add_node();
+        cluster.node_mut(number).recipe.flags.extend(["-auto-backup", &config].map(str::to_owned));
+    }
+    cluster.node_mut(2).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.node_mut(2).join = vec![cluster.node(1).advertised];
+    cluster.spawn(1);
+    cluster.spawn(2);
+    fill(cluster)
+}
+
+fn config(cluster: &Cluster) -> String {
+    cluster.scratch().join("backups.json").display().to_string()
+}
+
+fn with_target(cluster: &Cluster, number: usize, words: &[&str]) -> Ran {
+    quorlite(cluster, number, &[words, &["--from", &config(cluster)]].concat())
+}
+
+/// The rows of the state that these options name.
+fn restored(cluster: &Cluster, number: usize, options: &[&str]) -> Option<Vec<String>> {
+    let file = cluster.scratch().join("restored.db");
+    fs::remove_file(&file).ok();
+    let words = [&["restore", "-o", file.to_str()?], options].concat();
+    (with_target(cluster, number, &words).status == Some(0)).then_some(())?;
+    let database = rusqlite::Connection::open(&file).ok()?;
+    database.prepare(ALL).is_ok().then(|| names_in(&file))
+}
+
+fn await_restored(cluster: &Cluster, number: usize, options: &[&str], rows: &[&str]) {
+    eventually("the target has the rows", CONVERGE_MAX, || {
+        (restored(cluster, number, options)? == rows).then_some(())
+    });
+}
+
+/// Inserts a row, waits until the archive has it, and returns its entry.
+fn archive(cluster: &Cluster, number: usize, name: &str) -> u64 {
+    eventually("the archive has a copy", CONVERGE_MAX, || {
+        let status = cluster.node(number).ask("/status");
+        status["auto_backups"]["log"]["last_copy_entry"].as_u64()
+    });
+    insert(cluster, number, name);
+    eventually("the archive has the row", CONVERGE_MAX, || {
+        let listed = with_target(cluster, number, &["history", "--json", "--grep", name]).stdout;
+        listed.lines().next()?.parse::<Value>().ok()?["entry"].as_u64()
+    })
+}
+
+#[test]
+fn the_old_voter_neither_replaces_nor_outranks_the_copies_of_the_survivor() {
+    for timestamp in [false, true] {
+        let mut cluster =
+            start(json!({ "interval": "1s", "timestamp": timestamp, "no_compress": true }));
+        await_restored(&cluster, 1, &["--newest-copy"], &["both"]);
+        cluster.kill9(1);
+        take_over(&cluster, 2);
+        insert(&cluster, 2, "new");
+        await_restored(&cluster, 2, &["--newest-copy"], &["both", "new"]);
+        cluster.node_mut(2).terminate();
+
+        cluster.spawn(1);
+        insert(&cluster, 1, "old");
+        let failures = || cluster.node(1).said().matches("stores no copy there").count();
+        let before = failures();
+        eventually("a backup is refused", CONVERGE_MAX, || (failures() > before).then_some(()));
+        let status = cluster.node(1).ask("/status")["auto_backups"].to_string();
+        assert!(status.contains("another node has taken over"), "{status}");
+        assert_eq!(restored(&cluster, 1, &["--newest-copy"]).unwrap(), ["both", "new"]);
+        if !timestamp {
+            assert_eq!(names_in(&cluster.scratch().join("backups/db")), ["both", "new"]);
+        }
+    }
+}
+
+#[test]
+fn moments_and_entries_are_found_on_both_sides_of_a_lagging_takeover() {
+    let mut cluster = start(json!({ "interval": "24h", "timestamp": true, "log": "1s" }));
+    let shared = archive(&cluster, 1, "shared");
+    cluster.converge(CONVERGE_MAX);
+    cluster.node_mut(2).terminate();
+    let lost = archive(&cluster, 1, "lost");
+    let now = || {
+        // Entries are dated in milliseconds.
+        sleep(Duration::from_millis(2));
+        let now = jiff::Timestamp::now().to_string();
+        sleep(Duration::from_millis(2));
+        now
+    };
+    let earlier = now();
+    archive(&cluster, 1, "missed");
+    cluster.kill9(1);
+    cluster.spawn(2);
+    eventually("the replica answers", CONVERGE_MAX, || {
+        cluster.node(2).try_request("GET", "/readyz", b"").ok()
+    });
+    take_over(&cluster, 2);
+    archive(&cluster, 2, "new");
+    let later = now();
+    archive(&cluster, 2, "newest");
+
+    let at = |moment: &str| restored(&cluster, 2, &["--at", moment]).unwrap();
+    assert_eq!(at(&earlier), ["both", "lost", "shared"]);
+    assert_eq!(at(&later), ["both", "new", "shared"]);
+    assert_eq!(at("latest"), ["both", "new", "newest", "shared"]);
+
+    let shared = shared.to_string();
+    assert_eq!(restored(&cluster, 2, &["--before", &shared]).unwrap(), ["both"]);
+    let ran = with_target(&cluster, 2, &["revert", &lost.to_string(), "--yes"]);
+    assert_ne!(ran.status, Some(0), "this cluster never had that entry: {ran:?}");
+    with_target(&cluster, 2, &["revert", &shared, "--yes"]).expect();
+    assert_eq!(cluster.node(2).rows(ALL), json!([["both"], ["new"], ["newest"]]));
+
+    // The old voter knows of no takeover, and goes on with its own timeline.
+    cluster.node_mut(2).terminate();
+    cluster.spawn(1);
+    insert(&cluster, 1, "old");
+    let list = fs::read_to_string(cluster.scratch().join("backups/db.log/timelines")).unwrap();
+    let old = ["--at", "latest", "--timeline", list.lines().next().unwrap()];
+    await_restored(&cluster, 1, &old, &["both", "lost", "missed", "old", "shared"]);
+    assert_eq!(restored(&cluster, 1, &old[..2]).unwrap(), ["both", "new", "newest"]);
+}
