@@ -11,6 +11,7 @@ use super::moment::Moment;
 use super::reader::Archive;
 use super::store::{ArchiveError, Store};
 use crate::node::{Fork, Handle};
+use crate::raft::EntryId;
 use crate::stop::Stop;
 
 /// The timeline for which an earlier one stands in.
@@ -105,16 +106,18 @@ impl Archive {
     }
 
     /// The timeline before its takeover, and the last entry that the survivor had.
-    fn parent(&self) -> Result<Option<(Self, (u64, u64))>, ArchiveError> {
+    fn parent(&self) -> Result<Option<(Self, EntryId)>, ArchiveError> {
         let Some(takeover) = &self.index.takeover else { return Ok(None) };
         let Some(name) = takeover.parent.as_ref().filter(|it| is_name(it)) else { return Ok(None) };
         let index = self.store.index(name)?.ok().filter(|index| !index.bases.is_empty());
-        Ok(index.map(|index| (Self::new(&self.store, index, &self.stop), takeover.last)))
+        let last = EntryId { term: takeover.last.0, index: takeover.last.1 };
+        Ok(index.map(|index| (Self::new(&self.store, index, &self.stop), last)))
     }
 
     /// The last entry up to `end` that a log with this last entry is known to have too, or 0. Two
     /// logs that have an entry with the same term and index are equal up to it.
-    fn shared_with(&self, (term, last): (u64, u64), end: u64) -> Result<u64, ArchiveError> {
+    fn shared_with(&self, last: EntryId, end: u64) -> Result<u64, ArchiveError> {
+        let EntryId { term, index: last } = last;
         let entries = self.after(last.min(end).saturating_sub(1))?.next()?;
         let logged = entries.and_then(|entries| Some(entries.ok()?.first()?.id));
         let copied = self.index.bases.iter().map(|base| base.start.standing.applied);

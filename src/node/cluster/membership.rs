@@ -55,7 +55,7 @@ pub(in crate::node) struct Takeover {
     /// The members that it left out.
     pub(in crate::node) former: Vec<Member>,
     #[serde(default)]
-    pub(in crate::node) fork: Fork,
+    pub(in crate::node) fork: Box<Fork>,
 }
 
 /// Where a takeover has left the history that its node had.

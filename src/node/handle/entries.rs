@@ -82,7 +82,7 @@ impl Handle {
     /// Where the last takeover began this history, if there was one.
     pub(crate) fn fork(&self) -> Option<Fork> {
         let consensus = &self.inner.board.consensus;
-        consensus.with_raft(|view| Some(view.membership.takeover.as_ref()?.fork.clone()))
+        consensus.with_raft(|view| Some(Fork::clone(&view.membership.takeover.as_ref()?.fork)))
     }
 
     /// Takes the database as a recent load left it, if the node has pinned one for the archive.

@@ -83,7 +83,8 @@ fn alone(
     let others = known.members.values().filter(|one| one.id != own.id);
     let former = others.chain(known.left_out()).cloned().collect();
     let unix_ms = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
-    let fork = Fork { history: known.history().to_owned(), last: (last.term, last.index), unix_ms };
+    let last = (last.term, last.index);
+    let fork = Box::new(Fork { history: known.history().to_owned(), last, unix_ms });
     let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former, fork });
     let alone = Membership::alone(known.cluster, Member { is_voter: true, ..own });
     Ok(Ok(Membership { since, takeover, ..alone }))
