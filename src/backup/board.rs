@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::catalogue::{Catalogue, Entry, Log, Takeover, moment};
+use super::catalogue::{Catalogue, Entry, Log, moment};
 use super::config::Plan;
 use super::watch::{Doubt, Lookup, Watch};
 use crate::archive::{Base, SharedStatus, Status};
@@ -62,8 +62,9 @@ struct State {
     listed: Vec<Listed>,
     /// The names and times of the copies that their last lookup found missing or changed.
     missed: BTreeSet<(String, i64)>,
-    takeover: Option<Takeover>,
-    /// Number of this cluster's copies from before that takeover.
+    /// The names that this cluster's takeovers have replaced.
+    replaced: Vec<String>,
+    /// Number of this cluster's copies from before a takeover.
     earlier: usize,
     /// Number of other clusters' copies at the same target.
     others: usize,
@@ -112,7 +113,7 @@ struct Listed {
 }
 
 impl Listed {
-    fn of(copy: &Entry, takeover: Option<&Takeover>) -> Self {
+    fn of(copy: &Entry, replaced: &[String]) -> Self {
         Self {
             key: key(copy),
             name: copy.name.clone(),
@@ -122,7 +123,7 @@ impl Listed {
             verified: copy.is_verified,
             encrypted: !copy.encrypted_to.is_empty(),
             broken: copy.is_broken,
-            before_takeover: copy.is_before(takeover),
+            before_takeover: copy.is_before(replaced),
         }
     }
 }
@@ -256,9 +257,9 @@ impl TargetBoard {
         self.with(|state| state.missed.contains(&key(copy)))
     }
 
-    /// Sets the takeover that tells this cluster's earlier copies from those of another cluster.
-    pub(super) fn follows(&self, takeover: Option<Takeover>) {
-        self.with(|state| state.takeover = takeover);
+    /// Sets the names that tell this cluster's earlier copies from those of another cluster.
+    pub(super) fn follows(&self, replaced: Vec<String>) {
+        self.with(|state| state.replaced = replaced);
     }
 
     /// Updates the status from a freshly read catalogue.
@@ -289,12 +290,12 @@ impl TargetBoard {
         self.with(|state| {
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
-            let takeover = state.takeover.as_ref();
+            let replaced = &state.replaced;
             let (earlier, others): (Vec<_>, Vec<_>) =
-                catalogue.taken_by_others().partition(|copy| copy.is_before(takeover));
+                catalogue.taken_by_others().partition(|copy| copy.is_before(replaced));
             (state.earlier, state.others) = (earlier.len(), others.len());
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
-            state.listed = listed.map(|copy| Listed::of(copy, takeover)).collect();
+            state.listed = listed.map(|copy| Listed::of(copy, replaced)).collect();
             state.missed.retain(|missed| catalogue.taken().any(|copy| key(copy) == *missed));
             let all = catalogue.taken().chain(&catalogue.others);
             state.clear = all.filter(|copy| copy.encrypted_to.is_empty()).count();

@@ -115,7 +115,7 @@ impl Runner {
             self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
         }
         self.known = Some(catalogue.clone());
-        self.board.follows(self.origin.takeover());
+        self.board.follows(self.origin.replaced());
         self.board.read(&catalogue);
         Ok(catalogue)
     }

@@ -1,6 +1,5 @@
 //! The database that backups are taken of.
 
-use super::catalogue::Takeover;
 use super::error::BackupError;
 use crate::archive::{self, NotLeading};
 use crate::node::{Content, Handle};

@@ -145,9 +145,9 @@ impl Runner {
         let (mut gone, present): (Vec<_>, Vec<_>) =
             catalogue.taken_by_others().cloned().partition(|copy| missing.contains(&copy.name));
         // Another cluster that still has a copy may be running, and then keeps its own list.
-        let takeover = self.origin.takeover();
+        let replaced = self.origin.replaced();
         gone.retain(|copy| {
-            copy.is_before(takeover.as_ref())
+            copy.is_before(&replaced)
                 || present.iter().all(|other| other.cluster() != copy.cluster())
         });
         if gone.is_empty() {

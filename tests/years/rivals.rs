@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::archive::NotLeading;
 use crate::backup::board::TargetBoard;
-use crate::backup::catalogue::{Catalogue, Entry, Takeover};
+use crate::backup::catalogue::{Catalogue, Entry};
 use crate::backup::config;
 use crate::backup::error::BackupError;
 use crate::backup::origin::Origin;
@@ -37,10 +37,6 @@ impl Origin for Overtaken {
 
     fn cluster_name(&self) -> String {
         "we".to_owned()
-    }
-
-    fn takeover(&self) -> Option<Takeover> {
-        None
     }
 
     fn content_tag(&self) -> String {

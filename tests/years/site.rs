@@ -8,7 +8,6 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use crate::archive::NotLeading;
-use crate::backup::catalogue::Takeover;
 use crate::backup::error::BackupError;
 use crate::backup::origin::Origin;
 use crate::db::snapshot::{self, Limits, Pins};
@@ -116,10 +115,6 @@ impl Origin for Machine {
 
     fn cluster_name(&self) -> String {
         self.with(|site| site.cluster.clone())
-    }
-
-    fn takeover(&self) -> Option<Takeover> {
-        None
     }
 
     fn content_tag(&self) -> String {

@@ -100,21 +100,10 @@ pub(super) struct Entry {
     /// The clusters that this copy's cluster has replaced by takeovers.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Vec::is_empty")]
     pub(super) replaces: Vec<String>,
-    /// The cluster's id, if a takeover has put another name into the tag.
-    #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
-    pub(super) cluster_id: Option<String>,
     /// A leader has found another file under its name.
     #[serde(rename = "broken", default, deserialize_with = "lenient")]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_broken: bool,
-}
-
-/// The last takeover of a cluster.
-#[derive(Clone, Debug)]
-pub(super) struct Takeover {
-    pub(super) cluster_id: String,
-    /// The term at which its history begins.
-    pub(super) since: u64,
 }
 
 /// Where the archive's log continues a copy.
@@ -136,10 +125,9 @@ impl Entry {
         self.tag.rsplitn(3, '-').nth(2).unwrap_or_default()
     }
 
-    /// Whether it belongs to a history that the takeover has ended.
-    pub(super) fn is_before(&self, takeover: Option<&Takeover>) -> bool {
-        let id = self.cluster_id.as_deref().unwrap_or(self.cluster());
-        takeover.is_some_and(|takeover| takeover.cluster_id == id && self.term < takeover.since)
+    /// Whether it belongs to one of the histories that takeovers have `replaced`.
+    pub(super) fn is_before(&self, replaced: &[String]) -> bool {
+        replaced.iter().any(|history| history == self.cluster())
     }
 }
 

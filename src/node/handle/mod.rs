@@ -289,13 +289,6 @@ impl Handle {
         self.inner.board.consensus.with_raft(|view| view.membership.history().to_owned())
     }
 
-    /// Returns the cluster id and the first term of the last takeover, if there was one.
-    pub(crate) fn last_takeover(&self) -> Option<(String, u64)> {
-        self.inner.board.consensus.with_raft(|view| {
-            Some((view.membership.cluster.clone(), view.membership.takeover.as_ref()?.since))
-        })
-    }
-
     /// Receives, validates and loads an upload. The answer holds the last statement's outcome for
     /// SQL text, and no outcome for a database file.
     pub fn load(

@@ -217,7 +217,14 @@ mod tests {
         let takeover = |history: &str, since, replaces: &[&str]| {
             let replaces = replaces.iter().map(|one| (*one).to_owned()).collect();
             let (node, history) = (history.to_owned(), history.to_owned());
-            Some(Takeover { node, since, history, replaces, former: Vec::new() })
+            Some(Takeover {
+                node,
+                since,
+                history,
+                replaces,
+                former: Vec::new(),
+                fork: Box::default(),
+            })
         };
         let mut own = view(&["a"]);
         (own.membership.since, own.membership.takeover) = (20, takeover("own", 20, &["c", "old"]));
