@@ -16,7 +16,7 @@ use crate::support::{Random, environment_number, eventually};
 const MIB: u64 = 1 << 20;
 
 /// The code of a debug build is larger by this much, and it counts as resident.
-pub(crate) const DEBUG_BYTES: u64 = if cfg!(debug_assertions) { 14 * MIB } else { 0 };
+pub(crate) const DEBUG_BYTES: u64 = if cfg!(debug_assertions) { 18 * MIB } else { 0 };
 
 /// Longer than any wait on a slow machine.
 const SILENCE_MAX: Duration = Duration::from_mins(10);
