@@ -34,17 +34,21 @@ pub fn add(stat: Stat, n: u64) {
     COUNTERS[stat as usize].fetch_add(n, Ordering::Relaxed);
 }
 
-/// Returns the value of a counter.
-pub(crate) fn get(stat: Stat) -> u64 {
-    COUNTERS[stat as usize].load(Ordering::Relaxed)
+/// The writes that this node has run while it led, and their time in microseconds. They are not in
+/// the table, because its rows are a released interface.
+static WRITES: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
+
+pub(crate) fn writes() -> [u64; 2] {
+    WRITES.each_ref().map(|counter| counter.load(Ordering::Relaxed))
 }
 
 /// Runs a client's write, and counts it with its time unless it is refused.
 pub(crate) fn timed_write<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     let began = Instant::now();
     write().inspect(|_| {
-        add(Stat::Writes, 1);
-        add(Stat::WriteTime, u64::try_from(began.elapsed().as_micros()).unwrap_or(0));
+        let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
+        WRITES[0].fetch_add(1, Ordering::Relaxed);
+        WRITES[1].fetch_add(micros, Ordering::Relaxed);
     })
 }
 
@@ -68,7 +72,7 @@ pub fn add_blocks(stat: Stat, from: u64, to: u64) {
 
 /// Returns all counters with their current values.
 pub fn snapshot() -> impl Iterator<Item = (&'static Row, u64)> {
-    TABLE.iter().map(|row| (row, get(row.stat)))
+    TABLE.iter().map(|row| (row, COUNTERS[row.stat as usize].load(Ordering::Relaxed)))
 }
 
 #[cfg(test)]

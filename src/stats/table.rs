@@ -111,10 +111,6 @@ counters! {
         QueuedLeadershipLost = "queued_executions_leadership_lost",
     }
     "store" {
-        /// Requests that this node has run as writes, while it led.
-        Writes = "num_writes",
-        /// Time from the arrival of these writes to their outcomes.
-        WriteTime = "write_time_us",
         /// Backups begun.
         NumBackups = "num_backups",
         /// Databases replaced by /boot.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::os::{self, Sleeper, Worker};
-use crate::stats::{self, Stat};
+use crate::stats;
 
 /// A small chart has about one pixel for each step, and an idle node rarely wakes for it.
 const STEP: Duration = Duration::from_secs(15);
@@ -70,8 +70,7 @@ impl Api {
 }
 
 fn record(api: &Api, sleeper: &Sleeper) {
-    let counters = || [Stat::Writes, Stat::WriteTime].map(stats::get);
-    let (mut due, mut before) = (Instant::now() + STEP, counters());
+    let (mut due, mut before) = (Instant::now() + STEP, stats::writes());
     let (mut measured_at, mut bytes) = (None, None);
     while sleeper.sleep(due.saturating_duration_since(Instant::now())) {
         // An idle node runs no SQL.
@@ -79,7 +78,7 @@ fn record(api: &Api, sleeper: &Sleeper) {
         if applied != measured_at || bytes.is_none() {
             (measured_at, bytes) = (applied, api.node.database_bytes());
         }
-        let (now, mut count) = (counters(), 0);
+        let (now, mut count) = (stats::writes(), 0);
         while due <= Instant::now() {
             (due, count) = (due + STEP, count + 1);
         }
