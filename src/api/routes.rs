@@ -250,7 +250,14 @@ pub(super) fn find(method: &Method, path: &str) -> Match {
     on_path.find(|route| route.method == *method).map_or(Match::WrongMethod(first), Match::Route)
 }
 
-fn to_console(_: &Api, _: &mut Request<'_>, _: &Params) -> Reply {
+fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
+    // libSQL's clients send their handshake here.
+    if request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
+        let (scheme, host) = (api.scheme(), request.header("Host").unwrap_or("HOST:PORT"));
+        let sentence =
+            format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
+        return reply::text(400, &sentence);
+    }
     let mut reply = reply::redirect(302, "console/".to_owned());
     reply.content = Content::Bytes(b"<a href=\"console/\">Found</a>.\n\n".to_vec());
     reply

@@ -19,7 +19,7 @@
 //! | `state_machine` | applies log entries, using the modules below |
 //! | `write_back/` | flushes and checkpoints, in slices between entries |
 //! | `sizes` | the disk space that the database uses |
-//! | `sql/` | SQL as text: tokens, kinds of statements, where they end |
+//! | `sql/` | SQL as text: tokens, what statements do, the pragmas |
 //! | `run/` | running SQL on a connection: authorizer, VFS, limits, results, faults |
 //! | `write/` | requests and scripts in the draft; changed pages into the cache and the WAL |
 //! | `cache/` | committed pages that the files lack; what reads see |
@@ -73,6 +73,7 @@ pub use query::readers;
 pub(crate) use query::view;
 pub use run::{connection, fault, instruction_limit as work, meanwhile, outcome};
 pub(crate) use run::{extensions, heap, stepping, trail};
+pub(crate) use sql::{class, pragmas};
 pub use sql::{incomplete, lexer, part, scan, splitter};
 pub use write::{apply, drafting};
 pub(crate) use write::{calls, redact};

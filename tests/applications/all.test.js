@@ -4,6 +4,7 @@ import { test } from "node:test";
 import * as client from "./client.js";
 import { onEmptyCluster, startCluster } from "./cluster.js";
 import * as drizzle from "./drizzle.js";
+import * as knex from "./knex.js";
 import * as kysely from "./kysely.js";
 import * as prisma from "./prisma.js";
 
@@ -11,7 +12,7 @@ test("applications", async (all) => {
   // No test waits for this limit: it commits only after a rival's write has returned.
   const cluster = startCluster(["-tx-blocking-idle-timeout", "300ms"]);
   try {
-    for (const [library, { tests }] of Object.entries({ client, drizzle, kysely, prisma })) {
+    for (const [library, { tests }] of Object.entries({ client, drizzle, knex, kysely, prisma })) {
       for (const [name, body] of Object.entries(tests)) {
         const run = () => onEmptyCluster(cluster, (nodes) => body(nodes, cluster));
         await all.test(`${library}: ${name}`, run);

@@ -4,11 +4,21 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { promisify } from "node:util";
+import { createClient } from "@libsql/client";
 import { eq } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/libsql";
 import { migrate } from "drizzle-orm/libsql/migrator";
 import { blob, integer, real, sqliteTable, text } from "drizzle-orm/sqlite-core";
-import { connect, fails, LOST, rivalWrites, stored, TIMED_OUT, withTable } from "./support.js";
+import {
+  besideLocalFile,
+  connect,
+  fails,
+  LOST,
+  rivalWrites,
+  stored,
+  TIMED_OUT,
+  withTable,
+} from "./support.js";
 
 /** @typedef {(command: string, schema: string) => Promise<void>} Kit */
 
@@ -39,15 +49,18 @@ const ROWS = ["INSERT INTO authors(id, name) VALUES (1, 'ann')", "INSERT INTO bo
  * @param {import("./cluster.js").Nodes} nodes
  * @param {"turso" | "sqlite"} dialect
  * @param {(kit: Kit, out: string) => Promise<void>} body
+ * @param {string} [local] a file to use in place of the cluster
  * @returns {Promise<void>}
  */
-async function inProject(nodes, dialect, body) {
+async function inProject(nodes, dialect, body, local) {
   // The schema imports drizzle, so it must be below the folder that has node_modules.
   const folder = await mkdtemp("project-");
   const [file, out, config] = ["schema.js", "out", "drizzle.config.json"].map(
     (it) => `${folder}/${it}`,
   );
-  const dbCredentials = { url: nodes.follower, authToken: nodes.token };
+  const dbCredentials = local
+    ? { url: `file:${local}` }
+    : { url: nodes.follower, authToken: nodes.token };
   try {
     await writeFile(config, JSON.stringify({ dialect, schema: file, out, dbCredentials }));
     await body(async (command, text) => {
@@ -99,6 +112,20 @@ export const tests = {
       await kit("push", CHECKED);
       await fails(client.execute("UPDATE authors SET name = ''"), /CHECK constraint failed/);
       assert.deepEqual(await stored(nodes, "SELECT author FROM books"), [1]);
+    });
+  },
+
+  async "push changes a column, and the children stay"(nodes) {
+    await besideLocalFile(nodes, "drizzle-kit", async (file) => {
+      const client = file ? createClient({ url: `file:${file}` }) : connect(nodes);
+      /** @type {(kit: Kit) => Promise<void>} */
+      const body = async (kit) => {
+        await kit("push", schema("name: text(), mail: text().unique() }"));
+        await client.batch(ROWS);
+        await kit("push", schema("name: text().notNull().default('?'), mail: text().unique() }"));
+        await client.execute("INSERT INTO authors(id) VALUES (2)");
+      };
+      await inProject(nodes, "turso", body, file);
     });
   },
 

@@ -8,13 +8,37 @@ import { connect, fails, LOST, rivalWrites, stored, TIMED_OUT, withTable } from 
 // Prisma's own default of five seconds would fail on a slow machine.
 const PATIENT = { maxWait: 600_000, timeout: 600_000 };
 
+// The manual's page on transactions has this code, without the types.
+/** @type {Record<string, number>} */
+const CODES = { UNIQUE: 2067, "FOREIGN KEY": 787, "NOT NULL": 1299 };
+/** @type {(target: any) => any} */
+function coded(target) {
+  const execute = target.execute.bind(target);
+  target.execute = (/** @type {unknown[]} */ ...all) =>
+    execute(...all).catch((/** @type {any} */ error) => {
+      error.rawCode = CODES[error.message.match(/: ([A-Z ]+) constraint/)?.[1]];
+      throw error;
+    });
+  return target;
+}
+class Adapter extends PrismaLibSQL {
+  /** @param {any} config */
+  createClient(config) {
+    const client = coded(super.createClient(config));
+    const begin = client.transaction.bind(client);
+    client.transaction = (/** @type {string} */ mode) => begin(mode).then(coded);
+    return client;
+  }
+}
+
 /**
  * @param {import("./cluster.js").Nodes} nodes
+ * @param {typeof PrismaLibSQL} [Kind]
  * @returns {Promise<PrismaClient>}
  */
-async function open(nodes) {
+async function open(nodes, Kind = PrismaLibSQL) {
   await withTable(nodes);
-  const adapter = new PrismaLibSQL({
+  const adapter = new Kind({
     url: nodes.follower,
     authToken: nodes.token,
     intMode: "bigint",
@@ -39,6 +63,20 @@ export const tests = {
     };
     await prisma.kinds.create({ data });
     assert.deepEqual(await prisma.kinds.findMany(), [data]);
+  },
+
+  async "the manual's adapter gives the codes of constraints"(nodes) {
+    const prisma = await open(nodes, Adapter);
+    await prisma.row.create({ data: { v: "a" } });
+    await connect(nodes).batch([
+      "CREATE TABLE child (t REFERENCES t)",
+      "INSERT INTO child VALUES (1)",
+    ]);
+    await fails(prisma.row.create({ data: { v: "a" } }), /^P2002/);
+    await fails(
+      prisma.$transaction((tx) => tx.row.deleteMany()),
+      /^P2003/,
+    );
   },
 
   async "commit and rollback"(nodes) {

@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import json
+import tempfile
 import unittest
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -10,6 +11,8 @@ from typing import Any, TypeVar
 import libsql
 import sqlalchemy
 import turso_serverless
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
 from sqlalchemy import orm
 
 from cluster import TOKEN, Cluster, eventually, fetch
@@ -237,6 +240,22 @@ class Book(Base):
     price: orm.Mapped[float]
 
 
+def migrate(engine: sqlalchemy.Engine) -> list[list[tuple[object, ...]]]:
+    """Fills the tables, lets Alembic copy the parents' table, and returns all rows."""
+    with orm.Session(engine) as session, session.begin():
+        session.add(Author(name="ann", books=[Book(price=1.5), Book(price=2.5)]))
+        session.add(Author(name="bob", books=[Book(price=3.5)]))
+    with engine.begin() as connection:
+        operations = Operations(MigrationContext.configure(connection))
+        operations.execute("PRAGMA foreign_keys=OFF")
+        with operations.batch_alter_table("authors") as authors:
+            authors.alter_column("name", type_=sqlalchemy.Text, server_default="unknown")
+        operations.execute("INSERT INTO authors DEFAULT VALUES")
+    with engine.connect() as connection:
+        tables = Base.metadata.sorted_tables
+        return [[tuple(row) for row in connection.execute(it.select())] for it in tables]
+
+
 class SqlAlchemy(unittest.TestCase):
     def open(self) -> None:
         url = cluster.follower.replace("http", "sqlite+libsql")
@@ -260,6 +279,18 @@ class SqlAlchemy(unittest.TestCase):
         with self.session.begin() as session:
             session.execute(sqlalchemy.delete(Author).where(Author.name == "bob"))
         self.assertEqual(self.stored(Book.price), [1.5, 2.5])
+
+    @on_empty_cluster
+    def test_alembic_changes_a_column_and_the_children_stay(self) -> None:
+        self.open()
+        with tempfile.TemporaryDirectory() as folder:
+            plain = sqlalchemy.create_engine(f"sqlite:///{folder}/app.db")
+            Base.metadata.create_all(plain)
+            local, ours = migrate(plain), migrate(self.engine)
+            plain.dispose()
+        print(f"\nAlembic, local file: {local}\nAlembic, Quorlite:   {ours}")
+        self.assertEqual(ours, local)
+        self.assertEqual(len(ours[1]), 3)
 
     @on_empty_cluster
     def test_rollback_and_savepoints(self) -> None:

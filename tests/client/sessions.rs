@@ -78,6 +78,68 @@ fn a_file_gives_the_same_database_as_sqlite3() {
 }
 
 #[test]
+fn an_input_with_nothing_but_foreign_keys_sets_the_cluster() {
+    let server = Server::fresh();
+    for arguments in [&["script", "-"][..], &["--batch"], &["shell"]] {
+        for (input, expected) in [
+            ("PRAGMA foreign_keys=ON;\n", 1),
+            ("PRAGMA foreign_keys=OFF; CREATE TABLE IF NOT EXISTS t(a);", 1),
+            ("-- off\nPRAGMA foreign_keys=OFF;\nPRAGMA foreign_keys;\n-- end\n", 0),
+            ("PRAGMA foreign_keys=OFF; DELETE FROM t; PRAGMA foreign_keys=ON;", 0),
+        ] {
+            quorlite(&server, arguments).input(input).run().expect();
+            assert_eq!(server.value("PRAGMA foreign_keys"), expected, "{arguments:?} {input}");
+        }
+    }
+    std::fs::write(server.scratch().join("on.sql"), "PRAGMA foreign_keys=ON;").unwrap();
+    quorlite(&server, &["--batch"]).input(".read on.sql\nDELETE FROM t;").run().expect();
+    assert_eq!(server.value("PRAGMA foreign_keys"), 0);
+    quorlite(&server, &[]).input(".read on.sql\n").run().expect();
+    assert_eq!(server.value("PRAGMA foreign_keys"), 1);
+}
+
+#[test]
+fn a_query_runs_under_the_pragmas_of_its_script() {
+    let server = Server::fresh();
+    server.execute(&["CREATE TABLE a(x); CREATE TABLE b(y)"]);
+    let script = "PRAGMA automatic_index=OFF; EXPLAIN QUERY PLAN SELECT * FROM a JOIN b ON x = y;";
+    for arguments in [&["script", "-"][..], &["--batch"]] {
+        let plan = quorlite(&server, arguments).input(script).run().expect();
+        assert!(plan.contains("SCAN b") && !plan.contains("AUTOMATIC"), "{plan}");
+    }
+}
+
+#[test]
+fn an_export_with_children_before_their_parents_loads_under_foreign_keys() {
+    let export = |parents: &str| {
+        format!(
+            "PRAGMA defer_foreign_keys=TRUE;
+             CREATE TABLE book(id INTEGER PRIMARY KEY, sequel REFERENCES book);
+             INSERT INTO book VALUES(1, 2); INSERT INTO book VALUES(2, NULL);
+             CREATE TABLE loan(member REFERENCES member(name) ON DELETE CASCADE);
+             INSERT INTO loan VALUES('ann'); INSERT INTO loan VALUES('bob');
+             CREATE TABLE member(name); INSERT INTO member VALUES {parents};
+             CREATE UNIQUE INDEX names ON member(name);"
+        )
+    };
+    let server = Options::default().flags(&["-fk"]).start();
+    let restore = |sql: &str| {
+        std::fs::write(server.scratch().join("export.sql"), sql).unwrap();
+        quorlite(&server, &["restore", "--yes", "export.sql"]).run()
+    };
+    let refused = restore(&export("('ann')"));
+    assert!(refused.stderr.contains("loan has a row without its parent"), "{refused:?}");
+    assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0);
+    let whole = export("('ann'), ('bob')");
+    restore(&whole).expect();
+    let [truth, copy] = ["truth.db", "copy.db"].map(|name| server.scratch().join(name));
+    database::create(&truth, &format!("PRAGMA foreign_keys=OFF; {whole}"));
+    quorlite(&server, &["backup", "copy.db"]).run().expect();
+    assert_eq!(database::contents(&copy), database::contents(&truth));
+    assert_eq!(server.value("PRAGMA foreign_keys"), 1);
+}
+
+#[test]
 fn rows_look_the_same_in_and_outside_a_session() {
     let server = Server::fresh();
     let values = "(NULL), (0), (7), (-1), (1700000000123), (9223372036854775807), (2.0), (-0.0), \

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::support::client::Client;
 use crate::support::eventually;
 use crate::support::hrana::{Stream, execute};
 
@@ -85,4 +86,25 @@ fn a_node_without_a_leader_keeps_the_transaction_lost() {
     assert_eq!(code, "TRANSACTION_LOST");
     stream.all(&["ROLLBACK"]);
     assert!(stream.fail("INSERT INTO t VALUES(3)").starts_with('5'));
+}
+
+#[test]
+fn the_driver_of_knex_keeps_its_stream_without_a_leader() {
+    let Some((mut cluster, leader, mut stream)) = start() else { return };
+    stream.all(&["SELECT 1"]);
+    for number in [leader, cluster.others(leader)[1]] {
+        cluster.kill9(number);
+    }
+    let body = json!({"baton": stream.baton, "requests": [execute("INSERT INTO t VALUES(1)")]});
+    let (mut client, agent) = (Client::connect(stream.address).unwrap(), "node-fetch/1.0");
+    let reply = client.request(
+        "POST",
+        "/v2/pipeline",
+        &[("User-Agent", agent)],
+        body.to_string().as_bytes(),
+    );
+    let answer = reply.unwrap().json();
+    let code = answer["results"][0]["error"]["code"].as_str();
+    assert!(matches!(code, Some("UNAVAILABLE" | "OUTCOME_UNKNOWN")), "{answer}");
+    assert!(answer["baton"].is_string(), "{answer}");
 }

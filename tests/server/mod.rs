@@ -26,6 +26,7 @@ mod overload;
 mod power_cut;
 mod process;
 mod queued;
+mod redefining;
 mod released;
 mod room;
 mod same_log;

@@ -1,14 +1,14 @@
 //! The endpoints of Hrana.
 //!
 //! A request that fails as a whole gets 500 and the code `OUTCOME_UNKNOWN` if it may have written.
-//! Any other status means that it has not.
+//! Any other error status means that it has not.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
 
 use super::encode;
 use super::parse::{self, Endpoint, Pipeline};
-use super::stream::{Answered, Caller, Response, StreamError};
+use super::stream::{Answered, Caller, Response, StreamError, Unserved};
 use crate::api::body::{Body, WEIGHT_FREE};
 use crate::api::copies::backup;
 use crate::api::dispatch::refusal_of;
@@ -34,6 +34,9 @@ const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// Whether a new session enforces foreign keys: `on`, `off`, or as the `cluster` does.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
+
+/// How the driver of knex, `@libsql/sqlite3`, begins its `User-Agent`.
+const KNEX_AGENT: &str = "node-fetch";
 
 const OLD_LEADER: &str = "the leader runs a release without sessions: upgrade it, or hand the \
                           lead to an upgraded node";
@@ -123,7 +126,9 @@ impl Api {
         let (baton, responses) =
             match self.run_body(request, params, (&bytes, endpoint), &mut caller) {
                 Ok(answered) => answered,
-                Err(reply) => self.as_loss(&reply, (&bytes, endpoint), &mut caller).ok_or(reply)?,
+                Err(reply) => self
+                    .as_results(&reply, request, (&bytes, endpoint), &mut caller)
+                    .ok_or(reply)?,
             };
         Ok(self.served(answer(endpoint, baton, responses, (caller.held, caller.visit.held))))
     }
@@ -160,10 +165,11 @@ impl Api {
         Err(self.fail(with_outcome(failure, caller.visit.has_committed), request, params))
     }
 
-    /// Turns this node's failure to get a request served into the loss of its transaction.
-    fn as_loss(
+    /// Turns this node's failure to get a request served into errors of its statements.
+    fn as_results(
         &self,
         reply: &Reply,
+        request: &Request<'_>,
         (body, endpoint): (&[u8], Endpoint),
         caller: &mut Caller,
     ) -> Option<Answered> {
@@ -172,8 +178,10 @@ impl Api {
             return None;
         }
         let (said, may_have_run) = (String::from_utf8_lossy(said), reply.is_of_unknown_outcome());
-        let why = if may_have_run { "the leader has not answered" } else { said.trim_end() };
-        self.lose_transaction(caller.parse(body, endpoint).ok()?, caller, (why, may_have_run))
+        let keeps_stream =
+            request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
+        let unserved = Unserved { said: said.trim_end(), may_have_run, keeps_stream };
+        self.answer_unserved(caller.parse(body, endpoint).ok()?, caller, unserved)
     }
 
     /// Finds the user. A statement that needs a permission which the user lacks fails by itself.
@@ -214,10 +222,10 @@ impl Api {
             has_committed: false,
             held: None,
         };
-        let foreign_keys = match request.header(FOREIGN_KEYS) {
-            Some("cluster") => self.node.has_foreign_keys(),
-            other => other != Some("off"),
-        };
+        let foreign_keys = request.header(FOREIGN_KEYS).map(|wish| match wish {
+            "cluster" => self.node.has_foreign_keys(),
+            other => other != "off",
+        });
         Ok(Caller { visit, may_read, foreign_keys, held: self.memory.requests.hold() })
     }
 }

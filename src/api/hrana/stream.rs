@@ -3,11 +3,12 @@
 //! All requests become steps before the first runs. So a body that is refused has done nothing.
 
 use super::baton::{Baton, Kept};
+use super::closing;
 use super::parse::{Pipeline, Request, Sql, Statement};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
 use crate::command::{self, Parameters};
-use crate::db::scan;
+use crate::db::class::Class;
 use crate::db::session::{Condition, Context, Done, Failure, Kind, Step};
 use crate::db::splitter::Splitter;
 use crate::memory::{Held, Short};
@@ -30,10 +31,18 @@ const GONE: &str = "this leader does not have the session: it was idle for too l
 pub(super) struct Caller {
     pub(super) visit: Visit,
     pub(super) may_read: bool,
-    /// Whether a new session enforces foreign keys.
-    pub(super) foreign_keys: bool,
+    /// Whether a new session enforces foreign keys, if the client says so.
+    pub(super) foreign_keys: Option<bool>,
     /// The memory of the body and its steps.
     pub(super) held: Held,
+}
+
+/// Why no leader has served a request.
+pub(super) struct Unserved<'s> {
+    pub(super) said: &'s str,
+    pub(super) may_have_run: bool,
+    /// Whether the client would give up its stream after an error status.
+    pub(super) keeps_stream: bool,
 }
 
 /// The answer to one request.
@@ -97,22 +106,37 @@ impl Api {
         answered.inspect_err(|_| self.spent.refund(nonce))
     }
 
-    /// Answers a request inside a transaction that no leader has served. After any status but 200,
-    /// Turso's drivers forget the transaction, and then report its COMMIT as done.
-    pub(super) fn lose_transaction(
+    /// Answers a request that no leader has served, so that its session goes on.
+    ///
+    /// After any status but 200, Turso's drivers forget their transaction, and then report its COMMIT
+    /// as done. The driver of knex never uses its stream again, and knex never replaces it. So
+    /// with `keeps_stream`, a single statement fails by itself outside a transaction too.
+    pub(super) fn answer_unserved(
         &self,
         Pipeline { baton, requests }: Pipeline,
         caller: &mut Caller,
-        (why, may_have_run): (&str, bool),
+        Unserved { said, may_have_run, keeps_stream }: Unserved<'_>,
     ) -> Option<Answered> {
         let Baton { context, kept, .. } = Baton::decode(&baton?, &self.owner(caller))?;
-        kept.filter(|kept| kept.is_in_transaction && !kept.has_temporary)?;
-        if may_have_run && may_commit(&requests) {
+        if kept.as_ref().is_some_and(|kept| !kept.is_in_transaction || kept.has_temporary) {
             return None;
         }
-        let unserved = Failure::new("UNAVAILABLE", why);
+        let (session, unserved) = if kept.is_some() && !(may_have_run && may_commit(&requests)) {
+            let why = if may_have_run { "the leader has not answered" } else { said };
+            (Session::lost(context, lost(LOST, why)), Failure::new("UNAVAILABLE", why))
+        } else if context.has_failed_commit && texts(&requests).all(|sql| class_of(sql).is_end()) {
+            (Session::new(context), Failure::new("UNAVAILABLE", said))
+        } else {
+            let [Request::Execute(Statement { sql, .. })] = &requests[..] else { return None };
+            let leaves_none_open = kept.is_none() || class_of(sql) == Class::Commit;
+            if !keeps_stream || !leaves_none_open {
+                return None;
+            }
+            let code = if may_have_run { "OUTCOME_UNKNOWN" } else { "UNAVAILABLE" };
+            (Session::new(context), Failure::new(code, said))
+        };
         let run: Runner<'_> = &|session, steps, _| Ok(session.refuse_steps(&steps, &unserved));
-        self.run_requests(Session::lost(context, lost(LOST, why)), requests, caller, run).ok()
+        self.run_requests(session, requests, caller, run).ok()
     }
 
     fn owner(&self, caller: &Caller) -> String {
@@ -177,7 +201,15 @@ impl Api {
             caller,
         };
         let prepared = requests.into_iter().map(|request| preparing.request(request));
-        let prepared: Vec<Prepared> = prepared.collect::<Result<_, _>>()?;
+        let mut prepared: Vec<Prepared> = prepared.collect::<Result<_, _>>()?;
+        if closes {
+            let is_alone = prepared.len() == 2;
+            let steps = prepared.iter_mut().flat_map(|request| match request {
+                Prepared::Steps(steps, _) => steps.as_mut_slice(),
+                Prepared::Autocommit | Prepared::Done(_) => &mut [],
+            });
+            closing::refuse_lost_state(steps.collect(), is_alone);
+        }
         let (count, mut responses) = (prepared.len(), Vec::with_capacity(prepared.len()));
         for request in prepared {
             // The Rust crate remembers this answer for its next session. After a COMMIT that has
@@ -215,26 +247,28 @@ impl Api {
     }
 }
 
-/// Whether these requests could commit something if a transaction is open before them. Any failed
-/// statement may end it, so only a SELECT may follow the first.
-fn may_commit(requests: &[Request]) -> bool {
-    let mut statements = requests.iter().flat_map(|request| match request {
+/// The SQL of all statements and scripts.
+fn texts(requests: &[Request]) -> impl Iterator<Item = &Sql> {
+    requests.iter().flat_map(|request| match request {
         Request::Execute(statement) => vec![&statement.sql],
         Request::Batch(steps) => steps.iter().map(|(_, statement)| &statement.sql).collect(),
         Request::Sequence(sql) => vec![sql],
         _ => Vec::new(),
-    });
-    let stays_open = |sql: &Sql, is_first: bool| {
-        let Sql::Text(text) = sql else { return false };
-        match Kind::of(text) {
-            Kind::Query if is_first => true,
-            Kind::Query => scan::words(text, 1).iter().all(|it| it.eq_ignore_ascii_case("SELECT")),
-            Kind::Invalid(_) | Kind::Commit | Kind::Release => false,
-            _ => is_first,
-        }
-    };
-    !(statements.next().is_none_or(|it| stays_open(it, true))
-        && statements.all(|it| stays_open(it, false)))
+    })
+}
+
+/// `Blank` stands for stored SQL, and for a text that is not one statement.
+fn class_of(sql: &Sql) -> Class {
+    let Sql::Text(text) = sql else { return Class::Blank };
+    if let Kind::Run(class) = Kind::of(text) { class } else { Class::Blank }
+}
+
+/// Whether these requests could commit something if a transaction is open before them. Any failed
+/// statement may end it, so only a SELECT may follow the first.
+fn may_commit(requests: &[Request]) -> bool {
+    let mut classes = texts(requests).map(class_of);
+    classes.next().is_some_and(|first| first == Class::Blank || first.commits())
+        || classes.any(|class| class != Class::Query)
 }
 
 fn refused(code: &'static str, message: &str) -> StreamError {
@@ -314,7 +348,7 @@ impl Preparing<'_> {
             let message = "a statement takes either args or named_args";
             step.kind = Kind::invalid("ARGS_BOTH_POSITIONAL_AND_NAMED", message);
         }
-        let reads = step.kind == Kind::Query && !scan::is_pragma(&step.statement.sql);
+        let reads = step.class().may_read() && !step.class().is_pragma();
         if reads && !self.caller.may_read {
             let message = "not authorized: this statement needs the permission query";
             step.kind = Kind::invalid("SQLITE_AUTH", message);

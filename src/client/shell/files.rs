@@ -14,6 +14,7 @@ use crate::client::restore::{self, Source};
 use crate::client::results::{self, Received};
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
+use crate::client::stream::Switch;
 use crate::db::upload;
 
 /// How every SQLite file begins.
@@ -41,6 +42,7 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to restore from")?;
     let restored = load(shell, &path);
+    shell.switch = Switch::ForInput;
     shell.is_schema_changed = true;
     restored
 }
@@ -73,8 +75,11 @@ pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     let by_line = is_by_line(&path).map_err(|error| unreadable(&error))?;
     let run = if by_line { script::run_lines } else { script::run };
     let file = File::open(&path).map_err(|error| unreadable(&error))?;
+    let is_at_prompt = shell.is_at_prompt();
+    let (mut input, name) = (BufReader::new(SqlText::new(file)), path.display().to_string());
+    let mut run = |shell: &mut Shell<'_>| run(shell, &mut input, &name);
     shell.depth += 1;
-    let done = run(shell, &mut BufReader::new(SqlText::new(file)), &path.display().to_string());
+    let done = if is_at_prompt { shell.run_input(run) } else { run(shell) };
     shell.depth -= 1;
     done
 }

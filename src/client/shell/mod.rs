@@ -51,7 +51,7 @@ use super::connection::{Answer, Body, Call, Effect, Patience};
 use super::failure::{Failure, Status};
 use super::screen;
 use super::session::Session;
-use super::stream::Stream;
+use super::stream::{Stream, Switch};
 use super::terminal;
 
 pub(super) use modes::{run, run_default};
@@ -65,6 +65,8 @@ struct Shell<'s> {
     has_failed_transaction: bool,
     /// Whether the input that is being read is known to need no session.
     is_checked: bool,
+    /// What the input so far says of `PRAGMA foreign_keys`.
+    switch: Switch,
     options: Options,
     manner: Manner,
     /// Set by `.quit`.
@@ -106,6 +108,7 @@ impl<'s> Shell<'s> {
             stream: Stream::worded(explain),
             has_failed_transaction: false,
             is_checked: false,
+            switch: Switch::default(),
             options,
             manner,
             is_over: false,
@@ -137,6 +140,11 @@ impl<'s> Shell<'s> {
         self.leave().into_iter().for_each(terminal::warn);
         writeln!(self.session.output, "bye~")?;
         Ok(self.session.output.flush()?)
+    }
+
+    /// Whether the statement was typed or piped in, and comes from no file or batch.
+    fn is_at_prompt(&self) -> bool {
+        self.manner == Manner::Lenient && self.depth == 0
     }
 
     /// The prompt names the current node, which changes on failover. An open transaction comes

@@ -61,6 +61,6 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
 fn batch(session: &mut Session) -> Result<(), Failure> {
     let mut shell = Shell::new(session, Manner::Strict);
     let mut input = BufReader::new(SqlText::new(io::stdin().lock()));
-    script::run(&mut shell, &mut input, "standard input")?;
+    shell.run_input(|shell| script::run(shell, &mut input, "standard input"))?;
     shell.leave().map_or(Ok(()), |text| Err(Failure::refused(text)))
 }

@@ -90,7 +90,7 @@ fn checked(
         let (line, Piece::Statement(sql)) = next else { continue };
         let what = match Statement::new(sql, 1) {
             Statement { need: Some(need), .. } => need.in_words(),
-            Statement { role, .. } if role.begins() => "a transaction",
+            Statement { class, .. } if class.begins() => "a transaction",
             _ => continue,
         };
         return Err(Failure::refused(format!("{name}, line {line}: {what} {NO_SESSIONS}")));

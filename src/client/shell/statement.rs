@@ -3,16 +3,16 @@
 use std::io::Write as _;
 
 use super::options::Consistency;
-use super::{Manner, Outcome, Shell, Trouble, explain};
+use super::{Outcome, Shell, Trouble, explain};
 use crate::client::connection::{Body, Call, Effect, Patience};
 use crate::client::failure::Failure;
 use crate::client::output::{self, Format, Loss, Printer};
 use crate::client::parts::Parts;
 use crate::client::results::{self, Done, Received, Rows};
-use crate::client::stream::{Role, Statement, Step};
+use crate::client::stream::{Statement, Step};
 use crate::client::terminal;
+use crate::db::class::Class;
 use crate::db::lexer::{Kind, Tokens};
-use crate::db::scan;
 use crate::db::splitter::Splitter;
 
 /// Runs `sql` and prints the result of its last statement, as rqlite's shell does.
@@ -41,16 +41,16 @@ pub(super) fn schema(shell: &mut Shell<'_>, _: &str) -> Outcome {
 fn send(shell: &mut Shell<'_>, path: &str, sql: &str) -> Outcome {
     let piece = |piece: &str| Statement::new(piece.to_owned(), 1);
     let statements: Vec<Statement> = Splitter::pieces(sql).into_iter().map(piece).collect();
-    let is_read = statements.iter().all(|it| it.role == Role::Query);
+    let is_read = statements.iter().all(|it| it.class.is_read());
     // Set even on error, because the write may have been applied.
     shell.is_schema_changed |= !is_read;
     // For other statements the server repeats the counts of the previous write.
-    let counts = statements.last().is_some_and(|last| scan::counts_changes(&last.sql));
+    let counts = statements.last().is_some_and(|last| last.class.changes_rows());
     let asked = parameters(shell);
-    let is_at_prompt = shell.manner == Manner::Lenient && shell.depth == 0;
-    let is_for_cluster = is_at_prompt
+    let is_for_cluster = shell.is_at_prompt()
         && !shell.is_in_transaction()
-        && matches!(statements[..], [Statement { role: Role::ForeignKeys(_), .. }]);
+        && matches!(statements[..], [Statement { class: Class::ForeignKeys(_), .. }]);
+    statements.iter().for_each(|statement| shell.switch.follow(statement));
     if is_for_cluster {
         send_plain(shell, (path, &asked), sql, Effect::Some, counts)?;
         // A session has the setting that the cluster had when it began.

@@ -1,10 +1,10 @@
 //! Runs the shell's statements in its session, and guards its transaction.
 
 use super::{Manner, Outcome, Shell, Trouble};
-use crate::client::connection::Effect;
 use crate::client::failure::{Failure, Status};
-use crate::client::results::{Done, Received};
-use crate::client::stream::{Nesting, OnError, Role, Statement, Step, StreamError};
+use crate::client::results::Done;
+use crate::client::stream::{self, Nesting, OnError, Statement, Step, StreamError, Switch};
+use crate::db::class::Class;
 
 /// Why `--batch` and the shell cannot run a transaction on an old server, and what can.
 pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none: upgrade all \
@@ -63,8 +63,9 @@ impl Shell<'_> {
             let rollback = [Statement::new("ROLLBACK".to_owned(), 1)];
             self.run_in_session(&rollback, &[])?;
         }
-        let ends = statements.iter().any(|it| matches!(it.role, Role::Commit | Role::Rollback));
-        let is_due = if was_open { stays_open || !ends } else { stays_open };
+        let ends = statements.iter().any(|it| it.class.is_end());
+        // The lines after a failed COMMIT may rely on what it should have written.
+        let is_due = stays_open || (was_open && (!ends || self.stream.has_met_loss));
         self.has_failed_transaction = is_due && !self.stream.is_open;
         Err(trouble)
     }
@@ -73,21 +74,31 @@ impl Shell<'_> {
     /// pragma is sent again, as it is to any server without sessions.
     fn carry_foreign_keys(&mut self) -> Outcome {
         let Some(is_on) = self.stream.foreign_keys else { return Ok(()) };
-        let body = format!(r#"["PRAGMA foreign_keys={is_on}"]"#);
-        let answer = self.order("POST", "db/request", body.as_bytes())?;
-        Received::of(answer, Effect::Some)?.results()?;
+        stream::set_cluster_keys(&mut self.session.client, is_on)?;
         self.stream.foreign_keys = None;
         Ok(())
+    }
+
+    /// Runs a whole input. One with nothing but `PRAGMA foreign_keys` sets the cluster.
+    pub(super) fn run_input(&mut self, run: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
+        self.switch = Switch::default();
+        run(self)?;
+        match self.switch {
+            Switch::ForCluster(is_on) if !self.is_in_transaction() => {
+                Ok(stream::set_cluster_keys(&mut self.session.client, is_on)?)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Lets the user go on after a whole request has failed, but never in autocommit by mistake.
     fn recover(&mut self, statements: &[Statement], mut failure: Failure) -> Trouble {
         let is_unknown = failure.status == Status::Unknown;
         let is_gone = SESSION_GONE.iter().any(|words| failure.text.contains(words));
-        let is_over = match statements.last().map(|it| &it.role) {
+        let is_over = match statements.last().map(|it| it.class) {
             _ if !self.stream.is_open => is_gone,
-            Some(Role::Rollback) => true,
-            Some(Role::Commit) => is_unknown,
+            Some(Class::Rollback) => true,
+            Some(Class::Commit) => is_unknown,
             _ => false,
         };
         // A statement that was meant for a temporary table could meet a lasting one of that name.
@@ -104,11 +115,11 @@ impl Shell<'_> {
 
     /// Answers statements that the user meant for a transaction which is not open.
     fn refuse(&mut self, statements: &[Statement]) -> Outcome {
-        let role = statements.last().map(|it| &it.role);
-        self.has_failed_transaction = !matches!(role, Some(Role::Commit | Role::Rollback));
-        let text = match role {
-            Some(Role::Rollback) => return Ok(()),
-            Some(Role::Commit) => "nothing was committed, because the transaction has failed",
+        let class = statements.last().map(|it| it.class);
+        self.has_failed_transaction = !matches!(class, Some(Class::Commit | Class::Rollback));
+        let text = match class {
+            Some(Class::Rollback) => return Ok(()),
+            Some(Class::Commit) => "nothing was committed, because the transaction has failed",
             _ => "not run, because the transaction has failed: end it with a ROLLBACK by itself",
         };
         Err(Trouble::Sql(Failure::refused(text)))
@@ -130,12 +141,12 @@ impl Shell<'_> {
 }
 
 fn has_begin(statements: &[Statement]) -> bool {
-    statements.iter().any(|it| it.role.begins())
+    statements.iter().any(|it| it.class.begins())
 }
 
 /// Whether the statements begin a transaction and do not end it.
 fn stays_open(statements: &[Statement]) -> bool {
     let mut nesting = Nesting::default();
-    statements.iter().for_each(|it| nesting.follow(&it.role));
+    statements.iter().for_each(|it| nesting.follow(it));
     nesting.is_open()
 }

@@ -12,7 +12,7 @@ use crate::client::output::Format;
 use crate::client::results::{Done, Results};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
-use crate::db::scan;
+use crate::db::class::Class;
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -109,20 +109,13 @@ fn say(session: &mut Session, format: Format, sentence: &str, object: &str) -> R
 /// Returns the affected rows and the last insert id. `None` unless the statement changes rows,
 /// because the server then repeats the counts of the previous write.
 fn changes(sql: &str, done: Done) -> Option<(i64, Option<i64>)> {
-    if !scan::counts_changes(sql) {
-        return None;
-    }
-    let rows = done.rows_affected.unwrap_or(0);
-    let is_insert = scan::words(sql, 1)
-        .iter()
-        .any(|word| ["INSERT", "REPLACE"].iter().any(|insert| word.eq_ignore_ascii_case(insert)));
-    Some((rows, done.last_insert_id.filter(|_| is_insert && rows > 0)))
+    let (class, rows) = (Class::of(sql), done.rows_affected.unwrap_or(0));
+    let id = done.last_insert_id.filter(|_| class == Class::Insert && rows > 0);
+    class.changes_rows().then_some((rows, id))
 }
 
 fn is_read(sql: &str) -> bool {
-    let is_one =
-        |word: &&str| ["SELECT", "VALUES"].iter().any(|read| word.eq_ignore_ascii_case(read));
-    scan::words(sql, 1).first().is_some_and(is_one)
+    Class::of(sql) == Class::Query
 }
 
 fn sentence(sql: &str, done: Done) -> String {

@@ -16,8 +16,9 @@ use super::connection::{self, Answer, Body, Call, Client, Effect, Patience};
 use super::failure::{Failure, Status};
 use super::results::{Done, Place, Received};
 use crate::api::HranaResult;
+use crate::db::class::Class;
 pub(super) use spool::Spool;
-pub(super) use statement::{Need, Nesting, Role, Statement};
+pub(super) use statement::{Need, Nesting, Statement, Switch};
 
 /// Without it a new session enforces foreign keys, as libSQL's clients expect.
 const FOREIGN_KEYS: &str = "X-QUORLITE-FOREIGN-KEYS";
@@ -34,6 +35,8 @@ pub(super) struct Stream {
     baton: Option<String>,
     /// Whether a transaction is open, or is lost and not rolled back yet.
     pub(super) is_open: bool,
+    /// Whether the last request has met a lost transaction.
+    pub(super) has_met_loss: bool,
     /// Whether the server has said that it has no sessions.
     pub(super) is_missing: bool,
     /// Whether it may have temporary objects or pragmas, which a query outside it would miss.
@@ -114,11 +117,10 @@ impl Stream {
     /// rows are streamed.
     pub(super) fn can_spare(&self, statement: &Statement) -> bool {
         let is_free = !self.is_open && !self.has_state && statement.need.is_none();
-        match statement.role {
-            Role::Query => is_free,
-            Role::Show => is_free && !self.has_begun(),
-            Role::Forbidden => !self.is_open,
-            _ => false,
+        match statement {
+            it if it.is_forbidden() => !self.is_open,
+            it if it.shows_setting() => is_free && !self.has_begun(),
+            it => is_free && it.class.is_read(),
         }
     }
 
@@ -136,13 +138,14 @@ impl Stream {
         asked: &[String],
     ) -> Result<Vec<Step>, StreamError> {
         // A script that only reads after this pragma needs no leader.
-        if let ([Statement { role: Role::ForeignKeys(is_on), .. }], None) =
+        if let ([Statement { class: Class::ForeignKeys(is_on), .. }], None) =
             (statements, &self.baton)
         {
             self.foreign_keys = Some(*is_on);
             return Ok(vec![Step::Done(Done::default())]);
         }
-        let is_read = !self.is_open && statements.iter().all(|it| it.role == Role::Query);
+        self.has_met_loss = false;
+        let is_read = !self.is_open && statements.iter().all(|it| it.class.is_read());
         let effect = if is_read { Effect::None } else { Effect::Some };
         let answer = post(client, &self.body(statements, on_error), effect, self.foreign_keys);
         let bytes = self.accept(answer.map_err(StreamError::Failed)?)?;
@@ -155,7 +158,7 @@ impl Stream {
         // A null baton would make the next statement begin a new session unnoticed.
         self.baton = Some(reply.baton.ok_or_else(odd)?);
         if !self.is_open
-            && let [.., Statement { role: Role::ForeignKeys(is_on), .. }] = statements
+            && let [.., Statement { class: Class::ForeignKeys(is_on), .. }] = statements
         {
             self.foreign_keys = Some(*is_on);
         }
@@ -168,8 +171,10 @@ impl Stream {
 
     /// Ends the session, which rolls its transaction back. The next request begins a new one.
     pub(super) fn close(&mut self, client: &mut Client) {
-        let Stream { baton, is_open, has_state, is_missing, word, .. } = std::mem::take(self);
-        (self.is_missing, self.word) = (is_missing, word);
+        let Stream { baton, is_open, has_state, is_missing, word, foreign_keys, .. } =
+            std::mem::take(self);
+        // Without its `foreign_keys=OFF`, the rest of a migration would cascade.
+        (self.is_missing, self.word, self.foreign_keys) = (is_missing, word, foreign_keys);
         if baton.is_some() && (is_open || has_state) {
             let body = json!({"baton": baton, "requests": [{"type": "close"}]});
             // If this fails, the server ends the session when it has been idle for too long.
@@ -222,6 +227,7 @@ impl Stream {
         for pair in all.step_results.into_iter().zip(all.step_errors) {
             steps.push(match pair {
                 (_, Some(Fault { message, code })) => {
+                    self.has_met_loss |= code.starts_with("TRANSACTION_");
                     let is_denied = code == "SQLITE_AUTH" && message.contains(NOT_PERMITTED);
                     let status = if is_denied { Status::Unauthorised } else { Status::Refused };
                     Step::Failed(Failure::new(status, message))
@@ -247,6 +253,15 @@ impl Stream {
         let rows_affected = Some(found.affected_row_count);
         Some(Step::Done(Done { last_insert_id: self.last_insert_id, rows_affected, seconds }))
     }
+}
+
+/// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.
+pub(super) fn set_cluster_keys(client: &mut Client, is_on: bool) -> Result<(), Failure> {
+    let json = format!(r#"["PRAGMA foreign_keys={}"]"#, if is_on { "ON" } else { "OFF" });
+    let (body, effect, patience) = (Body::Json(json.as_bytes()), Effect::Some, Patience::Whole);
+    let call = Call { method: "POST", target: "db/request", headers: &[], body, effect, patience };
+    let received = Received::of(client.send(call)?, effect)?;
+    received.results()?.failure().map_or(Ok(()), |(_, why)| Err(Failure::refused(why)))
 }
 
 fn post(

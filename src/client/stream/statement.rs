@@ -1,20 +1,8 @@
 //! What a statement does to a session, and what it needs of one.
 
-use crate::db::lexer::{Kind, Token, Tokens};
-use crate::db::{part, scan};
-
-/// The pragmas that last as long as a connection and change what later statements do.
-const LASTING_PRAGMAS: [&str; 9] = [
-    "case_sensitive_like",
-    "count_changes",
-    "full_column_names",
-    "ignore_check_constraints",
-    "legacy_alter_table",
-    "recursive_triggers",
-    "reverse_unordered_selects",
-    "short_column_names",
-    "trusted_schema",
-];
+use crate::db::class::{self, Class, statement as tokens};
+use crate::db::lexer::{Token, solid};
+use crate::db::pragmas::Pragma;
 
 /// The functions whose value comes from earlier statements.
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
@@ -24,29 +12,8 @@ pub(in crate::client) struct Statement {
     pub(in crate::client) sql: String,
     /// Its line in its file.
     pub(in crate::client) line: u64,
-    pub(in crate::client) role: Role,
+    pub(in crate::client) class: Class,
     pub(in crate::client) need: Option<Need>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Role {
-    Begin,
-    Commit,
-    Rollback,
-    /// The names are in lower case.
-    Savepoint(String),
-    Release(String),
-    RollbackTo(String),
-    /// It sets `PRAGMA foreign_keys`.
-    ForeignKeys(bool),
-    /// A pragma without `=`.
-    Show,
-    /// A pragma for which rqlite's routes refuse the whole request.
-    Forbidden,
-    /// It certainly changes nothing.
-    Query,
-    Insert,
-    Other,
 }
 
 /// Why a statement is wrong without a session.
@@ -58,6 +25,16 @@ pub(in crate::client) enum Need {
     State,
 }
 
+/// Whom an input's `PRAGMA foreign_keys` is meant for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::client) enum Switch {
+    #[default]
+    Unset,
+    /// The input has nothing else, so the pragma would have no effect in its session.
+    ForCluster(bool),
+    ForInput,
+}
+
 /// Follows BEGIN and the savepoints of a script, to know where a transaction ends.
 #[derive(Clone, Default)]
 pub(in crate::client) struct Nesting {
@@ -67,24 +44,44 @@ pub(in crate::client) struct Nesting {
 
 impl Statement {
     pub(in crate::client) fn new(sql: String, line: u64) -> Statement {
-        let (role, need) = (role(&sql), need(&sql));
-        Statement { sql, line, role, need }
+        let (class, need) = (Class::of(&sql), need(&sql));
+        Statement { sql, line, class, need }
     }
 
     /// Whether it is an INSERT without rows. The rows of one request share a limit.
     pub(in crate::client) fn is_plain_insert(&self) -> bool {
-        self.role == Role::Insert && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
+        self.class == Class::Insert && !tokens(&self.sql).any(|token| token.is_word("RETURNING"))
+    }
+
+    /// Whether it is BEGIN, COMMIT or ROLLBACK.
+    pub(in crate::client) fn is_bracket(&self) -> bool {
+        self.class.is_begin() || self.class.is_end()
+    }
+
+    /// Whether it may show a setting of the session: a pragma without `=`, or a query for one.
+    pub(in crate::client) fn shows_setting(&self) -> bool {
+        match self.class {
+            Class::Pragma => !self.sql.contains('='),
+            Class::Query => tokens(&self.sql).any(|token| names(token, &["pragma_foreign_keys"])),
+            _ => false,
+        }
+    }
+
+    /// Whether it is a pragma for which rqlite's routes refuse the whole request.
+    pub(in crate::client) fn is_forbidden(&self) -> bool {
+        self.class == Class::Pragma && crate::db::scan::disallowed_pragma(&self.sql)
     }
 }
 
-impl Role {
-    /// Whether it opens a transaction if none is open.
-    pub(in crate::client) fn begins(&self) -> bool {
-        matches!(self, Role::Begin | Role::Savepoint(_))
-    }
-
-    pub(in crate::client) fn is_bracket(&self) -> bool {
-        matches!(self, Role::Begin | Role::Commit | Role::Rollback)
+impl Switch {
+    pub(in crate::client) fn follow(&mut self, statement: &Statement) {
+        let shows = || Pragma::of(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
+        *self = match (*self, statement.class) {
+            (Switch::ForInput, _) => Switch::ForInput,
+            (_, Class::ForeignKeys(is_on)) => Switch::ForCluster(is_on),
+            (same, Class::Pragma) if shows() => same,
+            _ => Switch::ForInput,
+        };
     }
 }
 
@@ -102,15 +99,15 @@ impl Nesting {
         self.has_begin || !self.savepoints.is_empty()
     }
 
-    pub(in crate::client) fn follow(&mut self, role: &Role) {
-        match role {
-            Role::Begin => self.has_begin |= !self.is_open(),
-            Role::Commit | Role::Rollback => *self = Nesting::default(),
-            Role::Savepoint(name) => self.savepoints.push(name.clone()),
-            Role::Release(name) | Role::RollbackTo(name) => {
-                if let Some(place) = self.savepoints.iter().rposition(|it| it == name) {
-                    let stays = matches!(role, Role::RollbackTo(_));
-                    self.savepoints.truncate(place + usize::from(stays));
+    pub(in crate::client) fn follow(&mut self, Statement { class, sql, .. }: &Statement) {
+        match class {
+            _ if class.is_begin() => self.has_begin |= !self.is_open(),
+            Class::Commit | Class::Rollback => *self = Nesting::default(),
+            Class::Savepoint => self.savepoints.push(class::savepoint(sql)),
+            Class::Release | Class::RollbackTo => {
+                let name = class::savepoint(sql);
+                if let Some(place) = self.savepoints.iter().rposition(|it| *it == name) {
+                    self.savepoints.truncate(place + usize::from(*class == Class::RollbackTo));
                 }
             }
             _ => {}
@@ -118,71 +115,26 @@ impl Nesting {
     }
 }
 
-fn tokens(sql: &str) -> impl Iterator<Item = Token<'_>> {
-    Tokens::of(sql).filter(|token| token.kind != Kind::Blank && !token.is_sign(";"))
-}
-
 /// Whether a token names one of `names`, with or without quotes.
 fn names(token: Token<'_>, names: &[&str]) -> bool {
     token.name().is_some_and(|name| names.iter().any(|it| name.eq_ignore_ascii_case(it)))
 }
 
-fn role(sql: &str) -> Role {
-    let name = || {
-        let Some(last) = tokens(sql).last() else { return String::new() };
-        let name = last.name().unwrap_or(last.text).to_ascii_lowercase();
-        // Inside quotes, a doubled quote stands for one.
-        let quote = last.text.get(..1).filter(|first| ["\"", "'", "`"].contains(first));
-        quote.map_or_else(|| name.clone(), |quote| name.replace(&quote.repeat(2), quote))
-    };
-    let has = |word| tokens(sql).any(|token| token.is_word(word));
-    let first = tokens(sql).next().map(|token| token.text.to_ascii_uppercase());
-    match first.unwrap_or_default().as_str() {
-        "BEGIN" => Role::Begin,
-        "COMMIT" | "END" => Role::Commit,
-        "ROLLBACK" if has("TO") => Role::RollbackTo(name()),
-        "ROLLBACK" => Role::Rollback,
-        "SAVEPOINT" => Role::Savepoint(name()),
-        "RELEASE" => Role::Release(name()),
-        // It shows a setting of the session.
-        "SELECT" | "WITH" if tokens(sql).any(|it| names(it, &["pragma_foreign_keys"])) => {
-            Role::Other
-        }
-        "SELECT" | "VALUES" | "EXPLAIN" => Role::Query,
-        "WITH" if !["INTO", "UPDATE", "DELETE"].into_iter().any(has) => Role::Query,
-        "INSERT" | "REPLACE" => Role::Insert,
-        "PRAGMA" if scan::disallowed_pragma(sql) => Role::Forbidden,
-        "PRAGMA" => match part::foreign_keys(sql) {
-            Some(is_on) => Role::ForeignKeys(is_on),
-            None if sql.contains('=') => Role::Other,
-            None => Role::Show,
-        },
-        _ => Role::Other,
-    }
-}
-
 fn need(sql: &str) -> Option<Need> {
-    let mut all = tokens(sql);
-    let (first, mut before) = (all.next()?, all.next()?);
-    let (creates, is_pragma) = (first.is_word("CREATE"), first.is_word("PRAGMA"));
-    if creates && names(before, &["TEMP", "TEMPORARY"]) {
+    let sets = Pragma::of(sql).is_some_and(|pragma| pragma.used.lasts() && pragma.value.is_some());
+    if sets || class::creates_temporary(sql) {
         return Some(Need::State);
     }
+    let mut all = solid(sql).filter(|token| !token.is_sign(";"));
+    let (mut earlier, mut before) = (all.next()?, all.next()?);
     let (is_trigger, is_view) = (before.is_word("TRIGGER"), before.is_word("VIEW"));
-    let (mut earlier, mut need) = (first, None);
-    for token in all {
-        let has_value = token.is_sign("(") || token.is_sign("=");
-        let sets = is_pragma && has_value && names(before, &LASTING_PRAGMAS);
-        let is_in_temp = creates && token.is_sign(".") && names(before, &["temp"]);
+    let counts = all.any(|token| {
         let counts = token.is_sign(")") && before.is_sign("(") && names(earlier, &COUNTERS);
-        // A view reads the counter whenever a later query reads the view.
-        if sets || is_in_temp || (counts && is_view) {
-            return Some(Need::State);
-        }
-        need = need.or((counts && !is_trigger).then_some(Need::Counter));
         (earlier, before) = (before, token);
-    }
-    need
+        counts
+    });
+    // A view reads the counter whenever a later query reads the view.
+    (counts && !is_trigger).then_some(if is_view { Need::State } else { Need::Counter })
 }
 
 #[cfg(test)]
@@ -190,26 +142,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_statement_has_a_role_and_a_need() {
+    fn a_statement_may_need_a_session() {
         let (counter, state) = (Some(Need::Counter), Some(Need::State));
-        for (sql, role, need) in [
-            ("/* x */ begin immediate;", Role::Begin, None),
-            ("end;", Role::Commit, None),
-            ("ROLLBACK;", Role::Rollback, None),
-            ("ROLLBACK TRANSACTION TO \"X\";", Role::RollbackTo("x".to_owned()), None),
-            ("-- BEGIN\nSELECT changes ( );", Role::Query, counter),
-            ("WITH a AS (SELECT 1) SELECT replace(1, 2, 3)", Role::Query, None),
-            ("WITH a AS (SELECT 1) REPLACE INTO t VALUES(1)", Role::Other, None),
-            ("INSERT INTO changes(a) VALUES('changes()');", Role::Insert, None),
-            ("PRAGMA main.legacy_alter_table(1)", Role::Show, state),
-            ("PRAGMA user_version=1", Role::Other, None),
-            ("CREATE TEMP VIEW v AS SELECT 1", Role::Other, state),
-            ("CREATE TABLE [temp].t(a)", Role::Other, state),
-            ("CREATE TABLE t(temp)", Role::Other, None),
-            ("CREATE TRIGGER r INSERT ON t BEGIN SELECT changes(); END", Role::Other, None),
+        for (sql, expected) in [
+            ("-- BEGIN\nSELECT changes ( );", counter),
+            ("INSERT INTO changes(a) VALUES('changes()');", None),
+            ("PRAGMA main.legacy_alter_table(1)", state),
+            ("PRAGMA automatic_index=OFF", state),
+            ("PRAGMA automatic_index", None),
+            ("PRAGMA user_version=1", None),
+            ("CREATE TEMP VIEW v AS SELECT 1", state),
+            ("CREATE TABLE [temp].t(a)", state),
+            ("CREATE TABLE t(temp)", None),
+            ("CREATE VIEW v AS SELECT changes()", state),
+            ("CREATE TRIGGER r INSERT ON t BEGIN SELECT changes(); END", None),
         ] {
-            let found = Statement::new(sql.to_owned(), 1);
-            assert_eq!((found.role, found.need), (role, need), "{sql}");
+            assert_eq!(need(sql), expected, "{sql}");
         }
     }
 
@@ -217,10 +165,10 @@ mod tests {
     fn the_outermost_savepoint_ends_a_transaction() {
         let mut nesting = Nesting::default();
         for sql in ["SAVEPOINT a", "SAVEPOINT A", "RELEASE a", "SAVEPOINT b", "ROLLBACK TO a"] {
-            nesting.follow(&role(sql));
+            nesting.follow(&Statement::new(sql.to_owned(), 1));
             assert!(nesting.is_open(), "{sql}");
         }
-        nesting.follow(&role("RELEASE SAVEPOINT a;"));
+        nesting.follow(&Statement::new("RELEASE SAVEPOINT a;".to_owned(), 1));
         assert!(!nesting.is_open());
     }
 }

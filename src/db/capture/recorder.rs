@@ -14,7 +14,7 @@ use super::journal::Journal;
 use super::unhooked::{self, Survey};
 use crate::db::run::connection::Writer;
 use crate::db::run::schema::Schema;
-use crate::db::sql::scan;
+use crate::db::sql::class::Class;
 use crate::os::lock;
 
 /// The changes to record.
@@ -56,9 +56,10 @@ impl Recorder {
         sql: &str,
         step: impl FnOnce() -> Result<T, E>,
     ) -> Result<Result<T, E>> {
-        let (is_alone, is_of_rows) = (connection.is_autocommit(), scan::counts_changes(sql));
+        let class = Class::of(sql);
+        let (is_alone, is_of_rows) = (connection.is_autocommit(), class.changes_rows());
         // Dropping a table runs the actions of foreign keys that refer to it.
-        let is_on = is_of_rows || scan::is_drop(sql);
+        let is_on = is_of_rows || class == Class::Drop;
         let survey = || Survey::take(connection, sql, |name| self.describe(connection, name));
         let before = (!is_of_rows && unhooked::may_change(sql)).then(survey);
         if is_alone {

@@ -266,6 +266,8 @@ fn a_notice_names_each_table_that_changes_without_events() {
         ("ALTER TABLE secret RENAME TO u", &["u"]),
         ("ALTER TABLE t RENAME a TO z", &["t"]),
         ("ALTER TABLE t DROP b", &["t"]),
+        ("ALTER TABLE t ALTER COLUMN a TO a TEXT", &["t"]),
+        ("BEGIN; ALTER TABLE t ALTER COLUMN a TO a TEXT; ROLLBACK", &[]),
         ("ALTER TABLE t ADD z DEFAULT 1", &["t"]),
         ("ALTER TABLE t ADD z; CREATE INDEX i ON t(a); VACUUM", &[]),
         ("DELETE FROM t WHERE a = 2; VACUUM", &["t"]),

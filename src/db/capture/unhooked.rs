@@ -10,6 +10,8 @@ use rusqlite::{Connection, Result};
 
 use super::event::Table;
 use crate::db::copies::dump::literal::quote_name;
+use crate::db::sql::class::Class;
+use crate::db::sql::redefinition::Redefinition;
 use crate::db::sql::scan;
 
 /// The words that can name a table. `ALTER TABLE main.a RENAME TO b` has the most.
@@ -31,11 +33,12 @@ pub(super) struct Survey(BTreeMap<String, Outline>);
 pub(super) fn may_change(sql: &str) -> bool {
     let is_of_table =
         || scan::words(sql, 2).pop().is_some_and(|it| it.eq_ignore_ascii_case("TABLE"));
-    is_vacuum(sql) || (scan::begins_with(sql, &["DROP", "ALTER", "CREATE"]) && is_of_table())
+    is_vacuum(sql)
+        || (matches!(Class::of(sql), Class::Drop | Class::Alter | Class::Create) && is_of_table())
 }
 
 fn is_vacuum(sql: &str) -> bool {
-    scan::begins_with(sql, &["VACUUM"])
+    Class::of(sql) == Class::Vacuum
 }
 
 impl Survey {
@@ -71,14 +74,17 @@ impl Survey {
 
     /// The tables whose rows `sql` has changed between this survey and `after`.
     pub(super) fn changed<'s>(&'s self, after: &'s Self, sql: &str) -> Vec<&'s str> {
+        // A new type may convert the values.
+        let redefined = Redefinition::of(sql).map(|wish| wish.table);
         let is_same = |name: &str| {
-            self.0.get(name).zip(after.0.get(name)).is_some_and(|(old, new)| {
-                // A column that is added without a default has no values.
-                let only_gains = new.columns.starts_with(&old.columns);
-                old.ends == new.ends
-                    && (old.columns == new.columns
-                        || (only_gains && !scan::has_word(sql, "DEFAULT")))
-            })
+            !redefined.as_ref().is_some_and(|table| table.eq_ignore_ascii_case(name))
+                && self.0.get(name).zip(after.0.get(name)).is_some_and(|(old, new)| {
+                    // A column that is added without a default has no values.
+                    let only_gains = new.columns.starts_with(&old.columns);
+                    old.ends == new.ends
+                        && (old.columns == new.columns
+                            || (only_gains && !scan::has_word(sql, "DEFAULT")))
+                })
         };
         let names: BTreeSet<_> = self.0.keys().chain(after.0.keys()).map(String::as_str).collect();
         names.into_iter().filter(|name| !is_same(name)).collect()

@@ -17,7 +17,7 @@ use rusqlite::{Connection, Row};
 
 use super::error::LoadError;
 use crate::db::copies::dump::literal::quote_name;
-use crate::db::sql::lexer::{self, Token, Tokens};
+use crate::db::sql::lexer;
 use crate::db::sql::scan;
 
 /// The index of a constraint is named by this, its table, an underscore and a number.
@@ -228,22 +228,13 @@ impl Entry {
 
 /// Returns the type and the name of what a CREATE statement makes, unless that is temporary.
 fn declared(sql: &str) -> Option<(&'static str, String)> {
-    let solid = Tokens::of(sql).filter(|token| token.kind != lexer::Kind::Blank);
-    let mut tokens = solid.skip(1);
+    let mut tokens = lexer::solid(sql).skip(1);
     let word = tokens.find(|token| !token.is_word("UNIQUE") && !token.is_word("VIRTUAL"))?;
     let kind = ["table", "index", "view", "trigger"].into_iter().find(|kind| word.is_word(kind))?;
     let first = tokens.next()?;
     // SQLite does not store IF NOT EXISTS, but it reads it.
     let name = if first.is_word("IF") { tokens.nth(2)? } else { first };
-    Some((kind, unquoted(name)?))
-}
-
-fn unquoted(token: Token<'_>) -> Option<String> {
-    let name = token.name()?;
-    Some(match token.text.get(..1) {
-        Some(quote @ ("\"" | "'" | "`")) => name.replace(&quote.repeat(2), quote),
-        _ => name.to_owned(),
-    })
+    Some((kind, name.unquoted()?))
 }
 
 /// Returns the table's part in the name of a constraint's index, or else the whole name.

@@ -12,7 +12,7 @@ use crate::db::run::fault::Fault;
 use crate::db::run::refusal::Refusal;
 use crate::db::run::stepping::Results;
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step};
-use crate::db::sql::scan;
+use crate::db::sql::class::Class;
 
 /// The memory of a connection before it has read anything.
 const CONNECTION_BYTES: u64 = 64 << 10;
@@ -53,7 +53,7 @@ impl View {
         results: &mut Results,
         time_max: Option<Duration>,
     ) -> Result<Option<Done>, ReadError> {
-        let is_pragma = scan::is_pragma(&step.statement.sql);
+        let (class, is_pragma) = (step.class(), Class::of(&step.statement.sql).is_pragma());
         // A change of this setting makes SQLite compile all statements again.
         if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
             self.lent.reader_mut().follow(&AtomicBool::new(context.foreign_keys))?;
@@ -61,12 +61,12 @@ impl View {
         let (reader, counts) = (self.lent.reader(), Cell::default());
         let run = Run {
             // A cached BEGIN would get past the guard in somebody else's query.
-            keep_compiled: !step.kind.is_control(),
+            keep_compiled: !class.is_control(),
             is_exact: true,
             before_each: &|| reader.watch.limit(time_max),
             ..reader.run(&counts)
         };
-        reader.guard.control(step.kind.is_control() || step.kind == Kind::Describe);
+        reader.guard.control(class.is_control() || step.kind == Kind::Describe);
         reader.guard.take_ignored();
         let done = run.perform(step, context, &reader.counters, results);
         reader.guard.control(false);

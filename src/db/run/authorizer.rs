@@ -12,12 +12,11 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperati
 use rusqlite::{Connection, Result};
 
 use super::kept::Keeping;
-use super::pragmas::{self, Use};
 use super::refusal::Refusal;
 use super::schema::{self, Schema};
 use crate::db::check;
 use crate::db::legacy::rules;
-use crate::db::sql::part;
+use crate::db::sql::pragmas::{self, Use};
 use crate::os::lock;
 
 /// The rules under which a connection runs SQL.
@@ -41,6 +40,9 @@ pub(in crate::db) enum Access {
 
 /// Functions that load code or hand out pointers.
 const FUNCTIONS_REFUSED: &[&str] = &["load_extension", "fts3_tokenizer"];
+
+/// Functions that write, although SQLite calls their query read-only.
+const WRITING: &[&str] = &["optimize", "pragma_optimize"];
 
 /// The pragmas that check the database, and their table-valued functions.
 const CHECKS: &[&str] =
@@ -387,6 +389,12 @@ impl Guard {
             A::Function { function_name } if is_in(FUNCTIONS_REFUSED, function_name) => {
                 Err(Refusal::Function)
             }
+            A::Function { function_name: name }
+            | A::Read { table_name: name @ "pragma_optimize", .. }
+                if access == Access::Read && is_in(WRITING, name) =>
+            {
+                Err(Refusal::WriteInQuery)
+            }
             A::Transaction { .. } | A::Savepoint { .. }
                 if self.controls.load(Ordering::Relaxed) =>
             {
@@ -441,12 +449,12 @@ impl Guard {
             }
             (_, Access::Write, Some(value))
                 if name == "case_sensitive_like"
-                    && part::is_on(value)
+                    && pragmas::is_on(value)
                     && lock(&self.schema).has_like_in_index =>
             {
                 Err(Refusal::LikeInIndex)
             }
-            (Use::Lend, ..) => {
+            (Use::Lend | Use::Steer, ..) => {
                 self.passed_over.store(true, Ordering::Relaxed);
                 self.note_session_state();
                 Ok(Permit::Allow)
@@ -460,9 +468,9 @@ impl Guard {
                 self.note_session_state();
                 Ok(Permit::Allow)
             }
-            (Use::Set | Use::Show, Access::Read, _) => Err(Refusal::WriteInQuery),
-            (Use::Show, ..) if name == "writable_schema" => Err(Refusal::WritableSchema),
-            (Use::Show, ..) => Err(Refusal::Pragma),
+            (_, Access::Read, _) => Err(Refusal::WriteInQuery),
+            _ if name == "writable_schema" => Err(Refusal::WritableSchema),
+            (Use::Show | Use::Server | Use::Recovery, ..) => Err(Refusal::Pragma),
         }
     }
 

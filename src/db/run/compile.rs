@@ -7,7 +7,7 @@
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection, Error, Result, Statement};
 
-use crate::db::sql::scan;
+use crate::db::sql::class::Class;
 use crate::memory;
 
 /// Maximum SQL length for the statement cache, which holds dozens of entries per connection. Long
@@ -17,12 +17,16 @@ const KEPT_BYTES_MAX: usize = 16 * 1024;
 /// Whether `sql` may be cached: it is short and has semicolons only at its end.
 ///
 /// An EXPLAIN may not. It never runs the instruction that detects a new schema, and it would print
-/// tables of the old one that SQLite has freed. Nor may a PRAGMA, which acts while it is compiled.
+/// tables of the old one that SQLite has freed. Nor may a PRAGMA, which acts while it is compiled, or
+/// an ALTER, which SQLite may not know.
 pub(in crate::db) fn is_kept(sql: &str) -> bool {
     let ends = |character: char| character == ';' || character.is_whitespace();
     sql.len() <= memory::scaled(KEPT_BYTES_MAX)
         && memchr::memchr(b';', sql.trim_end_matches(ends).as_bytes()).is_none()
-        && !scan::begins_with(sql, &["EXPLAIN", "PRAGMA"])
+        && !matches!(
+            Class::of(sql),
+            Class::Explain | Class::Pragma | Class::ForeignKeys(_) | Class::Alter
+        )
 }
 
 /// Compiles one statement. Returns `None` for blank SQL, and an error for a second statement.

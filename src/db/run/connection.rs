@@ -146,6 +146,22 @@ pub(crate) fn set_recursive_triggers(on: bool) {
     RECURSIVE_TRIGGERS.store(on, Ordering::Relaxed);
 }
 
+pub(crate) fn has_recursive_triggers() -> bool {
+    RECURSIVE_TRIGGERS.load(Ordering::Relaxed)
+}
+
+/// Runs `work` with foreign keys off. Unlike the pragma, this works inside a transaction.
+pub(in crate::db) fn without_foreign_keys<T>(
+    connection: &Connection,
+    work: impl FnOnce() -> T,
+) -> Result<T> {
+    let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+    let was_on = connection.db_config(config)?;
+    connection.set_db_config(config, false)?;
+    let result = work();
+    connection.set_db_config(config, was_on).map(|_| result)
+}
+
 /// The largest value or row that SQL may write. The budget has room to read it again.
 pub(crate) fn written_bytes_max() -> i32 {
     let covered = i32::try_from(memory::shares().value_bytes_max());
@@ -337,8 +353,7 @@ fn prepare(connection: &Connection, dialect: Dialect) -> Result<()> {
         rules::configure(connection)?;
         return search::install(connection, bytes_max, true);
     }
-    let is_recursive = RECURSIVE_TRIGGERS.load(Ordering::Relaxed);
-    connection.pragma_update(None, "recursive_triggers", is_recursive)?;
+    connection.pragma_update(None, "recursive_triggers", has_recursive_triggers())?;
     let encoding: String = connection.pragma_query_value(None, "encoding", |row| row.get(0))?;
     // The replacements read a blob as UTF-8, and SQLite reads it in the database's encoding.
     if encoding == "UTF-8" {

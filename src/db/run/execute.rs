@@ -4,25 +4,26 @@
 //! rqlite-compatible results and must not depend on requests, batches or the log.
 
 use std::cell::{Cell, RefCell};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Error, StatementStatus, ffi};
 
 use super::authorizer::{Access, Concern, Guard};
 use super::bind::{Unbound, Values, check_names};
-use super::connection::Writer;
+use super::connection::{Writer, without_foreign_keys};
 use super::fault::{self, Fault, FaultKind, Verdict};
 use super::kept::Keeping;
-use super::outcome::{Columns, StatementResult};
+use super::outcome::StatementResult;
 use super::refusal::Refusal;
 use super::rows::{Enough, Fetched, Held, Rest, Sink, too_large};
 use super::trail::Trail;
-use super::{compile, raw};
+use super::{compile, raw, redefine};
 use crate::command::Statement;
 use crate::db::capture::Recorder;
+use crate::db::sql::class::Class;
+use crate::db::sql::redefinition::Redefinition;
+use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
-use crate::db::sql::{part, scan};
 
 /// Which statements return their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,8 +160,11 @@ impl Run<'_> {
         sink: &mut dyn Sink,
     ) -> Result<StatementResult<()>, Stop> {
         self.prepare_to_compile()?;
-        if self.access == Access::Write && scan::begins_with(sql, &["VACUUM"]) {
+        if self.access == Access::Write && Class::of(sql) == Class::Vacuum {
             self.ask_for_layout().map_err(|error| self.stop(&error))?;
+        }
+        if let Some(wish) = Redefinition::of(sql).filter(|_| !self.guard.is_legacy()) {
+            return self.redefine(sql, &wish);
         }
         let (compiled, concern) = self.compile(sql)?;
         let Some(mut compiled) = compiled else {
@@ -193,7 +197,7 @@ impl Run<'_> {
             Ok((compiled, self.guard.take_concern()))
         };
         let is_read = self.access == Access::Read;
-        if is_read && scan::begins_with(sql, &["EXPLAIN"]) {
+        if is_read && Class::of(sql) == Class::Explain {
             self.forget_schema()?;
         }
         match compile()? {
@@ -237,7 +241,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Binds and runs a statement, then checks that any enclosing transaction is still open.
+    /// Binds and runs a statement.
     fn compiled(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
@@ -248,11 +252,9 @@ impl Run<'_> {
         if self.access == Access::Read && !reads_only(compiled, sql) {
             return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
         }
-        if self.access == Access::Write
-            && scan::begins_with(sql, &["DROP", "ALTER"])
-            && let Some(why) = self.guard.inexact_name(self.connection)
-        {
-            return Err(Stop::Failed(why));
+        let class = Class::of(sql);
+        if self.access == Access::Write && matches!(class, Class::Drop | Class::Alter) {
+            self.check_names()?;
         }
         let bound =
             if self.is_exact { values.bind_exactly(compiled) } else { values.bind(compiled) };
@@ -262,17 +264,50 @@ impl Run<'_> {
         compiled.reset_status(StatementStatus::VmStep);
         if self.guard.is_grouped()
             && !self.guard.is_legacy()
-            && let Some(on) = part::foreign_keys(sql)
+            && let Class::ForeignKeys(on) = class
         {
             // SQLite ignores this pragma in a transaction, so deletes could cascade unexpectedly.
             let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
             self.connection.set_db_config(config, on).map_err(|error| self.stop(&error))?;
         }
+        let total = self.connection.total_changes();
+        let result = self.watched(sql, || self.step(compiled, class, sink))?;
+        // The total includes the rows of triggers.
+        let has_written = !compiled.readonly()
+            && compiled.is_explain() == 0
+            && (self.connection.total_changes() != total || !class.changes_rows());
+        self.follow(sql, has_written, compiled.parameter_count());
+        Ok(result)
+    }
+
+    fn redefine(&self, sql: &str, wish: &Redefinition) -> Result<StatementResult<()>, Stop> {
+        if self.access == Access::Read {
+            return Err(Stop::Failed(Refusal::WriteInQuery.sentence().to_owned()));
+        }
+        self.check_names()?;
+        let rebuild = || redefine::run(self.connection, wish, self.before_each);
+        self.watched(sql, || {
+            let done = without_foreign_keys(self.connection, rebuild).flatten();
+            done.map(|()| self.written()).map_err(|error| self.stop(&error))
+        })?;
+        self.follow(sql, true, 0);
+        Ok(self.written())
+    }
+
+    /// Refuses a schema in which DROP or ALTER would miss a row.
+    fn check_names(&self) -> Result<(), Stop> {
+        self.guard.inexact_name(self.connection).map_or(Ok(()), |why| Err(Stop::Failed(why)))
+    }
+
+    /// Runs a statement by `step`, then checks that any enclosing transaction is still open.
+    fn watched(
+        &self,
+        sql: &str,
+        step: impl FnOnce() -> Result<StatementResult<()>, Stop>,
+    ) -> Result<StatementResult<()>, Stop> {
         (self.before_each)();
         let was_open = !self.connection.is_autocommit();
-        let total = self.connection.total_changes();
         self.guard.run(true);
-        let mut step = || self.step(compiled, sql, sink);
         let result = match self.recorder {
             Some((recorder, writer)) => {
                 recorder.record(writer, sql, step).unwrap_or_else(|error| Err(self.stop(&error)))
@@ -288,19 +323,13 @@ impl Run<'_> {
                 Ok(_) | Err(Stop::Failed(_) | Stop::Lost) => Stop::Lost,
             });
         }
-        if let Some(trail) = self.trail.filter(|_| result.is_ok()) {
-            self.follow(&mut trail.borrow_mut(), compiled, sql, total);
-        }
         result
     }
 
-    /// Notes a statement that has succeeded. `total` is the connection's count of rows before it,
-    /// which includes those of triggers.
-    fn follow(&self, trail: &mut Trail, compiled: &rusqlite::Statement<'_>, sql: &str, total: u64) {
-        let may_write = !compiled.readonly() && compiled.is_explain() == 0;
-        let has_written =
-            may_write && (self.connection.total_changes() != total || !scan::counts_changes(sql));
-        trail.note(sql, has_written, compiled.parameter_count());
+    /// Notes a statement that has succeeded, and has taken this many values.
+    fn follow(&self, sql: &str, has_written: bool, taken: usize) {
+        let Some(mut trail) = self.trail.map(RefCell::borrow_mut) else { return };
+        trail.note(sql, has_written, taken);
         if self.connection.is_autocommit() {
             trail.settle();
         }
@@ -310,11 +339,11 @@ impl Run<'_> {
     fn step(
         &self,
         compiled: &mut rusqlite::Statement<'_>,
-        sql: &str,
+        class: Class,
         sink: &mut dyn Sink,
     ) -> Result<StatementResult<()>, Stop> {
         let reads = compiled.readonly();
-        let counts = !reads && scan::counts_changes(sql);
+        let counts = !reads && class.changes_rows();
         let wanted = compiled.column_count() > 0 && (self.rows == RowsOf::All || counts);
         let row_id_before = self.connection.last_insert_rowid();
         let (mut is_begun, mut enough) = (false, None);
@@ -324,7 +353,7 @@ impl Run<'_> {
                 Ok(Some(row)) => row,
                 Ok(None) => break,
                 Err(error) => {
-                    if is_unparsed(&error) && scan::begins_with(sql, &["CREATE", "ALTER"]) {
+                    if is_unparsed(&error) && matches!(class, Class::Create | Class::Alter) {
                         self.guard.note_unparsed();
                     }
                     return Err(self.stop(&error));
@@ -351,7 +380,7 @@ impl Run<'_> {
             raw::set_last_insert_rowid(self.connection, row_id_before);
         }
         if counts {
-            self.count(sql);
+            self.count(class);
         }
         match enough.map(|enough| if reads { enough } else { enough.of_write() }) {
             Some(Enough::TooLarge(bytes_max)) => {
@@ -375,38 +404,23 @@ impl Run<'_> {
             }
             return Ok(StatementResult::Rows(()));
         }
+        Ok(self.written())
+    }
+
+    fn written(&self) -> StatementResult<()> {
         let Counts { last_insert_id, rows_affected } = self.counts.get();
-        Ok(StatementResult::Written { last_insert_id, rows_affected })
+        StatementResult::Written { last_insert_id, rows_affected }
     }
 
     /// Records a statement's counts. Later statements that change nothing report them too.
-    fn count(&self, sql: &str) {
+    fn count(&self, class: Class) {
         let rows_affected = self.connection.changes();
         let mut last_insert_id = self.connection.last_insert_rowid();
-        if last_insert_id == 0 && !(rows_affected > 0 && scan::is_insert(sql)) {
+        if last_insert_id == 0 && !(rows_affected > 0 && class == Class::Insert) {
             // The request has inserted nothing so far.
             last_insert_id = self.counts.get().last_insert_id;
         }
         self.counts.set(Counts { last_insert_id, rows_affected });
-    }
-
-    /// Returns column names and types. Call after the first step, which detects schema changes.
-    pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
-        let mut columns = Columns::default();
-        each_column(compiled, |name, declared| {
-            columns.names.push(name.to_owned());
-            let declared =
-                if self.is_exact { declared.to_owned() } else { declared.to_lowercase() };
-            columns.declared.push(declared);
-        });
-        if self.qualify_columns {
-            for (name, column) in columns.names.iter_mut().zip(compiled.columns_with_metadata()) {
-                if let Some(table) = column.table_name() {
-                    *name = format!("{table}.{name}");
-                }
-            }
-        }
-        columns
     }
 
     fn unbound(&self, unbound: Unbound) -> Stop {
@@ -430,7 +444,11 @@ impl Run<'_> {
                     return Stop::Failed(refusal.sentence().to_owned());
                 }
             }
-            Some(ffi::SQLITE_READONLY) if self.access == Access::Read => {
+            // SQLite reports a refused function as a plain error.
+            code if self.access == Access::Read
+                && (code == Some(ffi::SQLITE_READONLY)
+                    || refusal == Some(Refusal::WriteInQuery)) =>
+            {
                 return Stop::Failed(Refusal::WriteInQuery.sentence().to_owned());
             }
             // SQLite also refuses the rest of the transaction with this code.
@@ -456,22 +474,4 @@ fn is_unparsed(error: &Error) -> bool {
 /// read-only, but the guard has already rejected those that write.
 pub(in crate::db) fn reads_only(compiled: &rusqlite::Statement<'_>, sql: &str) -> bool {
     compiled.readonly() || compiled.is_explain() != 0 || scan::is_pragma(sql)
-}
-
-/// Passes on the name and the declared type of each column. A loaded file may declare a type that
-/// is not UTF-8, on which `rusqlite` panics.
-fn each_column(compiled: &rusqlite::Statement<'_>, mut take: impl FnMut(&str, &str)) {
-    let mut taken = 0;
-    let read = catch_unwind(AssertUnwindSafe(|| {
-        for column in compiled.columns() {
-            take(column.name(), column.decl_type().unwrap_or_default());
-            taken += 1;
-        }
-    }));
-    if read.is_err() {
-        for (at, name) in compiled.column_names().enumerate().skip(taken) {
-            let declared = compiled.column_metadata(at).ok().flatten().and_then(|origin| origin.3);
-            take(name, &declared.unwrap_or_default().to_string_lossy());
-        }
-    }
 }

@@ -3,6 +3,7 @@
 pub(super) mod authorizer;
 mod bind;
 mod codes;
+mod columns;
 pub(super) mod compile;
 pub mod connection;
 pub(super) mod counters;
@@ -14,9 +15,9 @@ pub mod instruction_limit;
 pub(super) mod kept;
 pub mod meanwhile;
 pub mod outcome;
-mod pragmas;
 mod random;
 pub(super) mod raw;
+mod redefine;
 pub(super) mod refusal;
 mod regexp;
 pub(super) mod rows;

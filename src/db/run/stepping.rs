@@ -7,10 +7,12 @@ use super::counters::{Carried, Counters};
 use super::execute::{Counts, Run, Stop};
 use super::outcome::{Columns, Rows};
 use super::rows::{Enough, Fetched, Held, Sink};
-use super::{compile, pragmas, raw};
+use super::{compile, raw};
 use crate::command::Statement;
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
-use crate::db::sql::scan;
+use crate::db::sql::class::Class;
+use crate::db::sql::pragmas;
+use crate::db::sql::redefinition::Redefinition;
 
 /// The size of a request's results, and the limits of its reads.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +49,7 @@ impl Run<'_> {
         let done = match &step.kind {
             Kind::Invalid(failure) => return Ok(Done::Failed(failure.clone())),
             Kind::Describe => self.describe(&step.statement.sql).map(Done::Described),
-            _ => self.run_step(step, context, counters, results).map(Done::Ran),
+            Kind::Run(_) => self.run_step(step, context, counters, results).map(Done::Ran),
         };
         match done {
             Err(Stop::Failed(message)) => {
@@ -65,13 +67,13 @@ impl Run<'_> {
         results: &mut Results,
     ) -> Result<Yield, Stop> {
         let (connection, started) = (self.connection, Instant::now());
-        let total_before = connection.total_changes();
+        let (class, total_before) = (step.class(), connection.total_changes());
         raw::set_last_insert_rowid(connection, context.last_insert_id);
         let Context { changes, total_changes, .. } = *context;
         counters.carry(Some(Carried { changes, total_changes, total_before }));
         self.guard.take_has_run();
         let counts = Cell::new(Counts::NONE);
-        let bytes_max = if step.kind == Kind::Query { results.read_bytes_max } else { 0 };
+        let bytes_max = if class.may_read() { results.read_bytes_max } else { 0 };
         let mut sink =
             Wanted { held: Held::after(results.bytes), step, left: bytes_max, bytes_max };
         let result = Run { counts: &counts, ..*self }.text_into(&step.statement, &mut sink);
@@ -79,9 +81,8 @@ impl Run<'_> {
         context.pragmas.extend(self.guard.take_pragmas());
 
         let rows_changed = counts.get().rows_affected();
-        let sql = &step.statement.sql;
         // A statement that fails on its way sets the counts too.
-        let has_failed = result.is_err() && self.guard.take_has_run() && scan::changes_rows(sql);
+        let has_failed = result.is_err() && self.guard.take_has_run() && class.changes_rows();
         if rows_changed.is_some() || has_failed {
             let added = connection.total_changes().saturating_sub(total_before);
             context.total_changes = total_changes.saturating_add(added);
@@ -90,17 +91,21 @@ impl Run<'_> {
         }
         result?;
         results.bytes = sink.held.bytes();
-        let is_insert = scan::is_insert(sql)
-            || (rows_changed.is_some() && scan::is_query(sql) && scan::has_word(sql, "INTO"));
+        if connection.is_autocommit() {
+            context.follow_pragma(step);
+        }
         Ok(Yield {
             rows: sink.held.into_rows(),
             rows_changed: rows_changed.unwrap_or(0),
-            last_insert_id: is_insert.then_some(context.last_insert_id),
+            last_insert_id: (class == Class::Insert).then_some(context.last_insert_id),
             time: started.elapsed(),
         })
     }
 
     fn describe(&self, sql: &str) -> Result<Description, Stop> {
+        if Redefinition::of(sql).is_some() {
+            return Ok(Description::default());
+        }
         (self.before_each)();
         let compiled = compile::one(self.connection, sql).map_err(|error| self.stop(&error));
         self.guard.take_concern();

@@ -4,7 +4,7 @@
 //! here, so a statement that changes rows is only counted.
 
 use crate::command::{Asked, Parameters, Statement};
-use crate::db::sql::{part, scan};
+use crate::db::sql::class::{self, Class};
 
 /// What became of the texts of one request.
 #[derive(Clone, Debug, Default)]
@@ -69,23 +69,20 @@ impl Trail {
 
     /// Follows a statement that steers the others. Returns false for any other.
     fn follow_control(&mut self, sql: &str) -> bool {
-        if !scan::begins_with(sql, &["SAVEPOINT", "RELEASE", "ROLLBACK"]) {
-            return scan::is_blank(sql)
-                || scan::begins_with(sql, &["BEGIN", "COMMIT", "END"])
-                || part::foreign_keys(sql).is_some();
-        }
-        // The longest form is ROLLBACK TRANSACTION a TO SAVEPOINT b.
-        let name = scan::words(sql, 6).pop().unwrap_or_default();
-        let found = self.savepoints.iter().rposition(|(own, _)| own.eq_ignore_ascii_case(name));
-        if scan::begins_with(sql, &["SAVEPOINT"]) {
-            self.savepoints.push((name.to_owned(), self.effects.len()));
-        } else if scan::begins_with(sql, &["RELEASE"]) {
-            self.savepoints.truncate(found.unwrap_or(0));
-        } else if let Some(at) = found.filter(|_| scan::has_word(sql, "TO")) {
-            self.undo_from(self.savepoints[at].1);
-            self.savepoints.truncate(at + 1);
-        } else {
-            self.roll_back();
+        let class = Class::of(sql);
+        let name = if class.names_savepoint() { class::savepoint(sql) } else { String::new() };
+        let found = self.savepoints.iter().rposition(|(own, _)| *own == name);
+        match (class, found) {
+            (Class::Savepoint, _) => self.savepoints.push((name, self.effects.len())),
+            (Class::Release, _) => self.savepoints.truncate(found.unwrap_or(0)),
+            (Class::RollbackTo, Some(at)) => {
+                self.undo_from(self.savepoints[at].1);
+                self.savepoints.truncate(at + 1);
+            }
+            (Class::Rollback | Class::RollbackTo, _) => self.roll_back(),
+            _ => {
+                return class.is_control() || matches!(class, Class::Blank | Class::ForeignKeys(_));
+            }
         }
         true
     }

@@ -2,17 +2,9 @@
 
 use super::done::Failure;
 use crate::command::Statement;
+use crate::db::sql::class::Class;
+use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
-use crate::db::sql::{part, scan};
-
-/// First keywords of the statements that always need the draft.
-const WRITES: &[&str] = &[
-    "ALTER", "ANALYZE", "CREATE", "DELETE", "DROP", "INSERT", "REINDEX", "REPLACE", "UPDATE",
-    "VACUUM",
-];
-
-const NO_REDEFINING: &str = "only libSQL has ALTER COLUMN ... TO: copy the rows into a new table, \
-                             as drizzle-kit's dialect \"sqlite\" does";
 
 /// A statement in a batch.
 #[derive(Debug)]
@@ -24,25 +16,10 @@ pub(crate) struct Step {
     pub(crate) wants_rows: bool,
 }
 
-/// What the first words of a statement say. It chooses a connection; SQLite decides the rest.
+/// What is done with a step's statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// `BEGIN` or `BEGIN DEFERRED`.
-    Begin,
-    /// libSQL's `BEGIN READONLY`.
-    BeginToRead,
-    /// `BEGIN IMMEDIATE` or `BEGIN EXCLUSIVE`.
-    BeginToWrite,
-    Savepoint,
-    Commit,
-    Release,
-    RollbackTo,
-    Rollback,
-    /// It sets `PRAGMA foreign_keys`.
-    ForeignKeys(bool),
-    Write,
-    /// Any other statement. It may still turn out to write.
-    Query,
+    Run(Class),
     /// The statement is only compiled.
     Describe,
     /// It fails without reaching SQLite.
@@ -77,7 +54,7 @@ impl Step {
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
         let kind = Kind::of(&statement.sql);
-        if kind == Kind::BeginToRead {
+        if kind == Kind::Run(Class::BeginToRead) {
             "BEGIN".clone_into(&mut statement.sql);
         }
         Self { statement, kind, condition: None, wants_rows: true }
@@ -90,6 +67,11 @@ impl Step {
         Self { kind: if first.is_empty() { step.kind } else { Kind::Describe }, ..step }
     }
 
+    /// The class of the statement that it runs; `Blank` if it runs none.
+    pub(crate) fn class(&self) -> Class {
+        if let Kind::Run(class) = self.kind { class } else { Class::Blank }
+    }
+
     /// Whether the step runs, given which earlier steps have succeeded.
     pub(crate) fn is_due(&self, succeeded: &[bool], is_autocommit: bool) -> bool {
         self.condition.as_ref().is_none_or(|it| it.holds(succeeded, is_autocommit))
@@ -100,7 +82,7 @@ impl Step {
     pub(crate) fn is_described_apart(&self) -> bool {
         let sql = &self.statement.sql;
         let is_pragma = || scan::words(sql, 4).iter().any(|it| it.eq_ignore_ascii_case("PRAGMA"));
-        self.kind == Kind::Describe && (is_pragma() || Kind::of(sql).is_control())
+        self.kind == Kind::Describe && (is_pragma() || Class::of(sql).is_control())
     }
 }
 
@@ -113,57 +95,12 @@ impl Kind {
             let message = "the SQL holds more than one statement: send them as a batch or a script";
             return Self::invalid("SQL_MANY_STATEMENTS", message);
         }
-        if scan::begins_with(sql, &["ALTER"]) && redefines_column(sql) {
-            return Self::invalid("SQLITE_ERROR", NO_REDEFINING);
-        }
-        if scan::begins_with(sql, WRITES) {
-            return Self::Write;
-        }
-        if scan::is_query(sql) {
-            return Self::Query;
-        }
-        let words = scan::words(sql, 4).into_iter().map(str::to_ascii_uppercase);
-        let words: Vec<String> = words.collect();
-        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            ["BEGIN", "READONLY"]
-            | ["BEGIN", "READONLY", "TRANSACTION"]
-            | ["BEGIN", "TRANSACTION", "READONLY"] => Self::BeginToRead,
-            ["BEGIN", "IMMEDIATE" | "EXCLUSIVE", ..] => Self::BeginToWrite,
-            ["BEGIN", ..] => Self::Begin,
-            ["SAVEPOINT", ..] => Self::Savepoint,
-            ["COMMIT" | "END", ..] => Self::Commit,
-            ["RELEASE", ..] => Self::Release,
-            ["ROLLBACK", ref rest @ ..] if rest.contains(&"TO") => Self::RollbackTo,
-            ["ROLLBACK", ..] => Self::Rollback,
-            _ => part::foreign_keys(sql).map_or(Self::Query, Self::ForeignKeys),
-        }
+        Self::Run(Class::of(sql))
     }
 
     pub(crate) fn invalid(code: &'static str, message: &str) -> Self {
         Self::Invalid(Failure::new(code, message))
     }
-
-    /// Whether it opens a transaction if none is open.
-    pub(crate) fn begins(&self) -> bool {
-        matches!(self, Self::Begin | Self::BeginToRead | Self::BeginToWrite | Self::Savepoint)
-    }
-
-    /// Whether it commits, if it ends the transaction without an error.
-    pub(crate) fn commits(&self) -> bool {
-        matches!(self, Self::Commit | Self::Release)
-    }
-
-    /// Whether it controls a transaction, and so shows no data.
-    pub(crate) fn is_control(&self) -> bool {
-        self.begins() || self.commits() || matches!(self, Self::Rollback | Self::RollbackTo)
-    }
-}
-
-/// Whether it is libSQL's `ALTER TABLE t ALTER COLUMN c TO ...`.
-fn redefines_column(sql: &str) -> bool {
-    let is = |word: Option<&&str>, wanted| word.is_some_and(|it| it.eq_ignore_ascii_case(wanted));
-    let words = scan::words(sql, 7);
-    is(words.get(3), "ALTER") && is(words.get(4), "COLUMN") && is(words.get(6), "TO")
 }
 
 #[cfg(test)]
@@ -171,32 +108,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_words_give_the_kind() {
-        for (sql, kind) in [
-            ("begin deferred transaction", Kind::Begin),
-            ("/* a */ BEGIN READONLY;", Kind::BeginToRead),
-            ("BEGIN TRANSACTION READONLY", Kind::BeginToRead),
-            ("BEGIN EXCLUSIVE TRANSACTION", Kind::BeginToWrite),
-            ("END", Kind::Commit),
-            ("ROLLBACK TRANSACTION", Kind::Rollback),
-            ("ROLLBACK TRANSACTION t TO SAVEPOINT s", Kind::RollbackTo),
-            ("PRAGMA foreign_keys=off", Kind::ForeignKeys(false)),
-            ("PRAGMA foreign_keys", Kind::Query),
-            ("WITH a AS (SELECT 1) DELETE FROM t", Kind::Query),
-            ("CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one", Kind::Write),
-        ] {
-            assert_eq!(Kind::of(sql), kind, "{sql}");
-        }
+    fn a_step_is_exactly_one_statement() {
+        let trigger = "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one";
+        assert_eq!(Kind::of(trigger), Kind::Run(Class::Create));
         for (sql, code) in [("; -- ", "SQL_NO_STATEMENT"), ("BEGIN; END", "SQL_MANY_STATEMENTS")] {
             assert!(matches!(Kind::of(sql), Kind::Invalid(it) if it.code == code), "{sql}");
         }
-    }
-
-    #[test]
-    fn a_form_that_only_libsql_has_gets_the_way_out() {
-        let kind = Kind::of("ALTER TABLE `t` ALTER COLUMN \"c\" TO \"c\" text NOT NULL;");
-        assert_eq!(kind, Kind::invalid("SQLITE_ERROR", NO_REDEFINING));
-        assert_eq!(Kind::of("ALTER TABLE t RENAME COLUMN c TO d"), Kind::Write);
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub struct Token<'s> {
 impl<'s> Token<'s> {
     /// The first token of `sql`, if it is a word that begins with an ASCII letter.
     #[inline]
-    pub(super) fn leading_word(sql: &'s str) -> Option<Self> {
+    fn leading_word(sql: &'s str) -> Option<Self> {
         let is_word = sql.as_bytes().first()?.is_ascii_alphabetic();
         is_word.then(|| Self { kind: Kind::Word, text: &sql[..run(sql, is_name)] })
     }
@@ -61,6 +61,27 @@ impl<'s> Token<'s> {
             Kind::Blank | Kind::Value | Kind::Sign => None,
         }
     }
+
+    /// Returns the name that the token stands for.
+    pub(crate) fn unquoted(&self) -> Option<String> {
+        let name = self.name()?;
+        Some(match self.text.get(..1) {
+            Some(quote @ ("\"" | "'" | "`")) => name.replace(&quote.repeat(2), quote),
+            _ => name.to_owned(),
+        })
+    }
+}
+
+/// Returns the non-blank tokens up to the first NUL, where SQLite stops reading.
+pub(crate) fn solid(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
+    let before_nul = Tokens::of(sql).take_while(|token| !token.is_sign("\0"));
+    before_nul.filter(|token| token.kind != Kind::Blank)
+}
+
+/// Returns the first token of the first statement.
+pub(super) fn head(sql: &str) -> Option<Token<'_>> {
+    // Each statement of a bulk insert is asked many times, and nearly all begin with a keyword.
+    Token::leading_word(sql).or_else(|| solid(sql).find(|token| !token.is_sign(";")))
 }
 
 /// The tokens of a text, in order.

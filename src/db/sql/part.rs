@@ -1,31 +1,10 @@
-//! Classifies the statements of a script. Dumps and schema files have some that must not run as they
+//! What a load does with each statement. Dumps and schema files have some that must not run as they
 //! are: transaction brackets, pragmas of the program that wrote them, and rows for the schema table.
 
-use super::lexer::{Kind, Token, Tokens};
+use super::class::{Class, statement};
+use super::lexer::{Kind, Token};
+use super::pragmas::Pragma;
 use super::scan;
-
-/// Pragmas ignored in scripts, because the server controls connection and file settings.
-const PRAGMAS_PASSED_OVER: &[&str] = &[
-    "auto_vacuum",
-    "busy_timeout",
-    "cache_size",
-    "cache_spill",
-    "checkpoint_fullfsync",
-    "encoding",
-    "fullfsync",
-    "journal_mode",
-    "journal_size_limit",
-    "locking_mode",
-    "mmap_size",
-    "page_size",
-    "synchronous",
-    "temp_store",
-    "threads",
-    "trusted_schema",
-    "wal_autocheckpoint",
-    "wal_checkpoint",
-    "writable_schema",
-];
 
 /// Names of the schema table. The sqlite3 shell dumps a virtual table as an INSERT into it.
 const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
@@ -66,25 +45,24 @@ pub(in crate::db) enum Part {
 
 impl Part {
     pub(in crate::db) fn of(sql: &str) -> Self {
-        let words = scan::words(sql, 4);
         let word = |place: usize, text: &str| {
-            words.get(place).is_some_and(|word| word.eq_ignore_ascii_case(text))
+            statement(sql)
+                .nth(place)
+                .and_then(|it| it.name())
+                .is_some_and(|it| it.eq_ignore_ascii_case(text))
         };
-        match words.first().map(|word| word.to_ascii_uppercase()).as_deref() {
-            Some("BEGIN") => Self::Begin,
-            Some("COMMIT" | "END") => Self::Commit,
-            Some("PRAGMA") => {
-                let name = if word(1, "main") { 2 } else { 1 };
-                if PRAGMAS_PASSED_OVER.iter().any(|pragma| word(name, pragma)) {
-                    return Self::PassedOver;
-                }
-                foreign_keys(sql).map_or(Self::Work, Self::ForeignKeys)
+        match Class::of(sql) {
+            class if class.is_begin() => Self::Begin,
+            Class::Commit => Self::Commit,
+            Class::ForeignKeys(is_on) => Self::ForeignKeys(is_on),
+            Class::Pragma if Pragma::of(sql).is_some_and(Pragma::is_passed_over_by_load) => {
+                Self::PassedOver
             }
-            Some("INSERT") if SCHEMA_TABLES.iter().any(|table| word(2, table)) => {
+            Class::Insert if SCHEMA_TABLES.iter().any(|table| word(2, table)) => {
                 virtual_table(sql).unwrap_or(Self::Work)
             }
-            Some("CREATE") if scan::words(sql, 9).join(" ") == COUNTERS => Self::Counters,
-            Some("UPDATE") if word(1, "sqlite_schema") => definition(sql).unwrap_or(Self::Work),
+            Class::Create if scan::words(sql, 9).join(" ") == COUNTERS => Self::Counters,
+            Class::Change if word(1, "sqlite_schema") => definition(sql).unwrap_or(Self::Work),
             _ => Self::Work,
         }
     }
@@ -92,34 +70,13 @@ impl Part {
 
 /// Returns the new value if `statement` sets `PRAGMA foreign_keys` (SQLite: pragma.html).
 pub fn foreign_keys(statement: &str) -> Option<bool> {
-    let mut tokens = Tokens::of(statement)
-        .filter(|token| token.kind != Kind::Blank && !token.is_sign(";"))
-        .peekable();
-    tokens.next_if(|token| token.is_word("PRAGMA"))?;
-    let mut name = tokens.next()?;
-    if tokens.next_if(|token| token.is_sign(".")).is_some() {
-        name = tokens.next()?;
-    }
-    name.name().filter(|name| name.eq_ignore_ascii_case("foreign_keys"))?;
-    tokens.next_if(|token| token.is_sign("=") || token.is_sign("("))?;
-    tokens.next_if(|token| token.is_sign("+"));
-    let value = tokens.next()?;
-    Some(is_on(value.name().unwrap_or(value.text)))
-}
-
-/// Reads the value of a pragma that is a switch.
-pub(in crate::db) fn is_on(text: &str) -> bool {
-    let digits = text.bytes().take_while(u8::is_ascii_digit);
-    // SQLite keeps the lowest byte of a number, and takes any other word for "off".
-    let number = digits.fold(0_u8, |sum, digit| sum.wrapping_mul(10).wrapping_add(digit - b'0'));
-    number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word))
+    Pragma::of(statement)?.foreign_keys()
 }
 
 /// Reads `INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',NAME,NAME,0,SQL)`, and
 /// the same without the names of the columns.
 fn virtual_table(sql: &str) -> Option<Part> {
-    let tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank && !token.is_sign(";"));
-    let tokens: Vec<Token<'_>> = tokens.collect();
+    let tokens: Vec<Token<'_>> = statement(sql).collect();
     let at = tokens.iter().position(|token| token.is_word("VALUES"))?;
     let columns: String = tokens.get(3..at)?.iter().map(|token| token.text).collect();
     let is_usual = columns.is_empty() || columns == "(type,name,tbl_name,rootpage,sql)";
@@ -146,8 +103,7 @@ fn virtual_table(sql: &str) -> Option<Part> {
 
 /// Reads `UPDATE sqlite_schema SET sql=SQL WHERE type='table' AND name=NAME`.
 fn definition(sql: &str) -> Option<Part> {
-    let tokens = Tokens::of(sql).filter(|token| token.kind != Kind::Blank && !token.is_sign(";"));
-    let tokens: Vec<Token<'_>> = tokens.collect();
+    let tokens: Vec<Token<'_>> = statement(sql).collect();
     let joined = |tokens: &[Token<'_>]| tokens.iter().map(|token| token.text).collect::<String>();
     let (start, [sql, middle @ .., name]) = tokens.split_at_checked(5)? else { return None };
     let is_usual = joined(start) == "UPDATEsqlite_schemaSETsql="
@@ -157,7 +113,7 @@ fn definition(sql: &str) -> Option<Part> {
 
 /// The value of a text literal.
 fn text(token: &Token<'_>) -> Option<String> {
-    (token.kind == Kind::Text).then(|| token.name().unwrap_or_default().replace("''", "'"))
+    token.unquoted().filter(|_| token.kind == Kind::Text)
 }
 
 #[cfg(test)]

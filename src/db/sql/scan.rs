@@ -1,39 +1,11 @@
-//! Classifies SQL statements by their tokens.
+//! Questions about a text that may hold several statements. `class` says what one of them does.
 //!
 //! This decides only whether a text may share a transaction and what is rejected early. Permissions
-//! are enforced by the authorizer. Misclassified SQL merely runs slower or is rejected later.
+//! are enforced by the authorizer. Misjudged SQL merely runs slower or is rejected later.
 
-use super::lexer::{Kind, Token, Tokens};
-
-/// First keywords of statements that control transactions, cannot run in one, or may change the
-/// connection's state.
-const ALONE: &[&str] = &[
-    "ANALYZE",
-    "ATTACH",
-    "BEGIN",
-    "COMMIT",
-    "DETACH",
-    "END",
-    "EXPLAIN",
-    "PRAGMA",
-    "RELEASE",
-    "ROLLBACK",
-    "SAVEPOINT",
-    "VACUUM",
-];
-
-/// First keywords of statements that count the rows they change.
-const COUNTING: &[&str] = &["INSERT", "UPDATE", "DELETE", "REPLACE", "WITH"];
-
-/// Setting one of these pragmas rejects the whole request.
-const PRAGMAS_NOT_SET: &[&str] =
-    &["journal_mode", "wal_autocheckpoint", "synchronous", "query_only"];
-
-/// Returns the non-blank tokens up to the first NUL, where SQLite stops reading.
-fn solid(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
-    let before_nul = Tokens::of(sql).take_while(|token| !token.is_sign("\0"));
-    before_nul.filter(|token| token.kind != Kind::Blank)
-}
+use super::class::Class;
+use super::lexer::{Kind, Token, Tokens, head, solid};
+use super::pragmas::Pragma;
 
 /// Whether `sql` holds only whitespace, comments and semicolons.
 pub(in crate::db) fn is_blank(sql: &str) -> bool {
@@ -44,12 +16,12 @@ pub(in crate::db) fn is_blank(sql: &str) -> bool {
 /// transaction, cannot run in one, or changes the connection's state.
 pub fn must_run_alone(sql: &str) -> bool {
     if !may_be_several(sql) && !mentions_rollback(sql) {
-        return head(sql).is_some_and(|token| is_one_of(token, ALONE));
+        return head(sql).is_some_and(|token| Class::of_keyword(token).runs_alone());
     }
     let mut at_start = true;
     solid(sql).any(|token| {
         let starts = std::mem::replace(&mut at_start, is_end(&token));
-        token.is_word("ROLLBACK") || (starts && is_one_of(token, ALONE))
+        token.is_word("ROLLBACK") || (starts && Class::of_keyword(token).runs_alone())
     })
 }
 
@@ -60,11 +32,13 @@ pub fn disallowed_pragma(sql: &str) -> bool {
     let mut tokens = solid(sql);
     let mut at_start = true;
     while let Some(token) = tokens.next() {
-        if at_start && token.is_word("PRAGMA") && is_disallowed(tokens.clone()) {
+        let pragma = || Pragma::after_keyword(tokens.clone());
+        if at_start && token.is_word("PRAGMA") && pragma().is_some_and(Pragma::refuses_request) {
             return true;
         }
         // EXPLAIN does not stop a pragma that acts while it is compiled.
-        at_start = is_end(&token) || (at_start && is_one_of(token, &["EXPLAIN", "QUERY", "PLAN"]));
+        let explains = || ["EXPLAIN", "QUERY", "PLAN"].iter().any(|word| token.is_word(word));
+        at_start = is_end(&token) || (at_start && explains());
         if !at_start && !may_be_several {
             break;
         }
@@ -85,56 +59,19 @@ fn mentions_rollback(sql: &str) -> bool {
     ends.any(|word| word.eq_ignore_ascii_case(b"ROLLBACK"))
 }
 
-fn is_disallowed<'s>(mut tokens: impl Iterator<Item = Token<'s>>) -> bool {
-    let (mut name, mut next) = (tokens.next(), tokens.next());
-    if next.is_some_and(|token| token.is_sign(".")) {
-        (name, next) = (tokens.next(), tokens.next());
-    }
-    let Some(name) = name.and_then(|token| token.name()) else { return false };
-    let sets = next.is_some_and(|token| token.is_sign("=") || token.is_sign("("));
-    name.eq_ignore_ascii_case("wal_checkpoint")
-        || (sets && PRAGMAS_NOT_SET.iter().any(|pragma| name.eq_ignore_ascii_case(pragma)))
-}
-
 /// Whether the first statement is a PRAGMA.
 pub fn is_pragma(sql: &str) -> bool {
-    head(sql).is_some_and(|token| token.is_word("PRAGMA"))
-}
-
-/// Whether the first statement begins with one of these keywords.
-pub(in crate::db) fn begins_with(sql: &str, words: &[&str]) -> bool {
-    head(sql).is_some_and(|token| is_one_of(token, words))
-}
-
-/// Whether the first statement looks like a query.
-pub(in crate::db) fn is_query(sql: &str) -> bool {
-    head(sql).is_some_and(|token| is_one_of(token, &["SELECT", "VALUES", "WITH"]))
-}
-
-/// Whether the first statement inserts.
-pub(in crate::db) fn is_insert(sql: &str) -> bool {
-    head(sql).is_some_and(|token| is_one_of(token, &["INSERT", "REPLACE"]))
+    Class::of(sql).is_pragma()
 }
 
 /// Whether the first statement, which is not read-only, counts the rows it changes.
 pub fn counts_changes(sql: &str) -> bool {
-    head(sql).is_some_and(|token| is_one_of(token, COUNTING))
-}
-
-/// Whether the one statement is an INSERT, UPDATE or DELETE, also behind a WITH.
-pub(in crate::db) fn changes_rows(sql: &str) -> bool {
-    let has = |word| has_word(sql, word);
-    counts_changes(sql) && (has("INTO") || has("UPDATE") || has("DELETE"))
+    Class::of(sql).changes_rows()
 }
 
 /// Whether this keyword stands anywhere in `sql`.
 pub(in crate::db) fn has_word(sql: &str, word: &str) -> bool {
     solid(sql).any(|token| token.is_word(word))
-}
-
-/// Whether the statement is a DROP.
-pub(in crate::db) fn is_drop(sql: &str) -> bool {
-    head(sql).is_some_and(|token| token.is_word("DROP"))
 }
 
 /// Whether the SQL of a schema element creates a virtual table.
@@ -162,20 +99,9 @@ pub(in crate::db) fn first_word(sql: &str) -> Option<usize> {
     None
 }
 
-/// Returns the first token of the first statement.
-fn head(sql: &str) -> Option<Token<'_>> {
-    // Each statement of a bulk insert is asked many times, and nearly all begin with a keyword.
-    Token::leading_word(sql).or_else(|| solid(sql).find(|token| !is_end(token)))
-}
-
 /// Whether a statement may end here.
 fn is_end(token: &Token<'_>) -> bool {
     token.is_sign(";")
-}
-
-#[inline]
-fn is_one_of(token: Token<'_>, words: &[&str]) -> bool {
-    words.iter().any(|word| token.is_word(word))
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use crate::db::run::rows::Held;
 use crate::db::run::schema_size::SchemaSize;
 use crate::db::run::trail::Trail;
 use crate::db::run::{raw, schema};
+use crate::db::sql::class::Class;
 use crate::db::sql::scan;
 use crate::raft::EntryId;
 use crate::{memory, os};
@@ -295,7 +296,7 @@ impl Applier {
     pub(super) fn note_rows(&self, sql: &str, total: u64) {
         let connection = &self.writer.connection;
         let rows = connection.changes().min(connection.total_changes() - total);
-        if rows >= SWEEPING_ROWS_AT_ONCE && !scan::is_insert(sql) {
+        if rows >= SWEEPING_ROWS_AT_ONCE && Class::of(sql) != Class::Insert {
             self.has_swept.set(true);
         }
     }
@@ -304,7 +305,7 @@ impl Applier {
         match self.writer.meter.take_ended() {
             Ended::Stopped => Err(Stop::Fault(Stop::Interrupted.into_fault())),
             Ended::Exceeded => {
-                let reads = batch.returns_rows && scan::is_query(&statement.sql);
+                let reads = batch.returns_rows && Class::of(&statement.sql) == Class::Query;
                 let message = if reads { "query timeout" } else { "execute timeout" };
                 Ok(StatementResult::Failed(message.to_owned()))
             }

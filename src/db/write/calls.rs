@@ -13,12 +13,13 @@ use serde_json::json;
 
 use super::apply::{Applied, Applier, Committed};
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
-use crate::db::run::connection::Writer;
+use crate::db::run::connection::{Writer, without_foreign_keys};
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::{Ended, IsGone};
 use crate::db::run::stepping::Results;
-use crate::db::session::{Context, Done, Failure, Kind, Step, Temporary};
+use crate::db::session::{Context, Done, Failure, Step, Temporary};
+use crate::db::sql::class::Class;
 use crate::db::sql::scan;
 use crate::memory;
 
@@ -86,15 +87,14 @@ impl Call {
         let is_plain = self.context.pragmas.is_empty() && !self.context.has_temporary();
         let is_alone = !self.continues && self.opening.is_empty();
         match self.rest() {
-            [step] if step.kind == Kind::Write && is_plain && is_alone => Some(step),
+            [step] if step.class().is_write() && is_plain && is_alone => Some(step),
             _ => None,
         }
     }
 
     /// A read has the lower of both limits.
     fn limit_of(&self, step: &Step) -> u64 {
-        let of_reads =
-            if step.kind == Kind::Query { self.results.read_instructions_max } else { 0 };
+        let of_reads = if step.class().may_read() { self.results.read_instructions_max } else { 0 };
         [of_reads, self.instructions_max].into_iter().filter(|it| *it > 0).min().unwrap_or(0)
     }
 
@@ -198,12 +198,15 @@ impl Applier {
         for step in call.rest() {
             let was_open = self.is_in_transaction();
             let is_due = step.is_due(&succeeded, !was_open);
-            if is_due && has_run && (step.is_described_apart() || !was_open && step.kind.begins()) {
+            if is_due
+                && has_run
+                && (step.is_described_apart() || !was_open && step.class().begins())
+            {
                 break;
             }
             let done = if is_due {
                 // Nobody would get the rows, or commit. Other writes must not wait for that.
-                let is_for_client = was_open || step.kind == Kind::Query;
+                let is_for_client = was_open || step.class().may_read();
                 self.writer.meter.serve(is_for_client.then(|| Arc::clone(&call.is_gone)));
                 let done = self.run_step(step, call.limit_of(step), called);
                 self.writer.meter.serve(None);
@@ -216,7 +219,7 @@ impl Applier {
             let end = match &done {
                 _ if !was_open || self.is_in_transaction() => None,
                 Done::Failed(failure) if !failure.is_constraint() => Some(End::Aborted),
-                Done::Ran(_) if step.kind.commits() => Some(End::Committed),
+                Done::Ran(_) if step.class().commits() => Some(End::Committed),
                 _ => Some(End::RolledBack),
             };
             called.done.push(done);
@@ -231,34 +234,42 @@ impl Applier {
 
     fn run_step(&mut self, step: &Step, limit: u64, called: &mut Called) -> Result<Done, Fault> {
         if !self.is_in_transaction() {
-            self.served.is_read_only = step.kind == Kind::BeginToRead;
-        } else if self.served.is_read_only && step.kind == Kind::Write {
+            self.served.is_read_only = step.class() == Class::BeginToRead;
+        } else if self.served.is_read_only && step.class().is_write() {
             return Ok(Done::Failed(Failure::read_only()));
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
+        let class = step.class();
         let run = Run {
-            keep_compiled: step.kind.is_control() || !scan::must_run_alone(sql),
+            keep_compiled: class.is_control() || !scan::must_run_alone(sql),
             is_exact: true,
             before_each: &|| self.writer.meter.start(limit),
             trail: Some(&self.trail),
             ..self.run(RowsOf::All, false)
         };
         let Called { context, results, .. } = called;
-        let done = match run.perform(step, context, &self.writer.counters, results) {
+        let spares_keys = context.spares_keys(class);
+        let mut perform = || run.perform(step, context, &self.writer.counters, results);
+        let done = if spares_keys {
+            without_foreign_keys(run.connection, perform).map_err(|error| Fault::of(&error))?
+        } else {
+            perform()
+        };
+        let done = match done {
             Ok(done) => done,
             Err(Stop::Interrupted) if self.writer.meter.take_ended() == Ended::Exceeded => {
                 Done::Failed(Failure::new("SQLITE_INTERRUPT", "execute timeout"))
             }
             Err(stop) => return Err(stop.into_fault()),
         };
-        // The first words do not show every write: `WITH ... DELETE`, or a pragma.
+        // The first words do not show every write: a pragma or a function may write too.
         if self.served.is_read_only && self.has_written() {
             return self.rollback().map(|()| Done::Failed(Failure::read_only()));
         }
         self.note_rows(sql, total);
         let has_changed = self.writer.connection.total_changes() != total;
-        let is_read = step.kind == Kind::Query && !has_changed && !scan::is_pragma(sql);
-        if !is_read && !matches!(step.kind, Kind::Describe | Kind::Invalid(_)) {
+        let is_read = class.may_read() && !has_changed && !class.is_pragma();
+        if !is_read && class != Class::Blank {
             let rows = if let Done::Ran(ran) = &done { Some(ran.rows_changed) } else { None };
             self.served.note(&step.statement, rows);
             self.end_text(&step.statement, rows.is_some());

@@ -11,8 +11,8 @@ use serde_json::{Deserializer, Value, json};
 use crate::command::history::LEFT_OUT;
 use crate::command::split_user;
 use crate::db::run::trail::{Fate, Trail};
+use crate::db::sql::class::Class;
 use crate::db::sql::lexer::{Kind, Token, Tokens};
-use crate::db::sql::scan;
 use crate::db::sql::splitter::Splitter;
 
 /// A cut may fall into the escape of a letter, which has at most this many bytes.
@@ -49,7 +49,7 @@ pub(crate) fn idle_sql(sql: &str) -> String {
 
 /// Redacts a script that has succeeded.
 pub(crate) fn script(sql: &str) -> String {
-    without_literals(sql, |_, piece| scan::is_query(piece) && !scan::changes_rows(piece))
+    without_literals(sql, |_, piece| Class::of(piece) == Class::Query)
 }
 
 /// Copies what stands between the texts, because it tells queued requests apart.
@@ -133,8 +133,7 @@ fn without_literals(sql: &str, mut is_idle: impl FnMut(usize, &str) -> bool) -> 
         let Some((before, behind)) = rest.split_once(piece) else { break };
         shown.push_str(before);
         // A savepoint's name may be a string, and the history needs it.
-        if is_idle(place, piece) && !scan::begins_with(piece, &["SAVEPOINT", "RELEASE", "ROLLBACK"])
-        {
+        if is_idle(place, piece) && !Class::of(piece).names_savepoint() {
             shown.extend(Tokens::of(piece).map(masked));
         } else {
             shown.push_str(piece);

@@ -7,25 +7,30 @@
 use std::io::{self, Read};
 use std::time::Instant;
 
-use rusqlite::Connection;
 use rusqlite::config::DbConfig;
+use rusqlite::{Connection, OptionalExtension as _};
 
 use super::apply::Applier;
 use crate::command::{Stamp, Statement};
 use crate::db::copies::dump::{Loosened, Module};
 use crate::db::legacy::rules;
 use crate::db::run::authorizer;
+use crate::db::run::connection::without_foreign_keys;
 use crate::db::run::execute::{RowsOf, Run, Stop};
 use crate::db::run::fault::{self, Fault, FaultKind, Verdict};
 use crate::db::run::instruction_limit::Ended;
 use crate::db::run::outcome::{Outcome, StatementResult};
 use crate::db::run::refusal::Refusal;
+use crate::db::sql::class::Class;
 use crate::db::sql::part::Part;
-use crate::db::sql::scan;
+use crate::db::sql::pragmas::{Pragma, Use};
 use crate::db::sql::splitter::Statements;
 
 /// The error for a script that ends inside its own transaction.
 const CUT_SHORT: &str = "the text is cut short: it begins a transaction and does not commit it";
+
+/// How SQLite says that the table or the unique index of a parent does not exist.
+const LACKS_PARENT: [&str; 2] = ["no such table: main.", "foreign key mismatch"];
 
 impl Applier {
     /// Runs a script atomically, then undoes its settings and temporary objects. Returns the first
@@ -80,6 +85,7 @@ impl Applier {
         let (mut number, mut begun, mut is_open) = (0_u64, false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut has_added, mut loosened) = (false, Loosened::default());
+        let mut checks_keys_last = false;
         while let Some(sql) = next(&mut statements)? {
             number += 1;
             match if is_legacy { rules::part_of(&sql) } else { Part::of(&sql) } {
@@ -104,7 +110,9 @@ impl Applier {
                         has_added = true;
                     } else if part == Part::Counters {
                         self.unguarded(add_counters).map_err(|error| stop(&error))?;
-                    } else if let Some(written) = self.script_statement(sql, number)? {
+                    } else if let Some(written) =
+                        self.script_work(sql, number, &mut checks_keys_last)?
+                    {
                         last = written;
                     }
                 }
@@ -112,6 +120,9 @@ impl Applier {
         }
         if is_open {
             return Err(Stop::Failed(CUT_SHORT.to_owned()));
+        }
+        if checks_keys_last {
+            self.check_keys()?;
         }
         if has_added {
             self.raise_schema_version().map_err(|error| stop(&error))?;
@@ -123,14 +134,57 @@ impl Applier {
     }
 
     /// Runs one statement. Returns its result if it changed rows.
-    fn script_statement(&self, sql: String, number: u64) -> Result<Option<StatementResult>, Stop> {
+    ///
+    /// An export of Cloudflare D1 inserts rows before it creates the table of their parents. With
+    /// foreign keys, SQLite cannot compile that. From there on, the keys of new rows are checked last.
+    fn script_work(
+        &self,
+        sql: String,
+        number: u64,
+        checks_keys_last: &mut bool,
+    ) -> Result<Option<StatementResult>, Stop> {
         let statement = Statement::plain(sql);
+        let run = || self.script_statement(&statement, number);
+        if Class::of(&statement.sql) != Class::Insert || self.writer().guard.is_legacy() {
+            return run();
+        }
+        if !*checks_keys_last {
+            match run() {
+                Err(Stop::Failed(why)) if LACKS_PARENT.iter().any(|it| why.starts_with(it)) => {}
+                other => return other,
+            }
+            *checks_keys_last = true;
+        }
+        without_foreign_keys(&self.writer().connection, run).map_err(|error| stop(&error))?
+    }
+
+    /// Fails if any row lacks its parent.
+    fn check_keys(&mut self) -> Result<(), Stop> {
+        let orphan = self.unguarded(|connection| {
+            // This forgets SQLite's count of deferred violations, which has missed the later rows.
+            connection.execute_batch("PRAGMA defer_foreign_keys=OFF")?;
+            let sql = "SELECT \"table\" || ' has a row without its parent in ' || parent
+                       FROM pragma_foreign_key_check";
+            connection.query_row(sql, [], |row| row.get::<_, String>(0)).optional()
+        });
+        let Some(orphan) = orphan.map_err(|error| stop(&error))? else { return Ok(()) };
+        Err(Stop::Failed(format!(
+            "FOREIGN KEY constraint failed: {orphan}; to allow that, begin the text with PRAGMA \
+             foreign_keys=OFF"
+        )))
+    }
+
+    fn script_statement(
+        &self,
+        statement: &Statement,
+        number: u64,
+    ) -> Result<Option<StatementResult>, Stop> {
         let run = Run {
             before_each: &|| self.writer().meter.start(0),
             may_write_shadows: true,
             ..self.run(RowsOf::Returning, true)
         };
-        match run.text(&statement) {
+        match run.text(statement) {
             Ok(written @ StatementResult::Written { rows_affected: 1.., .. }) => Ok(Some(written)),
             Ok(_) => Ok(None),
             Err(Stop::Failed(message)) => {
@@ -214,10 +268,7 @@ fn add_counters(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 fn sets_layout(pragma: &str) -> bool {
-    let is_it = |word: &str| {
-        ["page_size", "auto_vacuum"].iter().any(|name| word.eq_ignore_ascii_case(name))
-    };
-    scan::words(pragma, 3).into_iter().any(is_it)
+    Pragma::of(pragma).is_some_and(|pragma| pragma.used == Use::Layout)
 }
 
 fn insert_schema_row(connection: &Connection, name: &str, sql: &str) -> rusqlite::Result<()> {

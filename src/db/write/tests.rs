@@ -327,15 +327,20 @@ fn call(statements: &[&str]) -> Call {
 /// A session with temporary tables runs such a transaction in the draft.
 #[test]
 fn a_read_only_transaction_in_the_draft_changes_nothing() {
-    for sql in ["WITH a AS (SELECT 1) DELETE FROM t", "PRAGMA user_version=7"] {
+    // What its words show to be a write is refused before it runs, so the COMMIT runs too.
+    for (sql, steps, end) in [
+        ("WITH a AS (SELECT 1) DELETE FROM t", 4, End::Committed),
+        ("PRAGMA user_version=7", 3, End::Aborted),
+    ] {
         let mut db = Database::with("CREATE TABLE t AS SELECT 1 AS a");
         let call = call(&["BEGIN READONLY", "SELECT * FROM t", sql, "COMMIT"]);
         let (parts, all) = db
             .machine
             .draft_entries(&[Request::Call(Stamp::default(), &call)], true, &mut |_| ())
             .unwrap();
-        assert_eq!(all[0].done[2..], [Done::Failed(Failure::read_only())], "{sql}");
-        assert_eq!((all[0].end, parts[0].has_changes), (End::Aborted, false), "{sql}");
+        assert_eq!(all[0].done[2], Done::Failed(Failure::read_only()), "{sql}");
+        assert_eq!(all[0].done.len(), steps, "{sql}");
+        assert_eq!((all[0].end, parts[0].has_changes), (end, false), "{sql}");
     }
 }
 

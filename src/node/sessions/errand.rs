@@ -25,7 +25,7 @@ impl Errand {
     /// Whether it takes the right to write and keeps it.
     pub(in crate::node) fn opens(&self) -> bool {
         let rest = self.call.rest();
-        rest[0].kind.begins() && !rest.iter().any(|step| step.kind.commits())
+        rest[0].class().begins() && !rest.iter().any(|step| step.class().commits())
     }
 
     /// The memory of the rows that the call has returned.

@@ -16,7 +16,7 @@
 //!
 //! * **No client sees data of an entry that may still be lost.**
 //! * **A transaction is one entry**, and a rollback of all of it leaves nothing in any entry.
-//! * **A lost transaction stays lost.** Every statement fails until the client rolls back.
+//! * **A lost transaction stays lost.** Every statement fails until the client ends it.
 //! * **A COMMIT whose outcome is unknown is reported as that.**
 
 pub(super) mod errand;

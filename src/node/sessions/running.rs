@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::errand::{Errand, LOST, Sender, Ticket, lost};
 use super::session::{Reading, Session, Snapshot, Transaction};
 use crate::db::calls::{Call, Called, End};
+use crate::db::class::Class;
 use crate::db::readers::{Gone, Readers};
 use crate::db::session::{Done, Failure, Kind, Step, Yield};
 use crate::db::stepping::Results;
@@ -116,7 +117,7 @@ impl Session {
             let done = match self.route(step, later) {
                 Route::Done(done) => Some(done),
                 Route::Reader
-                    if step.kind == Kind::Query && !visit.is_fresh && self.view().is_none() =>
+                    if step.class().may_read() && !visit.is_fresh && self.view().is_none() =>
                 {
                     return Ok(Need::Freshness);
                 }
@@ -151,36 +152,38 @@ impl Session {
 
     fn route(&mut self, step: &Step, later: &[Step]) -> Route {
         let nothing = || Route::Done(Done::Ran(Yield::default()));
-        match (&self.transaction, &step.kind) {
-            (_, Kind::Invalid(failure)) => Route::Done(Done::Failed(failure.clone())),
-            (Transaction::Lost(_), Kind::Rollback) => {
-                self.transaction = Transaction::None;
-                nothing()
-            }
-            _ if step.is_described_apart() => Route::Reader,
-            (Transaction::Lost(loss), _) => Route::Done(Done::Failed(loss.clone())),
+        if let Kind::Invalid(failure) = &step.kind {
+            return Route::Done(Done::Failed(failure.clone()));
+        }
+        if step.is_described_apart() {
+            return Route::Reader;
+        }
+        if let Some(done) = self.answer_lost(step) {
+            return Route::Done(done);
+        }
+        match (&self.transaction, step.class()) {
             (Transaction::Writing(_), _) => Route::Writer,
-            (Transaction::None, Kind::ForeignKeys(on)) => {
-                self.context.foreign_keys = *on;
+            (Transaction::None, Class::ForeignKeys(_)) => {
+                self.context.follow_pragma(step);
                 nothing()
             }
             // SQLite ignores this pragma in a transaction.
-            (Transaction::Reading(_), Kind::ForeignKeys(_)) => nothing(),
+            (Transaction::Reading(_), Class::ForeignKeys(_)) => nothing(),
             _ if self.context.has_temporary() => Route::Writer,
-            (Transaction::Reading(_), Kind::BeginToWrite) => {
+            (Transaction::Reading(_), Class::BeginToWrite) => {
                 let message = "cannot start a transaction within a transaction";
                 Route::Done(Done::Failed(Failure::new("SQLITE_ERROR", message)))
             }
-            (Transaction::Reading(reading), Kind::Savepoint)
+            (Transaction::Reading(reading), Class::Savepoint)
                 if reading.opening.len() >= OPENING_MAX =>
             {
                 Route::Writer
             }
             // A transaction that writes in the same batch takes no snapshot, which could go stale.
-            (Transaction::None, Kind::Begin | Kind::Savepoint) if writes_before_end(later) => {
+            (Transaction::None, Class::Begin | Class::Savepoint) if writes_before_end(later) => {
                 Route::Writer
             }
-            (_, Kind::BeginToWrite | Kind::Write) => Route::Writer,
+            (_, class) if class == Class::BeginToWrite || class.is_write() => Route::Writer,
             _ => Route::Reader,
         }
     }
@@ -190,7 +193,7 @@ impl Session {
             return Some(Done::Failed(Failure::read_only()));
         }
         let message = "not authorized: this statement needs the permission execute";
-        let is_refused = !visit.may_write && step.kind != Kind::Rollback;
+        let is_refused = !visit.may_write && step.class() != Class::Rollback;
         is_refused.then(|| Done::Failed(Failure::new("SQLITE_AUTH", message)))
     }
 
@@ -241,16 +244,17 @@ impl Session {
         if !view.is_in_transaction() {
             if was_open && !has_succeeded {
                 self.lose(lost(LOST, "a statement has exceeded a limit of the node"));
+                self.end_lost(step.class());
             }
             return Ok(done);
         }
         let mut reading = reading.unwrap_or_else(|| Reading {
             opening: Vec::new(),
-            is_read_only: step.kind == Kind::BeginToRead,
+            is_read_only: step.class() == Class::BeginToRead,
             file: readers.path(),
             snapshot: None,
         });
-        if has_succeeded && step.kind.is_control() {
+        if has_succeeded && step.class().is_control() {
             reading.opening.push(step.statement.sql.clone());
         }
         if view.has_snapshot() {
@@ -328,6 +332,7 @@ impl Session {
             End::Open => self.transaction = Transaction::Writing(Arc::clone(&errand.ticket)),
             End::Aborted => {
                 self.lose(lost(LOST, "a statement has failed and could not be undone alone"));
+                self.end_lost(progress.steps[progress.done.len() - 1].class());
             }
             End::Stale => {}
         }
@@ -336,6 +341,6 @@ impl Session {
 
 /// Whether a step writes before the transaction may end.
 fn writes_before_end(later: &[Step]) -> bool {
-    let is_inside = |step: &&Step| !matches!(step.kind, Kind::Commit | Kind::Rollback);
-    later.iter().take_while(is_inside).any(|step| step.kind == Kind::Write)
+    let is_inside = |step: &&Step| !step.class().is_end();
+    later.iter().take_while(is_inside).any(|step| step.class().is_write())
 }

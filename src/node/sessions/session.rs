@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::errand::Ticket;
+use super::errand::{LOST, Ticket, lost};
+use crate::db::class::Class;
 use crate::db::session::{Context, Description, Done, Failure, Kind, Step, Yield};
 use crate::db::view::View;
 use crate::node::board::Pass;
@@ -29,7 +30,7 @@ pub(super) enum Transaction {
     Reading(Reading),
     /// It is open in the draft.
     Writing(Arc<Ticket>),
-    /// The node has rolled it back, and the client has not.
+    /// The node has rolled it back, and the client has not ended it.
     Lost(Failure),
 }
 
@@ -54,7 +55,7 @@ impl Session {
         Self { context, texts: BTreeMap::new(), transaction: Transaction::None, pass: None }
     }
 
-    /// Stands for a session that this leader does not have, until its client rolls back.
+    /// Stands for a session that this leader does not have, until its client ends the transaction.
     pub(crate) fn lost(context: Context, loss: Failure) -> Self {
         Self { transaction: Transaction::Lost(loss), ..Self::new(context) }
     }
@@ -68,20 +69,48 @@ impl Session {
         if let Transaction::Lost(loss) = &self.transaction { Some(loss) } else { None }
     }
 
-    /// Answers the steps of a lost transaction without a leader. Only its ROLLBACK succeeds.
+    /// Answers a step of a lost transaction. Returns `None` if the step belongs to none.
+    ///
+    /// A failed COMMIT ends the transaction, because pools send nothing more. Other clients send
+    /// ROLLBACK then, whose error would hide the first one.
+    pub(super) fn answer_lost(&mut self, step: &Step) -> Option<Done> {
+        let class = step.class();
+        let loss = match self.loss() {
+            Some(loss) => loss.clone(),
+            None if self.context.has_failed_commit && class.is_end() => {
+                lost(LOST, "its COMMIT has failed before")
+            }
+            None => {
+                self.context.has_failed_commit &= class == Class::Blank;
+                return None;
+            }
+        };
+        self.end_lost(class);
+        Some(if class == Class::Rollback {
+            Done::Ran(Yield::default())
+        } else {
+            Done::Failed(loss)
+        })
+    }
+
+    /// Ends a lost transaction if the statement that was just answered is its COMMIT or ROLLBACK.
+    pub(super) fn end_lost(&mut self, class: Class) {
+        if class.is_end() {
+            self.transaction = Transaction::None;
+            self.context.has_failed_commit = class == Class::Commit;
+        }
+    }
+
+    /// Answers steps without a leader. Only the ROLLBACK of a lost transaction succeeds.
     pub(crate) fn refuse_steps(&mut self, steps: &[Step], unserved: &Failure) -> Vec<Done> {
         let mut succeeded = Vec::with_capacity(steps.len());
         let answer = |step: &Step| {
-            let done = match self.loss() {
-                _ if !step.is_due(&succeeded, self.is_autocommit()) => Done::Skipped,
-                Some(_) if step.kind == Kind::Rollback => {
-                    self.transaction = Transaction::None;
-                    Done::Ran(Yield::default())
-                }
-                _ if step.kind == Kind::Describe && Kind::of(&step.statement.sql).is_control() => {
-                    Done::Described(Description::default())
-                }
-                loss => Done::Failed(loss.unwrap_or(unserved).clone()),
+            let done = if !step.is_due(&succeeded, self.is_autocommit()) {
+                Done::Skipped
+            } else if step.kind == Kind::Describe && Class::of(&step.statement.sql).is_control() {
+                Done::Described(Description::default())
+            } else {
+                self.answer_lost(step).unwrap_or_else(|| Done::Failed(unserved.clone()))
             };
             succeeded.push(done.has_succeeded());
             done

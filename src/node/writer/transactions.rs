@@ -9,7 +9,7 @@ use super::Writer;
 use super::holder::Holder;
 use crate::command::Asked;
 use crate::db::calls::{Called, End};
-use crate::db::session::{Done, Failure, Kind};
+use crate::db::session::{Done, Failure};
 use crate::node::board::Holding;
 use crate::node::flaw::{Flaw, planted};
 use crate::node::proposals::Request;
@@ -61,7 +61,7 @@ impl Writer {
         let (sender, since) = (errand.ticket.sender.clone(), os::wall_clock());
         let holding = Holding { sender, since, waiting: 0, waiters: Vec::new() };
         self.board.writer.update_holding(|shown| *shown = Some(holding));
-        let shows_nothing = errand.call.rest().iter().all(|step| step.kind.is_control());
+        let shows_nothing = errand.call.rest().iter().all(|step| step.class().is_control());
         let (term, tenure) = (self.board.consensus.with_raft(|view| view.term), Tenure::new(now));
         let mut holder = Holder { ticket, term, tenure, unanswered: Some(request), shown: 0 };
         if let Some(request) = holder.unanswered.take_if(|_| shows_nothing) {
@@ -120,7 +120,7 @@ impl Writer {
         {
             _ if holder.unanswered.is_some() => return None,
             None => Next::Nothing,
-            Some(step) if matches!(step.kind, Kind::Commit | Kind::Rollback) => Next::End,
+            Some(step) if step.class().is_end() => Next::End,
             Some(_) => Next::Statement,
         };
         let overrun = holder.tenure.overrun(&self.sessions.limits(), next, now)?;

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod beside_sqlite;
 mod limits;
+mod migrations;
 mod protocol;
 mod transactions;
 

@@ -215,7 +215,10 @@ fn permissions_go_by_statement_and_a_baton_has_one_user() {
     }
     let (mut reader, mut writer) = (with("reader:r"), with("abc"));
     writer.all(&["CREATE TABLE t(a)", "BEGIN", "INSERT INTO t VALUES(1)"]);
-    assert_eq!(writer.fail("SELECT * FROM t"), "SQLITE_AUTH");
+    writer.all(&["WITH a AS (SELECT 1) INSERT INTO t SELECT * FROM a WHERE 0"]);
+    for sql in ["SELECT * FROM t", "WITH a AS (SELECT 1) SELECT * FROM t"] {
+        assert_eq!(writer.fail(sql), "SQLITE_AUTH");
+    }
     assert_eq!(server.get("/status?key=sessions.writer.user").json(), "writer");
     let mut thief = Stream { baton: writer.baton.clone(), ..with("root:root") };
     assert_eq!(thief.fail("ROLLBACK"), "400 BATON_INVALID");

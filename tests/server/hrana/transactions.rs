@@ -78,7 +78,7 @@ fn a_transaction_that_idles_beside_a_write_stays_lost() {
     let (server, mut stream) = shop(&["-tx-blocking-idle-timeout", "100ms"]);
     stream.all(&["BEGIN", "DELETE FROM orders"]);
     server.execute(&["INSERT INTO orders(item) VALUES('d')"]);
-    for sql in ["DELETE FROM orders", "COMMIT", "SELECT 1", "BEGIN", "ROLLBACK TO a", "COMMIT"] {
+    for sql in ["DELETE FROM orders", "SELECT 1", "BEGIN", "ROLLBACK TO a", "RELEASE a"] {
         assert_eq!(stream.fail(sql), "TRANSACTION_TIMEOUT", "{sql}");
     }
     let asked = stream.send(&[json!({"type": "get_autocommit"})]).unwrap();
@@ -86,6 +86,24 @@ fn a_transaction_that_idles_beside_a_write_stays_lost() {
     assert_eq!(stream.all(&["ROLLBACK", "SELECT count(*) FROM orders"]), json!([[4]]));
     let closing = [execute("BEGIN"), json!({"type": "get_autocommit"}), json!({"type": "close"})];
     assert_eq!(stream.send(&closing).unwrap()[1]["response"]["is_autocommit"], true);
+}
+
+#[test]
+fn a_failed_commit_ends_its_lost_transaction() {
+    let (server, mut stream) = shop(&["-tx-blocking-idle-timeout", "100ms"]);
+    for next in [&["ROLLBACK"][..], &["BEGIN", "SELECT 1", "COMMIT"], &["SELECT 1"]] {
+        stream.all(&["BEGIN", "DELETE FROM orders"]);
+        server.execute(&["UPDATE orders SET item = item || '+'"]);
+        assert_eq!(stream.fail("COMMIT"), "TRANSACTION_TIMEOUT");
+        assert_eq!(stream.fail("COMMIT"), "TRANSACTION_LOST");
+        let asked = stream.send(&[json!({"type": "get_autocommit"})]).unwrap();
+        assert_eq!(asked[0]["response"]["is_autocommit"], true);
+        stream.all(next);
+        for sql in ["COMMIT", "ROLLBACK"] {
+            assert_eq!(stream.fail(sql), "SQLITE_ERROR", "{sql} after {next:?}");
+        }
+        assert_eq!(orders(&server), 3);
+    }
 }
 
 #[test]

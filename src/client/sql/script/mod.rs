@@ -13,7 +13,8 @@ use crate::client::failure::{Failure, Status};
 use crate::client::output::Style;
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
-use crate::client::stream::{Need, Nesting, Role, Spool, Statement, Stream};
+use crate::client::stream::{self, Need, Nesting, Spool, Statement, Stream, Switch};
+use crate::db::class::Class;
 use crate::db::splitter::Statements;
 
 /// The SQL of a transaction in one request. The server never cuts a request short for another
@@ -35,6 +36,7 @@ Stops at the first error, with FILE:LINE and status 1: what came before it is
 done. A transaction is done whole or not at all. One that is left open is rolled
 back, with status 1.
 A PRAGMA foreign_keys holds for the rest of the script, and for nobody else.
+A script with nothing but that pragma sets the cluster.
 ";
 
 #[derive(Debug, clap::Args)]
@@ -136,14 +138,16 @@ impl Script {
 
 impl Runner<'_> {
     fn run(&mut self) -> Result<(), Failure> {
-        let mut last = 1;
+        let (mut last, mut switch) = (1, Switch::default());
         while let Some(next) = self.input.next() {
             let (sql, line) = match next {
                 Ok(next) => next,
                 Err(failure) if self.begun.is_some() => return Err(failure),
                 Err(failure) => return self.send().and(Err(failure)),
             };
-            self.take(Statement::new(sql, line))?;
+            let statement = Statement::new(sql, line);
+            switch.follow(&statement);
+            self.take(statement)?;
             last = line;
         }
         match self.begun {
@@ -156,23 +160,28 @@ impl Runner<'_> {
             }
             None => self.send()?,
         }
+        if let Switch::ForCluster(is_on) = switch {
+            stream::set_cluster_keys(&mut self.session.client, is_on)?;
+        }
         if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
     }
 
     fn take(&mut self, statement: Statement) -> Result<(), Failure> {
         let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
-        let mistake = match statement.role {
-            Role::Begin | Role::Commit if is_whole => return Ok(()),
-            Role::Rollback if is_whole => {
+        let mistake = match statement.class {
+            class if is_whole && (class.is_begin() || class == Class::Commit) => return Ok(()),
+            Class::Rollback if is_whole => {
                 "ROLLBACK is not allowed in a script run with --transaction"
             }
-            Role::Begin if is_open => "cannot start a transaction within a transaction",
-            Role::Commit | Role::Rollback if !is_open => {
+            class if is_open && class.is_begin() => {
+                "cannot start a transaction within a transaction"
+            }
+            Class::Commit | Class::Rollback if !is_open => {
                 "no transaction is active: there was no BEGIN"
             }
             _ if is_open => return self.gather(statement),
-            Role::ForeignKeys(_) => return self.share(statement),
-            _ if is_whole || statement.role.begins() => return self.begin(statement),
+            Class::ForeignKeys(_) => return self.share(statement),
+            _ if is_whole || statement.class.begins() => return self.begin(statement),
             _ => return self.share(statement),
         };
         if !is_open {
@@ -186,7 +195,7 @@ impl Runner<'_> {
 
     fn begin(&mut self, statement: Statement) -> Result<(), Failure> {
         // Sending may find a server without sessions, whose check must know what comes next.
-        self.nesting.follow(&statement.role);
+        self.nesting.follow(&statement);
         self.send()?;
         (self.begun, self.nesting) = (Some(statement.line), Nesting::default());
         if self.script.transaction {
@@ -200,8 +209,10 @@ impl Runner<'_> {
         // Other statements may be slow, and --http-timeout counts for a whole request.
         let is_quick = statement.is_plain_insert() || self.script.keep_going;
         let is_alone = statement.need == Some(Need::State)
-            || matches!(statement.role, Role::Query | Role::Show | Role::Forbidden)
-            || matches!(statement.role, Role::ForeignKeys(_));
+            || statement.class.is_read()
+            || statement.shows_setting()
+            || statement.is_forbidden()
+            || matches!(statement.class, Class::ForeignKeys(_));
         self.push(statement);
         let is_full =
             self.pending.len() >= SHARED_STATEMENTS_MAX || self.pending_bytes >= SHARED_BYTES_MAX;
@@ -210,7 +221,7 @@ impl Runner<'_> {
 
     /// Adds a statement to the transaction.
     fn gather(&mut self, statement: Statement) -> Result<(), Failure> {
-        self.nesting.follow(&statement.role);
+        self.nesting.follow(&statement);
         if !self.is_skipping {
             self.push(statement);
         }
@@ -240,7 +251,7 @@ impl Runner<'_> {
         let mut check = |statement: &Statement, is_open: bool| {
             // A transaction is one request too, so it knows what it has counted itself.
             let is_known = is_open && has_written && statement.need == Some(Need::Counter);
-            has_written = is_open && (has_written || statement.role == Role::Insert);
+            has_written = is_open && (has_written || statement.class == Class::Insert);
             let Some(need) = statement.need.filter(|_| !is_known) else { return Ok(()) };
             Err(Failure::refused(format!(
                 "{name}:{}: {} needs a session, and this server has none, so nothing from line {} \
@@ -256,7 +267,7 @@ impl Runner<'_> {
             let (sql, line) = next?;
             spool.push(&(&sql, line))?;
             let statement = Statement::new(sql, line);
-            nesting.follow(&statement.role);
+            nesting.follow(&statement);
             check(&statement, nesting.is_open())?;
         }
         self.input = Box::new(spool.read()?);

@@ -11,8 +11,8 @@ use crate::client::output::Printer;
 use crate::client::results::Outcome;
 use crate::client::sql::batch::Batch;
 use crate::client::sql::printing;
-use crate::client::stream::{OnError, Role, Statement, Step, StreamError};
-use crate::db::scan;
+use crate::client::stream::{OnError, Statement, Step, StreamError};
+use crate::db::class::Class;
 
 impl Runner<'_> {
     /// Sends all pending statements.
@@ -38,9 +38,9 @@ impl Runner<'_> {
     fn send_first(&mut self, unsent: &[Statement]) -> Result<usize, Failure> {
         let can_spare = |it: &Statement| self.stream.can_spare(it);
         let count = if self.begun.is_some() {
-            let only_reads = |it: &Statement| it.role.is_bracket() || can_spare(it);
+            let only_reads = |it: &Statement| it.is_bracket() || can_spare(it);
             let is_whole = !self.stream.is_open && !self.nesting.is_open();
-            let commits = unsent.last().is_some_and(|it| it.role == Role::Commit);
+            let commits = unsent.last().is_some_and(|it| it.class == Class::Commit);
             let switch = self.late_switch(unsent);
             let is_plain = unsent.iter().all(only_reads) || switch.is_some();
             if self.stream.is_missing || (is_whole && commits && is_plain) {
@@ -54,7 +54,7 @@ impl Runner<'_> {
             unsent.len()
         } else if self.stream.is_missing || can_spare(&unsent[0]) {
             let shares = |it: &&Statement| {
-                let is_free = self.stream.foreign_keys.is_none() && !scan::is_pragma(&it.sql);
+                let is_free = self.stream.foreign_keys.is_none() && !it.class.is_pragma();
                 self.script.keep_going && is_free
             };
             let count = unsent.iter().take_while(shares).count().max(1);
@@ -82,7 +82,7 @@ impl Runner<'_> {
     /// The line of a `PRAGMA foreign_keys` that must act inside the transaction of `--transaction`.
     /// A session ignores it there, and a DROP TABLE after it could cascade. `/db/request` obeys it.
     fn late_switch(&self, unsent: &[Statement]) -> Option<u64> {
-        let is_switch = |it: &&Statement| matches!(it.role, Role::ForeignKeys(is_on) if self.stream.foreign_keys != Some(is_on));
+        let is_switch = |it: &&Statement| matches!(it.class, Class::ForeignKeys(is_on) if self.stream.foreign_keys != Some(is_on));
         // Before the COMMIT alone, it has no statement to act on.
         let before_others =
             &unsent[..unsent.len().saturating_sub(2 * usize::from(!self.nesting.is_open()))];
@@ -112,7 +112,7 @@ impl Runner<'_> {
     /// Sends statements outside the session. A transaction must be whole.
     fn send_plain(&mut self, statements: &[Statement]) -> Result<(), Failure> {
         let last = statements.last().expect("there is one");
-        match last.role {
+        match last.class {
             _ if self.begun.is_some() && self.nesting.is_open() => {
                 let text = format!(
                     "this server has no sessions, and a transaction of more than {} MiB is too \
@@ -122,16 +122,15 @@ impl Runner<'_> {
                 );
                 return Err(self.at(last.line, &Failure::refused(text)));
             }
-            Role::Rollback => return Ok(()),
+            Class::Rollback => return Ok(()),
             // Sent alone, it would affect all clients.
-            Role::ForeignKeys(is_on) if self.begun.is_none() => {
+            Class::ForeignKeys(is_on) if self.begun.is_none() => {
                 self.stream.foreign_keys = Some(is_on);
                 return Ok(());
             }
             _ => {}
         }
-        let mut sent: Vec<&Statement> =
-            statements.iter().filter(|it| !it.role.is_bracket()).collect();
+        let mut sent: Vec<&Statement> = statements.iter().filter(|it| !it.is_bracket()).collect();
         let Some(line) = sent.first().map(|first| first.line) else { return Ok(()) };
         // The server applies the pragma to one request if that is a transaction.
         let is_on =
@@ -139,7 +138,7 @@ impl Runner<'_> {
         let pragma = is_on.map(|is_on| {
             let sql = format!("PRAGMA foreign_keys={};", if is_on { "ON" } else { "OFF" });
             // As a bracket it is neither printed nor counted.
-            Statement { role: Role::Begin, ..Statement::new(sql, line) }
+            Statement { class: Class::Begin, ..Statement::new(sql, line) }
         });
         sent.splice(..0, &pragma);
         let is_transaction = self.begun.is_some() || pragma.is_some();
@@ -159,7 +158,7 @@ impl Runner<'_> {
         statements.iter().for_each(|statement| batch.push(&statement.sql, "", statement.line));
         let mut asked = self.asked.clone();
         asked.extend(is_transaction.then(|| "transaction".to_owned()));
-        let is_read = statements.iter().all(|it| it.role == Role::Query);
+        let is_read = statements.iter().all(|it| it.class.is_read());
         let effect = if is_read { Effect::None } else { Effect::Some };
         let parts = match batch.stream(self.session, "db/request", &asked, effect) {
             Ok(parts) => parts,
@@ -195,8 +194,8 @@ impl Runner<'_> {
     ) -> Result<(), Failure> {
         match outcome {
             Outcome::Failed(why) => return self.fail(statement.line, &Failure::refused(why)),
-            _ if statement.role == Role::Rollback => self.drafted = self.done,
-            _ if statement.role.is_bracket() => {}
+            _ if statement.class == Class::Rollback => self.drafted = self.done,
+            _ if statement.is_bracket() => {}
             Outcome::Rows(rows) => {
                 self.progress.borrow_mut().take();
                 printing::print_rows(self.session, printer, &self.style, rows)?;
@@ -204,7 +203,7 @@ impl Runner<'_> {
             Outcome::Done(done) => printing::print_seconds(self.session, done.seconds),
         }
         let goes_on = matches!(outcome, Outcome::Rows(rows) if rows.goes_on);
-        if !goes_on && statement.role != Role::Query && !statement.role.is_bracket() {
+        if !goes_on && !statement.class.is_read() && !statement.is_bracket() {
             self.drafted = Done { statements: self.drafted.statements + 1, line: statement.line };
         }
         Ok(())
@@ -232,7 +231,7 @@ impl Runner<'_> {
 
     /// Names the lines of a whole request in its failure.
     fn at_all(&self, statements: &[Statement], failure: &Failure) -> Failure {
-        let mut lines = statements.iter().filter(|it| !it.role.is_bracket()).map(|it| it.line);
+        let mut lines = statements.iter().filter(|it| !it.is_bracket()).map(|it| it.line);
         let first = lines.next().unwrap_or(statements[0].line);
         let text = match lines.next_back().filter(|last| *last != first) {
             Some(last) => format!("lines {first} to {last}: {}", failure.text),
@@ -244,8 +243,6 @@ impl Runner<'_> {
 
 /// Whether foreign keys matter to a statement, and it can run in the transaction that sets them.
 fn needs_foreign_keys(statement: &Statement) -> bool {
-    let is_apart = |first: &&str| {
-        ["ATTACH", "DETACH", "PRAGMA", "VACUUM"].iter().any(|word| first.eq_ignore_ascii_case(word))
-    };
-    statement.role != Role::Query && !scan::words(&statement.sql, 1).iter().any(is_apart)
+    let class = statement.class;
+    !(class.is_read() || class.is_pragma() || matches!(class, Class::Attach | Class::Vacuum))
 }

@@ -1,12 +1,19 @@
 //! How user SQL may use each pragma. The manual's page on SQLite gives the reasons.
 
+use super::lexer::{Token, solid};
+
 /// How a pragma may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
+pub(crate) enum Use {
     /// Takes any argument and changes nothing.
     Ask,
     /// May be read but not set.
     Show,
+    /// Like `Show`, for a setting of the file or its locks. A load passes over it, because dumps and
+    /// schema files set it for the program that wrote them.
+    Server,
+    /// Like `Server`, for a setting that recovery needs. A request that sets it does not run at all.
+    Recovery,
     /// A setting of the server that affects no row. Setting it is ignored, because many libraries
     /// do so on connect.
     PassOver,
@@ -18,6 +25,8 @@ pub(super) enum Use {
     Layout,
     /// Any request may set it, until that request ends.
     Lend,
+    /// Like `Lend`, for a setting that decides which rows a write changes.
+    Steer,
     /// Performs an action. Allowed only in writes.
     Act,
     /// Not allowed in any form.
@@ -33,7 +42,7 @@ const PRAGMAS: &[(&str, Use)] = &[
     ("busy_timeout", Use::PassOver),
     ("cache_size", Use::PassOver),
     ("cache_spill", Use::PassOver),
-    ("case_sensitive_like", Use::Lend),
+    ("case_sensitive_like", Use::Steer),
     ("cell_size_check", Use::Lend),
     ("checkpoint_fullfsync", Use::PassOver),
     ("collation_list", Use::Show),
@@ -58,10 +67,10 @@ const PRAGMAS: &[(&str, Use)] = &[
     ("index_list", Use::Ask),
     ("index_xinfo", Use::Ask),
     ("integrity_check", Use::Ask),
-    ("journal_mode", Use::Show),
+    ("journal_mode", Use::Recovery),
     ("journal_size_limit", Use::PassOver),
-    ("legacy_alter_table", Use::Lend),
-    ("locking_mode", Use::Show),
+    ("legacy_alter_table", Use::Steer),
+    ("locking_mode", Use::Server),
     ("max_page_count", Use::Show),
     ("mmap_size", Use::PassOver),
     ("module_list", Use::Show),
@@ -72,14 +81,14 @@ const PRAGMAS: &[(&str, Use)] = &[
     ("query_only", Use::Show),
     ("quick_check", Use::Ask),
     ("read_uncommitted", Use::PassOver),
-    ("recursive_triggers", Use::Lend),
+    ("recursive_triggers", Use::Steer),
     ("reverse_unordered_selects", Use::Lend),
     ("schema_version", Use::Show),
     ("secure_delete", Use::Lend),
     ("short_column_names", Use::Lend),
     ("shrink_memory", Use::Ask),
     ("soft_heap_limit", Use::PassOver),
-    ("synchronous", Use::Show),
+    ("synchronous", Use::Recovery),
     ("table_info", Use::Ask),
     ("table_list", Use::Ask),
     ("table_xinfo", Use::Ask),
@@ -88,19 +97,86 @@ const PRAGMAS: &[(&str, Use)] = &[
     ("threads", Use::PassOver),
     ("trusted_schema", Use::Lend),
     ("user_version", Use::Set),
-    ("wal_autocheckpoint", Use::Show),
+    ("wal_autocheckpoint", Use::Recovery),
     ("wal_checkpoint", Use::Never),
-    ("writable_schema", Use::Show),
+    ("writable_schema", Use::Server),
 ];
 
 /// Finds a pragma by its name in any case.
-pub(super) fn find(name: &str) -> Option<(&'static str, Use)> {
+pub(in crate::db) fn find(name: &str) -> Option<(&'static str, Use)> {
     PRAGMAS.iter().copied().find(|(pragma, _)| name.eq_ignore_ascii_case(pragma))
 }
 
 /// Whether a session keeps the value of this pragma. It keeps `foreign_keys` apart.
-pub(super) fn is_of_session(name: &str) -> bool {
-    find(name).is_some_and(|(name, used)| used == Use::Lend || name == "defer_foreign_keys")
+pub(in crate::db) fn is_of_session(name: &str) -> bool {
+    find(name).is_some_and(|(name, used)| used.lasts() || name == "defer_foreign_keys")
+}
+
+/// Reads the value of a pragma that is a switch.
+pub(crate) fn is_on(text: &str) -> bool {
+    let digits = text.bytes().take_while(u8::is_ascii_digit);
+    // SQLite keeps the lowest byte of a number, and takes any other word for "off".
+    let number = digits.fold(0_u8, |sum, digit| sum.wrapping_mul(10).wrapping_add(digit - b'0'));
+    number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+impl Use {
+    /// Whether the setting lasts as long as its connection, and changes what later statements do.
+    pub(crate) fn lasts(self) -> bool {
+        matches!(self, Self::Lend | Self::Steer)
+    }
+}
+
+/// A statement with a pragma that SQLite knows (SQLite: pragma.html).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pragma<'s> {
+    pub(crate) name: &'static str,
+    pub(crate) used: Use,
+    /// The first token of the argument, without quotes.
+    pub(crate) value: Option<&'s str>,
+}
+
+impl<'s> Pragma<'s> {
+    /// Reads the first statement.
+    pub(crate) fn of(sql: &'s str) -> Option<Self> {
+        let mut tokens = solid(sql).skip_while(|token| token.is_sign(";"));
+        tokens.next().filter(|token| token.is_word("PRAGMA"))?;
+        Self::after_keyword(tokens)
+    }
+
+    pub(super) fn after_keyword(tokens: impl Iterator<Item = Token<'s>>) -> Option<Self> {
+        let mut tokens = tokens.take_while(|token| !token.is_sign(";")).peekable();
+        let mut name = tokens.next()?;
+        if tokens.next_if(|token| token.is_sign(".")).is_some() {
+            name = tokens.next()?;
+        }
+        let (name, used) = find(name.name()?)?;
+        let sets = tokens.next().is_some_and(|token| token.is_sign("=") || token.is_sign("("));
+        let value = tokens.find(|token| !token.is_sign("+")).filter(|_| sets);
+        Some(Self { name, used, value: value.map(|token| token.name().unwrap_or(token.text)) })
+    }
+
+    /// The new value, if it sets `foreign_keys`.
+    pub(super) fn foreign_keys(self) -> Option<bool> {
+        self.value.filter(|_| self.name == "foreign_keys").map(is_on)
+    }
+
+    /// Whether it only asks for the value of `foreign_keys`.
+    pub(crate) fn shows_foreign_keys(self) -> bool {
+        self.name == "foreign_keys" && self.value.is_none()
+    }
+
+    /// Whether rqlite refuses a whole request with it.
+    pub(super) fn refuses_request(self) -> bool {
+        let is_fixed = self.used == Use::Recovery || self.name == "query_only";
+        self.name == "wal_checkpoint" || (is_fixed && self.value.is_some())
+    }
+
+    /// Whether a load does not run it.
+    pub(super) fn is_passed_over_by_load(self) -> bool {
+        matches!(self.used, Use::PassOver | Use::Layout | Use::Server | Use::Recovery)
+            || matches!(self.name, "wal_checkpoint" | "trusted_schema")
+    }
 }
 
 #[cfg(test)]

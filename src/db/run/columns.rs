@@ -1,0 +1,45 @@
+//! The names and declared types of a statement's columns.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::execute::Run;
+use super::outcome::Columns;
+
+impl Run<'_> {
+    /// Returns column names and types. Call after the first step, which detects schema changes.
+    pub(super) fn columns(&self, compiled: &rusqlite::Statement<'_>) -> Columns {
+        let mut columns = Columns::default();
+        each_column(compiled, |name, declared| {
+            columns.names.push(name.to_owned());
+            let declared =
+                if self.is_exact { declared.to_owned() } else { declared.to_lowercase() };
+            columns.declared.push(declared);
+        });
+        if self.qualify_columns {
+            for (name, column) in columns.names.iter_mut().zip(compiled.columns_with_metadata()) {
+                if let Some(table) = column.table_name() {
+                    *name = format!("{table}.{name}");
+                }
+            }
+        }
+        columns
+    }
+}
+
+/// Passes on the name and the declared type of each column. A loaded file may declare a type that
+/// is not UTF-8, on which `rusqlite` panics.
+fn each_column(compiled: &rusqlite::Statement<'_>, mut take: impl FnMut(&str, &str)) {
+    let mut taken = 0;
+    let read = catch_unwind(AssertUnwindSafe(|| {
+        for column in compiled.columns() {
+            take(column.name(), column.decl_type().unwrap_or_default());
+            taken += 1;
+        }
+    }));
+    if read.is_err() {
+        for (at, name) in compiled.column_names().enumerate().skip(taken) {
+            let declared = compiled.column_metadata(at).ok().flatten().and_then(|origin| origin.3);
+            take(name, &declared.unwrap_or_default().to_string_lossy());
+        }
+    }
+}

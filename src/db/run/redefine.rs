@@ -1,0 +1,221 @@
+//! Runs libSQL's `ALTER TABLE ... ALTER COLUMN ... TO ...` by building the table anew.
+//!
+//! libSQL only edits the schema. That leaves rows which violate it, and indexes in a wrong order.
+//! Here the rows wait in a temporary table, because a renamed table could not keep a CHECK that
+//! names it. Row ids, indexes, triggers and the AUTOINCREMENT counter stay.
+
+use rusqlite::{Connection, Error, OptionalExtension as _, Result, ffi};
+
+use super::schema::Schema;
+use super::{compile, raw};
+use crate::db::copies::dump::literal::quote_name;
+use crate::db::sql::redefinition::Redefinition;
+use crate::db::sql::scan;
+
+/// The name of the savepoint, and of the temporary table.
+const PARKED: &str = "quorlite_redefined";
+
+const TABLE: &str = "SELECT name, sql, rootpage = 0 OR name LIKE 'sqlite!_%' ESCAPE '!'
+    FROM main.sqlite_schema WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
+
+const INDEXES_AND_TRIGGERS: &str = "SELECT sql FROM main.sqlite_schema
+    WHERE type IN ('index', 'trigger') AND tbl_name = ?1 COLLATE NOCASE AND sql NOT NULL
+    ORDER BY rowid";
+
+/// Whether the table has row ids that are none of its columns.
+const HAS_OWN_ROW_IDS: &str = "SELECT NOT wr AND (
+        NOT EXISTS(SELECT 1 FROM pragma_table_xinfo(?1, 'main') WHERE pk)
+        OR EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk'))
+    FROM pragma_table_list(?1) WHERE schema = 'main'";
+
+/// The parent table and its column for each foreign key that has only this column.
+const PARENTS: &str = "SELECT \"table\", (SELECT name FROM pragma_table_xinfo(k.\"table\", 'main')
+        WHERE iif(k.\"to\" IS NULL, pk = 1, name = k.\"to\" COLLATE NOCASE))
+    FROM pragma_foreign_key_list(?1, 'main') k
+    GROUP BY id HAVING count(*) = 1 AND \"from\" = ?2 COLLATE NOCASE";
+
+struct Column {
+    name: String,
+    is_key: bool,
+    is_generated: bool,
+}
+
+/// Changes the column, or nothing. Foreign keys must be off. `renew` gives a new time limit.
+pub(super) fn run(connection: &Connection, wish: &Redefinition, renew: &dyn Fn()) -> Result<()> {
+    let (was_open, row_id) = (!connection.is_autocommit(), connection.last_insert_rowid());
+    connection.execute_batch(&format!("SAVEPOINT {PARKED}"))?;
+    let done = rebuild(connection, wish);
+    raw::set_last_insert_rowid(connection, row_id);
+    renew();
+    let done = done.and_then(|()| connection.execute_batch(&format!("RELEASE {PARKED}")));
+    // After some errors, SQLite has rolled back the whole transaction.
+    if done.is_err() && !connection.is_autocommit() {
+        let undo = format!("ROLLBACK TO {PARKED}; RELEASE {PARKED}");
+        connection.execute_batch(if was_open { &undo } else { "ROLLBACK" })?;
+    }
+    done
+}
+
+fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
+    let (table, sql) = find_table(connection, wish)?;
+    let (quoted, old) = (format!("main.{}", quote_name(&table)), columns(connection, &table)?);
+    let place = old.iter().position(|column| column.name.eq_ignore_ascii_case(&wish.column));
+    let place = place.ok_or_else(|| refusal(format!("no such column: {table}.{}", wish.column)))?;
+    let mut others = connection.prepare(INDEXES_AND_TRIGGERS)?;
+    let others = others.query_map([&table], |row| row.get(0))?.collect::<Result<Vec<String>>>()?;
+    let counter = counter(connection, &table, &sql)?;
+    let (row_id, values) =
+        (row_id(connection, &table, &old)?, count(connection, &quoted, &old[place])?);
+
+    let mut parked: Vec<String> = (0..old.len()).map(|place| format!("c{place}")).collect();
+    connection.execute_batch(&format!("CREATE TEMP TABLE {PARKED}({})", parked.join(",")))?;
+    let mut names: Vec<String> = old.iter().map(|column| quote_name(&column.name)).collect();
+    if let Some(row_id) = row_id {
+        parked.push("rowid".to_owned());
+        names.push(row_id.to_owned());
+    }
+    let (into, from) = (parked.join(","), names.join(","));
+    connection.execute_batch(&format!(
+        "INSERT INTO temp.{PARKED}({into}) SELECT {from} FROM {quoted}; DROP TABLE {quoted}"
+    ))?;
+
+    let sql = wish.put_into(&sql, place);
+    execute_one(connection, &sql)?;
+    let new = columns(connection, &table)?;
+    check_change(&old, &new, place)?;
+    let keeps_row_ids = self::row_id(connection, &table, &new)?.is_some();
+    let is_stored = |place: &usize| new.get(*place).map_or(keeps_row_ids, |it| !it.is_generated);
+    let list = |all: &[String]| {
+        (0..all.len()).filter(is_stored).map(|at| all[at].as_str()).collect::<Vec<_>>().join(",")
+    };
+    let (into, from) = (list(&names), list(&parked));
+    // A conflict clause of the new definition must not drop or change rows.
+    connection.execute_batch(&format!(
+        "INSERT OR ABORT INTO {quoted}({into}) SELECT {from} FROM temp.{PARKED} ORDER BY rowid;
+         DROP TABLE temp.{PARKED}"
+    ))?;
+    // An INTEGER PRIMARY KEY makes up a number for NULL.
+    if new[place].is_key && count(connection, &quoted, &new[place])? != values {
+        let message = format!("NOT NULL constraint failed: {table}.{}", new[place].name);
+        return Err(failure(ffi::SQLITE_CONSTRAINT_NOTNULL, message));
+    }
+    others.iter().try_for_each(|sql| execute_one(connection, sql))?;
+    if let Some(counter) = counter.filter(|_| scan::has_word(&sql, "AUTOINCREMENT")) {
+        connection.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [&table])?;
+        connection.execute("INSERT INTO main.sqlite_sequence VALUES(?1, ?2)", (&table, counter))?;
+    }
+    if scan::has_word(&wish.definition, "REFERENCES") {
+        check_parents(connection, &table, &new[place].name)?;
+    }
+    Ok(())
+}
+
+/// Returns the table's own spelling of its name, and its SQL.
+fn find_table(connection: &Connection, wish: &Redefinition) -> Result<(String, String)> {
+    let name = &wish.table;
+    let has_temporary = "SELECT 1 FROM temp.sqlite_schema WHERE tbl_name = ?1 COLLATE NOCASE";
+    if connection.prepare(has_temporary)?.exists([name])? {
+        return Err(refusal(format!(
+            "ALTER COLUMN cannot change {name} while there is a temporary table of that name, or \
+             a temporary trigger on it: drop that first"
+        )));
+    }
+    let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
+    let found: Option<(String, String, bool)> =
+        connection.query_row(TABLE, [name], read).optional()?;
+    let is_main = wish.schema.as_ref().is_none_or(|schema| schema.eq_ignore_ascii_case("main"));
+    let (table, sql, is_special) =
+        found.filter(|_| is_main).ok_or_else(|| refusal(format!("no such table: {name}")))?;
+    if is_special || Schema::read(connection)?.has_shadow(&table) {
+        return Err(refusal(format!("table {table} may not be altered")));
+    }
+    Ok((table, sql))
+}
+
+fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>> {
+    let sql = "SELECT name, pk > 0, hidden > 0 FROM pragma_table_xinfo(?1, 'main') ORDER BY cid";
+    let read = |row: &rusqlite::Row<'_>| {
+        Ok(Column { name: row.get(0)?, is_key: row.get(1)?, is_generated: row.get(2)? })
+    };
+    connection.prepare(sql)?.query_map([table], read)?.collect()
+}
+
+/// A name for the row ids that no column has taken, if they need a place of their own.
+fn row_id(
+    connection: &Connection,
+    table: &str,
+    columns: &[Column],
+) -> Result<Option<&'static str>> {
+    let has_own: bool = connection.query_row(HAS_OWN_ROW_IDS, [table], |row| row.get(0))?;
+    let is_free = |name: &&str| !columns.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    Ok(["rowid", "_rowid_", "oid"].into_iter().find(is_free).filter(|_| has_own))
+}
+
+/// Counts the values that are not NULL.
+fn count(connection: &Connection, table: &str, column: &Column) -> Result<i64> {
+    let sql = format!("SELECT count({}) FROM {table}", quote_name(&column.name));
+    connection.query_row(&sql, [], |row| row.get(0))
+}
+
+fn counter(connection: &Connection, table: &str, sql: &str) -> Result<Option<i64>> {
+    if !scan::has_word(sql, "AUTOINCREMENT") {
+        return Ok(None);
+    }
+    let sql = "SELECT CAST(max(seq) AS INTEGER) FROM main.sqlite_sequence WHERE name = ?1";
+    connection.query_row(sql, [table], |row| row.get(0))
+}
+
+/// Refuses what tools ask for only by mistake, and what would lose the column's values.
+fn check_change(old: &[Column], new: &[Column], place: usize) -> Result<()> {
+    let (name, old_column) = (&old[place].name, &old[place]);
+    let why = match new.get(place).filter(|_| new.len() == old.len()) {
+        Some(it) if !it.name.eq_ignore_ascii_case(name) => "rename it: use RENAME COLUMN",
+        Some(it) if old_column.is_key && !it.is_key => {
+            "take its PRIMARY KEY away: repeat that in the new definition"
+        }
+        Some(it) if it.is_generated && !old_column.is_generated => {
+            "replace its values by generated ones: drop the column, and add a new one"
+        }
+        Some(_) => return Ok(()),
+        None => "remove it: begin the new definition with its name",
+    };
+    Err(refusal(format!("ALTER COLUMN {name} cannot {why}")))
+}
+
+/// `PRAGMA foreign_key_check` would fail while drizzle-kit has dropped the unique indexes.
+fn check_parents(connection: &Connection, table: &str, column: &str) -> Result<()> {
+    let mut parents = connection.prepare(PARENTS)?;
+    let parents = parents.query_map([table, column], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    for (parent, key) in parents.collect::<Result<Vec<(String, Option<String>)>>>()? {
+        let [children, value] = [table, column].map(quote_name);
+        // The plus makes the parent's column decide how values compare, as in a foreign key.
+        let (join, is_alone) =
+            key.as_deref().map(quote_name).map_or_else(Default::default, |key| {
+                let join =
+                    format!("LEFT JOIN main.{} p ON p.{key} = +c.{value}", quote_name(&parent));
+                (join, format!("AND p.{key} IS NULL"))
+            });
+        let sql =
+            format!("SELECT 1 FROM main.{children} c {join} WHERE c.{value} NOT NULL {is_alone}");
+        if connection.prepare(&sql)?.exists([])? {
+            let message = format!(
+                "FOREIGN KEY constraint failed: {table}.{column} has a value that {parent} lacks"
+            );
+            return Err(failure(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, message));
+        }
+    }
+    Ok(())
+}
+
+/// The text of a schema row must not bring a second statement.
+fn execute_one(connection: &Connection, sql: &str) -> Result<()> {
+    compile::one(connection, sql)?.map_or(Ok(()), |mut compiled| compiled.raw_execute().map(drop))
+}
+
+fn refusal(message: String) -> Error {
+    failure(ffi::SQLITE_ERROR, message)
+}
+
+fn failure(code: i32, message: String) -> Error {
+    Error::SqliteFailure(ffi::Error::new(code), Some(message))
+}

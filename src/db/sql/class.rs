@@ -1,0 +1,268 @@
+//! What a statement does, as far as its words say. Server and client both ask here.
+//!
+//! The class chooses a connection and a permission. SQLite and the authorizer decide the rest, so a
+//! query may still turn out to write.
+
+use super::lexer::{Token, head, solid};
+use super::pragmas::Pragma;
+
+/// The class of one statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    /// Only whitespace, comments and semicolons.
+    Blank,
+    /// `BEGIN` or `BEGIN DEFERRED`.
+    Begin,
+    /// libSQL's `BEGIN READONLY`.
+    BeginToRead,
+    /// `BEGIN IMMEDIATE` or `BEGIN EXCLUSIVE`.
+    BeginToWrite,
+    Commit,
+    Rollback,
+    Savepoint,
+    Release,
+    RollbackTo,
+    /// It sets `PRAGMA foreign_keys`.
+    ForeignKeys(bool),
+    /// Any other pragma.
+    Pragma,
+    /// SELECT or VALUES.
+    Query,
+    Explain,
+    /// INSERT or REPLACE.
+    Insert,
+    /// UPDATE or DELETE.
+    Change,
+    Create,
+    Alter,
+    Drop,
+    Analyze,
+    Reindex,
+    Vacuum,
+    /// ATTACH or DETACH.
+    Attach,
+    /// SQLite will refuse it.
+    Unknown,
+}
+
+/// The first keywords of statements, the most frequent first.
+const KEYWORDS: &[(&str, Class)] = &[
+    ("INSERT", Class::Insert),
+    ("SELECT", Class::Query),
+    ("UPDATE", Class::Change),
+    ("DELETE", Class::Change),
+    ("BEGIN", Class::Begin),
+    ("COMMIT", Class::Commit),
+    ("REPLACE", Class::Insert),
+    ("VALUES", Class::Query),
+    ("END", Class::Commit),
+    ("ROLLBACK", Class::Rollback),
+    ("SAVEPOINT", Class::Savepoint),
+    ("RELEASE", Class::Release),
+    ("PRAGMA", Class::Pragma),
+    ("EXPLAIN", Class::Explain),
+    ("CREATE", Class::Create),
+    ("ALTER", Class::Alter),
+    ("DROP", Class::Drop),
+    ("ANALYZE", Class::Analyze),
+    ("REINDEX", Class::Reindex),
+    ("VACUUM", Class::Vacuum),
+    ("ATTACH", Class::Attach),
+    ("DETACH", Class::Attach),
+];
+
+impl Class {
+    /// Classifies the first statement. After `WITH`, the main statement counts.
+    pub(crate) fn of(sql: &str) -> Self {
+        let Some(first) = head(sql) else { return Self::Blank };
+        match Self::of_keyword(first) {
+            Self::Unknown if first.is_word("WITH") => Self::after_with(sql),
+            Self::Begin => Self::of_begin(sql),
+            Self::Rollback if statement(sql).any(|it| it.is_word("TO")) => Self::RollbackTo,
+            Self::Pragma => {
+                let is_on = Pragma::of(sql).and_then(|pragma| pragma.foreign_keys());
+                is_on.map_or(Self::Pragma, Self::ForeignKeys)
+            }
+            class => class,
+        }
+    }
+
+    /// The class that a first keyword has by itself.
+    pub(super) fn of_keyword(token: Token<'_>) -> Self {
+        KEYWORDS.iter().find(|(word, _)| token.is_word(word)).map_or(Self::Unknown, |(_, it)| *it)
+    }
+
+    /// The main statement begins with the first word after a table's closing parenthesis.
+    fn after_with(sql: &str) -> Self {
+        let (mut depth, mut has_closed) = (0_usize, false);
+        for token in statement(sql) {
+            if has_closed && !token.is_word("AS") && !token.is_sign(",") {
+                let class = Self::of_keyword(token);
+                return if class.changes_rows() { class } else { Self::Query };
+            }
+            depth += usize::from(token.is_sign("("));
+            depth = depth.saturating_sub(usize::from(token.is_sign(")")));
+            has_closed = depth == 0 && token.is_sign(")");
+        }
+        Self::Query
+    }
+
+    fn of_begin(sql: &str) -> Self {
+        let mut modes = statement(sql).skip(1).filter(|token| !token.is_word("TRANSACTION"));
+        let is_first = |word| statement(sql).nth(1).is_some_and(|token| token.is_word(word));
+        match (modes.next(), modes.next()) {
+            (Some(mode), None) if mode.is_word("READONLY") => Self::BeginToRead,
+            _ if is_first("IMMEDIATE") || is_first("EXCLUSIVE") => Self::BeginToWrite,
+            _ => Self::Begin,
+        }
+    }
+
+    pub(crate) fn is_begin(self) -> bool {
+        matches!(self, Self::Begin | Self::BeginToRead | Self::BeginToWrite)
+    }
+
+    /// Whether it opens a transaction if none is open.
+    pub(crate) fn begins(self) -> bool {
+        self.is_begin() || self == Self::Savepoint
+    }
+
+    /// Whether it is COMMIT or ROLLBACK.
+    pub(crate) fn is_end(self) -> bool {
+        matches!(self, Self::Commit | Self::Rollback)
+    }
+
+    /// Whether it commits, if it ends the transaction without an error.
+    pub(crate) fn commits(self) -> bool {
+        matches!(self, Self::Commit | Self::Release)
+    }
+
+    pub(crate) fn names_savepoint(self) -> bool {
+        matches!(self, Self::Savepoint | Self::Release | Self::RollbackTo)
+    }
+
+    /// Whether it controls a transaction, and so shows no data.
+    pub(crate) fn is_control(self) -> bool {
+        self.is_begin() || self.is_end() || self.names_savepoint()
+    }
+
+    pub(crate) fn is_pragma(self) -> bool {
+        matches!(self, Self::Pragma | Self::ForeignKeys(_))
+    }
+
+    /// Whether it is a query, or explains a statement.
+    pub(crate) fn is_read(self) -> bool {
+        matches!(self, Self::Query | Self::Explain)
+    }
+
+    /// Whether a read connection should try it, and needs the latest writes for that.
+    pub(crate) fn may_read(self) -> bool {
+        self.is_read() || matches!(self, Self::Pragma | Self::Attach | Self::Unknown)
+    }
+
+    /// Whether it is an INSERT, UPDATE or DELETE. These count their rows.
+    pub(crate) fn changes_rows(self) -> bool {
+        matches!(self, Self::Insert | Self::Change)
+    }
+
+    /// Whether it always needs the write connection.
+    pub(crate) fn is_write(self) -> bool {
+        let reshapes = matches!(self, Self::Create | Self::Alter | Self::Drop);
+        reshapes
+            || self.changes_rows()
+            || matches!(self, Self::Analyze | Self::Reindex | Self::Vacuum)
+    }
+
+    /// Whether it controls a transaction, cannot run in one, or may change the connection's state.
+    pub(super) fn runs_alone(self) -> bool {
+        self.is_control()
+            || self.is_pragma()
+            || matches!(self, Self::Explain | Self::Analyze | Self::Vacuum | Self::Attach)
+    }
+}
+
+/// The tokens of the first statement, up to its first semicolon.
+pub(crate) fn statement(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
+    solid(sql).skip_while(|token| token.is_sign(";")).take_while(|token| !token.is_sign(";"))
+}
+
+/// The savepoint that a statement names, in lower case.
+pub(crate) fn savepoint(sql: &str) -> String {
+    statement(sql).last().and_then(|name| name.unquoted()).unwrap_or_default().to_ascii_lowercase()
+}
+
+/// Whether the statement creates a temporary table, view, index or trigger.
+pub(crate) fn creates_temporary(sql: &str) -> bool {
+    let mut tokens = statement(sql);
+    if !tokens.next().is_some_and(|token| token.is_word("CREATE")) {
+        return false;
+    }
+    // The longest beginning is UNIQUE INDEX IF NOT EXISTS temp.
+    let start: Vec<Token<'_>> = tokens.take(7).collect();
+    let is_temp =
+        |token: &Token<'_>| token.name().is_some_and(|it| it.eq_ignore_ascii_case("temp"));
+    start.first().is_some_and(|token| token.is_word("TEMP") || token.is_word("TEMPORARY"))
+        || start.windows(2).any(|pair| is_temp(&pair[0]) && pair[1].is_sign("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_words_give_the_class() {
+        for (sql, class) in [
+            ("; -- x", Class::Blank),
+            ("begin deferred transaction", Class::Begin),
+            ("BEGIN TRANSACTION \"immediate\"", Class::Begin),
+            ("/* a */ BEGIN READONLY;", Class::BeginToRead),
+            ("BEGIN TRANSACTION READONLY", Class::BeginToRead),
+            ("BEGIN EXCLUSIVE TRANSACTION", Class::BeginToWrite),
+            ("END", Class::Commit),
+            ("ROLLBACK TRANSACTION; ROLLBACK TO a", Class::Rollback),
+            ("ROLLBACK TRANSACTION t TO SAVEPOINT s", Class::RollbackTo),
+            ("PRAGMA foreign_keys=off", Class::ForeignKeys(false)),
+            ("PRAGMA foreign_keys", Class::Pragma),
+            ("CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one", Class::Create),
+            ("'INSERT'", Class::Unknown),
+        ] {
+            assert_eq!(Class::of(sql), class, "{sql}");
+        }
+    }
+
+    #[test]
+    fn sqlite_agrees_on_what_follows_with() {
+        let connection = rusqlite::Connection::open_in_memory().unwrap();
+        connection.execute_batch("CREATE TABLE t(a)").unwrap();
+        for start in [
+            "WITH a AS (SELECT 1)",
+            "WITH RECURSIVE replace(a, \")\") AS NOT MATERIALIZED (SELECT (1), ')')",
+            "with a as (values(1)), /* ( */ replace as (with b as (select 1) select * from b)",
+        ] {
+            for (main, class) in [
+                ("SELECT replace(1, 2, 3) AS \"delete\"", Class::Query),
+                ("VALUES(1)", Class::Query),
+                ("REPLACE INTO t VALUES(1)", Class::Insert),
+                ("INSERT INTO t SELECT 1", Class::Insert),
+                ("UPDATE t SET a = (SELECT 1)", Class::Change),
+                ("DELETE FROM t", Class::Change),
+            ] {
+                let sql = format!("{start} {main}");
+                assert_eq!(Class::of(&sql), class, "{sql}");
+                assert_eq!(class.is_write(), !connection.prepare(&sql).unwrap().readonly());
+            }
+        }
+    }
+
+    #[test]
+    fn temporary_objects_and_savepoints_are_named() {
+        for (sql, is_temporary) in [
+            ("CREATE TEMP VIEW v AS SELECT 1", true),
+            ("create unique index if not exists [temp].i on t(a)", true),
+            ("CREATE TABLE t(temp)", false),
+            ("SELECT * FROM temp.t", false),
+        ] {
+            assert_eq!(creates_temporary(sql), is_temporary, "{sql}");
+        }
+        assert_eq!(savepoint("ROLLBACK TO \"A\"\"b\";"), "a\"b");
+    }
+}

@@ -1,0 +1,147 @@
+//! Clients close their session when they like. No setting that is lost with it may cost rows.
+
+use serde_json::{Value, json};
+
+use crate::support::database;
+use crate::support::hrana::{Stream, execute};
+use crate::support::server::Server;
+
+const SCHEMA: &str = "
+    CREATE TABLE posts(id INTEGER PRIMARY KEY, title TEXT);
+    CREATE TABLE items(post REFERENCES posts ON DELETE CASCADE);
+    CREATE TABLE links(post REFERENCES posts ON DELETE SET NULL);
+    CREATE TABLE locks(post REFERENCES posts ON DELETE RESTRICT);
+    INSERT INTO posts VALUES(1, 'a'), (2, 'b');
+    INSERT INTO items VALUES(1), (2), (2); INSERT INTO links VALUES(1); INSERT INTO locks VALUES(2);";
+
+const REBUILD: [&str; 4] = [
+    "CREATE TABLE new_posts(id INTEGER PRIMARY KEY, title TEXT NOT NULL)",
+    "INSERT INTO new_posts SELECT * FROM posts",
+    "DROP TABLE posts",
+    "ALTER TABLE new_posts RENAME TO posts",
+];
+
+fn start() -> Server {
+    let server = Server::fresh();
+    server.execute(&[SCHEMA]);
+    server
+}
+
+/// Runs statements in one request that closes its session. Returns their error codes.
+fn closing(server: &Server, statements: &[&str]) -> Vec<Value> {
+    let requests = statements.iter().map(|sql| execute(sql)).chain([json!({"type": "close"})]);
+    let results = Stream::to(server.http()).send(&requests.collect::<Vec<_>>());
+    let results = results.expect("the request is served");
+    results[..statements.len()].iter().map(|result| result["error"]["code"].clone()).collect()
+}
+
+fn assert_as_on_a_plain_file(server: &Server, statements: &[&str]) {
+    let [ours, plain] = ["ours.db", "plain.db"].map(|name| server.scratch().join(name));
+    std::fs::write(&ours, server.get("/db/backup").body).expect("the folder is there");
+    database::create(&plain, &format!("PRAGMA foreign_keys=OFF; {SCHEMA}{}", statements.join(";")));
+    assert_eq!(database::contents(&ours), database::contents(&plain), "{statements:?}");
+}
+
+#[test]
+fn a_rebuild_keeps_all_children_if_each_statement_has_a_session_of_its_own() {
+    let server = start();
+    let migration =
+        [&["PRAGMA foreign_keys=OFF"][..], &REBUILD, &["PRAGMA foreign_keys=ON"]].concat();
+    for sql in &migration {
+        assert_eq!(closing(&server, &[sql]), [Value::Null], "{sql}");
+    }
+    assert_as_on_a_plain_file(&server, &migration);
+}
+
+#[test]
+fn a_session_that_has_not_turned_the_keys_on_migrates_as_on_a_plain_file() {
+    let in_transaction = [&["BEGIN", "PRAGMA foreign_keys=ON"][..], &REBUILD, &["COMMIT"]].concat();
+    let aside = [
+        "PRAGMA legacy_alter_table=ON",
+        "ALTER TABLE posts RENAME TO old",
+        "CREATE TABLE posts(id INTEGER PRIMARY KEY, title NOT NULL)",
+        "INSERT INTO posts SELECT * FROM old",
+        "DROP TABLE old",
+        "ALTER TABLE items ADD other REFERENCES posts DEFAULT 1",
+    ];
+    for migration in [&REBUILD[..], &in_transaction, &aside] {
+        let server = start();
+        let mut stream = Stream::to(server.http());
+        // This is how knex puts back the setting that it has found.
+        stream.all(&["PRAGMA foreign_keys", "PRAGMA foreign_keys=OFF", "PRAGMA foreign_keys=ON"]);
+        stream.all(migration);
+        assert_as_on_a_plain_file(&server, migration);
+        assert_eq!(stream.fail("INSERT INTO links VALUES(9)"), "SQLITE_CONSTRAINT");
+    }
+}
+
+#[test]
+fn a_session_that_has_turned_the_keys_on_drops_as_sqlite_does() {
+    for is_one_request in [false, true] {
+        let server = start();
+        let statements = ["DELETE FROM locks", "PRAGMA foreign_keys=ON", "DROP TABLE posts"];
+        if is_one_request {
+            let script = json!({"type": "sequence", "sql": statements.join(";")});
+            Stream::to(server.http()).send(&[script]).unwrap();
+        } else {
+            Stream::to(server.http()).all(&statements);
+        }
+        assert_eq!(server.value("SELECT count(*) FROM items"), 0);
+        assert_as_on_a_plain_file(&server, &statements);
+    }
+}
+
+#[test]
+fn state_that_would_be_lost_at_once_is_refused() {
+    let server = start();
+    let temporary = "CREATE TEMP TABLE parked AS SELECT * FROM posts";
+    for sql in [
+        temporary,
+        "PRAGMA legacy_alter_table=ON",
+        "PRAGMA case_sensitive_like=1",
+        "PRAGMA recursive_triggers=true",
+        "BEGIN",
+        "SAVEPOINT a",
+    ] {
+        assert_eq!(closing(&server, &[sql]), ["SESSION_CLOSES"], "{sql}");
+    }
+    assert_eq!(closing(&server, &["BEGIN", temporary, "COMMIT"])[1], "SESSION_CLOSES");
+    for statements in [
+        &["PRAGMA legacy_alter_table=OFF", "PRAGMA recursive_triggers=0"][..],
+        &["PRAGMA trusted_schema=OFF", "PRAGMA foreign_keys=ON", "PRAGMA busy_timeout=5"],
+        &["PRAGMA case_sensitive_like=1", "DELETE FROM posts WHERE title LIKE 'A'"],
+        &[temporary, "SELECT * FROM parked"],
+    ] {
+        assert!(closing(&server, statements).iter().all(Value::is_null), "{statements:?}");
+    }
+    assert_as_on_a_plain_file(&server, &[]);
+}
+
+#[test]
+fn a_query_that_merges_a_search_index_runs_as_a_write() {
+    let server = Server::fresh();
+    server.execute(&["CREATE VIRTUAL TABLE t USING fts4(a)", "INSERT INTO t VALUES(1)"]);
+    let merge = "SELECT optimize(t) FROM t LIMIT 1";
+    let by_request =
+        || server.post("/db/request", &json!([merge])).json()["results"][0]["values"].take();
+    let by_session = || Stream::to(server.http()).all(&[merge]);
+    for run in [&by_request as &dyn Fn() -> Value, &by_session] {
+        server.execute(&["INSERT INTO t VALUES(2)"]);
+        assert_eq!(run(), json!([["Index optimized"]]));
+        assert_eq!(server.value("SELECT count(*) FROM t_segdir"), 1);
+    }
+    assert!(server.post("/db/query", &json!([merge])).text().contains("attempt to change"));
+    assert!(server.post("/db/request", &json!(["SELECT * FROM pragma_optimize"])).is_success());
+}
+
+#[test]
+fn a_websocket_is_told_the_url_that_works() {
+    let server = Server::fresh();
+    let reply = server.request("GET", "/", &[("Upgrade", "websocket")], b"");
+    assert_eq!(reply.status(), 400);
+    assert!(
+        reply.text().contains("no WebSocket: give the client the URL http://"),
+        "{}",
+        reply.text()
+    );
+}

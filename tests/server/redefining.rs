@@ -1,0 +1,126 @@
+//! libSQL's `ALTER COLUMN ... TO` gives the table that plain SQLite builds from the new definition.
+
+use serde_json::json;
+
+use crate::client::program::quorlite;
+use crate::support::database;
+use crate::support::hrana::Stream;
+use crate::support::server::{Options, Server};
+
+/// `@` is the definition of the column `c`.
+const SCHEMAS: [&str; 3] = [
+    "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, @, d AS (c || 'x') STORED, CHECK(t.id > 0));
+     INSERT INTO t(id, c) VALUES(3, '1'), (7, '02'), (8, 'b'), (9, 'C'), (50, 'z');
+     DELETE FROM t WHERE id = 50;",
+    "CREATE TABLE t(id UNIQUE, @, rowid);
+     INSERT INTO t(oid, id, c) VALUES(30, 3, '1'), (20, 7, '02'), (-4, 8, 'b'), (5, 9, 'C');",
+    "CREATE TABLE t(@, id PRIMARY KEY) WITHOUT ROWID;
+     INSERT INTO t(id, c) VALUES(3, '1'), (7, '02'), (8, 'b'), (9, 'C');",
+];
+
+const AROUND: &str = "
+    CREATE TABLE child(t REFERENCES t(id) ON DELETE CASCADE); INSERT INTO child VALUES(3), (7);
+    CREATE TABLE p(k TEXT COLLATE NOCASE PRIMARY KEY); INSERT INTO p VALUES(1), ('02'), ('B'), ('c');
+    CREATE INDEX i ON t(c) WHERE t.id > 3; CREATE VIEW v AS SELECT c FROM t;
+    CREATE TRIGGER born AFTER INSERT ON t BEGIN INSERT INTO child VALUES(new.id); END;
+    CREATE TRIGGER gone AFTER DELETE ON T BEGIN DELETE FROM p; END;";
+
+fn schema(template: &str, definition: &str) -> String {
+    template.replace('@', definition) + AROUND
+}
+
+/// The schema, the rows, and the row ids and the order that the index gives.
+fn seen(path: &std::path::Path) -> Vec<String> {
+    database::assert_sound(path);
+    let file = database::open(path);
+    let mut lines = database::contents(path);
+    lines.extend(database::rows(&file, "SELECT c FROM t INDEXED BY i WHERE id > 3 ORDER BY c"));
+    if file.prepare("SELECT oid FROM t").is_ok() {
+        lines.extend(database::rows(&file, "SELECT oid, id FROM t ORDER BY id"));
+    }
+    lines
+}
+
+fn assert_equal(server: &Server, sql: &str) {
+    let [ours, plain] = ["ours.db", "plain.db"].map(|name| server.scratch().join(name));
+    // The client runs our own check on the copy.
+    quorlite(server, &["backup", "ours.db"]).run().expect();
+    database::create(&plain, &format!("PRAGMA foreign_keys=OFF; {sql}"));
+    assert_eq!(seen(&ours), seen(&plain), "{sql}");
+}
+
+fn load(server: &Server, sql: &str) {
+    let file = database::create(&server.scratch().join("start.db"), sql);
+    assert_eq!(server.post_bytes("/db/load", &file).status(), 200, "{sql}");
+}
+
+#[test]
+fn the_table_is_that_of_the_new_definition() {
+    let server = Options::default().flags(&["-fk"]).start();
+    for template in SCHEMAS {
+        for (number, definition) in [
+            "\"c\" text NOT NULL DEFAULT 'a,b'",
+            "c INTEGER",
+            "c TEXT COLLATE NOCASE UNIQUE",
+            "c REFERENCES p ON DELETE CASCADE",
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            load(&server, &schema(template, "c TEXT"));
+            let sql = format!("ALTER TABLE `T` ALTER COLUMN \"C\" TO {definition};");
+            match number {
+                0 => server.execute(&[&sql]),
+                1 => assert!(server.post_bytes("/db/load", sql.as_bytes()).is_success()),
+                2 => drop(Stream::to(server.http()).all(&["PRAGMA foreign_keys=ON", &sql])),
+                _ => drop(Stream::to(server.http()).all(&["BEGIN", &sql, "COMMIT"])),
+            }
+            assert_equal(&server, &schema(template, definition));
+            assert_eq!(server.value("PRAGMA foreign_keys"), 1);
+        }
+    }
+}
+
+#[test]
+fn a_failure_changes_nothing_and_leaves_the_transaction_open() {
+    let server = Server::fresh();
+    let rows = "INSERT INTO t(id, c) VALUES(10, NULL), (11, 'b');";
+    let before = schema(SCHEMAS[0], "c TEXT") + rows;
+    load(&server, &before);
+    for (rest, why) in [
+        ("t ALTER COLUMN c TO c NOT NULL ON CONFLICT IGNORE", "NOT NULL constraint failed: t.c"),
+        ("t ALTER COLUMN c TO c UNIQUE ON CONFLICT REPLACE", "UNIQUE constraint failed: t.c"),
+        ("t ALTER COLUMN c TO c CHECK(c != 'b')", "CHECK constraint failed"),
+        ("t ALTER COLUMN c TO c REFERENCES t(id)", "FOREIGN KEY constraint failed"),
+        ("t ALTER COLUMN c TO c REFERENCES absent", "FOREIGN KEY constraint failed"),
+        ("t ALTER COLUMN c TO c AS (1)", "generated"),
+        ("t ALTER COLUMN c TO c DEFAULT", "syntax error"),
+        ("child ALTER COLUMN t TO u", "RENAME COLUMN"),
+        ("t ALTER COLUMN id TO id INTEGER", "PRIMARY KEY"),
+        ("t ALTER COLUMN e TO e", "no such column"),
+        ("v ALTER COLUMN c TO c", "no such table"),
+        ("sqlite_sequence ALTER COLUMN seq TO seq", "may not be altered"),
+    ] {
+        let sql = format!("ALTER TABLE {rest}");
+        let said = server.post("/db/request", &json!([sql])).text();
+        assert!(said.contains(why), "{sql}: {said}");
+        let mut stream = Stream::to(server.http());
+        stream.all(&["BEGIN", "UPDATE p SET k = k || '!'"]);
+        stream.fail(&sql);
+        stream.all(&["UPDATE p SET k = substr(k, 1, length(k) - 1)", "COMMIT"]);
+        assert_equal(&server, &before);
+    }
+}
+
+#[test]
+fn no_value_is_made_up() {
+    let server = Server::fresh();
+    server.execute(&[
+        "CREATE TABLE t(id INT PRIMARY KEY); INSERT INTO t VALUES(NULL)",
+        "ALTER TABLE t ADD c DEFAULT 'old'",
+        "ALTER TABLE t ALTER COLUMN c TO c DEFAULT 'new'",
+    ]);
+    let sql = "ALTER TABLE t ALTER COLUMN id TO id INTEGER PRIMARY KEY";
+    assert_eq!(Stream::to(server.http()).fail(sql), "SQLITE_CONSTRAINT");
+    assert_eq!(server.query("SELECT * FROM t"), json!([[null, "old"]]));
+}
