@@ -97,6 +97,24 @@ export const tests = {
     }
   },
 
+  async "the pool goes on after a deferred key has failed a COMMIT"(nodes) {
+    await withTable(nodes);
+    const db = open(nodes);
+    try {
+      await db.raw("CREATE TABLE owner(id INTEGER PRIMARY KEY)");
+      await db.raw(
+        "CREATE TABLE pet(owner REFERENCES owner DEFERRABLE INITIALLY DEFERRED)",
+      );
+      const orphan = db.transaction((tx) => tx("pet").insert({ owner: 9 }));
+      await assert.rejects(orphan, /FOREIGN KEY/);
+      await db("t").insert({ v: "next" });
+      assert.deepEqual(await stored(nodes), ["next"]);
+      assert.deepEqual(await db("pet").select(), []);
+    } finally {
+      await db.destroy();
+    }
+  },
+
   async "the pool goes on whichever request loses its leader"(nodes, cluster) {
     await withTable(nodes);
     const outcomes = new Map();

@@ -91,6 +91,14 @@ fn an_input_with_nothing_but_foreign_keys_sets_the_cluster() {
             assert_eq!(server.value("PRAGMA foreign_keys"), expected, "{arguments:?} {input}");
         }
     }
+    for arguments in [&["script", "-"][..], &["--batch"]] {
+        let run = |input| quorlite(&server, arguments).input(input).run();
+        run("PRAGMA foreign_keys=OFF;\n-- nothing yet\nPRAGMA foreign_keys=ON;").expect();
+        let refused = run("PRAGMA foreign_keys=ON\nDELETE FROM t;");
+        assert!(refused.stderr.contains("syntax error"), "{refused:?}");
+        assert_eq!(server.value("PRAGMA foreign_keys"), 0, "{arguments:?}");
+    }
+    quorlite(&server, &["--batch"]).input("PRAGMA foreign_keys=ON;\n.dump d.sql\n").run().expect();
     std::fs::write(server.scratch().join("on.sql"), "PRAGMA foreign_keys=ON;").unwrap();
     quorlite(&server, &["--batch"]).input(".read on.sql\nDELETE FROM t;").run().expect();
     assert_eq!(server.value("PRAGMA foreign_keys"), 0);

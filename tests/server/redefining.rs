@@ -124,3 +124,37 @@ fn no_value_is_made_up() {
     assert_eq!(Stream::to(server.http()).fail(sql), "SQLITE_CONSTRAINT");
     assert_eq!(server.query("SELECT * FROM t"), json!([[null, "old"]]));
 }
+
+#[test]
+fn no_key_from_or_to_the_column_breaks() {
+    let server = Server::fresh();
+    for (parent, child, change, why) in [
+        ("TEXT PRIMARY KEY", "'008'", "c ALTER COLUMN k TO k INTEGER", "c.k has a value"),
+        ("COLLATE NOCASE PRIMARY KEY", "'ANN'", "p ALTER COLUMN k TO k PRIMARY KEY", "c.k has a"),
+        ("INT PRIMARY KEY", "'008'", "p ALTER COLUMN k TO k TEXT PRIMARY KEY", "c.k has a value"),
+        ("TEXT UNIQUE", "'ann'", "p ALTER COLUMN k TO k TEXT NOT NULL", "repeat that"),
+        // An orphan from before is no reason to refuse.
+        ("TEXT UNIQUE", "'eve'", "p ALTER COLUMN k TO k TEXT NOT NULL UNIQUE", ""),
+    ] {
+        load(
+            &server,
+            &format!(
+                "PRAGMA foreign_keys=OFF; CREATE TABLE p(k {parent});
+                 CREATE TABLE c(k TEXT, FOREIGN KEY(k) REFERENCES P(k));
+                 INSERT INTO p VALUES('008'), ('ann'); INSERT INTO c VALUES({child});"
+            ),
+        );
+        let said = server.post("/db/request", &json!([format!("ALTER TABLE {change}")])).text();
+        assert!(said.contains(why) && said.contains("error") != why.is_empty(), "{change}: {said}");
+    }
+}
+
+#[test]
+fn row_ids_stay_when_their_column_is_no_alias_any_more() {
+    let server = Server::fresh();
+    server.execute(&[
+        "CREATE TABLE t(id INTEGER PRIMARY KEY); INSERT INTO t VALUES(10), (2)",
+        "ALTER TABLE t ALTER COLUMN id TO id BIGINT PRIMARY KEY",
+    ]);
+    assert_eq!(server.query("SELECT rowid, id FROM t ORDER BY id"), json!([[2, 2], [10, 10]]));
+}

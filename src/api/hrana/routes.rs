@@ -126,9 +126,9 @@ impl Api {
         let (baton, responses) =
             match self.run_body(request, params, (&bytes, endpoint), &mut caller) {
                 Ok(answered) => answered,
-                Err(reply) => self
-                    .as_results(&reply, request, (&bytes, endpoint), &mut caller)
-                    .ok_or(reply)?,
+                Err(reply) => {
+                    self.as_results(&reply, (&bytes, endpoint), &mut caller).ok_or(reply)?
+                }
             };
         Ok(self.served(answer(endpoint, baton, responses, (caller.held, caller.visit.held))))
     }
@@ -169,7 +169,6 @@ impl Api {
     fn as_results(
         &self,
         reply: &Reply,
-        request: &Request<'_>,
         (body, endpoint): (&[u8], Endpoint),
         caller: &mut Caller,
     ) -> Option<Answered> {
@@ -178,9 +177,7 @@ impl Api {
             return None;
         }
         let (said, may_have_run) = (String::from_utf8_lossy(said), reply.is_of_unknown_outcome());
-        let keeps_stream =
-            request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
-        let unserved = Unserved { said: said.trim_end(), may_have_run, keeps_stream };
+        let unserved = Unserved { said: said.trim_end(), may_have_run };
         self.answer_unserved(caller.parse(body, endpoint).ok()?, caller, unserved)
     }
 
@@ -226,7 +223,8 @@ impl Api {
             "cluster" => self.node.has_foreign_keys(),
             other => other != "off",
         });
-        Ok(Caller { visit, may_read, foreign_keys, held: self.memory.requests.hold() })
+        let is_knex = request.header("User-Agent").is_some_and(|it| it.starts_with(KNEX_AGENT));
+        Ok(Caller { visit, may_read, foreign_keys, is_knex, held: self.memory.requests.hold() })
     }
 }
 

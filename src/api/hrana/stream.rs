@@ -33,6 +33,8 @@ pub(super) struct Caller {
     pub(super) may_read: bool,
     /// Whether a new session enforces foreign keys, if the client says so.
     pub(super) foreign_keys: Option<bool>,
+    /// knex sends no ROLLBACK after a failed COMMIT, and gives up a stream after an error status.
+    pub(super) is_knex: bool,
     /// The memory of the body and its steps.
     pub(super) held: Held,
 }
@@ -41,8 +43,6 @@ pub(super) struct Caller {
 pub(super) struct Unserved<'s> {
     pub(super) said: &'s str,
     pub(super) may_have_run: bool,
-    /// Whether the client would give up its stream after an error status.
-    pub(super) keeps_stream: bool,
 }
 
 /// The answer to one request.
@@ -110,12 +110,12 @@ impl Api {
     ///
     /// After any status but 200, Turso's drivers forget their transaction, and then report its COMMIT
     /// as done. The driver of knex never uses its stream again, and knex never replaces it. So
-    /// with `keeps_stream`, a single statement fails by itself outside a transaction too.
+    /// for knex, a single statement fails by itself outside a transaction too.
     pub(super) fn answer_unserved(
         &self,
         Pipeline { baton, requests }: Pipeline,
         caller: &mut Caller,
-        Unserved { said, may_have_run, keeps_stream }: Unserved<'_>,
+        Unserved { said, may_have_run }: Unserved<'_>,
     ) -> Option<Answered> {
         let Baton { context, kept, .. } = Baton::decode(&baton?, &self.owner(caller))?;
         if kept.as_ref().is_some_and(|kept| !kept.is_in_transaction || kept.has_temporary) {
@@ -129,7 +129,7 @@ impl Api {
         } else {
             let [Request::Execute(Statement { sql, .. })] = &requests[..] else { return None };
             let leaves_none_open = kept.is_none() || class_of(sql) == Class::Commit;
-            if !keeps_stream || !leaves_none_open {
+            if !caller.is_knex || !leaves_none_open {
                 return None;
             }
             let code = if may_have_run { "OUTCOME_UNKNOWN" } else { "UNAVAILABLE" };
@@ -287,7 +287,16 @@ impl Preparing<'_> {
     fn request(&mut self, request: Request) -> Result<Prepared, StreamError> {
         Ok(match request {
             Request::Execute(statement) => {
-                let steps = vec![self.step(None, statement)?];
+                let mut steps = vec![self.step(None, statement)?];
+                // A deferred foreign key leaves the transaction open, and the pool's next writes
+                // would be lost with it.
+                if self.caller.is_knex && steps[0].class() == Class::Commit {
+                    let condition = Some(Condition::Not(Box::new(Condition::IsAutocommit)));
+                    steps.push(Step {
+                        condition,
+                        ..Step::new(command::Statement::plain("ROLLBACK"))
+                    });
+                }
                 Prepared::Steps(steps, |mut done| Response::Execute(done.remove(0)))
             }
             Request::Batch(steps) => {

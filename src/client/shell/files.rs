@@ -14,7 +14,6 @@ use crate::client::restore::{self, Source};
 use crate::client::results::{self, Received};
 use crate::client::session::Session;
 use crate::client::sql_text::SqlText;
-use crate::client::stream::Switch;
 use crate::db::upload;
 
 /// How every SQLite file begins.
@@ -42,7 +41,6 @@ pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> Outcome {
     shell.check_no_transaction()?;
     let path = file(argument, "please specify an input file to restore from")?;
     let restored = load(shell, &path);
-    shell.switch = Switch::ForInput;
     shell.is_schema_changed = true;
     restored
 }

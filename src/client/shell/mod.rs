@@ -158,7 +158,12 @@ impl<'s> Shell<'s> {
     fn answer(&mut self, line: &str) -> Outcome {
         let line = line.trim();
         match commands::find(line) {
-            Some((command, argument)) => (command.run)(self, argument),
+            Some((command, argument)) => {
+                if !matches!(command.name, ".read" | ".quit") {
+                    self.switch = Switch::ForInput;
+                }
+                (command.run)(self, argument)
+            }
             None => statement::run(self, line),
         }
     }

@@ -85,7 +85,7 @@ impl Shell<'_> {
         run(self)?;
         match self.switch {
             Switch::ForCluster(is_on) if !self.is_in_transaction() => {
-                Ok(stream::set_cluster_keys(&mut self.session.client, is_on)?)
+                Ok(stream::switch_cluster(self.session, is_on)?)
             }
             _ => Ok(()),
         }

@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 use super::connection::{self, Answer, Body, Call, Client, Effect, Patience};
 use super::failure::{Failure, Status};
 use super::results::{Done, Place, Received};
+use super::session::Session;
 use crate::api::HranaResult;
 use crate::db::class::Class;
 pub(super) use spool::Spool;
@@ -253,6 +254,14 @@ impl Stream {
         let rows_affected = Some(found.affected_row_count);
         Some(Step::Done(Done { last_insert_id: self.last_insert_id, rows_affected, seconds }))
     }
+}
+
+/// Sets the cluster for an input with nothing but `PRAGMA foreign_keys`, and says so.
+pub(super) fn switch_cluster(session: &mut Session, is_on: bool) -> Result<(), Failure> {
+    set_cluster_keys(&mut session.client, is_on)?;
+    let word = if is_on { "on" } else { "off" };
+    session.terminal.remark(format!("foreign keys are now {word} for the whole cluster"));
+    Ok(())
 }
 
 /// Sets `PRAGMA foreign_keys` for all requests to rqlite's routes.

@@ -78,6 +78,10 @@ impl Switch {
         let shows = || Pragma::of(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
         *self = match (*self, statement.class) {
             (Switch::ForInput, _) => Switch::ForInput,
+            // Off and on again is the frame of a migration.
+            (Switch::ForCluster(was_on), Class::ForeignKeys(is_on)) if was_on != is_on => {
+                Switch::ForInput
+            }
             (_, Class::ForeignKeys(is_on)) => Switch::ForCluster(is_on),
             (same, Class::Pragma) if shows() => same,
             _ => Switch::ForInput,

@@ -4,6 +4,8 @@
 //! Here the rows wait in a temporary table, because a renamed table could not keep a CHECK that
 //! names it. Row ids, indexes, triggers and the AUTOINCREMENT counter stay.
 
+use std::collections::BTreeMap;
+
 use rusqlite::{Connection, Error, OptionalExtension as _, Result, ffi};
 
 use super::schema::Schema;
@@ -22,17 +24,35 @@ const INDEXES_AND_TRIGGERS: &str = "SELECT sql FROM main.sqlite_schema
     WHERE type IN ('index', 'trigger') AND tbl_name = ?1 COLLATE NOCASE AND sql NOT NULL
     ORDER BY rowid";
 
+const HAS_ROW_IDS: &str = "SELECT NOT wr FROM pragma_table_list(?1) WHERE schema = 'main'";
+
 /// Whether the table has row ids that are none of its columns.
 const HAS_OWN_ROW_IDS: &str = "SELECT NOT wr AND (
         NOT EXISTS(SELECT 1 FROM pragma_table_xinfo(?1, 'main') WHERE pk)
         OR EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk'))
     FROM pragma_table_list(?1) WHERE schema = 'main'";
 
-/// The parent table and its column for each foreign key that has only this column.
-const PARENTS: &str = "SELECT \"table\", (SELECT name FROM pragma_table_xinfo(k.\"table\", 'main')
-        WHERE iif(k.\"to\" IS NULL, pk = 1, name = k.\"to\" COLLATE NOCASE))
-    FROM pragma_foreign_key_list(?1, 'main') k
-    GROUP BY id HAVING count(*) = 1 AND \"from\" = ?2 COLLATE NOCASE";
+/// The columns of all foreign keys from and to a table, each with the parent's column if it exists.
+const KEYS: &str = "SELECT t.name, k.id, k.\"table\", k.\"from\",
+        (SELECT name FROM pragma_table_xinfo(k.\"table\", 'main')
+            WHERE iif(k.\"to\" IS NULL, pk = k.seq + 1, name = k.\"to\" COLLATE NOCASE))
+    FROM main.sqlite_schema t, pragma_foreign_key_list(t.name, 'main') k
+    WHERE t.type = 'table' AND t.rootpage > 0 AND ?1 COLLATE NOCASE IN (t.name, k.\"table\")
+    ORDER BY t.name, k.id, k.seq";
+
+/// Whether a unique index has only this column.
+const IS_UNIQUE: &str = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') i
+    WHERE i.\"unique\" AND (SELECT group_concat(name) FROM pragma_index_info(i.name, 'main')) = ?2
+        COLLATE NOCASE)";
+
+/// A foreign key. `to` has `None` where the parent lacks the column.
+#[derive(PartialEq)]
+struct Key {
+    child: String,
+    parent: String,
+    from: Vec<String>,
+    to: Vec<Option<String>>,
+}
 
 struct Column {
     name: String,
@@ -64,13 +84,20 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
     let mut others = connection.prepare(INDEXES_AND_TRIGGERS)?;
     let others = others.query_map([&table], |row| row.get(0))?.collect::<Result<Vec<String>>>()?;
     let counter = counter(connection, &table, &sql)?;
-    let (row_id, values) =
-        (row_id(connection, &table, &old)?, count(connection, &quoted, &old[place])?);
+    let values = count(connection, &quoted, &old[place])?;
+    let (column, orphans) =
+        (&old[place].name, count_orphans(connection, &table, &old[place].name)?);
+    let is_unique =
+        || connection.query_row(IS_UNIQUE, [&table, column], |row| row.get::<_, bool>(0));
+    let was_unique = is_unique()?;
 
     let mut parked: Vec<String> = (0..old.len()).map(|place| format!("c{place}")).collect();
     connection.execute_batch(&format!("CREATE TEMP TABLE {PARKED}({})", parked.join(",")))?;
     let mut names: Vec<String> = old.iter().map(|column| quote_name(&column.name)).collect();
-    if let Some(row_id) = row_id {
+    let is_free = |name: &&str| !old.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let row_id = ["rowid", "_rowid_", "oid"].into_iter().find(is_free);
+    let has_row_ids: bool = connection.query_row(HAS_ROW_IDS, [&table], |row| row.get(0))?;
+    if let Some(row_id) = row_id.filter(|_| has_row_ids) {
         parked.push("rowid".to_owned());
         names.push(row_id.to_owned());
     }
@@ -83,7 +110,7 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
     execute_one(connection, &sql)?;
     let new = columns(connection, &table)?;
     check_change(&old, &new, place)?;
-    let keeps_row_ids = self::row_id(connection, &table, &new)?.is_some();
+    let keeps_row_ids = connection.query_row(HAS_OWN_ROW_IDS, [&table], |row| row.get(0))?;
     let is_stored = |place: &usize| new.get(*place).map_or(keeps_row_ids, |it| !it.is_generated);
     let list = |all: &[String]| {
         (0..all.len()).filter(is_stored).map(|at| all[at].as_str()).collect::<Vec<_>>().join(",")
@@ -104,8 +131,27 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
         connection.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [&table])?;
         connection.execute("INSERT INTO main.sqlite_sequence VALUES(?1, ?2)", (&table, counter))?;
     }
-    if scan::has_word(&wish.definition, "REFERENCES") {
-        check_parents(connection, &table, &new[place].name)?;
+    // Orphans from before stay, unless the definition itself has the key.
+    let is_restated = scan::has_word(&wish.definition, "REFERENCES");
+    for (key, count) in count_orphans(connection, &table, column)? {
+        let Key { child, parent, from, .. } = &key;
+        let is_parent =
+            parent.eq_ignore_ascii_case(&table) && key.to == [Some(new[place].name.clone())];
+        if is_parent && was_unique && !is_unique()? {
+            return Err(refusal(format!(
+                "ALTER COLUMN {column} cannot take its UNIQUE away, because {child} refers to it: \
+                 repeat that in the new definition"
+            )));
+        }
+        let is_defined = is_restated && *child == table && from.len() == 1 && !is_parent;
+        let before = orphans.iter().find(|(old, _)| *old == key && !is_defined);
+        if count > before.map_or(0, |(_, count)| *count) {
+            let from = from.join(", ");
+            let message = format!(
+                "FOREIGN KEY constraint failed: {child}.{from} has a value that {parent} lacks"
+            );
+            return Err(failure(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, message));
+        }
     }
     Ok(())
 }
@@ -140,17 +186,6 @@ fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>> {
     connection.prepare(sql)?.query_map([table], read)?.collect()
 }
 
-/// A name for the row ids that no column has taken, if they need a place of their own.
-fn row_id(
-    connection: &Connection,
-    table: &str,
-    columns: &[Column],
-) -> Result<Option<&'static str>> {
-    let has_own: bool = connection.query_row(HAS_OWN_ROW_IDS, [table], |row| row.get(0))?;
-    let is_free = |name: &&str| !columns.iter().any(|it| it.name.eq_ignore_ascii_case(name));
-    Ok(["rowid", "_rowid_", "oid"].into_iter().find(is_free).filter(|_| has_own))
-}
-
 /// Counts the values that are not NULL.
 fn count(connection: &Connection, table: &str, column: &Column) -> Result<i64> {
     let sql = format!("SELECT count({}) FROM {table}", quote_name(&column.name));
@@ -169,7 +204,9 @@ fn counter(connection: &Connection, table: &str, sql: &str) -> Result<Option<i64
 fn check_change(old: &[Column], new: &[Column], place: usize) -> Result<()> {
     let (name, old_column) = (&old[place].name, &old[place]);
     let why = match new.get(place).filter(|_| new.len() == old.len()) {
-        Some(it) if !it.name.eq_ignore_ascii_case(name) => "rename it: use RENAME COLUMN",
+        Some(it) if !it.name.eq_ignore_ascii_case(name) => {
+            "rename it: repeat its name after TO, or use RENAME COLUMN"
+        }
         Some(it) if old_column.is_key && !it.is_key => {
             "take its PRIMARY KEY away: repeat that in the new definition"
         }
@@ -182,29 +219,40 @@ fn check_change(old: &[Column], new: &[Column], place: usize) -> Result<()> {
     Err(refusal(format!("ALTER COLUMN {name} cannot {why}")))
 }
 
+/// Counts the rows without a parent, for each foreign key that has the column at either end.
 /// `PRAGMA foreign_key_check` would fail while drizzle-kit has dropped the unique indexes.
-fn check_parents(connection: &Connection, table: &str, column: &str) -> Result<()> {
-    let mut parents = connection.prepare(PARENTS)?;
-    let parents = parents.query_map([table, column], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    for (parent, key) in parents.collect::<Result<Vec<(String, Option<String>)>>>()? {
-        let [children, value] = [table, column].map(quote_name);
-        // The plus makes the parent's column decide how values compare, as in a foreign key.
-        let (join, is_alone) =
-            key.as_deref().map(quote_name).map_or_else(Default::default, |key| {
-                let join =
-                    format!("LEFT JOIN main.{} p ON p.{key} = +c.{value}", quote_name(&parent));
-                (join, format!("AND p.{key} IS NULL"))
-            });
-        let sql =
-            format!("SELECT 1 FROM main.{children} c {join} WHERE c.{value} NOT NULL {is_alone}");
-        if connection.prepare(&sql)?.exists([])? {
-            let message = format!(
-                "FOREIGN KEY constraint failed: {table}.{column} has a value that {parent} lacks"
-            );
-            return Err(failure(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, message));
-        }
+fn count_orphans(connection: &Connection, table: &str, column: &str) -> Result<Vec<(Key, i64)>> {
+    let mut keys: BTreeMap<(String, i64), Key> = BTreeMap::new();
+    let mut select = connection.prepare(KEYS)?;
+    let mut rows = select.query([table])?;
+    while let Some(row) = rows.next()? {
+        let new = Key { child: row.get(0)?, parent: row.get(2)?, from: Vec::new(), to: Vec::new() };
+        let key = keys.entry((new.child.clone(), row.get(1)?)).or_insert(new);
+        key.from.push(row.get(3)?);
+        key.to.push(row.get(4)?);
     }
-    Ok(())
+    let has_column = |Key { child, parent, from, to }: &Key| {
+        let is_it = |name: &String| name.eq_ignore_ascii_case(column);
+        (child == table && from.iter().any(is_it))
+            || (parent.eq_ignore_ascii_case(table) && to.iter().flatten().any(is_it))
+    };
+    let count = |key: Key| {
+        let from = key.from.iter().map(|name| format!("c.{}", quote_name(name)));
+        let mut terms: Vec<String> = from.clone().map(|from| format!("{from} NOT NULL")).collect();
+        let to = key.to.iter().map(|name| Some(format!("p.{}", quote_name(name.as_ref()?))));
+        let mut join = String::new();
+        if let Some(to) = to.collect::<Option<Vec<String>>>() {
+            // The plus makes the parent's column decide how values compare, as in a foreign key.
+            let on: Vec<_> =
+                to.iter().zip(from).map(|(to, from)| format!("{to} = +{from}")).collect();
+            join = format!("LEFT JOIN main.{} p ON {}", quote_name(&key.parent), on.join(" AND "));
+            terms.push(format!("{} IS NULL", to[0]));
+        }
+        let (child, terms) = (quote_name(&key.child), terms.join(" AND "));
+        let sql = format!("SELECT count(*) FROM main.{child} c {join} WHERE {terms}");
+        Ok((key, connection.query_row(&sql, [], |row| row.get(0))?))
+    };
+    keys.into_values().filter(has_column).map(count).collect()
 }
 
 /// The text of a schema row must not bring a second statement.

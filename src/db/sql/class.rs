@@ -77,8 +77,10 @@ impl Class {
         let Some(first) = head(sql) else { return Self::Blank };
         match Self::of_keyword(first) {
             Self::Unknown if first.is_word("WITH") => Self::after_with(sql),
-            Self::Begin => Self::of_begin(sql),
             Self::Rollback if statement(sql).any(|it| it.is_word("TO")) => Self::RollbackTo,
+            // Some callers act on these without SQLite, which would see a missing semicolon.
+            Self::Begin | Self::Commit | Self::Rollback if has_surplus(sql) => Self::Unknown,
+            Self::Begin => Self::of_begin(sql),
             Self::Pragma => {
                 let is_on = Pragma::of(sql).and_then(|pragma| pragma.foreign_keys());
                 is_on.map_or(Self::Pragma, Self::ForeignKeys)
@@ -180,6 +182,16 @@ impl Class {
     }
 }
 
+/// Whether more follows BEGIN, COMMIT or ROLLBACK than a mode, `TRANSACTION` and its name.
+fn has_surplus(sql: &str) -> bool {
+    let mut tokens = statement(sql).peekable();
+    let begins = tokens.next().is_some_and(|token| token.is_word("BEGIN"));
+    let modes = ["DEFERRED", "IMMEDIATE", "EXCLUSIVE", "READONLY"];
+    tokens.next_if(|token| begins && modes.iter().any(|mode| token.is_word(mode)));
+    let names = usize::from(tokens.next_if(|token| token.is_word("TRANSACTION")).is_some());
+    tokens.nth(names).is_some()
+}
+
 /// The tokens of the first statement, up to its first semicolon.
 pub(crate) fn statement(sql: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     solid(sql).skip_while(|token| token.is_sign(";")).take_while(|token| !token.is_sign(";"))
@@ -218,6 +230,12 @@ mod tests {
             ("BEGIN TRANSACTION READONLY", Class::BeginToRead),
             ("BEGIN EXCLUSIVE TRANSACTION", Class::BeginToWrite),
             ("END", Class::Commit),
+            ("BEGIN\nDELETE FROM t", Class::Unknown),
+            ("COMMIT TRANSACTION\nDELETE FROM t", Class::Unknown),
+            ("PRAGMA foreign_keys=OFF\nDELETE FROM t", Class::Pragma),
+            ("PRAGMA other.foreign_keys=OFF", Class::Pragma),
+            ("PRAGMA main.foreign_keys(0x1)", Class::ForeignKeys(true)),
+            ("PRAGMA foreign_keys=-1", Class::ForeignKeys(false)),
             ("ROLLBACK TRANSACTION; ROLLBACK TO a", Class::Rollback),
             ("ROLLBACK TRANSACTION t TO SAVEPOINT s", Class::RollbackTo),
             ("PRAGMA foreign_keys=off", Class::ForeignKeys(false)),

@@ -114,9 +114,11 @@ pub(in crate::db) fn is_of_session(name: &str) -> bool {
 
 /// Reads the value of a pragma that is a switch.
 pub(crate) fn is_on(text: &str) -> bool {
-    let digits = text.bytes().take_while(u8::is_ascii_digit);
+    let hex = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
+    let (digits, base) = hex.map_or((text, 10), |digits| (digits, 16));
+    let digits = digits.chars().map_while(|digit| digit.to_digit(base));
     // SQLite keeps the lowest byte of a number, and takes any other word for "off".
-    let number = digits.fold(0_u8, |sum, digit| sum.wrapping_mul(10).wrapping_add(digit - b'0'));
+    let number = digits.fold(0, |sum, digit| (sum * base + digit) % 256);
     number != 0 || ["on", "yes", "true"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
@@ -134,6 +136,8 @@ pub(crate) struct Pragma<'s> {
     pub(crate) used: Use,
     /// The first token of the argument, without quotes.
     pub(crate) value: Option<&'s str>,
+    /// False if SQLite will refuse it, as after a missing semicolon.
+    is_exact: bool,
 }
 
 impl<'s> Pragma<'s> {
@@ -147,18 +151,25 @@ impl<'s> Pragma<'s> {
     pub(super) fn after_keyword(tokens: impl Iterator<Item = Token<'s>>) -> Option<Self> {
         let mut tokens = tokens.take_while(|token| !token.is_sign(";")).peekable();
         let mut name = tokens.next()?;
+        let mut is_exact = true;
         if tokens.next_if(|token| token.is_sign(".")).is_some() {
+            is_exact = ["main", "temp"]
+                .iter()
+                .any(|it| name.name().is_some_and(|name| name.eq_ignore_ascii_case(it)));
             name = tokens.next()?;
         }
         let (name, used) = find(name.name()?)?;
         let sets = tokens.next().is_some_and(|token| token.is_sign("=") || token.is_sign("("));
         let value = tokens.find(|token| !token.is_sign("+")).filter(|_| sets);
-        Some(Self { name, used, value: value.map(|token| token.name().unwrap_or(token.text)) })
+        is_exact &= tokens.filter(|token| !token.is_sign(")")).count()
+            <= usize::from(value.is_some_and(|token| token.is_sign("-")));
+        let value = value.map(|token| token.name().unwrap_or(token.text));
+        Some(Self { name, used, value, is_exact })
     }
 
     /// The new value, if it sets `foreign_keys`.
     pub(super) fn foreign_keys(self) -> Option<bool> {
-        self.value.filter(|_| self.name == "foreign_keys").map(is_on)
+        self.value.filter(|_| self.is_exact && self.name == "foreign_keys").map(is_on)
     }
 
     /// Whether it only asks for the value of `foreign_keys`.

@@ -161,7 +161,7 @@ impl Runner<'_> {
             None => self.send()?,
         }
         if let Switch::ForCluster(is_on) = switch {
-            stream::set_cluster_keys(&mut self.session.client, is_on)?;
+            stream::switch_cluster(self.session, is_on)?;
         }
         if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
     }
