@@ -169,6 +169,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/snapshot"), Permission::Snapshot, members::snapshot, Some(Stat::UserSnapshots), None),
     route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
     route(Post, Exact("/repair"), Permission::Snapshot, scrub::repair, None, Some(JSON)),
+    route(Post, Exact("/repair/page"), Permission::Snapshot, scrub::offer_page, None, Some(JSON)),
     route(Get, Exact("/db/history"), Permission::Backup, history::history, None, Some(JSON)),
     route(Get, Exact("/db/archive"), Permission::Backup, changes::changes, None, Some(JSON)),
     route(Post, Exact("/db/archive/state"), Permission::Backup, past::state, None, Some(JSON)),
@@ -256,6 +257,8 @@ fn to_console(api: &Api, request: &mut Request<'_>, _: &Params) -> Reply {
         let (scheme, host) = (api.scheme(), request.header("Host").unwrap_or("HOST:PORT"));
         let sentence =
             format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
+        // These clients show only the status.
+        log::info!("a handshake was refused: {sentence}");
         return reply::text(400, &sentence);
     }
     let mut reply = reply::redirect(302, "console/".to_owned());

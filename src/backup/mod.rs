@@ -16,6 +16,7 @@
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
 //! | `restore` | loading a copy into a new cluster |
+//! | `healing` | taking damaged pages from the copies and the archive |
 //! | `verify`, `prune` | checking and thinning a target from another machine |
 //! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
 //! | `error` | why a backup fails |
@@ -29,6 +30,7 @@ mod current;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod healing;
 mod heartbeat;
 mod keep;
 mod keeper;
@@ -59,6 +61,7 @@ use serde_json::{Value, json};
 
 pub use board::Gauges;
 pub use boards::Board;
+pub(crate) use healing::{offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
 #[doc(hidden)]

@@ -86,7 +86,7 @@ pub(super) enum Command {
     Snapshot(node::Snapshot),
     /// Check the node's whole database for damage
     Scrub(node::Scrub),
-    /// Replace the node's database with the leader's
+    /// Replace the node's database with the leader's, or heal it from a backup
     Repair(node::Repair),
     /// Make a surviving node a cluster of its own
     Takeover(node::Takeover),

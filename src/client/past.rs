@@ -74,7 +74,11 @@ impl Origin {
         std::env::var_os(VARIABLE).is_some()
     }
 
-    fn locations(&self, session: &Session) -> Result<Vec<Location>, Failure> {
+    pub(super) fn of(file: &Path) -> Self {
+        Self { from: Some(file.to_owned()), timeline: None }
+    }
+
+    pub(super) fn locations(&self, session: &Session) -> Result<Vec<Location>, Failure> {
         let targets = targets(self.from.as_deref(), session)?;
         let locations: Vec<_> = targets.into_iter().map(|(location, _)| location).collect();
         if locations.iter().any(Location::has_keys) {

@@ -26,7 +26,7 @@
 //! | `session/` | the steps of a session, their results, and its state between requests |
 //! | `capture/` | the changed rows as events, for change data capture |
 //! | `query/` | the pool of read connections |
-//! | `files/` | mark, WAL, page checksums, checkpoints, recovery |
+//! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
 //! | `copies/` | snapshots and backup formats |
 //! | `diff/` | the differences between two files, and their SQL |
 //! | `revert/` | the SQL that takes back one entry |
@@ -37,6 +37,8 @@
 //!
 //! * **All nodes have the same pages.** Each entry carries a checksum of the pages it changes,
 //!   before and after. A node that computes a different one writes nothing.
+//! * **No page is used unchecked.** Each read of the main file or the WAL is compared with the
+//!   checksum of what was written there.
 //! * **A local failure is never a statement's outcome.** Only `fault` makes this distinction.
 //! * **The mark on disk is always accurate.** Every entry it reports as applied is synced in the
 //!   files it names. A crash at any point leaves either the old or the new state.
@@ -68,6 +70,8 @@ mod write_back;
 pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub(crate) use copies::pipe;
 pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
+pub(crate) use files::healing::Source;
+pub(crate) use files::page_sums::PageId;
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::view;

@@ -14,6 +14,7 @@ use super::check::load::LoadError;
 use super::check::scrub::Slice;
 use super::copies::snapshot::{Limits, Pins, Snapshot, Unpinned};
 use super::files::checkpoint::{self, Checkpoint, Marked};
+use super::files::healing::Source;
 use super::files::mark::Standing;
 use super::files::page_check::Witness;
 use super::files::recovery::{self, RecoveryError};
@@ -76,12 +77,21 @@ pub struct StateMachine {
 impl StateMachine {
     /// Recovers and opens the database, or creates an empty one.
     pub fn open(options: &Options) -> Result<Self, OpenError> {
+        Self::open_healing(options, |_| None)
+    }
+
+    /// Like `open`. Damaged pages of the schema come from the source that `source_of` finds.
+    pub(crate) fn open_healing(
+        options: &Options,
+        source_of: impl FnOnce(&Standing) -> Option<Source>,
+    ) -> Result<Self, OpenError> {
         durable::create_folder(&options.directory).map_err(RecoveryError::Files)?;
         let marked = recovery::recover(&options.directory)?;
         let standing = marked.mark().standing.clone();
         let interrupter = Interrupter::default();
         let database = marked.database();
-        let base = Base::open(&database)
+        marked.sums().healer().set_source(source_of(&standing));
+        let base = Base::open(marked.sums())
             .map_err(|fault| OpenError::Fault { database: database.clone(), fault })?;
         let readers = Arc::new(Readers::new(&database, options.readers_max));
         readers.switch_to(&database, Some(base.cache.clone()));
@@ -166,7 +176,8 @@ impl StateMachine {
     pub(super) fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
         (self.standing, self.drafting, self.write_back.owed) = (standing, None, None);
         // The mark no longer names the old database, so a failure here needs a restart.
-        let base = Base::open(path).map_err(|fault| Fault { needs_restart: true, ..fault })?;
+        let base = Base::open(self.marked.sums())
+            .map_err(|fault| Fault { needs_restart: true, ..fault })?;
         self.readers.switch_to(path, Some(base.cache.clone()));
         self.base = base;
         self.readers.set_foreign_keys(self.standing.settings.foreign_keys);
@@ -217,25 +228,18 @@ impl StateMachine {
     fn witness(&mut self) -> Result<Arc<Witness>, Fault> {
         let (frames, copied) = self.on_base(|writer| checkpoint::count(writer))?;
         let frames = if frames == copied { 0 } else { frames };
-        Ok(Arc::new(Witness::new(self.marked.database(), frames, self.marked.sums().clone())))
+        Ok(Arc::new(Witness::new(frames, self.marked.sums().clone())))
     }
 
-    /// Whether a copy has found a corrupt page since the last call.
+    /// Whether a read has met a damaged page since the last call.
     pub fn take_alarm(&self) -> bool {
-        self.marked.sums().take_alarm()
+        self.marked.sums().healer().take_alarm()
     }
 
-    /// Saves the page checksums for the next start. For a small database, it first computes any
-    /// that are missing, as they are after a load.
+    /// Saves the page checksums for the next start, if the last checkpoint could not.
     pub fn save_sums(&self) {
-        if self.is_writing_back() {
-            return;
-        }
-        if self.is_whole() && self.position().is_ok_and(|at| at.copied == at.frames) {
-            self.base.learn_sums(self.marked.sums(), &self.marked.mark().database);
-        }
-        if let Err(error) = self.marked.save_sums() {
-            log::warn!("cannot save the page checksums: {error}; they will be recomputed");
+        if !self.is_writing_back() {
+            self.marked.save_sums();
         }
     }
 

@@ -25,6 +25,7 @@ use super::settings::{ClusterSettings, Settings};
 use super::takeover::desk::Desk;
 use super::takeover::files;
 use super::writer::Writer;
+use crate::db::readers::Readers;
 use crate::db::work::Interrupter;
 use crate::storage::Reader;
 use crate::storage::lock::DirectoryLock;
@@ -104,7 +105,7 @@ pub(super) fn assemble<T>(
     let Wires { events, orders, tasks, board, sessions } = wires;
     let identity = Identity { id: identity.id, directory: settings.directory.clone() };
     let scrub = ScrubHandle { tasks, state: Arc::default() };
-    publish_known_damage(&board, &readers.path(), &settings.directory);
+    publish_known_damage(&board, &readers, &settings.directory);
     let inner = Inner {
         consensus: consensus.sender(&events),
         events,
@@ -143,9 +144,14 @@ fn own_of(identity: &IdentityFile, settings: &ClusterSettings, keeps_voters: boo
 }
 
 /// Publishes any damage that an earlier run recorded for this database file.
-fn publish_known_damage(board: &Board, database: &Path, directory: &Path) {
+fn publish_known_damage(board: &Board, readers: &Readers, directory: &Path) {
+    let database = readers.path();
     let name = database.file_name().unwrap_or_default().to_string_lossy();
-    let damage = scrub::known_damage(directory, &name);
+    let damage = scrub::known_damage(directory, &name).or_else(|| {
+        let what = "its pages do not give the checksum in db/mark, and db/sums does not tell which \
+                    one has changed";
+        readers.is_unproven().then(|| what.to_owned())
+    });
     if let Some(damage) = &damage {
         log::error!("the database is known to be damaged since before the start: {damage}");
     }

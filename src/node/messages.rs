@@ -193,6 +193,12 @@ impl Hold {
 pub(super) enum Task {
     /// Check the whole database now.
     Scrub(Option<TaskReply<ScrubError>>),
+    /// A read has met a damaged page.
+    Alarm,
+    /// The entry with this index was made from other pages than this node has.
+    Differs(Index),
+    /// Try to get rid of known damage.
+    Mend,
     /// Check whether the local data matches a majority.
     Compare,
     /// Request this body from the peers.

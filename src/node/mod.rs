@@ -45,6 +45,7 @@
 //! | `rescue/` | exporting a stopped node's data as one SQLite file |
 //! | `replay` | applying entries outside a running node |
 //! | `unarchived` | the entries that the archive still needs |
+//! | `page_source` | asking the peers for a damaged page |
 //! | `peer_requests` | turning peers' requests into events |
 //! | `loads`, `bodies` | uploads; reference counts for detached bodies |
 //! | `copying` | database transfers and the log entries they need |
@@ -90,6 +91,7 @@ mod legacy;
 mod loads;
 mod maintenance;
 mod messages;
+mod page_source;
 mod peer_requests;
 mod proposals;
 mod replay;

@@ -17,7 +17,7 @@ use super::settings::{Capture, ClusterSettings, Settings};
 use super::takeover::desk::Outcome;
 use super::takeover::{order, successor};
 use super::writer::Writer;
-use super::{maintenance, scrub};
+use super::{maintenance, page_source, scrub};
 use crate::db::work::Interrupter;
 use crate::os;
 use crate::storage::lock::DirectoryLock;
@@ -257,6 +257,11 @@ pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<()
 fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
     let (parts, inbound) = assemble(directory, settings, connect)?;
     let Parts { consensus, writer, handle, own, doorstep, scrub_tasks, interrupter, lock } = parts;
+    let board = Arc::downgrade(&handle.inner.board);
+    let members =
+        move || Some(board.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
+    let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
+    handle.inner.readers.healer().set_source(Some(peers));
     let (threads, writer_ended) = spawn(consensus, writer)?;
     let neighbours = Neighbours::new(handle.clone(), own, doorstep, &settings.cluster);
     let neighbours = Arc::new(neighbours);

@@ -116,6 +116,19 @@ pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration
     first.saturating_mul(2_u32.saturating_pow(earlier)).min(most)
 }
 
+/// Takes a shared POSIX lock on one byte, without waiting. It bars only other processes.
+#[allow(unsafe_code, reason = "rustix locks only whole files")]
+pub(crate) fn lock_shared(file: &File, byte: u8) -> io::Result<()> {
+    // SAFETY: the structure is plain numbers, and the call only reads it.
+    let code = unsafe {
+        let mut lock: libc::flock = std::mem::zeroed();
+        lock.l_type = libc::F_RDLCK.try_into().expect("it is small");
+        (lock.l_start, lock.l_len) = (byte.into(), 1);
+        libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(file), libc::F_SETLK, &raw const lock)
+    };
+    if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Gives a part of a file its disk space, if the file system can do that.
 pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<()> {
     let flags = rustix::fs::FallocateFlags::empty();

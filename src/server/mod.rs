@@ -136,6 +136,8 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     node.join(&settings).map_err(sentence)?;
     let start_backups = |backups: backup::Configured| backups.start(node.handle(), others);
     let mut backups = parts.backups.take().map(start_backups).transpose().map_err(sentence)?;
+    let heal_from = |file| backup::start_healing(node.handle(), file, &config.folder);
+    let healing = config.auto_backup.clone().map(heal_from).transpose().map_err(sentence)?;
     let restore = restore.map(|restore| restore.install(node.handle(), backup::Stop::default()));
     let restore = restore.transpose().map_err(sentence)?;
     announce(config);
@@ -158,7 +160,7 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     server.shutdown(GRACE);
     queue.stop();
     settle(backups.as_mut(), &mut signals, &mut end);
-    drop((backups, services));
+    drop((backups, services, healing));
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
     restored.map(|()| last_word(end, &mut signals))

@@ -1,5 +1,5 @@
 //! Database corruption under load. The damaged node detects it, never serves damaged data as valid,
-//! and is repaired from its peers without losing its log or vote.
+//! and heals from its peers without losing its log or vote.
 
 use std::time::Duration;
 
@@ -67,9 +67,7 @@ fn scrub(cluster: &Cluster, number: usize) -> Value {
     })
 }
 
-fn repair(cluster: &Cluster, number: usize) {
-    let begun = cluster.node(number).request("POST", "/repair", b"");
-    assert_eq!(begun.status(), 202, "{}", begun.text());
+fn await_sound(cluster: &Cluster, number: usize) {
     eventually("it is repaired", WORK_MAX, || {
         let known = known(cluster, number);
         (known["repairing"] == false && known["damage"].is_null()).then_some(())
@@ -88,63 +86,143 @@ fn assert_not_served(cluster: &Cluster, number: usize) {
     assert_eq!(node.get("/readyz").status(), 503, "it is not ready");
 }
 
+/// Changes the row in a stopped node's file, and gives it a mark as 0.2.0 wrote it. The node then
+/// takes the wrong bytes for right.
+fn rot_unseen(cluster: &Cluster, number: usize) {
+    rot(cluster, number);
+    let folder = cluster.node(number).directory().join("db");
+    quorlite::db::mark::Mark::read(&folder).unwrap().write(&folder).unwrap();
+}
+
 #[test]
-fn a_follower_finds_its_damage_and_is_repaired_under_load() {
+fn three_nodes_with_other_damaged_pages_heal_each_other_under_load() {
     let Some(story) =
-        Story::begin("rot of a follower", Plan { flags: plan().flags, ..Plan::steady() })
+        Story::begin("rot everywhere", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
     plant(&story.cluster);
-    let leader = story.cluster.leader();
-    let victim = story.cluster.others(leader)[0];
-    rot(&story.cluster, victim);
-    let found = scrub(&story.cluster, victim);
-    assert_eq!(found["findings"][0]["what"], "it has changed, and no transaction wrote it");
-    assert_not_served(&story.cluster, victim);
-    let (role, _) = story.cluster.role(victim).expect("it answers");
-    assert_eq!(role, "Follower");
-    repair(&story.cluster, victim);
+    let texts = [NEEDLE, "111 and some more text", "333 and some more text"];
+    for (node, text) in story.cluster.nodes.iter().zip(texts) {
+        assert_eq!(rot::flip_text(&rot::database_in(node.directory()), text), 1);
+    }
+    for (number, text) in (1..).zip(texts) {
+        let found = scrub(&story.cluster, number);
+        assert_eq!(found["findings"], json!([]), "{found}");
+        let node = story.cluster.node(number);
+        assert_eq!(rot::count_text(&rot::database_in(node.directory()), text), 1);
+        assert_eq!(known(&story.cluster, number)["pages_healed"], 1);
+        assert!(node.is_ready() && !node.said().contains("exchanged"), "{}", node.said());
+    }
     story.await_writes(50);
-    let after = scrub(&story.cluster, victim);
-    assert_eq!(after["findings"], json!([]), "{after}");
     story.end();
 }
 
 #[test]
-#[ignore = "long: scripts/check --all runs it"]
-fn a_leader_with_damage_lets_another_lead_and_is_repaired() {
-    let Some(story) =
-        Story::begin("rot of the leader", Plan { flags: plan().flags, ..Plan::steady() })
-    else {
+fn a_leader_heals_a_page_before_it_writes_to_it() {
+    let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
         return;
     };
-    plant(&story.cluster);
-    let victim = story.cluster.leader();
-    rot(&story.cluster, victim);
-    let found = scrub(&story.cluster, victim);
-    assert_ne!(found["findings"], json!([]), "{found}");
-    story.cluster.other_leader(victim);
-    story.await_writes(50);
-    assert_not_served(&story.cluster, victim);
-    repair(&story.cluster, victim);
-    story.end();
+    plant(&cluster);
+    let victim = cluster.others(cluster.leader())[0];
+    cluster.kill9(victim);
+    rot(&cluster, victim);
+    cluster.spawn(victim);
+    cluster.await_all_ready(WORK_MAX);
+    cluster.transfer(cluster.leader(), victim);
+    cluster.node(victim).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
+    cluster.converge(WORK_MAX);
+    for number in 1..=3 {
+        await_sound(&cluster, number);
+        assert_eq!(known(&cluster, number)["pages_healed"], u8::from(number == victim));
+    }
+}
+
+#[test]
+fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
+    let Some(mut cluster) = Cluster::start(plan()) else { return };
+    plant(&cluster);
+    let leader = cluster.leader();
+    let victim = cluster.others(leader)[0];
+    cluster.kill9(victim);
+    rot(&cluster, victim);
+    cluster.node(leader).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
+    for number in cluster.others(victim) {
+        let file = rot::database_in(cluster.node(number).directory());
+        eventually("the old page is gone", WORK_MAX, || {
+            cluster.node(number).request("POST", "/snapshot", b"");
+            (rot::count_text(&file, "500 AND SOME MORE") == 1).then_some(())
+        });
+    }
+    cluster.node(leader).execute(&["CREATE TABLE over_the_old_frames AS SELECT zeroblob(99999)"]);
+    cluster.spawn(victim);
+    cluster.converge(WORK_MAX);
+    await_sound(&cluster, victim);
+}
+
+#[test]
+fn sound_followers_keep_their_pages_when_only_the_leader_has_others() {
+    let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
+        return;
+    };
+    plant(&cluster);
+    let wrong = cluster.others(cluster.leader())[0];
+    cluster.node_mut(wrong).terminate();
+    rot_unseen(&cluster, wrong);
+    cluster.spawn(wrong);
+    cluster.await_all_ready(WORK_MAX);
+    cluster.transfer(cluster.leader(), wrong);
+    cluster.node(wrong).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
+    for number in cluster.others(wrong) {
+        let node = cluster.node(number);
+        eventually("it has asked the others", WORK_MAX, || {
+            known(&cluster, number);
+            node.said().contains("no majority has applied entry").then_some(())
+        });
+        assert_not_served(&cluster, number);
+        assert_eq!(rot::count_text(&rot::database_in(node.directory()), NEEDLE), 1);
+        assert!(!node.said().contains("exchanged"), "{}", node.said());
+    }
+    // This is what the message advises.
+    let sound = cluster.others(wrong)[0];
+    cluster.kill9(sound);
+    let file = cluster.scratch().join("rescued.db");
+    let paths = [cluster.node(sound).directory(), &file].map(|path| path.to_str().unwrap());
+    let (_, _, said) = crate::support::server::run(&["rescue", paths[0], paths[1]]);
+    assert!(file.exists() && rot::count_text(&file, NEEDLE) == 1, "{said}");
+}
+
+#[test]
+fn a_follower_gives_way_to_a_majority_that_has_applied_the_entry() {
+    let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
+        return;
+    };
+    plant(&cluster);
+    let leader = cluster.leader();
+    let wrong = cluster.others(leader)[0];
+    cluster.node_mut(wrong).terminate();
+    rot_unseen(&cluster, wrong);
+    cluster.node(leader).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
+    cluster.spawn(wrong);
+    eventually("it takes the others' data", WORK_MAX, || {
+        crate::support::hurry(cluster.node(wrong).pid()?);
+        cluster.node(wrong).said().contains("was exchanged").then_some(())
+    });
+    await_sound(&cluster, wrong);
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired_from_any_leader() {
+fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired() {
     let Some(mut story) =
         Story::begin("rot while down", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
     plant(&story.cluster);
-    let leader = story.cluster.leader();
-    let victim = story.cluster.others(leader)[0];
-    // A killed node loses its checksums and trusts the pages that it reads after the restart.
-    story.kill9(victim);
-    rot(&story.cluster, victim);
+    let victim = story.cluster.others(story.cluster.leader())[0];
+    story.cluster.node_mut(victim).terminate();
+    rot_unseen(&story.cluster, victim);
     story.spawn(victim);
     story.cluster.await_all_ready(WORK_MAX);
     let differs = eventually("a comparison is made", WORK_MAX, || {
@@ -154,15 +232,7 @@ fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired_from_any_lead
     let id = story.cluster.node(victim).id();
     assert_eq!(differs["comparison"]["result"], "differ", "{differs}");
     assert_eq!(differs["comparison"]["nodes"], json!([id]), "{differs}");
-    assert_not_served(&story.cluster, victim);
-    // A scrub on another node reaches the same verdict.
-    let others = eventually("another compares", WORK_MAX, || {
-        let found = scrub(&story.cluster, leader);
-        (found["comparison"]["result"] != "unknown").then_some(found)
-    });
-    assert_eq!(others["findings"], json!([]), "{others}");
-    assert_eq!(others["comparison"]["nodes"], json!([id]), "{others}");
-    repair(&story.cluster, victim);
+    await_sound(&story.cluster, victim);
     story.end();
 }
 

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::files::support::{Node, folder, generous, photograph};
 
-/// Copies a folder as `cp -r` does. The checksums of pages are lost, as in a large database.
+/// Copies a folder as `cp -r` does. The checksums of pages are lost too.
 fn copied(from: &Path) -> TempDir {
     let copy = photograph(from);
     fs::remove_file(copy.path().join("sums")).ok();

@@ -247,24 +247,33 @@ fn a_copy_that_has_lost_the_times_of_its_files_is_the_same_database() {
 }
 
 #[test]
-fn a_mark_that_is_gone_or_damaged_is_refused() {
+fn a_mark_that_is_gone_or_damaged_is_refused_unless_its_copy_is_sound() {
     let home = folder();
     let mut node = Node::start(home.path());
     node.apply(TABLE);
     assert!(node.checkpoint().complete);
-    let crashed = photograph(home.path());
-    fs::remove_file(crashed.path().join("mark")).unwrap();
-    let error = recovery::recover(crashed.path()).unwrap_err();
-    assert!(matches!(error, RecoveryError::Mark { .. }), "{error}");
-    let crashed = photograph(home.path());
-    OpenOptions::new()
-        .append(true)
-        .open(crashed.path().join("mark"))
-        .unwrap()
-        .write_all(b"x")
-        .unwrap();
-    let error = recovery::recover(crashed.path()).unwrap_err().to_string();
-    assert!(error.contains("checksum is wrong"), "{error}");
+    for (names, is_gone) in
+        [["mark"; 2], ["mark", "mark.spare"]].iter().flat_map(|it| [(it, true), (it, false)])
+    {
+        let crashed = photograph(home.path());
+        for path in names.map(|name| crashed.path().join(name)) {
+            if is_gone {
+                fs::remove_file(path).ok();
+            } else {
+                OpenOptions::new().write(true).open(path).unwrap().write_all(b"x").unwrap();
+            }
+        }
+        match recovery::recover(crashed.path()) {
+            Ok(marked) => assert_eq!((names[1], marked.mark()), ("mark", node.marked.mark())),
+            Err(error) => {
+                assert!(
+                    matches!(error, RecoveryError::Mark { .. }) && names[1] != "mark",
+                    "{error}"
+                );
+                assert!(is_gone || error.to_string().contains("checksum is wrong"), "{error}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -273,6 +282,7 @@ fn a_first_start_that_crashed_is_begun_again() {
     recovery::recover(home.path()).unwrap();
     let crashed = photograph(home.path());
     fs::remove_file(crashed.path().join("mark")).unwrap();
+    fs::remove_file(crashed.path().join("mark.spare")).unwrap();
     fs::write(crashed.path().join("mark.tmp"), b"{").unwrap();
     assert_eq!(check(crashed.path()), 0);
     // But a database that was written to is not thrown away.
@@ -280,5 +290,6 @@ fn a_first_start_that_crashed_is_begun_again() {
     node.apply(TABLE);
     let crashed = photograph(home.path());
     fs::remove_file(crashed.path().join("mark")).unwrap();
+    fs::remove_file(crashed.path().join("mark.spare")).unwrap();
     assert!(recovery::recover(crashed.path()).is_err(), "a WAL without a mark");
 }

@@ -59,7 +59,14 @@ fn the_new_database_is_there_and_the_old_one_is_kept_for_undo() {
     // The first database was never written to, and the second is no longer the undo point.
     assert_eq!(
         names(home.path()),
-        ["database-3.sqlite", "database-4.sqlite", "database-4.sqlite-wal", "mark", "sums"]
+        [
+            "database-3.sqlite",
+            "database-4.sqlite",
+            "database-4.sqlite-wal",
+            "mark",
+            "mark.spare",
+            "sums"
+        ]
     );
     let undo = Connection::open(home.path().join("database-3.sqlite")).unwrap();
     assert_eq!(query(&undo, "SELECT a FROM t"), ["Integer(23)"]);

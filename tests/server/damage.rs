@@ -127,9 +127,8 @@ fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
         let paths: Vec<PathBuf> = image.files.keys().cloned().collect();
         let names: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
         for needed in ["identity", "mark", ".log", "sums"] {
-            // The checksum file is written only on a clean shutdown.
             let is_there = names.iter().any(|name| name.ends_with(needed));
-            assert!(is_there || (is_killed && needed == "sums"), "no {needed} among {names:?}");
+            assert!(is_there, "no {needed} among {names:?}");
         }
         let mut refusals = 0;
         for turn in 0..FLIPS / 2 {
@@ -166,13 +165,18 @@ fn missing_files_are_missed() {
         let paths: Vec<PathBuf> = image.files.keys().cloned().collect();
         for path in paths {
             let name = path.to_string_lossy().into_owned();
-            // The checksum file is optional, and a missing body is fetched again.
+            // A missing body is fetched again.
             let is_in_folder = name.contains("/db/") || name.contains("/raft/");
             let is_kept = name.ends_with("-shm") || name.ends_with("-wal");
-            if !is_in_folder || is_kept || name.ends_with("sums") {
+            if !is_in_folder || is_kept {
                 continue;
             }
             image.damage(&path, None);
+            if ["sums", "mark", "mark.spare"].iter().any(|other| name.ends_with(other)) {
+                assert_eq!(image.start(&name), None);
+                assert!(path.exists(), "{name} is there again");
+                continue;
+            }
             let said = image.start(&name).unwrap_or_else(|| panic!("it starts without {name}"));
             assert_clear(&said, &path, &name);
             // Start again to check that the failed start changed nothing.
@@ -196,13 +200,15 @@ fn a_database_without_its_log_is_no_new_node() {
 #[test]
 fn a_damaged_page_is_said_with_the_file() {
     let mut server = Server::fresh();
-    server.execute(&["CREATE TABLE t (id INTEGER)"]);
+    // Page 1 has a spare copy, so this schema goes on in page 3.
+    server.execute(&[&format!("CREATE TABLE t (id INTEGER /* {} */)", "x".repeat(8000))]);
     server.restart();
     server.terminate(Signal::TERM);
     let path = server.directory().join("db/database-1.sqlite");
     let before = std::fs::metadata(&path).and_then(|found| found.modified()).expect("it is there");
     let mut bytes = std::fs::read(&path).expect("it is there");
     bytes[100] = 0xff;
+    bytes[2 * 4096 + 100] = 0xff;
     std::fs::write(&path, bytes).expect("it can be written");
     let file = OpenOptions::new().write(true).open(&path).expect("it opens");
     file.set_modified(before).expect("it is one's own");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::client::program::quorlite;
 use crate::support::eventually;
 use crate::support::rot;
 use crate::support::server::{Options, Server};
@@ -77,8 +78,15 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
     assert_known(&server);
     let log = server.log();
     assert_eq!(log.matches("the database of this node is damaged").count(), 1, "{log}");
-    // Reads continue, so that the remaining data can be saved.
-    assert_eq!(server.value("SELECT count(*) FROM quiet"), json!(2001));
+    // Only the requests that need the page fail.
+    assert_eq!(server.value("SELECT count(*) FROM quiet WHERE id <= 1500"), json!(1500));
+    server.execute(&["UPDATE quiet SET v = 'new' WHERE id = 1"]);
+    for route in ["/db/query", "/db/execute"] {
+        let sql =
+            if route == "/db/query" { "SELECT v FROM quiet" } else { "UPDATE quiet SET v = 1" };
+        let said = server.post(route, &json!([format!("{sql} WHERE id = 2001")])).text();
+        assert!(said.contains("damaged"), "{said}");
+    }
 
     let alone = server.post_bytes("/repair", b"");
     assert_eq!(alone.status(), 409, "{}", alone.text());
@@ -115,7 +123,7 @@ fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
     rot_needle(&server);
     scrub(&server);
     server.terminate(rustix::process::Signal::TERM);
-    // Without checksums, a scrub takes the wrong bytes for right.
+    // Without checksums, only the mark shows that some page has changed.
     std::fs::remove_file(server.directory().join("db/sums")).expect("checksums were kept");
     server.spawn();
     eventually("it leads again", Duration::from_secs(60), || {
@@ -125,6 +133,65 @@ fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
         assert_eq!(scrub(&server)["findings"], json!([]));
         assert_known(&server);
     }
+}
+
+#[test]
+fn a_backup_file_heals_a_page_and_later_writes_stay() {
+    let mut server = with_rows(&FAST);
+    quorlite(&server, &["backup", "old.db.gz"]).run().expect();
+    server.execute(&["INSERT INTO busy(v) VALUES('later')"]);
+    server.kill9();
+    rot_needle(&server);
+    server.start();
+    scrub(&server);
+    assert!(server.get("/readyz").text().contains("quorlite repair --from"));
+    server.execute(&["UPDATE quiet SET v = v || ' and more' WHERE id = 1"]);
+    let said = quorlite(&server, &["repair", "--from", "old.db.gz"]).run().expect();
+    assert_eq!(said, "1 of 1 damaged pages are healed\n");
+    assert_eq!(server.value("SELECT v FROM quiet WHERE id = 2001"), NEEDLE);
+    assert_eq!(server.value("SELECT v FROM busy"), "later");
+
+    server.execute(&["UPDATE quiet SET v = upper(v) WHERE id = 2000"]);
+    server.restart();
+    rot_needle(&server);
+    quorlite(&server, &["repair", "--from", "old.db.gz"])
+        .run()
+        .fails(4, "changed since that backup");
+}
+
+#[test]
+fn a_look_with_plain_sqlite_after_a_crash_costs_no_write() {
+    for writes in [false, true] {
+        let mut server = with_rows(&FAST);
+        server.execute(&["CREATE TABLE in_the_wal AS SELECT 1 AS a"]);
+        server.execute(&["INSERT INTO busy(v) VALUES('flushed')"]);
+        server.get("/db/digest");
+        server.execute(&["UPDATE in_the_wal SET a = 2"]);
+        server.kill9();
+        let file = rusqlite::Connection::open(rot::database_in(server.directory())).unwrap();
+        file.execute_batch(if writes { "DELETE FROM busy" } else { "SELECT * FROM busy" }).unwrap();
+        drop(file);
+        assert_eq!(server.start_or_end(), !writes, "{}", server.log());
+        if !writes {
+            assert_eq!(server.query("SELECT a, v FROM in_the_wal, busy"), json!([[2, "flushed"]]));
+            assert_eq!(scrub(&server)["findings"], json!([]));
+        }
+    }
+}
+
+/// An operator's `sqlite3` may try this on the running node's file.
+#[test]
+fn another_program_cannot_checkpoint_behind_the_checksums() {
+    let server = with_rows(&FAST);
+    server.execute(&["CREATE TABLE in_the_wal AS SELECT 1 AS a"]);
+    let file = rusqlite::Connection::open(rot::database_in(server.directory())).unwrap();
+    let is_busy =
+        file.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));
+    assert!(is_busy.unwrap());
+    server.execute(&["UPDATE in_the_wal SET a = a + 1"]);
+    server.post_bytes("/snapshot", b"");
+    assert_eq!(server.query("SELECT a, count(*) FROM in_the_wal, quiet"), json!([[2, 2001]]));
+    assert_eq!(scrub(&server)["findings"], json!([]));
 }
 
 #[test]
@@ -150,7 +217,7 @@ fn a_page_that_has_changed_by_itself_gets_into_no_copy() {
 fn a_bit_that_flips_while_the_node_is_stopped_is_found_too() {
     let mut server = with_rows(&FAST);
     scrub(&server);
-    server.terminate(rustix::process::Signal::TERM);
+    server.kill9();
     rot_needle(&server);
     server.start();
     let found = scrub(&server);
@@ -169,6 +236,9 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
     let at = page.expect("the row is there") * 4096;
     // Corrupt the cell count, so that SQLite reads garbage as a cell.
     rot::flip(&path, at + 3);
+    // This is the mark of an older release, which has no seal.
+    let folder = server.directory().join("db");
+    quorlite::db::mark::Mark::read(&folder).unwrap().write(&folder).unwrap();
     server.start();
     let found = scrub(&server);
     let findings = found["findings"].as_array().expect("a list");

@@ -1,4 +1,4 @@
-//! Simulates bit rot: flips bits in a file without changing its length or modification time.
+//! Simulates bit rot: changes a file, but not its modification time.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -44,6 +44,21 @@ pub(crate) fn flip(path: &Path, at: usize) {
     file.read_exact_at(&mut byte, at).expect("it can be read");
     file.write_all_at(&[byte[0] ^ 1], at).expect("it can be written");
     file.set_modified(time).expect("it is one's own");
+}
+
+/// Writes over the bytes from `at` on.
+pub(crate) fn overwrite(path: &Path, at: usize, bytes: &[u8]) {
+    let file = OpenOptions::new().write(true).open(path).expect("it opens");
+    let time = modified(&file);
+    file.write_all_at(bytes, at as u64).expect("it can be written");
+    file.set_modified(time).expect("it is one's own");
+}
+
+/// Cuts the file to this length.
+pub(crate) fn shorten(path: &Path, length: usize) {
+    let file = OpenOptions::new().write(true).open(path).expect("it opens");
+    let time = modified(&file);
+    file.set_len(length as u64).and_then(|()| file.set_modified(time)).expect("it is one's own");
 }
 
 fn modified(file: &File) -> std::time::SystemTime {

@@ -159,6 +159,7 @@ pub(super) const UNSAFE: &[&str] = &[
     "db/cache/file.rs",
     "db/capture/hooks.rs",
     "db/run/vfs.rs",
+    "db/run/checked.rs",
     "db/write/draft/file.rs",
     "db/run/heap.rs",
     "db/run/kept.rs",

@@ -195,6 +195,7 @@ fn gauges(status: &Status, api: &Api) -> Vec<(&'static str, &'static str, u64)> 
         ("readers_open", "Read connections.", wide(status.database.readers_open)),
         ("readers_busy", "Read connections in use.", wide(status.database.readers_busy)),
         ("database_damaged", "1 when the database is damaged.", u64::from(scrub.damage.is_some())),
+        ("pages_healed", "Damaged pages healed since the start.", api.node.pages_healed()),
         ("scrubs_finished", "Scrubs finished since the start.", scrub.finished),
         (
             "scrub_last_timestamp_seconds",

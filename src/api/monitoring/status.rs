@@ -270,7 +270,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
             "age_max": duration::print(status.backups.age_max),
             "free_bytes_min": status.backups.free_bytes_min,
         },
-        "scrub": scrub::describe(&api.node.scrub_status()),
+        "scrub": scrub::describe(api),
     })
 }
 

@@ -3,16 +3,25 @@
 //! Both may take hours, so the client starts the operation and then polls. It stays with the first
 //! node that answers, because the state of another says nothing about the operation.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{BufReader, Read as _, Write as _};
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use serde_json::Value;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
 
-use super::fetch;
-use crate::client::connection::{Body, Call, Effect, Patience};
+use super::{fetch, read};
+use crate::backup;
+use crate::client::connection::{Answer, Body, Call, Effect, Patience};
 use crate::client::failure::{Failure, Status};
+use crate::client::local::Local;
+use crate::client::past::{self, Origin};
 use crate::client::session::Session;
+use crate::client::{inspect, terminal};
+use crate::stop::Stop;
 
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
@@ -29,6 +38,9 @@ pub(in crate::client) struct Scrub {
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct Repair {
+    /// Take only the damaged pages, from a backup or from the targets of a file of -auto-backup
+    #[arg(long, value_name = "FILE", conflicts_with = "no_wait")]
+    from: Option<PathBuf>,
     /// Do not wait until it is done
     #[arg(long)]
     no_wait: bool,
@@ -36,23 +48,10 @@ pub(in crate::client) struct Repair {
 
 impl Scrub {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let before = fetch(&mut session.client, STATE)?["finished"].as_u64();
-        session.client.stay();
-        begin(session, "scrub")?;
         if self.no_wait {
-            return Ok(());
+            return begin(session, "scrub");
         }
-        let state = loop {
-            let state = fetch(&mut session.client, STATE)?;
-            if state["finished"].as_u64() > before {
-                break state;
-            }
-            if let Some(why) = state["last_failure"].as_str().filter(|_| state["running"] == false)
-            {
-                return Err(Failure::refused(why.to_owned()));
-            }
-            sleep(POLL_EVERY);
-        };
+        let state = scrub(session)?;
         let report = &state["last"];
         writeln!(
             session.output,
@@ -72,6 +71,9 @@ impl Scrub {
 
 impl Repair {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if let Some(file) = &self.from {
+            return heal_from(file, session);
+        }
         begin(session, "repair")?;
         session.client.stay();
         if self.no_wait {
@@ -93,16 +95,89 @@ impl Repair {
     }
 }
 
+/// Runs a scrub to its end, and returns the node's state after it.
+fn scrub(session: &mut Session) -> Result<Value, Failure> {
+    let before = fetch(&mut session.client, STATE)?["finished"].as_u64();
+    session.client.stay();
+    begin(session, "scrub")?;
+    loop {
+        let state = fetch(&mut session.client, STATE)?;
+        if state["finished"].as_u64() > before {
+            return Ok(state);
+        }
+        if let Some(why) = state["last_failure"].as_str().filter(|_| state["running"] == false) {
+            return Err(Failure::refused(why.to_owned()));
+        }
+        sleep(POLL_EVERY);
+    }
+}
+
+/// Offers the node each page that a scrub finds damaged. The node checks what it gets.
+fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
+    let (locations, copy) = if is_configuration(file) {
+        (Origin::of(file).locations(session)?, None)
+    } else {
+        (Vec::new(), Some(Local::unverified(file, session)?))
+    };
+    let mut state = scrub(session)?;
+    let wanted = serde_json::from_value(state["pages_unhealed"].take());
+    let old = "this node runs a release that cannot take single pages: upgrade it";
+    let mut wanted: Vec<u32> = wanted.map_err(|_| Failure::refused(old))?;
+    let (count, mut failure) = (wanted.len(), None);
+    let mut offer = |page: u32, bytes: &[u8]| {
+        let body = json!({ "page": page, "bytes": STANDARD.encode(bytes) }).to_string();
+        let answer =
+            failure.is_none().then(|| post(session, "repair/page", Body::Json(body.as_bytes())));
+        let answer =
+            answer.and_then(|it| it.and_then(read).map_err(|why| failure = Some(why)).ok());
+        answer.is_some_and(|answer| answer["healed"] == true)
+    };
+    if let Some(copy) = &copy {
+        backup::offer_file(&copy.path, &mut wanted, &mut offer)
+            .map_err(|error| Failure::local(format!("cannot read {}", copy.name), &error))?;
+    } else {
+        let (scratch, _removed) = past::scratch_in(&inspect::scratch_folder())?;
+        let place = (scratch.as_path(), &Stop::default());
+        backup::offer_targets(
+            (&locations, state["applied"].as_u64().unwrap_or(u64::MAX)),
+            place,
+            &mut wanted,
+            &mut offer,
+        )
+        .into_iter()
+        .for_each(terminal::warn);
+    }
+    failure.map_or(Ok(()), Err)?;
+    let healed = format!("{} of {count} damaged pages are healed", count - wanted.len());
+    if !wanted.is_empty() {
+        let why = "the others have changed since that backup, or it is a dump or was vacuumed";
+        return Err(Failure::new(Status::NotReady, format!("{healed}; {why}: try another")));
+    }
+    writeln!(session.output, "{healed}")?;
+    session.output.flush()?;
+    damage(&scrub(session)?)
+}
+
+/// Whether the file begins as JSON does.
+fn is_configuration(file: &Path) -> bool {
+    let bytes = File::open(file).map(|file| BufReader::new(file).bytes().map_while(Result::ok));
+    bytes.is_ok_and(|mut bytes| matches!(bytes.find(u8::is_ascii_graphic), Some(b'{' | b'[')))
+}
+
 fn begin(session: &mut Session, target: &str) -> Result<(), Failure> {
+    post(session, target, Body::Empty).map(drop)
+}
+
+fn post<'a>(session: &mut Session, target: &'a str, body: Body<'a>) -> Result<Answer, Failure> {
     let call = Call {
         method: "POST",
         target,
         headers: &[],
-        body: Body::Empty,
+        body,
         effect: Effect::Some,
         patience: Patience::Whole,
     };
-    session.client.send(call)?.successful().map(drop)
+    session.client.send(call)?.successful()
 }
 
 /// Fails if the database is damaged, so that scripts notice.

@@ -16,7 +16,7 @@ use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::{Cache, Version};
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
-use crate::db::run::vfs;
+use crate::db::run::{checked, vfs};
 
 const NAME: &CStr = c"quorlite-cache";
 
@@ -187,9 +187,7 @@ unsafe extern "C" fn read(
     let (shown, into) = unsafe { (shown(file), vfs::zeroed(into, length)) };
     match shown.map(|shown| shown.read(into, at.cast_unsigned())) {
         Some(Ok(())) => ffi::SQLITE_OK,
-        // SQLite's own VFS reports a bad sector as corruption.
-        Some(Err(error)) if error.raw_os_error() == Some(libc::EIO) => ffi::SQLITE_IOERR_CORRUPTFS,
-        Some(Err(_)) => ffi::SQLITE_IOERR_READ,
+        Some(Err(error)) => checked::code_of(&error),
         None => ffi::SQLITE_IOERR_SHORT_READ,
     }
 }

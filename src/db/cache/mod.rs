@@ -20,6 +20,8 @@ use std::sync::{Arc, Mutex};
 
 use rpds::HashTrieMapSync;
 
+use super::files::page_sums::PageId;
+use super::files::seal;
 use crate::os;
 
 pub(in crate::db) use file::open_connection;
@@ -55,11 +57,28 @@ impl Version {
 
     /// Reads a page from its byte `from` on. A page behind the end reads as zeros.
     pub(in crate::db) fn read(&self, number: u32, from: usize, into: &mut [u8]) -> io::Result<()> {
+        if into.len() < self.page_bytes() {
+            // Only a whole page can be checked.
+            let mut page = vec![0; self.page_bytes()];
+            self.read(number, 0, &mut page)?;
+            into.copy_from_slice(&page[from..from + into.len()]);
+            return Ok(());
+        }
         let find = |pages| Some(pages).filter(|it: &&Pages| !it.is_empty())?.get(&number);
         match find(&self.newer).or_else(|| find(&self.older)) {
-            Some(page) => page.read(from, into),
-            None => self.stored.read(number, from, into),
+            Some(page) => page.read(into),
+            None => self.stored.read(number, into),
         }
+    }
+
+    /// Returns a version of a page, if the cache or the files have it intact.
+    pub(in crate::db) fn find(&self, id: PageId) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; self.page_bytes()];
+        let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(&id.page));
+        let is_found = cached
+            .any(|page| page.read(&mut bytes).is_ok() && seal::sum(&bytes) == id.sum)
+            || self.stored.find(id, &mut bytes);
+        is_found.then_some(bytes)
     }
 }
 

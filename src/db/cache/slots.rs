@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use crate::db::files::seal;
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::storage::durable;
@@ -55,7 +56,8 @@ pub(in crate::db) struct Page {
 
 enum Content {
     Memory(Box<[u8]>),
-    File(Arc<File>, u32),
+    /// The slot, and the page's checksum.
+    File(Arc<File>, u32, u32),
 }
 
 impl Slots {
@@ -89,7 +91,7 @@ impl Slots {
             return None;
         }
         let (file, slot) = self.take_slot().ok()?;
-        let page = self.page(Content::File(Arc::clone(&file), slot));
+        let page = self.page(Content::File(Arc::clone(&file), slot, seal::sum(&bytes)));
         file.write_all_at(&bytes, self.offset(slot)).ok().map(|()| page)
     }
 
@@ -144,15 +146,18 @@ impl Content {
 }
 
 impl Page {
-    /// Reads from byte `from` on.
-    pub(in crate::db) fn read(&self, from: usize, into: &mut [u8]) -> io::Result<()> {
+    pub(in crate::db) fn read(&self, into: &mut [u8]) -> io::Result<()> {
         match &self.content {
             Content::Memory(bytes) => {
-                into.copy_from_slice(&bytes[from..from + into.len()]);
+                into.copy_from_slice(bytes);
                 Ok(())
             }
-            Content::File(file, slot) => {
-                file.read_exact_at(into, self.slots.offset(*slot) + from as u64)
+            Content::File(file, slot, sum) => {
+                file.read_exact_at(into, self.slots.offset(*slot))?;
+                // The writer exits if this lasts, and the next start takes the page from the log.
+                let changed =
+                    || io::Error::other("a page in the cache's temporary file has changed");
+                (seal::sum(into) == *sum).then_some(()).ok_or_else(changed)
             }
         }
     }
@@ -161,7 +166,7 @@ impl Page {
 impl Drop for Page {
     fn drop(&mut self) {
         USED_BYTES.fetch_sub(self.content.memory_bytes(), Ordering::Relaxed);
-        if let Content::File(_, slot) = self.content {
+        if let Content::File(_, slot, _) = self.content {
             self.slots.free_slot(slot);
         }
     }
@@ -178,7 +183,7 @@ mod tests {
         let spill = |_| {
             let (file, slot) = slots.take_slot().unwrap();
             file.set_len(slots.offset(os::lock(&slots.spill).length)).unwrap();
-            slots.page(Content::File(file, slot))
+            slots.page(Content::File(file, slot, 0))
         };
         let mut pages: Vec<Page> = (0..2000).map(spill).collect();
         let last = pages.pop();
@@ -186,7 +191,7 @@ mod tests {
         assert_eq!(slots.disk_bytes(), page_bytes as u64);
         let next = spill(0);
         drop(last);
-        let Content::File(file, 0) = &next.content else { panic!("the first slot is free") };
+        let Content::File(file, 0, _) = &next.content else { panic!("the first slot is free") };
         assert_eq!(file.metadata().unwrap().len(), page_bytes as u64);
     }
 }

@@ -5,13 +5,14 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use crate::db::files::wal;
+use crate::db::files::page_sums::{PageId, Place, Sums};
 use crate::db::files::wal_index::{self, Position};
+use crate::db::files::{seal, wal};
+use crate::os;
 use crate::storage::durable;
 
 /// Closing the main file or the WAL index drops SQLite's POSIX locks on it. So these stay open for
@@ -20,7 +21,7 @@ struct Files {
     main: File,
     wal: File,
     index: File,
-    page_bytes: u32,
+    sums: Sums,
 }
 
 /// The database in its files.
@@ -52,7 +53,8 @@ impl OldReads {
 
 impl Stored {
     /// Opens the files of a database that the writer's connection has read.
-    pub(in crate::db) fn open(path: &Path, page_bytes: u32, pages: u32) -> io::Result<Self> {
+    pub(in crate::db) fn open(sums: Sums, pages: u32) -> io::Result<Self> {
+        let path = sums.database();
         let open = |path: &Path, writes| {
             let file = OpenOptions::new().read(true).write(writes).open(path);
             file.map_err(|error| durable::at(path, &error))
@@ -61,7 +63,7 @@ impl Stored {
             main: open(path, false)?,
             wal: open(&wal::path_of(path), true)?,
             index: open(&wal::shared_memory_of(path), false)?,
-            page_bytes,
+            sums,
         };
         Self::of(Arc::new(files), pages, Position::default(), Vec::new()).after(pages)
     }
@@ -100,6 +102,13 @@ impl Stored {
         }
     }
 
+    /// Keeps other programs from checkpointing, which would change pages without their checksums.
+    /// Each checkpoint of this process takes the same lock and then drops it.
+    pub(in crate::db) fn bar_checkpoints(&self) {
+        // It fails while another program holds the lock, and the next call tries again.
+        os::lock_shared(&self.files.index, wal_index::CHECKPOINT_LOCK_AT).ok();
+    }
+
     /// The frames that the next transaction is likely to leave in the WAL before its own.
     pub(in crate::db) fn frames_in_use(&self) -> usize {
         if self.is_copied.load(Ordering::Relaxed) { 0 } else { self.at.frames as usize }
@@ -110,7 +119,11 @@ impl Stored {
     }
 
     pub(in crate::db) fn page_bytes(&self) -> usize {
-        self.files.page_bytes as usize
+        self.sums().page_bytes() as usize
+    }
+
+    pub(in crate::db) fn sums(&self) -> &Sums {
+        &self.files.sums
     }
 
     pub(in crate::db) fn main(&self) -> &File {
@@ -121,54 +134,42 @@ impl Stored {
         &self.files.wal
     }
 
-    /// Reads a page from its byte `from` on.
-    pub(super) fn read(&self, number: u32, from: usize, into: &mut [u8]) -> io::Result<()> {
+    /// Each page that is in the WAL with its checksum, and the database's number of pages.
+    pub(in crate::db) fn in_wal(&self) -> (Vec<(u32, u32)>, u32) {
+        let ids =
+            self.frames.iter().filter_map(|(_, frame)| self.sums().in_wal(self.at.salts, *frame));
+        (ids.map(|id| (id.page, id.sum)).collect(), self.pages)
+    }
+
+    /// Reads a whole page, and checks it.
+    pub(super) fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
+        let Files { main, wal, sums, .. } = &*self.files;
         if number > self.pages {
             into.fill(0);
             return Ok(());
         }
         if !self.is_copied.load(Ordering::Relaxed)
-            && let Ok(place) = self.frames.binary_search_by_key(&number, |(page, _)| *page)
-            && self.read_frame(self.frames[place].1, from, into)?
+            && let Ok(at) = self.frames.binary_search_by_key(&number, |(page, _)| *page)
+            && let frame = self.frames[at].1
+            && let Some(id) = sums.in_wal(self.at.salts, frame)
         {
-            return Ok(());
-        }
-        let offset = u64::from(number - 1) * u64::from(self.files.page_bytes) + from as u64;
-        read_or_zero(&self.files.main, offset, into).map(drop)
-    }
-
-    /// Returns false if the WAL has started over. SQLite writes a frame's salts before its page,
-    /// and those of the WAL before both. So they are read in the opposite order.
-    fn read_frame(&self, frame: u32, from: usize, into: &mut [u8]) -> io::Result<bool> {
-        let file = &self.files.wal;
-        let offset = wal::frame_offset(self.files.page_bytes, frame);
-        let is_whole = read_or_zero(file, offset + (wal::FRAME_HEADER_BYTES + from) as u64, into)?;
-        let has_salts = |offset| -> io::Result<bool> {
-            let mut salts = [0; 8];
-            Ok(read_or_zero(file, offset, &mut salts)? && salts == self.at.salts)
-        };
-        if is_whole && has_salts(offset + wal::FRAME_SALTS_AT)? {
-            return Ok(true);
-        }
-        match has_salts(wal::SALTS_AT)? {
-            true if !is_whole => Err(io::Error::other("the WAL was cut short")),
-            is_same_wal => Ok(is_same_wal),
-        }
-    }
-}
-
-/// Fills what lies behind the end of the file with zeros, as SQLite does. Returns false if it did.
-fn read_or_zero(file: &File, mut offset: u64, mut into: &mut [u8]) -> io::Result<bool> {
-    while !into.is_empty() {
-        match file.read_at(into, offset) {
-            Ok(0) => {
-                into.fill(0);
-                return Ok(false);
+            sums.read(wal, Place::Frame(frame), into)?;
+            match sums.check_as(Place::Frame(frame), id, into) {
+                // The WAL has started over meanwhile.
+                Err(_) if sums.in_wal(self.at.salts, frame).is_none() => {}
+                checked => return checked,
             }
-            Ok(count) => (into, offset) = (&mut into[count..], offset + count as u64),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
         }
+        sums.read(main, Place::Main(number), into)?;
+        sums.check(Place::Main(number), into)
     }
-    Ok(true)
+
+    /// Reads a version of a page from wherever the files have it intact. It heals nothing.
+    pub(super) fn find(&self, id: PageId, into: &mut [u8]) -> bool {
+        let Files { main, wal, sums, .. } = &*self.files;
+        sums.places_of(id).into_iter().any(|place| {
+            let file = if let Place::Main(_) = place { main } else { wal };
+            sums.read(file, place, into).is_ok() && seal::sum(into) == id.sum
+        })
+    }
 }

@@ -1,7 +1,7 @@
-//! Scans the database for silently changed pages and structural corruption. Never writes.
+//! Scans the database for silently changed pages and structural corruption.
 //!
 //! The scan works in slices. A slice is a short read transaction that the writer pins between
-//! batches. Its pages are compared with their checksums (see `page_check`).
+//! batches. Reading a page checks it, and heals it if that is possible.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use rusqlite::{Connection, ErrorCode};
 use super::soundness;
 use crate::db::copies::snapshot::Snapshot;
 use crate::db::files::page_check::Witness;
-use crate::db::files::{page_sums, wal};
+use crate::db::files::{seal, wal};
 
 /// Maximum findings taken from one `quick_check` message.
 const FAULTS_MAX: usize = 20;
@@ -73,6 +73,13 @@ pub enum Structure {
     Skipped(String),
 }
 
+impl Finding {
+    /// The finding for a page that fails its checksum.
+    pub(crate) fn changed(page: u32) -> Self {
+        Self { page: Some(page), table: None, what: CHANGED.to_owned() }
+    }
+}
+
 impl Slice {
     pub(in crate::db) fn new(snapshot: Snapshot, witness: Arc<Witness>) -> Self {
         Self { snapshot, witness }
@@ -98,14 +105,9 @@ impl Slice {
         let findings = self.snapshot.read(|connection| {
             let mut findings = Vec::new();
             for page in first..behind {
-                let witness = &self.witness;
-                let what = match read_page(connection, page, |bytes| witness.denies(page, bytes)) {
-                    Ok(denied) => {
-                        if !denied? {
-                            continue;
-                        }
-                        CHANGED.to_owned()
-                    }
+                let what = match read_page(connection, page, |_| ()) {
+                    Ok(()) => continue,
+                    Err(error) if is_corrupt(&error) => CHANGED.to_owned(),
                     Err(error) if spares_file(&error) => return Err(io::Error::other(error)),
                     Err(error) => format!("it cannot be read: {error}"),
                 };
@@ -120,7 +122,8 @@ impl Slice {
 
     /// The checksum that the page should have, if `finding` is about a changed page.
     pub fn expected_sum(&self, finding: &Finding) -> Option<u32> {
-        self.witness.expected_sum(finding.page.filter(|_| finding.what == CHANGED)?)
+        let page = finding.page.filter(|_| finding.what == CHANGED)?;
+        self.witness.sums.unhealed().into_iter().rfind(|id| id.page == page).map(|id| id.sum)
     }
 
     /// Whether the page exists and has this checksum.
@@ -128,9 +131,9 @@ impl Slice {
         if page > self.pages() {
             return Ok(false);
         }
-        self.snapshot.read(|connection| {
-            read_page(connection, page, |bytes| page_sums::sum(bytes) == sum)
-                .map_err(io::Error::other)
+        self.snapshot.read(|connection| match read_page(connection, page, seal::sum) {
+            Err(error) if is_corrupt(&error) => Ok(false),
+            found => Ok(found.map_err(io::Error::other)? == sum),
         })
     }
 
@@ -166,7 +169,7 @@ impl Slice {
         table: &str,
         goes_on: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<Structure> {
-        let wal = wal::path_of(self.witness.path());
+        let wal = wal::path_of(self.witness.sums.database());
         let length = move || std::fs::metadata(&wal).map_or(0, |metadata| metadata.len());
         let limit = length().saturating_add(WAL_GROWTH_MAX);
         let mut since = Instant::now();
@@ -223,6 +226,10 @@ fn page_named(line: &str) -> Option<u32> {
     let words: Vec<&str> = line.split([' ', ':']).collect();
     let named = words.windows(2).find(|pair| pair[0] == "page").map(|pair| pair[1]);
     named.and_then(|number| number.parse().ok())
+}
+
+fn is_corrupt(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt)
 }
 
 /// Whether an error says nothing about the file: SQLite lacks a feature, memory or a lock.

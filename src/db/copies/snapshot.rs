@@ -18,9 +18,10 @@ use rusqlite::{Connection, InterruptHandle, OpenFlags};
 
 use crate::db::files::mark::Standing;
 use crate::db::files::page_check::Witness;
-use crate::db::run::extensions;
+use crate::db::files::page_sums::Place;
+use crate::db::files::seal;
 use crate::db::run::fault::Fault;
-use crate::db::run::raw;
+use crate::db::run::{checked, extensions, raw};
 use crate::os;
 use crate::raft::EntryId;
 
@@ -155,7 +156,7 @@ impl Unpinned {
 
 fn open(database: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags(database, flags)?;
+    let connection = Connection::open_with_flags_and_vfs(database, flags, checked::name())?;
     extensions::add_to(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.pragma_update(None, "query_only", true)?;
@@ -199,9 +200,19 @@ impl Snapshot {
         self
     }
 
-    /// Fails if a page does not match its checksum. See [`Witness::check`].
+    /// Whether the main file has the page as the snapshot sees it, and it has a checksum.
+    fn witness_of(&self, page: u32) -> Option<&Witness> {
+        let is_used = page != LOCK_BYTE / self.page_bytes + 1;
+        self.witness.as_deref().filter(|witness| is_used && !witness.is_in_wal(page))
+    }
+
+    /// Fails if a page of a copy differs from the main file's checksum.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
-        self.witness.as_ref().map_or(Ok(()), |witness| witness.check(page, bytes))
+        let Some(witness) = self.witness_of(page) else { return Ok(()) };
+        if witness.sums.at(Place::Main(page))?.is_some_and(|id| id.sum == seal::sum(bytes)) {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("page {page} of the copy is not what was written to it")))
     }
 
     /// Fills `bytes` with whole pages, from page `first` on, and verifies their checksums.
@@ -210,17 +221,16 @@ impl Snapshot {
     /// So all others come straight from the main file, in large reads.
     pub(in crate::db) fn read_pages(&self, first: u32, bytes: &mut [u8]) -> io::Result<()> {
         let offset = i64::from(first - 1) * i64::from(self.page_bytes);
-        let lock_page = LOCK_BYTE / self.page_bytes + 1;
         self.read(|connection| {
-            raw::read_main_file(connection, offset, bytes).map_err(io::Error::other)?;
+            // One bad sector fails the large read, and each page is then read by itself.
+            let is_read = raw::read_main_file(connection, offset, bytes).is_ok();
             for (bytes, page) in bytes.chunks_mut(self.page_bytes as usize).zip(first..) {
-                let is_in_wal = |witness: &Arc<Witness>| witness.is_in_wal(page, self.page_bytes);
-                if page == lock_page || self.witness.as_ref().map_or(Ok(true), is_in_wal)? {
-                    select_page(connection, page, bytes).map_err(|error| {
+                match self.witness_of(page).filter(|_| is_read) {
+                    Some(witness) => witness.sums.check(Place::Main(page), bytes)?,
+                    None => select_page(connection, page, bytes).map_err(|error| {
                         io::Error::other(format!("page {page} cannot be read: {error}"))
-                    })?;
+                    })?,
                 }
-                self.check_page(page, bytes)?;
             }
             Ok(())
         })

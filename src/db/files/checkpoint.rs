@@ -5,8 +5,8 @@
 //! 1. Record the WAL's frame count and salts, and the last applied entry.
 //! 2. Sync the WAL.
 //! 3. Write the mark as `Draining`, with a new seal. The log may now drop all before that entry.
-//! 4. Copy the WAL into the main file as far as readers allow, sync it, and update `sums`.
-//! 5. If everything was copied, write the mark as `Whole`.
+//! 4. Copy the WAL into the main file as far as readers allow, and sync it.
+//! 5. If everything was copied, sync `sums` and write the mark as `Whole`.
 //!
 //! Step 5 is needed because the next transaction restarts the WAL. A crash could then leave any mix
 //! of old and unsynced frames.
@@ -19,12 +19,14 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::healing::Healer;
 use super::mark::{Mark, Stamp, Standing, State};
-use super::page_sums::{self, Sums};
-use super::seal::{Before, Seal};
+use super::page_sums::Sums;
+use super::proof::{self, Proven};
+use super::seal::Seal;
+use super::spare;
 use super::wal::{self, Frames};
 use crate::db::run::fault::Fault;
-use crate::db::run::raw;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -33,21 +35,14 @@ use crate::storage::durable;
 pub struct Marked {
     folder: PathBuf,
     mark: Mark,
-    /// The seal in the mark. If it is unknown, the next start computes it.
-    seal: Option<Seal>,
-    sums: Sums,
+    proven: Proven,
     /// Whether the folder has been synced since the WAL was created.
     has_synced_name: bool,
 }
 
-/// Reads the main file at an offset, and returns whether it could.
-pub(in crate::db) type ReadMain<'r> = &'r dyn Fn(u64, &mut [u8]) -> bool;
-
 /// A checkpoint whose frames are marked, and may be copied.
 pub(in crate::db) struct Draining {
     pub(in crate::db) frames: u32,
-    /// The frames to copy, if there are any.
-    written: Option<Frames>,
 }
 
 /// The result of a checkpoint.
@@ -87,27 +82,25 @@ pub enum CheckpointError {
 impl Marked {
     /// Takes over the mark that recovery found.
     pub fn new(folder: PathBuf, mark: Mark) -> Self {
-        let sums = Sums::open(&folder, &mark.database);
-        let seal = Mark::seal_in(&folder);
-        Self { folder, mark, seal, sums, has_synced_name: false }
+        let proven = proof::prove(&folder, &mark, Mark::seal_in(&folder), Healer::default());
+        Self { folder, mark, proven, has_synced_name: false }
     }
 
     /// A copy for a thread that writes the next mark. It must replace this one afterwards.
     pub(in crate::db) fn duplicate(&self) -> Self {
-        let (folder, mark, sums) = (self.folder.clone(), self.mark.clone(), self.sums.clone());
-        Self { folder, mark, sums, ..*self }
+        let (folder, mark, proven) = (self.folder.clone(), self.mark.clone(), self.proven.clone());
+        Self { folder, mark, proven, ..*self }
     }
 
-    /// The checksums of the main file's pages.
+    /// The checksums of the database's pages.
     pub(in crate::db) fn sums(&self) -> &Sums {
-        &self.sums
+        &self.proven.sums
     }
 
-    /// Saves the page checksums for the next start if the mark is `Whole`. Failure is harmless.
-    pub(in crate::db) fn save_sums(&self) -> io::Result<()> {
-        match self.mark.state {
-            State::Whole(_) => self.sums.save(&self.folder),
-            State::Draining { .. } => Ok(()),
+    /// Saves the page checksums. If that fails, the next start computes them.
+    pub(in crate::db) fn save_sums(&self) {
+        if let Err(error) = self.sums().save() {
+            log::warn!("cannot save the checksums of the pages: {error}");
         }
     }
 
@@ -129,21 +122,22 @@ impl Marked {
     /// Replaces the mark on disk. On error, the mark in memory is unchanged. If it names another
     /// database file, that file is read and must not be open yet.
     pub fn replace(&mut self, mark: Mark) -> io::Result<()> {
-        let seal = if mark.database == self.mark.database {
-            self.seal
-        } else {
-            Seal::of(&mark.path(&self.folder), |_, _| ()).ok().flatten()
-        };
-        self.replace_sealed(mark, seal)
+        if mark.database == self.mark.database {
+            return self.replace_sealed(mark, self.proven.seal);
+        }
+        // If the old mark stays, its checksums are lost, and the next start computes them.
+        let proven = proof::prove(&self.folder, &mark, None, self.sums().healer().clone());
+        if proven.sums.is_unproven() {
+            return Err(io::Error::other(format!("{} cannot be read", mark.database)));
+        }
+        self.replace_sealed(mark, proven.seal)?;
+        (self.proven, self.has_synced_name) = (proven, false);
+        Ok(())
     }
 
-    fn replace_sealed(&mut self, mark: Mark, seal: Option<Seal>) -> io::Result<()> {
-        mark.write_sealed(&self.folder, seal)?;
-        if mark.database != self.mark.database {
-            self.sums.begin(&mark.database);
-            self.has_synced_name = false;
-        }
-        (self.mark, self.seal) = (mark, seal);
+    fn replace_sealed(&mut self, mark: Mark, seal: Seal) -> io::Result<()> {
+        mark.write_sealed(&self.folder, Some(seal))?;
+        (self.mark, self.proven.seal) = (mark, seal);
         Ok(())
     }
 
@@ -171,10 +165,7 @@ impl Marked {
         on_marked: &mut dyn FnMut() -> Option<Duration>,
     ) -> Result<Checkpoint, CheckpointError> {
         let (frames, copied) = count(writer).map_err(CheckpointError::Database)?;
-        let read_main = |offset: u64, bytes: &mut [u8]| {
-            raw::read_main_file(writer, offset.cast_signed(), bytes).is_ok()
-        };
-        let draining = self.begin(standing, (frames, copied), &read_main)?;
+        let draining = self.begin(standing, (frames, copied))?;
         let patience = if frames > copied { on_marked() } else { None };
         let copied = patience.map_or(Ok(copied), |patience| copy(writer, patience));
         self.end(standing, &draining, copied)
@@ -185,10 +176,9 @@ impl Marked {
         &mut self,
         standing: &Standing,
         (frames, copied): (u32, u32),
-        read_main: ReadMain<'_>,
     ) -> Result<Draining, CheckpointError> {
         if frames == copied {
-            return Ok(Draining { frames, written: None });
+            return Ok(Draining { frames });
         }
         let path = wal::path_of(&self.database());
         let header = wal::header(&path).map_err(CheckpointError::Files)?;
@@ -205,68 +195,56 @@ impl Marked {
             self.has_synced_name = true;
         }
         // Verify the frames before marking them, while a restart can still rebuild them.
-        let written = wal::read_frames(&path, &header, copied, frames);
+        let sums = self.sums();
+        // SQLite may have computed its own checksums again, from what the disk held.
+        let is_as_noted = |frame, id, _: &[u8]| {
+            sums.in_wal(header.salt_bytes(), frame).is_none_or(|noted| noted == id)
+        };
+        let written = wal::read_frames(&path, &header, copied..frames, is_as_noted);
         let written = written.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => CheckpointError::Damaged(error),
             _ => CheckpointError::Files(error),
         })?;
         let state = State::Draining { frames, salts: header.salts };
-        let seal = self.seal_after(read_main, &header, copied, &written);
-        self.write_state(standing, state, seal).map_err(CheckpointError::Files)?;
-        self.sums.forget(&written);
-        Ok(Draining { frames, written: Some(written) })
+        let seal = self.seal_after(&written);
+        seal.and_then(|seal| self.write_state(standing, state, seal))
+            .map_err(CheckpointError::Files)?;
+        self.proven.marked.add(written);
+        Ok(Draining { frames })
     }
 
     /// Ends step 4, after which so many frames are copied and synced, and takes step 5.
     pub(in crate::db) fn end(
         &mut self,
         standing: &Standing,
-        &Draining { frames, ref written }: &Draining,
+        &Draining { frames }: &Draining,
         copied: rusqlite::Result<u32>,
     ) -> Result<Checkpoint, CheckpointError> {
-        let is_whole = copied.as_ref().is_ok_and(|copied| *copied == frames);
-        match written {
-            Some(written) if is_whole => self.sums.learn(written),
-            // Forget them again: a reader may have checksummed a page just before it was written.
-            Some(written) => self.sums.forget(written),
-            None => {}
-        }
         let copied = copied.map_err(CheckpointError::Database)?;
-        if is_whole {
+        if copied == frames {
             self.write_whole(standing).map_err(CheckpointError::Unmarked)?;
         }
         Ok(Checkpoint::at(standing, frames, copied))
     }
 
-    /// Returns the seal for the main file together with `written`, the frames behind `copied`.
-    fn seal_after(
+    /// The seal of the marked database with `written` on top.
+    fn seal_after(&self, written: &Frames) -> io::Result<Seal> {
+        let Proven { sums, seal, marked } = &self.proven;
+        let sum_of = |page| marked.sum_of(page).map_or_else(|| sums.known().main.get(page), Ok);
+        seal.after((marked.database_pages, sums.page_bytes()), sum_of, written)
+    }
+
+    /// Notes that the WAL's last commit has left the database at `standing`. `pages` are those in
+    /// the WAL, sorted, each with its checksum.
+    pub(in crate::db) fn note_commit(
         &self,
-        read_main: ReadMain<'_>,
-        header: &wal::Header,
-        copied: u32,
-        written: &Frames,
-    ) -> Option<Seal> {
-        let (seal, page_bytes) = (self.seal?, header.page_bytes);
-        // The old seal covers the marked frames, which the main file may lack.
-        let marked = match self.mark.state {
-            State::Draining { frames, .. } if frames > copied => {
-                wal::read_frames(&wal::path_of(&self.database()), header, copied, frames).ok()?
-            }
-            State::Draining { .. } | State::Whole(_) => {
-                let pages = Stamp::of(&self.database()).ok()?.bytes.div_ceil(page_bytes.into());
-                Frames { pages: Vec::new(), database_pages: pages.try_into().ok()? }
-            }
-        };
-        let mut bytes = vec![0; page_bytes as usize];
-        let mut sum_of = |page: u32| {
-            let at = marked.pages.binary_search_by_key(&page, |(page, _)| *page);
-            at.ok().map(|at| marked.pages[at].1).or_else(|| self.sums.of(page)).or_else(|| {
-                let offset = u64::from(page - 1) * u64::from(page_bytes);
-                read_main(offset, &mut bytes).then(|| page_sums::sum(&bytes))
-            })
-        };
-        let (page_bytes, pages) = (page_bytes as usize, marked.database_pages);
-        seal.after(&mut Before { page_bytes, pages, sum_of: &mut sum_of }, written)
+        standing: &Standing,
+        (pages, database_pages): (Vec<(u32, u32)>, u32),
+    ) {
+        if let Ok(seal) = self.seal_after(&Frames { pages, database_pages }) {
+            let mark = Mark { standing: standing.clone(), ..self.mark.clone() };
+            spare::append(&self.folder, &mark.to_sealed_text(Some(seal)));
+        }
     }
 
     /// Writes the `Whole` mark if a failed checkpoint had already copied everything. No transaction
@@ -284,19 +262,16 @@ impl Marked {
     }
 
     fn write_whole(&mut self, standing: &Standing) -> io::Result<()> {
+        if let State::Draining { .. } = self.mark.state {
+            self.proven.sums.learn(&self.proven.marked)?;
+            self.proven.marked.pages = Vec::new();
+            self.save_sums();
+        }
         let stamp = Stamp::of(&self.database())?;
-        self.write_state(standing, State::Whole(stamp), self.seal)?;
-        // Best effort: this lets a scrub find rot after a kill too.
-        self.sums.save_if_few(&self.folder).ok();
-        Ok(())
+        self.write_state(standing, State::Whole(stamp), self.proven.seal)
     }
 
-    fn write_state(
-        &mut self,
-        standing: &Standing,
-        state: State,
-        seal: Option<Seal>,
-    ) -> io::Result<()> {
+    fn write_state(&mut self, standing: &Standing, state: State, seal: Seal) -> io::Result<()> {
         let mark = Mark {
             database: self.mark.database.clone(),
             undo: self.mark.undo.clone(),

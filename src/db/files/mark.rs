@@ -1,8 +1,8 @@
 //! The mark: a small file that records which log entry the database files correspond to.
 //!
 //! It is the only record of the current database file, the last entry applied to it, and whether
-//! its WAL is needed. If it is damaged or missing, recovery fails rather than guess. This module
-//! must not open a database.
+//! its WAL is needed. If it and its copy in `spare` are damaged or missing, recovery fails rather
+//! than guess. This module must not open a database.
 //!
 //! The file holds one line of JSON and a checksum line. It is always replaced atomically. Older
 //! releases neither read nor write the field `seal`.
@@ -20,11 +20,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::seal::Seal;
+use super::spare;
 use crate::raft::EntryId;
 use crate::storage::durable;
 
 /// The mark's file name.
 pub const NAME: &str = "mark";
+
+/// Prefix and suffix of a database file name. An increasing number goes between them.
+const NAME_BEFORE: &str = "database-";
+pub(super) const NAME_AFTER: &str = ".sqlite";
 
 /// Version of the file format.
 const VERSION: u64 = 1;
@@ -152,8 +157,27 @@ impl Stamp {
 }
 
 impl Mark {
-    /// Reads the mark of a folder.
+    /// Reads the mark of a folder, or else its spare copy.
     pub fn read(folder: &Path) -> Result<Self, MarkError> {
+        Self::read_sealed(folder).map(|(mark, _)| mark)
+    }
+
+    pub(super) fn read_sealed(folder: &Path) -> Result<(Self, Option<Seal>), MarkError> {
+        let error = match Self::read_text(folder).map(|text| Self::from_sealed_text(&text)) {
+            Ok(Ok(read)) => return Ok(read),
+            Ok(Err(newer @ BadMark::Newer(_))) => {
+                return Err(MarkError::Damaged(newer.to_string()));
+            }
+            Ok(Err(bad)) => MarkError::Damaged(bad.to_string()),
+            Err(error) => error,
+        };
+        let copy = spare::texts(folder).next().and_then(|text| Self::from_sealed_text(&text).ok());
+        // After a crash between the two writes, the copy names the database before a load.
+        let has_successor = |mark: &Self| folder.join(next_name(&mark.database)).exists();
+        copy.filter(|(mark, _)| !has_successor(mark)).ok_or(error)
+    }
+
+    pub(super) fn read_text(folder: &Path) -> Result<Vec<u8>, MarkError> {
         let path = folder.join(NAME);
         let length = match fs::metadata(&path) {
             Ok(metadata) => metadata.len(),
@@ -165,8 +189,7 @@ impl Mark {
         if length > BYTES_MAX {
             return Err(MarkError::Damaged(format!("it has {length} bytes")));
         }
-        let bytes = fs::read(&path).map_err(|error| MarkError::Read(durable::at(&path, &error)))?;
-        Self::from_text(&bytes).map_err(|bad| MarkError::Damaged(bad.to_string()))
+        fs::read(&path).map_err(|error| MarkError::Read(durable::at(&path, &error)))
     }
 
     /// Atomically replaces a folder's mark. A crash or error leaves either the old or the new one.
@@ -176,13 +199,14 @@ impl Mark {
 
     /// Like `write`, with the seal of the database.
     pub(super) fn write_sealed(&self, folder: &Path, seal: Option<Seal>) -> io::Result<()> {
-        durable::replace(&folder.join(NAME), self.to_sealed_text(seal).as_bytes())
+        let text = self.to_sealed_text(seal);
+        durable::replace(&folder.join(NAME), text.as_bytes())?;
+        spare::renew(folder, &text)
     }
 
     /// Returns the seal in a folder's mark, which `read` has accepted.
     pub(super) fn seal_in(folder: &Path) -> Option<Seal> {
-        let text = fs::read_to_string(folder.join(NAME)).ok()?;
-        serde_json::from_str::<Value>(text.lines().next()?).ok()?["seal"].as_u64().map(Seal)
+        Self::read_sealed(folder).ok()?.1
     }
 
     /// The path of the database file.
@@ -195,7 +219,7 @@ impl Mark {
         self.to_sealed_text(None)
     }
 
-    fn to_sealed_text(&self, seal: Option<Seal>) -> String {
+    pub(super) fn to_sealed_text(&self, seal: Option<Seal>) -> String {
         // `json!` sorts the keys, as every release has written them.
         let mut value = json!(self);
         value["version"] = json!(VERSION);
@@ -205,7 +229,12 @@ impl Mark {
         format!("{line}\ncrc32c {sum:08x}\n")
     }
 
+    #[cfg(any(test, fuzzing))]
     pub(in crate::db) fn from_text(bytes: &[u8]) -> Result<Self, BadMark> {
+        Self::from_sealed_text(bytes).map(|(mark, _)| mark)
+    }
+
+    pub(super) fn from_sealed_text(bytes: &[u8]) -> Result<(Self, Option<Seal>), BadMark> {
         let text = std::str::from_utf8(bytes).map_err(|_| BadMark::NotText)?;
         let (line, rest) = text.split_once('\n').ok_or(BadMark::CutShort)?;
         let sum = crc32c::crc32c(line.as_bytes());
@@ -220,7 +249,8 @@ impl Mark {
         }
         let is_inside =
             |mark: &Self| mark.undo.iter().chain([&mark.database]).all(|name| is_file_name(name));
-        Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)
+        let seal = value["seal"].as_u64().map(Seal);
+        Ok((Self::deserialize(value).ok().filter(is_inside).ok_or(BadMark::MissingField)?, seal))
     }
 }
 
@@ -257,6 +287,16 @@ fn write_digits<S: Serializer>(number: &i128, to: S) -> Result<S::Ok, S::Error> 
 
 fn read_digits<'de, D: Deserializer<'de>>(from: D) -> Result<i128, D::Error> {
     String::deserialize(from)?.parse().map_err(D::Error::custom)
+}
+
+/// The name of the database file that comes after `current`.
+pub(super) fn next_name(current: &str) -> String {
+    let number = number_in(current).unwrap_or(0);
+    format!("{NAME_BEFORE}{}{NAME_AFTER}", number + 1)
+}
+
+pub(super) fn number_in(name: &str) -> Option<u64> {
+    name.strip_prefix(NAME_BEFORE)?.strip_suffix(NAME_AFTER)?.parse().ok()
 }
 
 /// Accepts only a plain file name, so the mark cannot point outside its folder.

@@ -1,12 +1,16 @@
-//! The files of the database: mark, WAL, page checksums, checkpoints and recovery.
+//! The files of the database: mark, WAL, page checksums, healing, checkpoints and recovery.
 
 pub mod checkpoint;
 pub(super) mod header;
+pub(super) mod healing;
 pub mod mark;
 pub(super) mod page_check;
 pub(super) mod page_sums;
+mod proof;
 pub mod recovery;
 pub mod replace;
-mod seal;
+pub(super) mod seal;
+mod spare;
+mod sums_table;
 pub mod wal;
 pub(super) mod wal_index;

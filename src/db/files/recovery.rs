@@ -10,23 +10,19 @@ use std::{fs, io};
 use rusqlite::Connection;
 
 use super::checkpoint::Marked;
-use super::mark::{self, Mark, MarkError, Stamp, Standing, State};
-use super::page_sums::{Sums, Verdict};
+use super::mark::{self, Mark, MarkError, NAME_AFTER, Stamp, Standing, State, number_in};
 use super::seal::Seal;
-use super::wal;
+use super::{spare, sums_table, wal};
 use crate::storage::durable;
-
-/// Prefix and suffix of a database file name. An increasing number goes between them.
-const NAME_BEFORE: &str = "database-";
-const NAME_AFTER: &str = ".sqlite";
 
 /// Size of a newly created database: one empty page.
 const EMPTY_BYTES: u64 = 4096;
 
 /// Advice for the operator when the database does not match its mark.
-const REMEDY: &str = "to use the file as it is, copy it elsewhere with sqlite3's .backup, start \
-     with an empty data directory and load the copy; in a cluster, set this node's data aside with \
-     `quorlited forget DIR`, and let it join again with -join";
+const REMEDY: &str = "to use the file as it is, which may lack the latest writes, copy it \
+     elsewhere with sqlite3's .backup, start with an empty data directory and load the copy; in a \
+     cluster, set this node's data aside with `quorlited forget DIR`, and let it join again with \
+     -join";
 
 /// Why a node cannot start from its database folder.
 #[derive(Debug, thiserror::Error)]
@@ -64,8 +60,8 @@ pub enum RecoveryError {
 /// All but [`RecoveryError::Files`] and [`RecoveryError::Create`] need an operator.
 pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     durable::create_folder(folder).map_err(RecoveryError::Files)?;
-    let mut mark = match Mark::read(folder) {
-        Ok(mark) => mark,
+    let (mut mark, mut seal) = match Mark::read_sealed(folder) {
+        Ok(read) => read,
         Err(MarkError::Missing) if is_before_first_mark(folder)? => create(folder)?,
         Err(MarkError::Read(error)) => return Err(RecoveryError::Files(error)),
         Err(error) => {
@@ -75,23 +71,48 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     let database = mark.path(folder);
     let stamp = Stamp::of(&database).map_err(|error| missing(&database, error))?;
     remove(&wal::shared_memory_of(&database))?;
-    match mark.state {
-        State::Draining { frames, salts } => cut_wal(&database, frames, salts)?,
-        State::Whole(expected) => {
-            if expected != stamp || Mark::seal_in(folder).is_none() {
-                reseal(folder, &mut mark, expected, stamp)?;
-            }
-            remove(&wal::path_of(&database))?;
+    let as_left = match mark.state {
+        State::Draining { frames, salts } => cut_wal(&database, frames, salts),
+        State::Whole(expected) if expected == stamp => Ok(()),
+        State::Whole(Stamp { bytes, modified })
+            if modified == stamp.modified && bytes > stamp.bytes =>
+        {
+            lengthen(&database, bytes).map_err(RecoveryError::Files)
         }
+        State::Whole(expected) => {
+            let how = describe_change(expected, stamp, seal.is_some());
+            Err(RecoveryError::Changed { database: database.clone(), how })
+        }
+    };
+    if let Err(changed @ RecoveryError::Changed { .. }) = as_left {
+        (mark, seal) = recognize(folder, mark, seal)?.ok_or(changed)?;
+        mark.state = State::Whole(stamp);
+        durable::sync_file(&database).map_err(RecoveryError::Files)?;
+        mark.write_sealed(folder, seal).map_err(RecoveryError::Files)?;
+    } else {
+        as_left?;
+    }
+    if let State::Whole(_) = mark.state {
+        remove(&wal::path_of(&database))?;
     }
     sweep(folder, &mark)?;
-    Ok(Marked::new(folder.to_owned(), mark))
+    let mut marked = Marked::new(folder.to_owned(), mark.clone());
+    let text = mark.to_sealed_text(seal).into_bytes();
+    let is_marked = Mark::read_text(folder).is_ok_and(|stored| stored == text);
+    if !is_marked && seal.is_some() {
+        log::warn!("the mark in {} is damaged or missing: its copy is used", folder.display());
+    }
+    let is_settled = is_marked && seal.is_some() && spare::texts(folder).eq([text]);
+    if !is_settled && (seal.is_some() || !marked.sums().is_unproven()) {
+        // A node must start on a full disk, and the mark that was read is still right.
+        marked.replace(mark).ok();
+    }
+    Ok(marked)
 }
 
 /// The name of the database file that comes after `current`.
 pub fn next_name(current: &str) -> String {
-    let number = number_in(current).unwrap_or(0);
-    format!("{NAME_BEFORE}{}{NAME_AFTER}", number + 1)
+    mark::next_name(current)
 }
 
 /// Removes temporary files and database files that the mark does not name.
@@ -109,7 +130,7 @@ pub fn sweep(folder: &Path, mark: &Mark) -> Result<(), RecoveryError> {
     Ok(())
 }
 
-fn create(folder: &Path) -> Result<Mark, RecoveryError> {
+fn create(folder: &Path) -> Result<(Mark, Option<Seal>), RecoveryError> {
     for name in names_in(folder)? {
         remove(&folder.join(name))?;
     }
@@ -128,7 +149,7 @@ fn create(folder: &Path) -> Result<Mark, RecoveryError> {
     };
     let seal = Seal::of(&path, |_, _| ()).map_err(RecoveryError::Files)?;
     mark.write_sealed(folder, seal).map_err(RecoveryError::Files)?;
-    Ok(mark)
+    Ok((mark, seal))
 }
 
 /// Creates an empty database. Closing it leaves one page and no WAL.
@@ -147,6 +168,7 @@ fn is_before_first_mark(folder: &Path) -> Result<bool, RecoveryError> {
         let untouched = name == first
             && Stamp::of(&folder.join(&name)).map_err(RecoveryError::Files)?.bytes == EMPTY_BYTES;
         let unfinished = name == format!("{}.{}", mark::NAME, durable::TEMPORARY)
+            || name == sums_table::NAME
             || name.strip_prefix(&first).is_some_and(|ending| ending.starts_with(".tmp"));
         if !untouched && !unfinished {
             return Ok(false);
@@ -177,38 +199,46 @@ fn cut_wal(database: &Path, frames: u32, salts: [u32; 2]) -> Result<(), Recovery
     wal::cut(&path, &header, frames).map_err(RecoveryError::Files)
 }
 
-/// Reads a main file that has a new stamp or no seal yet, and puts both into the mark. Fails if
-/// the content has changed, and not only the time, as after copying the data directory.
-fn reseal(
-    folder: &Path,
-    mark: &mut Mark,
-    expected: Stamp,
-    found: Stamp,
-) -> Result<(), RecoveryError> {
-    let (database, sealed) = (mark.path(folder), Mark::seal_in(folder));
-    let changed = || RecoveryError::Changed {
-        database: database.clone(),
-        how: describe_change(expected, found, sealed.is_some()),
+/// Gives back its length to a file whose end the disk has lost. The pages are healed like others.
+fn lengthen(database: &Path, bytes: u64) -> io::Result<()> {
+    let lengthen = |file: fs::File| {
+        let modified = file.metadata()?.modified()?;
+        file.set_len(bytes).and_then(|()| file.set_modified(modified))
     };
-    if expected.bytes != found.bytes {
-        return Err(changed());
-    }
+    let file = fs::File::options().write(true).open(database);
+    file.and_then(lengthen).map_err(|error| durable::at(database, &error))
+}
+
+/// Reads a main file that is not as the mark says, and returns the state whose content it has.
+///
+/// That is the mark's own after the directory was copied. It is a later one after another program
+/// has copied the WAL into the file. There is none if that program has also written.
+fn recognize(
+    folder: &Path,
+    mark: Mark,
+    sealed: Option<Seal>,
+) -> Result<Option<(Mark, Option<Seal>)>, RecoveryError> {
+    let database = mark.path(folder);
     // The checksums of the pages are the only proof in a directory of an older release.
-    let (sums, mut is_as_summed) = (Sums::open(folder, &mark.database), true);
-    let compare =
-        |page, sum| is_as_summed &= sums.compare(&mark.database, page, sum) == Verdict::Same;
-    let seal = Seal::of(&database, compare)
+    let mut sums = sums_table::of_version_1(folder).unwrap_or_default().into_iter();
+    let mut is_as_summed = true;
+    let seal = Seal::of(&database, |_, sum| is_as_summed &= sums.next() == Some(Some(sum)))
         .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
-    let is_proven = seal.is_some() && (seal == sealed || is_as_summed);
-    if expected != found && !is_proven {
-        return Err(changed());
+    if seal.is_none() || seal == sealed || (is_as_summed && sums.next().is_none()) {
+        return Ok(seal.map(|_| (mark, seal)));
     }
-    mark.state = State::Whole(found);
-    match mark.write_sealed(folder, seal).and_then(|()| sums.save(folder)) {
-        Err(error) if expected != found => Err(RecoveryError::Files(error)),
-        // A node must start on a full disk, and the old mark is still right.
-        Ok(()) | Err(_) => Ok(()),
-    }
+    let mut later = spare::texts(folder).filter_map(|text| Mark::from_sealed_text(&text).ok());
+    let is_it = |(other, sealed): &(Mark, Option<Seal>)| {
+        let is_later = other.standing.applied.index > mark.standing.applied.index;
+        *sealed == seal && other.database == mark.database && is_later
+    };
+    Ok(later.find(is_it).inspect(|(found, _)| {
+        log::warn!(
+            "another program has opened {} after a crash, and changed no data; it is as of entry {}",
+            database.display(),
+            found.standing.applied.index
+        );
+    }))
 }
 
 fn describe_change(expected: Stamp, found: Stamp, is_sealed: bool) -> String {
@@ -250,10 +280,6 @@ fn is_ours(name: &str) -> bool {
     let unfinished = Path::new(name).extension().is_some_and(|ending| ending == durable::TEMPORARY);
     let main = name.split_once(NAME_AFTER).map(|(stem, _)| format!("{stem}{NAME_AFTER}"));
     unfinished || main.is_some_and(|main| number_in(&main).is_some())
-}
-
-fn number_in(name: &str) -> Option<u64> {
-    name.strip_prefix(NAME_BEFORE)?.strip_suffix(NAME_AFTER)?.parse().ok()
 }
 
 fn remove(path: &Path) -> Result<(), RecoveryError> {

@@ -1,15 +1,14 @@
 //! The seal: one checksum of the whole database that a mark describes.
 //!
-//! It tells a copied file from a changed one, since both have a new modification time. It is part
-//! of the mark, so no crash can separate the two. It is a sum with one term for each page. So a
-//! checkpoint updates it from the pages that it writes, whatever the size of the database.
+//! It proves the checksums of the pages at each start, and tells a copied file from a changed one.
+//! It is part of the mark, so no crash can separate the two. It is a sum with one term for each
+//! page. So a checkpoint updates it from the pages that it writes, whatever the database's size.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::path::Path;
 
 use super::header::{HEADER_BYTES, Header};
-use super::page_sums;
 use super::wal::Frames;
 use crate::db::run::meanwhile;
 
@@ -20,57 +19,73 @@ const READ_BYTES: usize = 256 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seal(pub(super) u64);
 
-/// The database before a checkpoint.
-pub(super) struct Before<'b> {
-    pub(super) page_bytes: usize,
-    pub(super) pages: u32,
-    /// Returns the checksum of a page, or `None` if it cannot be read.
-    pub(super) sum_of: &'b mut dyn FnMut(u32) -> Option<u32>,
+/// The checksum of a page's bytes. It is never 0, which version 1 of `sums` has for "unknown".
+pub(in crate::db) fn sum(page: &[u8]) -> u32 {
+    crc32c::crc32c(page).max(1)
+}
+
+/// Shows each page of a file to `see`. A file that is no database has none. SQLite must not have the
+/// file open, because closing it here would drop the locks.
+pub(super) fn read_pages(
+    path: &Path,
+    mut see: impl FnMut(u32, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut file = BufReader::with_capacity(READ_BYTES, File::open(path)?);
+    let mut left = file.get_ref().metadata()?.len();
+    let mut head = [0; HEADER_BYTES];
+    if left < HEADER_BYTES as u64 {
+        return Ok(());
+    }
+    file.read_exact(&mut head)?;
+    file.rewind()?;
+    let Ok(header) = Header::parse(&head) else { return Ok(()) };
+    let (mut page, mut number) = (vec![0; header.page_bytes as usize], 0);
+    while left > 0 {
+        let count = page.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+        file.read_exact(&mut page[..count])?;
+        page[count..].fill(0);
+        (left, number) = (left - count as u64, number + 1);
+        see(number, &page)?;
+        meanwhile::run();
+    }
+    Ok(())
 }
 
 impl Seal {
     /// Reads a whole file, and shows the checksum of each page to `see`. Returns `None` if it is no
-    /// database. SQLite must not have the file open, because closing it here would drop the locks.
+    /// database.
     pub(super) fn of(path: &Path, mut see: impl FnMut(u32, u32)) -> io::Result<Option<Self>> {
-        let mut file = BufReader::with_capacity(READ_BYTES, File::open(path)?);
-        let mut left = file.get_ref().metadata()?.len();
-        let mut head = [0; HEADER_BYTES];
-        if left < HEADER_BYTES as u64 {
-            return Ok(None);
-        }
-        file.read_exact(&mut head)?;
-        file.rewind()?;
-        let Ok(header) = Header::parse(&head) else { return Ok(None) };
-        let mut page = vec![0; header.page_bytes as usize];
-        let (mut seal, mut number, empty) = (Self(0), 0, page_sums::sum(&page));
-        while left > 0 {
-            let count = page.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-            file.read_exact(&mut page[..count])?;
-            page[count..].fill(0);
-            (left, number) = (left - count as u64, number + 1);
-            let sum = page_sums::sum(&page);
-            seal.change(number, empty, sum);
+        let mut sealed = None;
+        read_pages(path, |number, page| {
+            let (seal, empty) = sealed.get_or_insert_with(|| (Self(0), sum(&vec![0; page.len()])));
+            let sum = sum(page);
+            seal.change(number, *empty, sum);
             see(number, sum);
-            meanwhile::run();
-        }
-        Ok(Some(seal))
+            Ok(())
+        })?;
+        Ok(sealed.map(|(seal, _)| seal))
     }
 
-    /// Returns the seal after `written` is applied. Returns `None` if an old page cannot be read.
-    pub(super) fn after(mut self, before: &mut Before<'_>, written: &Frames) -> Option<Self> {
+    /// Returns the seal after `written` is applied to a database of `pages`. `sum_of` returns the
+    /// checksum that a page had before.
+    pub(super) fn after(
+        mut self,
+        (pages, page_bytes): (u32, u32),
+        sum_of: impl Fn(u32) -> io::Result<u32>,
+        written: &Frames,
+    ) -> io::Result<Self> {
         // A missing page counts as one of zeros, so a hole in the file needs no term.
-        let empty = page_sums::sum(&vec![0; before.page_bytes]);
+        let empty = sum(&vec![0; page_bytes as usize]);
         let kept =
             written.pages.iter().copied().filter(|(page, _)| *page <= written.database_pages);
-        let cut = (written.database_pages..before.pages).map(|page| (page + 1, empty));
+        let cut = (written.database_pages..pages).map(|page| (page + 1, empty));
         for (page, new) in kept.chain(cut) {
-            let old = if page <= before.pages { (before.sum_of)(page)? } else { empty };
-            self.change(page, old, new);
+            self.change(page, if page <= pages { sum_of(page)? } else { empty }, new);
         }
-        Some(self)
+        Ok(self)
     }
 
-    fn change(&mut self, page: u32, old: u32, new: u32) {
+    pub(super) fn change(&mut self, page: u32, old: u32, new: u32) {
         self.0 = self.0.wrapping_sub(term(page, old)).wrapping_add(term(page, new));
     }
 }

@@ -15,13 +15,15 @@
 //! A frame is a 24-byte header and a page. The header holds the page number, the page count after a
 //! commit (else 0), the two salts, and the running checksum from the start of the WAL.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use super::page_sums;
+use super::page_sums::PageId;
+use super::seal;
 use crate::storage::durable;
 
 /// Bytes before the first frame (SQLite: fileformat2.html, section 4.1).
@@ -31,10 +33,7 @@ const HEADER_BYTES: usize = 32;
 pub(in crate::db) const FRAME_HEADER_BYTES: usize = 24;
 
 /// Offset of the salts in the header.
-pub(in crate::db) const SALTS_AT: u64 = 16;
-
-/// Offset of the salts in a frame.
-pub(in crate::db) const FRAME_SALTS_AT: u64 = 8;
+pub(in crate::db) const SALTS_AT: usize = 16;
 
 /// Offset of the checksum in a frame.
 const SUM_AT: usize = 16;
@@ -162,48 +161,54 @@ impl<'h> Walk<'h> {
 /// A summary of a range of frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Frames {
-    /// Each page that is among them, and the checksum ([`page_sums::sum`]) of its last version.
+    /// Each page that is among them, and the checksum of its last version. Sorted.
     pub(super) pages: Vec<(u32, u32)>,
     /// The database's page count after the last commit in the range.
     pub(super) database_pages: u32,
 }
 
-/// Reads the zero-based frames `from..to`, which must exist. Corruption yields `InvalidData`.
-pub(super) fn read_frames(path: &Path, header: &Header, from: u32, to: u32) -> io::Result<Frames> {
+impl Frames {
+    pub(super) fn sum_of(&self, page: u32) -> Option<u32> {
+        let at = self.pages.binary_search_by_key(&page, |(page, _)| *page);
+        at.ok().map(|at| self.pages[at].1)
+    }
+
+    /// Adds the frames that follow.
+    pub(super) fn add(&mut self, later: Self) {
+        let earlier = std::mem::replace(self, later);
+        let kept: Vec<_> =
+            earlier.pages.into_iter().filter(|(page, _)| self.sum_of(*page).is_none()).collect();
+        self.pages.extend(kept);
+        self.pages.retain(|(page, _)| *page <= self.database_pages);
+        self.pages.sort_unstable();
+    }
+}
+
+/// Reads zero-based frames, which must exist. One that is corrupt, or that `accepts` refuses, yields
+/// `InvalidData`.
+pub(super) fn read_frames(
+    path: &Path,
+    header: &Header,
+    frames: Range<u32>,
+    mut accepts: impl FnMut(u32, PageId, &[u8]) -> bool,
+) -> io::Result<Frames> {
     let read = || -> io::Result<Frames> {
-        let mut walk = Walk::from(path, header, from)?;
+        let mut walk = Walk::from(path, header, frames.start)?;
         let mut pages = BTreeMap::new();
         let mut database_pages = 0;
-        for number in from..to {
-            if !walk.next()? {
+        for number in frames {
+            let is_intact = walk.next()?;
+            let id = PageId { page: walk.page(), sum: seal::sum(walk.content()) };
+            if !is_intact || !accepts(number, id, walk.content()) {
                 let what = format!("frame {number} is not what was written");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
-            pages.insert(walk.page(), page_sums::sum(walk.content()));
+            pages.insert(id.page, id.sum);
             if walk.database_pages() != 0 {
                 database_pages = walk.database_pages();
             }
         }
         Ok(Frames { pages: pages.into_iter().collect(), database_pages })
-    };
-    read().map_err(|error| durable::at(path, &error))
-}
-
-/// Returns the sorted page numbers found in the first `frames` frames.
-pub(super) fn pages_in(path: &Path, page_bytes: u32, frames: u32) -> io::Result<Vec<u32>> {
-    if frames == 0 {
-        // A load may have removed the file since.
-        return Ok(Vec::new());
-    }
-    let read = || -> io::Result<Vec<u32>> {
-        let file = File::open(path)?;
-        let mut pages = BTreeSet::new();
-        for frame in 0..frames {
-            let mut number = [0; 4];
-            file.read_exact_at(&mut number, frame_offset(page_bytes, frame))?;
-            pages.insert(u32::from_be_bytes(number));
-        }
-        Ok(pages.into_iter().collect())
     };
     read().map_err(|error| durable::at(path, &error))
 }
@@ -235,6 +240,11 @@ impl Header {
         })
     }
 
+    /// The salts as the file has them.
+    pub(super) fn salt_bytes(&self) -> [u8; 8] {
+        (u64::from(self.salts[0]) << 32 | u64::from(self.salts[1])).to_be_bytes()
+    }
+
     fn offset(&self, frame: u32) -> u64 {
         frame_offset(self.page_bytes, frame)
     }
@@ -243,6 +253,12 @@ impl Header {
 /// The file offset of a zero-based frame.
 pub(in crate::db) fn frame_offset(page_bytes: u32, frame: u32) -> u64 {
     HEADER_BYTES as u64 + u64::from(frame) * (FRAME_HEADER_BYTES as u64 + u64::from(page_bytes))
+}
+
+/// The zero-based frame that has the byte at `offset`.
+pub(in crate::db) fn frame_at(page_bytes: u32, offset: u64) -> Option<u32> {
+    let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(page_bytes);
+    u32::try_from(offset.checked_sub(HEADER_BYTES as u64)? / frame_bytes).ok()
 }
 
 /// The running checksum over words taken in pairs (SQLite: fileformat2.html, section 4.2).

@@ -26,6 +26,9 @@ const FRAMES_AT: usize = 16;
 const SALTS: Range<usize> = 32..40;
 const COPIED_AT: usize = 96;
 
+/// A checkpoint locks this byte (SQLite: walformat.html, 2.3.1).
+pub(in crate::db) const CHECKPOINT_LOCK_AT: u8 = 121;
+
 /// Where a WAL stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::db) struct Position {

@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 use super::reading::Reader;
 use super::watch::Watch;
 use crate::command::Statement;
-use crate::db::cache::Cache;
+use crate::db::cache::{Cache, Version};
 use crate::db::check::load::immutable_uri;
+use crate::db::files::healing::Healer;
+use crate::db::files::page_sums::PageId;
 use crate::db::run::counters::Counters;
 use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;
@@ -212,6 +214,34 @@ impl Readers {
     /// The database file that is read.
     pub fn path(&self) -> PathBuf {
         lock(&self.shared.pool).path.clone()
+    }
+
+    /// Returns a version of a page for a peer, if this node has it intact.
+    pub(crate) fn find_page(&self, id: PageId) -> Option<Vec<u8>> {
+        self.version()?.find(id)
+    }
+
+    /// Heals a page with these bytes, if it is damaged and they have its checksum.
+    pub(crate) fn offer_page(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
+        self.version().is_some_and(|version| version.stored.sums().offer(page, bytes, origin))
+    }
+
+    pub(crate) fn healer(&self) -> Healer {
+        self.version().map(|version| version.stored.sums().healer().clone()).unwrap_or_default()
+    }
+
+    /// The pages that have failed their checksums and are not healed.
+    pub(crate) fn unhealed(&self) -> Vec<PageId> {
+        self.version().map(|version| version.stored.sums().unhealed()).unwrap_or_default()
+    }
+
+    /// Whether the start has found damage, and no checksums that tell in which page.
+    pub(crate) fn is_unproven(&self) -> bool {
+        self.version().is_some_and(|version| version.stored.sums().is_unproven())
+    }
+
+    fn version(&self) -> Option<Version> {
+        lock(&self.shared.pool).cache.as_ref().map(Cache::version)
     }
 
     /// Opens a plain connection that sees what reads see.

@@ -79,7 +79,7 @@ const READER_STATEMENTS: usize = 16;
 const READER_TRIGGER_DEPTH: i32 = 250;
 
 /// Bytes in a page of a new file.
-const PAGE_BYTES: u32 = 4_096;
+pub(in crate::db) const PAGE_BYTES: u32 = 4_096;
 
 /// Open flags for write connections.
 const TO_WRITE: OpenFlags = OpenFlags::SQLITE_OPEN_READ_WRITE

@@ -59,6 +59,26 @@ impl fmt::Display for Fault {
 
 impl StdError for Fault {}
 
+/// A page that fails its checksum and could not be healed.
+#[derive(Debug, thiserror::Error)]
+#[error("page {page} of {file} has changed, and no transaction wrote it; no good copy was found")]
+pub(in crate::db) struct Damage {
+    pub(in crate::db) page: u32,
+    pub(in crate::db) file: std::path::PathBuf,
+}
+
+impl Damage {
+    pub(in crate::db) fn is(error: &std::io::Error) -> bool {
+        error.get_ref().is_some_and(<dyn StdError + Send + Sync>::is::<Self>)
+    }
+}
+
+impl From<Damage> for std::io::Error {
+    fn from(damage: Damage) -> Self {
+        Self::new(std::io::ErrorKind::InvalidData, damage)
+    }
+}
+
 impl Fault {
     pub(in crate::db) fn new(kind: FaultKind, message: String) -> Self {
         Self { kind, message, needs_restart: false }
@@ -71,13 +91,17 @@ impl Fault {
 
     /// Creates a fault for a failed read of an auxiliary file.
     pub fn unreadable(error: &std::io::Error) -> Self {
-        Self::new(FaultKind::InputOutput, error.to_string())
+        let kind = if Damage::is(error) { FaultKind::Damaged } else { FaultKind::InputOutput };
+        Self::new(kind, error.to_string())
     }
 
     /// Creates a fault for a failed write of an auxiliary file.
     pub fn unwritable(error: &std::io::Error) -> Self {
-        let kind = if os::is_no_room(error) { FaultKind::DiskFull } else { FaultKind::InputOutput };
-        Self::new(kind, error.to_string())
+        if os::is_no_room(error) {
+            Self::disk_full(&error.to_string())
+        } else {
+            Self::unreadable(error)
+        }
     }
 
     /// Creates a fault for work aborted by shutdown.

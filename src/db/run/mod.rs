@@ -2,6 +2,7 @@
 
 pub(super) mod authorizer;
 mod bind;
+pub(super) mod checked;
 mod codes;
 mod columns;
 pub(super) mod compile;

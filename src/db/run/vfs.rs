@@ -18,8 +18,8 @@ use std::{io, ptr};
 use rusqlite::ffi;
 
 use super::fault::note_disk_full;
-use super::meanwhile;
 use super::slices::{self, Reading};
+use super::{checked, meanwhile};
 use crate::db::write::draft;
 use crate::os;
 use crate::stats::{self, Stat};
@@ -100,7 +100,7 @@ impl Clock {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = CString::new(format!("quorlite-{number}")).expect("digits hold no NUL");
-        let default = default();
+        let default = checked::vfs();
         // SAFETY: it is not null, and a VFS is plain data that may be copied.
         let mut base = unsafe { *default };
         base.pNext = ptr::null_mut();

@@ -8,7 +8,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
 use rusqlite::types::Null;
@@ -17,7 +16,8 @@ use rusqlite::{Connection, OptionalExtension as _};
 use super::changes::{Chain, Decoder, PAGE_COUNT, without_counters};
 use super::draft::Step;
 use crate::db::cache::{Cache, OldReads, Slots, Stored};
-use crate::db::files::page_sums::{self, Sums};
+use crate::db::files::page_sums::Sums;
+use crate::db::run::checked::{self, Watch};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::vfs::Clock;
 use crate::db::run::{connection, meanwhile, raw};
@@ -36,6 +36,7 @@ type CheckSize<'c> = &'c dyn Fn(u64) -> Result<(), Fault>;
 pub(in crate::db) struct Base {
     connection: Connection,
     _files: Clock,
+    _watch: Watch,
     pub(in crate::db) cache: Cache,
     pub(in crate::db) slots: Arc<Slots>,
     pub(in crate::db) old_reads: OldReads,
@@ -92,18 +93,24 @@ impl From<io::Error> for Unwritten {
 
 impl Base {
     /// Opens the database for writing, creating it if needed.
-    pub(in crate::db) fn open(path: &Path) -> Result<Self, Fault> {
-        let files = Clock::register();
+    pub(in crate::db) fn open(sums: &Sums) -> Result<Self, Fault> {
+        let (path, watch, files) = (sums.database(), Watch::new(sums), Clock::register());
         let connection = connection::open_base(path, &files)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
         let sizes = number("page_count").and_then(|pages| Ok((pages, number("page_size")?)));
-        let (pages, page_bytes) = sizes.map_err(|error| Fault::of(&error))?;
-        let stored = Stored::open(path, page_bytes, pages);
-        let cache = Cache::new(stored.map_err(|error| Fault::unreadable(&error))?);
+        let (pages, page_bytes): (u32, u32) = sizes.map_err(|error| Fault::of(&error))?;
+        if page_bytes != sums.page_bytes() {
+            return Err(Fault::damaged("its header is not that of a database"));
+        }
+        let stored =
+            Stored::open(sums.clone(), pages).map_err(|error| Fault::unreadable(&error))?;
+        stored.bar_checkpoints();
+        let cache = Cache::new(stored);
         let (page_bytes, folder) = (page_bytes as usize, path.parent().unwrap_or(path));
         let mut base = Self {
             connection,
             _files: files,
+            _watch: watch,
             cache,
             slots: Arc::new(Slots::new(folder, page_bytes, memory::shares().cache_bytes())),
             old_reads: OldReads::default(),
@@ -137,7 +144,9 @@ impl Base {
         self.has_read_tables = true;
         let result = work(&mut self.connection);
         // After a checkpoint, this sends reads straight to the main file.
-        self.cache.version().stored.note_copied();
+        let stored = self.cache.version().stored;
+        stored.note_copied();
+        stored.bar_checkpoints();
         result
     }
 
@@ -162,17 +171,6 @@ impl Base {
             into.fill(0);
         }
         Ok(())
-    }
-
-    /// Computes the missing page checksums. The main file must hold the whole database.
-    pub(in crate::db) fn learn_sums(&self, known: &Sums, database: &str) {
-        let mut page = vec![0; self.page_bytes];
-        for number in known.missing(self.pages) {
-            if self.read(number, &mut page).is_err() {
-                return;
-            }
-            known.compare(database, number, page_sums::sum(&page));
-        }
     }
 
     /// The checksum of all pages in the files.
@@ -232,7 +230,8 @@ impl Base {
 
     pub(super) fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()> {
         self.unchecked_bytes.update(|bytes| bytes.saturating_add(page.len()));
-        self.connection.prepare_cached(INSERT)?.execute((number, page)).map(drop)
+        let mut insert = self.connection.prepare_cached(INSERT)?;
+        checked::overwriting(number, || insert.execute((number, page))).map(drop)
     }
 
     /// Commits the transaction and shows it to reads, or rolls it back after a fault.

@@ -328,8 +328,10 @@ impl StateMachine {
                 written.push(Written::Void);
             }
         }
+        let mut is_in_wal = false;
         if !steps.is_empty() {
             let held = Some(self.hold_steps(&mut steps)).filter(|count| *count > 0);
+            is_in_wal = held.is_none();
             let count = match held.map_or_else(|| self.write_steps(&mut steps), Ok) {
                 Ok(count) => count,
                 Err(Unwritten::Differs) if entries.len() == 1 => return Ok(vec![Written::Differs]),
@@ -346,6 +348,9 @@ impl StateMachine {
         }
         for (entry, written) in entries.iter().zip(&written) {
             self.note_written(entry, *written);
+        }
+        if is_in_wal {
+            self.note_commit(&self.standing);
         }
         Ok(written)
     }

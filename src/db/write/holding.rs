@@ -142,7 +142,7 @@ impl Base {
         let numbers = flush.left.split_off(flush.left.len().saturating_sub(count));
         let mut bytes = vec![0; self.page_bytes()];
         let written = numbers.into_iter().rev().try_for_each(|number| {
-            flush.older[&number].read(0, &mut bytes).map_err(|error| Fault::unreadable(&error))?;
+            flush.older[&number].read(&mut bytes).map_err(|error| Fault::unreadable(&error))?;
             self.insert(number, &bytes).map_err(|error| Fault::of(&error))
         });
         if written.is_ok() && !flush.left.is_empty() {

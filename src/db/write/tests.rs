@@ -284,11 +284,12 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         }
         let (changes, to, _) = encoder.finish().unwrap();
 
-        let mut base = Base::open(&old).unwrap();
+        let sums = crate::db::files::page_sums::Sums::of_file(&old);
+        let mut base = Base::open(&sums).unwrap();
         // An entry without changes comes first. SQLite corrects the header then.
         base.write(&mut [], &|_| Ok(())).unwrap();
         if is_restarted {
-            base = Base::open(&old).unwrap();
+            base = Base::open(&sums).unwrap();
         }
         let step = Step { from: Chain(1), to };
         base.write(&mut [Changed { changes: &mut &changes[..], step }], &|_| Ok(())).unwrap();

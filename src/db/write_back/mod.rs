@@ -6,7 +6,6 @@
 //!
 //! Whatever else needs the files or the mark first calls `settle`, which finishes this work.
 
-use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
 use super::files::checkpoint::{self, Checkpoint, CheckpointError, Draining, Marked};
@@ -172,7 +171,14 @@ impl StateMachine {
         self.settle()?;
         self.retry_checkpoint()?;
         let Some(mut flush) = self.base.begin_flush()? else { return Ok(()) };
-        self.base.flush_some(&mut flush, usize::MAX).map(drop)
+        self.base.flush_some(&mut flush, usize::MAX)?;
+        self.note_commit(&self.standing);
+        Ok(())
+    }
+
+    /// Records the entry that the WAL's last commit has brought the files to.
+    pub(super) fn note_commit(&self, standing: &Standing) {
+        self.marked.note_commit(standing, self.base.cache.version().stored.in_wal());
     }
 
     /// Like `checkpoint`. Calls `on_marked` before the main file grows, once the log is not needed.
@@ -241,6 +247,7 @@ impl StateMachine {
                 if !flush.as_mut().map_or(Ok(true), write)? {
                     return Ok(Some(Stage::Flushing(flush, goal)));
                 }
+                flush.iter().for_each(|_| self.note_commit(standing));
                 (goal == Goal::Checkpoint).then(|| self.mark_aside(standing, flush)).transpose()?
             }
             Stage::Marking(aside) => {
@@ -279,10 +286,9 @@ impl StateMachine {
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
         Ok(Stage::Marking(self.write_back.assistant.start("checkpoint", move || {
             drop(flushed);
-            let read_main = |at, bytes: &mut [u8]| stored.main().read_exact_at(bytes, at).is_ok();
             let draining = durable::sync_gently(stored.wal())
                 .map_err(CheckpointError::Sync)
-                .and_then(|()| marked.begin(&standing, (at.frames, at.copied), &read_main));
+                .and_then(|()| marked.begin(&standing, (at.frames, at.copied)));
             (marked, draining)
         })))
     }

@@ -238,23 +238,6 @@ fn the_cache_is_flushed_although_no_checkpoint_fits() {
     assert_eq!((flushed, content(&of_files(&world.machine))), (Ok(()), world.expected()));
 }
 
-/// An operator's `sqlite3` may do this to the running node's file.
-#[test]
-fn reads_survive_a_checkpoint_by_another_program() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = World::new(folder.path(), 64 << 20);
-    world.run("UPDATE t SET a = 5");
-    world.machine.flush().unwrap();
-    let other = Connection::open(world.machine.marked.database()).unwrap();
-    other.execute_batch("SELECT 1 FROM t; PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
-    assert_eq!(world.machine.wal_file_bytes(), 0);
-    for _ in 0..2 {
-        assert_eq!(content(&world.machine.readers.connect()), world.expected());
-        world.run("UPDATE t SET a = a + 1 WHERE id < 100");
-        world.machine.flush().unwrap();
-    }
-}
-
 #[test]
 fn a_filling_cache_makes_slices_larger_and_brakes_writes() {
     let pace = |cached| Pace::of(10, cached, 1000);

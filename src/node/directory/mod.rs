@@ -298,7 +298,14 @@ fn open_machine(settings: &Settings) -> Result<StateMachine, StartError> {
         backup_limits: settings.backup_limits,
     };
     let began = os::now();
-    let machine = StateMachine::open(&options).map_err(sentence)?;
+    let peers = |standing: &mark::Standing| {
+        let members = Membership::decode(standing.membership.as_bytes());
+        Some(super::page_source::peers(&settings.cluster, &settings.raft_address, move || {
+            members.clone()
+        }))
+    };
+    let machine = StateMachine::open_healing(&options, peers).map_err(sentence)?;
+    machine.readers().healer().set_source(None);
     stats::set_duration(Stat::DbOpenDuration, os::since(began));
     Ok(machine)
 }

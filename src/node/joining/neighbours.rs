@@ -75,6 +75,8 @@ impl Neighbours {
                     .map_err(|why| why.to_string());
             }
             "digest" => self.digests.answer(&self.handle, question),
+            "page" => scrub::pages::answer(&self.handle, question),
+            "sound" => Ok(scrub::pages::answer_sound(&self.handle)),
             "body" => scrub::answer_body(&self.handle, question),
             "state" => scrub::answer_repair(&self.handle, question),
             _ => {
@@ -330,7 +332,7 @@ impl Caller for Neighbours {
             tls: self.own.tls(),
             user: user.as_deref(),
         };
-        let limit = if matches!(name, "info" | "notify" | "rank") {
+        let limit = if matches!(name, "info" | "notify" | "rank" | "sound") {
             POLL_SILENCE_MAX
         } else {
             Duration::MAX

@@ -1,7 +1,7 @@
 //! What a scrub without findings must also show before a damaged database counts as sound again.
 //!
 //! Such a scrub alone proves too little. It may have skipped the malformed table or reached no other
-//! node. A write to a changed page gives the wrong bytes a valid checksum.
+//! node. Up to 0.3.0, a write to a changed page gave the wrong bytes a valid checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,11 @@ use serde_json::{Value, from_value, json};
 
 use super::compare::Comparison;
 
-/// Changed pages that are remembered, so that the record stays small. With more, the database must
-/// be replaced.
-const PAGES_MAX: usize = 100;
+/// Changed pages that are remembered, so that the record stays small. A scrub finds the others again.
+pub(super) const PAGES_MAX: usize = 100;
+
+/// Stands for the checksum that the node itself has for a page. No page has this one.
+pub(super) const ANY_SUM: u32 = 0;
 
 /// The checks that have failed since the database was last sound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,19 +43,15 @@ impl Doubts {
         json!({"pages": pages, "tables": tables, "differs": differs, "final": is_final})
     }
 
-    /// Keeps the first checksum of a page, because a later one may cover wrong bytes.
-    pub(super) fn add_page(&mut self, page: u32, sum: u32) {
-        if self.pages.len() < PAGES_MAX || self.pages.contains_key(&page) {
-            self.pages.entry(page).or_insert(sum);
-        } else {
-            self.is_final = true;
+    /// Keeps the checksum that an older release has recorded.
+    pub(super) fn add_page(&mut self, page: u32) {
+        if self.pages.len() < PAGES_MAX {
+            self.pages.entry(page).or_insert(ANY_SUM);
         }
     }
 
     pub(super) fn add(&mut self, later: Self) {
-        for (page, sum) in later.pages {
-            self.add_page(page, sum);
-        }
+        later.pages.into_keys().for_each(|page| self.add_page(page));
         self.tables.extend(later.tables);
         self.differs |= later.differs;
         self.is_final |= later.is_final;
@@ -94,9 +92,9 @@ mod tests {
         assert!(!doubts.are_covered(&[], &Comparison::Alone, 1));
         assert!(!doubts.are_covered(&[], &Comparison::Unknown(String::new()), 3));
         for page in (1..).take(PAGES_MAX + 1) {
-            doubts.add_page(page, 7);
+            doubts.add_page(page);
         }
-        assert!(!doubts.are_covered(&[], &same, 3), "a page is forgotten");
+        assert_eq!(doubts.pages.len(), PAGES_MAX);
         assert_eq!(Doubts::from_json(&doubts.to_json()), Some(doubts));
     }
 }

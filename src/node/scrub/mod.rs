@@ -2,8 +2,8 @@
 //!
 //! It verifies each page's checksum, has SQLite check each table, and compares the content with the
 //! other nodes. It reads at low priority and a limited rate, in transactions of a few milliseconds.
-//! It writes only to record damage. A damaged node refuses to copy its database, gives up
-//! leadership and reports that it is not ready.
+//! Reading heals what a peer can supply. A node with other damage refuses to copy its database,
+//! gives up leadership and reports that it is not ready.
 //!
 //! Repairs run on the same thread, so they never overlap with a scrub.
 //!
@@ -11,17 +11,23 @@
 //! |---|---|
 //! | `state` | the thread's status, and the calls that give it tasks |
 //! | `compare` | comparing digests across nodes |
+//! | `verdict` | declaring the database damaged, and sound again |
 //! | `damage` | persisting known damage across restarts |
 //! | `doubts` | what a later scrub must show to lift the verdict |
 //! | `error` | why a scrub, a repair or a request of a peer fails |
+//! | `pages` | single pages for the peers |
+//! | `mending` | what the node does by itself about damage that stays |
 //! | `repair` | replacing a damaged database with the leader's |
 
 mod compare;
 mod damage;
 mod doubts;
 pub(super) mod error;
+mod mending;
+pub(super) mod pages;
 mod repair;
 mod state;
+mod verdict;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -41,6 +47,7 @@ use super::messages::{Task, TaskReply};
 use super::settings::ScrubSettings;
 use crate::db::scrub::{Finding, Slice, Structure};
 use crate::os::{self, lock};
+use crate::raft::Index;
 
 pub use compare::Comparison;
 pub(super) use compare::Digests;
@@ -77,6 +84,12 @@ pub(in crate::node) struct Scrub {
     waiting: Vec<TaskReply<ScrubError>>,
     /// Tasks that arrived during a scrub.
     later: VecDeque<Task>,
+    /// Whether a request has met damage during the running scrub.
+    is_alarmed: bool,
+    /// When the node next tries to get rid of its damage.
+    mend_at: Option<Instant>,
+    /// The entry that was made from other pages than this node has, and whether that was logged.
+    differs_at: Option<(Index, bool)>,
 }
 
 /// Running totals of a scrub.
@@ -97,7 +110,19 @@ pub(in crate::node) fn start(
     settings: ScrubSettings,
 ) -> std::io::Result<JoinHandle<()>> {
     let (waiting, later) = (Vec::new(), VecDeque::new());
-    let scrub = Scrub { handle, neighbours, directory, tasks, settings, waiting, later };
+    let (is_alarmed, mend_at, differs_at) = (false, None, None);
+    let scrub = Scrub {
+        handle,
+        neighbours,
+        directory,
+        tasks,
+        settings,
+        waiting,
+        later,
+        is_alarmed,
+        mend_at,
+        differs_at,
+    };
     os::spawn("scrub", move || {
         os::lower_priority();
         scrub.run();
@@ -110,30 +135,25 @@ impl Scrub {
         let mut due = self.settings.interval.map(|every| Instant::now() + every.min(FIRST_AFTER));
         loop {
             self.show(|state| state.due = due);
+            self.mend_soon();
             match self.next(due) {
                 Task::Stop => return,
                 Task::FetchBody(sha256) => self.fetch_body(&sha256),
                 Task::Compare => self.compare_and_tell(),
+                Task::Differs(index) => self.differs_at = Some((index, false)),
+                Task::Mend => self.mend(),
+                // Damage seldom comes alone.
+                Task::Alarm => {
+                    self.check_unhealed();
+                    self.later.push_back(Task::Scrub(None));
+                }
                 Task::Scrub(reply) => {
                     self.waiting.extend(reply);
                     self.scrub_and_tell();
                     due = self.settings.interval.map(|every| Instant::now() + every);
                 }
                 Task::Repair(reply) => {
-                    self.show(|state| state.status.is_repairing = true);
-                    let result = self.repair();
-                    self.show(|state| {
-                        state.status.is_repairing = false;
-                        state.status.repair_failure =
-                            result.as_ref().err().map(ToString::to_string);
-                    });
-                    if let Err(why) = &result {
-                        log::error!("this node was not repaired: {why}");
-                    }
-                    if let Some(reply) = reply {
-                        // The caller may have stopped waiting.
-                        reply.try_send(result).ok();
-                    }
+                    self.repair_and_tell(reply);
                 }
             }
         }
@@ -143,9 +163,12 @@ impl Scrub {
         if let Some(task) = self.later.pop_front() {
             return task;
         }
-        let Some(due) = due else { return self.tasks.recv().unwrap_or(Task::Stop) };
-        match self.tasks.recv_deadline(due) {
+        let Some(first) = due.into_iter().chain(self.mend_at).min() else {
+            return self.tasks.recv().unwrap_or(Task::Stop);
+        };
+        match self.tasks.recv_deadline(first) {
             Ok(task) => task,
+            Err(RecvTimeoutError::Timeout) if Some(first) == self.mend_at => Task::Mend,
             Err(RecvTimeoutError::Timeout) => Task::Scrub(None),
             Err(RecvTimeoutError::Disconnected) => Task::Stop,
         }
@@ -168,6 +191,9 @@ impl Scrub {
             state.status.running = None;
             state.status.failure = result.as_ref().err().map(ToString::to_string);
         });
+        if std::mem::take(&mut self.is_alarmed) && self.handle.inner.board.damage().is_none() {
+            self.check_unhealed();
+        }
         for reply in self.waiting.drain(..) {
             // The caller may have stopped waiting.
             reply.try_send(result.clone()).ok();
@@ -252,6 +278,14 @@ impl Scrub {
             let (done, all) = (tally.pages, u64::from(pages));
             self.show(|state| state.status.running = Some((done, all)));
             self.rest(read.bytes, began)?;
+            // A scrub takes hours, and a damaged node must not wait for its end.
+            if std::mem::take(&mut self.is_alarmed) {
+                self.check_unhealed();
+            }
+            if self.waiting.is_empty() && self.mend_at.is_some_and(|at| at <= Instant::now()) {
+                self.mend();
+                self.mend_soon();
+            }
             match read.next {
                 Some(next) => first = next,
                 None => return Ok(()),
@@ -262,19 +296,13 @@ impl Scrub {
     /// Rereads a bad page, because faulty memory or cables can cause transient errors.
     fn confirm(&mut self, finding: Finding, tally: &mut Tally) -> Result<(), ScrubError> {
         let Some(page) = finding.page else { return Ok(()) };
-        let (again, expected) = self.with_slice(|slice| {
-            let again = slice.read(page, 1)?;
-            let expected = again.findings.first().and_then(|again| {
-                slice.expected_sum(again).or_else(|| slice.expected_sum(&finding))
-            });
-            Ok((again, expected))
-        })?;
-        if let Some(sum) = expected {
-            tally.doubts.add_page(page, sum);
-        }
+        let again = self.with_slice(|slice| slice.read(page, 1))?;
         if again.findings.is_empty() {
-            log::warn!("{finding}; a second read was correct, so check the memory and cables");
-        } else if tally.findings.len() < FINDINGS_MAX {
+            log::warn!("{finding}; a second read was correct");
+            return Ok(());
+        }
+        tally.doubts.add_page(page);
+        if tally.findings.len() < FINDINGS_MAX {
             tally.findings.push(finding);
         }
         Ok(())
@@ -286,14 +314,16 @@ impl Scrub {
         match self.with_slice(|slice| slice.check(table, goes_on.clone()))? {
             Structure::Skipped(why) => tally.skipped.push((table.to_owned(), why)),
             Structure::Checked(found) => {
+                // A page that cannot be read causes other findings. They only name its table.
+                let is_news = tally.doubts.pages.is_empty();
                 for finding in found {
-                    tally.doubts.tables.insert(table.to_owned());
+                    tally.doubts.tables.extend(is_news.then(|| table.to_owned()));
                     let same = |known: &&mut Finding| {
                         known.page.is_some() && known.page == finding.page && known.table.is_none()
                     };
                     if let Some(known) = tally.findings.iter_mut().find(same) {
                         known.table.clone_from(&finding.table);
-                    } else if tally.findings.len() < FINDINGS_MAX {
+                    } else if is_news && tally.findings.len() < FINDINGS_MAX {
                         tally.findings.push(finding);
                     }
                 }
@@ -329,7 +359,9 @@ impl Scrub {
 
     /// Sleeps long enough to keep within the rate limit.
     fn rest(&mut self, bytes: u64, began: Instant) -> Result<(), ScrubError> {
-        let rate = self.settings.rate.map(|rate| rate.max(1));
+        // A damaged node must soon know all pages that it lacks.
+        let is_urgent = self.handle.inner.board.damage().is_some();
+        let rate = self.settings.rate.filter(|_| !is_urgent).map(|rate| rate.max(1));
         let time = rate.map_or(Duration::ZERO, |rate| {
             Duration::from_millis(bytes.saturating_mul(1000) / rate)
         });
@@ -344,6 +376,11 @@ impl Scrub {
                 Ok(Task::Scrub(reply)) => self.waiting.extend(reply),
                 Ok(Task::FetchBody(sha256)) => self.fetch_body(&sha256),
                 Ok(Task::Compare) => self.compare_and_tell(),
+                Ok(Task::Differs(index)) => {
+                    self.differs_at = Some((index, false));
+                    self.mend_soon();
+                }
+                Ok(Task::Alarm) => self.is_alarmed = true,
                 Ok(task) => {
                     self.later.push_back(task);
                     return Err(ScrubError::Interrupted);
@@ -373,84 +410,5 @@ impl Scrub {
             state.status.finished += 1;
             state.status.last = Some(report);
         });
-    }
-
-    /// Returns a finding if this node differs from the majority, and logs any other problem.
-    pub(in crate::node) fn verdict(&self, comparison: &Comparison) -> Option<Finding> {
-        let own = self.handle.cluster().id;
-        match comparison {
-            Comparison::Differ { nodes, index } if nodes.contains(&own) => {
-                let what =
-                    format!("after entry {index} the majority of the nodes holds other data");
-                return Some(Finding { page: None, table: None, what });
-            }
-            Comparison::Differ { nodes, index } => log::error!(
-                "after entry {index} the database of {} is not what the majority holds: scrub it, \
-                 and repair it (POST /repair there)",
-                nodes.join(", ")
-            ),
-            Comparison::Split { nodes, index } => log::error!(
-                "after entry {index} the databases of {} differ, and no majority holds the same: \
-                 compare them, and restore a backup if it cannot be told which is right",
-                nodes.join(", ")
-            ),
-            Comparison::Unknown(why) => {
-                log::warn!("the database was not compared with other nodes: {why}");
-            }
-            Comparison::Alone | Comparison::Same { .. } => {}
-        }
-        None
-    }
-
-    /// Lifts the verdict `what` after a scrub without findings, if that scrub disproves it.
-    fn reconsider(&mut self, what: &str, skipped: &[(String, String)], comparison: &Comparison) {
-        let doubts = damage::doubts(&self.directory, &self.database_name(), what);
-        let has_old_pages = |slice: &Slice| {
-            doubts
-                .pages
-                .iter()
-                .try_fold(true, |all, (page, sum)| Ok(all && slice.has_sum(*page, *sum)?))
-        };
-        let is_disproved =
-            doubts.are_covered(skipped, comparison, self.handle.cluster().members.len())
-                && self.with_slice(has_old_pages).unwrap_or(false);
-        let board = &self.handle.inner.board;
-        // The writer reports its own findings as a fault.
-        if is_disproved && board.writer.fault().is_none() && board.damage().as_deref() == Some(what)
-        {
-            damage::clear(&self.directory);
-            board.set_damage(None);
-            log::warn!("the scrub shows that the damage is gone ({what}); check the hardware");
-        } else if let Some(sentence) = self.handle.damage() {
-            log::error!("the scrub found nothing new, but does not disprove that {sentence}");
-        }
-    }
-
-    fn database_name(&self) -> String {
-        let path = self.handle.inner.readers.path();
-        path.file_name().unwrap_or_default().to_string_lossy().into_owned()
-    }
-
-    fn found(&self, findings: &[Finding], new: Doubts) {
-        let first: Vec<String> = findings.iter().take(3).map(ToString::to_string).collect();
-        let more = findings.len().saturating_sub(first.len());
-        let mut what = first.join("; ");
-        if more > 0 {
-            what += &format!("; and {more} more");
-        }
-        let (name, known) = (self.database_name(), self.handle.inner.board.damage());
-        let is_news = known.as_ref() != Some(&what);
-        let mut doubts =
-            known.map(|known| damage::doubts(&self.directory, &name, &known)).unwrap_or_default();
-        doubts.add(new);
-        self.handle.inner.board.set_damage(Some(what.clone()));
-        let path = self.handle.inner.readers.path();
-        if let Err(error) = damage::write(&self.directory, &name, &what, &doubts) {
-            log::error!("cannot record the damage, so a restart will forget it: {error}");
-        }
-        if is_news {
-            let sentence = self.handle.damage().unwrap_or_default();
-            log::error!("{sentence} (file {})", path.display());
-        }
     }
 }

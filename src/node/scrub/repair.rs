@@ -16,7 +16,7 @@ use super::{Scrub, damage};
 use crate::node::board::Board;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
-use crate::node::messages::{Event, Hold, Order};
+use crate::node::messages::{Event, Hold, Order, TaskReply};
 use crate::raft::EntryId;
 
 /// Interval between requests to the leader. Each response reports the progress.
@@ -82,8 +82,26 @@ impl Scrub {
         }
     }
 
+    /// Repairs the node, publishes the outcome, and returns whether it has succeeded.
+    pub(super) fn repair_and_tell(&mut self, reply: Option<TaskReply<RepairError>>) -> bool {
+        self.show(|state| state.status.is_repairing = true);
+        let result = self.repair();
+        self.show(|state| {
+            state.status.is_repairing = false;
+            state.status.repair_failure = result.as_ref().err().map(ToString::to_string);
+        });
+        match &result {
+            Ok(()) => self.differs_at = None,
+            Err(why) => log::error!("this node was not repaired: {why}"),
+        }
+        let is_done = result.is_ok();
+        // The caller may have stopped waiting.
+        reply.and_then(|reply| reply.try_send(result).ok());
+        is_done
+    }
+
     /// Replaces the database and compares the result with the peers.
-    pub(in crate::node) fn repair(&mut self) -> Result<(), RepairError> {
+    fn repair(&mut self) -> Result<(), RepairError> {
         self.let_another_lead()?;
         let inner = &self.handle.inner;
         let (begun, held) = bounded(1);

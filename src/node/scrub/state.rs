@@ -16,12 +16,14 @@ use crate::os::lock;
 pub(in crate::node) const TASKS_MAX: usize = 16;
 
 /// Advice for the operator of a single node.
-const REMEDY_ALONE: &str = "nobody else has its data: keep a copy of its data directory \
-     (sqlite3's .recover may save what a backup lacks), and restore a backup with quorlite restore";
+const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BACKUP puts back the \
+     damaged pages and keeps all writes; if no backup has them, stop the node and keep a copy of its \
+     data directory (sqlite3's .recover may save what a backup lacks), then restore a backup with \
+     quorlite restore";
 
 /// Advice for the operator of a cluster.
-const REMEDY_WITH_OTHERS: &str = "repair it from the others by POST /repair to this \
-     node, or quorlite repair";
+const REMEDY_WITH_OTHERS: &str = "it repairs itself once it knows that the others are right; \
+     POST /repair to this node, or quorlite repair, takes the leader's database in any case";
 
 /// The status of scrubs and repairs.
 #[derive(Clone, Debug, Default)]
@@ -120,6 +122,21 @@ impl Handle {
         let next = state.due.map(|due| due.saturating_duration_since(Instant::now()));
         let damage = self.inner.board.damage();
         ScrubStatus { next, damage, ..state.status.clone() }
+    }
+
+    /// The damaged pages that were replaced with good ones since the start.
+    pub(crate) fn pages_healed(&self) -> u64 {
+        self.inner.readers.healer().healed()
+    }
+
+    /// The numbers of the damaged pages that no peer has supplied.
+    pub(crate) fn unhealed_pages(&self) -> Vec<u32> {
+        self.inner.readers.unhealed().into_iter().map(|id| id.page).collect()
+    }
+
+    /// Heals a page with these bytes from `origin`, if they have its checksum.
+    pub(crate) fn offer_page(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
+        self.inner.readers.offer_page(page, bytes, origin)
     }
 
     /// Describes any known damage to the database and how to fix it.

@@ -17,6 +17,7 @@ use crate::db::fault::{Fault, FaultKind};
 use crate::db::outcome::{Outcome, StatementResult};
 use crate::node::directory::skipped;
 use crate::node::flaw::{Flaw, planted};
+use crate::node::messages::Task::{Differs, Repair};
 use crate::node::proposals::{NewEntry, Reply, Waiting};
 use crate::node::requests::Answer;
 use crate::os;
@@ -208,7 +209,7 @@ impl Writer {
         }
         let written = self.machine.write_pages(&mut tasks)?;
         if written == [Written::Differs] {
-            return Err(self.found_different());
+            return Err(self.found_different(false));
         }
         let stamp = tasks[..written.len()].last().map(|task| task.stamp);
         let outcomes = vec![Vec::new(); written.len()];
@@ -231,14 +232,20 @@ impl Writer {
         })
     }
 
-    /// Marks a diverged database as damaged, which stops reads, and requests the leader's copy.
-    fn found_different(&mut self) -> Fault {
+    /// Marks a diverged database as damaged, which stops reads. A difference does not say who is
+    /// wrong, so the database stays until a majority is known to hold the other pages.
+    fn found_different(&mut self, is_outvoted: bool) -> Fault {
         let next: Index = self.machine.applied().index + 1;
-        let what = format!("its pages are not those that entry {next} was made from");
+        let mut what = format!("its pages are not those that entry {next} was made from");
+        if !is_outvoted {
+            what += ", though they pass their checksums; it keeps them until a majority of the \
+                     voters has applied that entry, because the leader's may be the wrong ones; \
+                     `quorlited rescue` copies them out of the stopped node";
+        }
         if self.board.damage().is_none() {
             self.board.set_damage(Some(what.clone()));
         }
-        self.upkeep.ask_for_repair();
+        self.upkeep.ask_for_repair(if is_outvoted { Repair(None) } else { Differs(next) });
         Fault::damaged(&what)
     }
 
@@ -283,7 +290,8 @@ impl Writer {
             Work::Begin { changed, pages } => {
                 let begun = self.machine.begin_pages(id, stamp, (*changed, *pages))?;
                 if begun == Written::Differs {
-                    return Err(self.found_different());
+                    // The leader has compared its data with a majority before this entry.
+                    return Err(self.found_different(true));
                 }
                 Vec::new()
             }

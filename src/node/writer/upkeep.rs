@@ -75,11 +75,12 @@ impl Upkeep {
         }
     }
 
-    pub(super) fn ask_for_repair(&mut self) {
+    /// Asks for `task`, which may replace the database.
+    pub(super) fn ask_for_repair(&mut self, task: Task) {
         if self.repaired_at.is_none_or(|at| os::since(at) >= REPAIR_EVERY) {
             self.repaired_at = Some(os::now());
             // If the queue is full, a later call asks again.
-            self.tasks.try_send(Task::Repair(None)).ok();
+            self.tasks.try_send(task).ok();
         }
     }
 
@@ -138,8 +139,7 @@ impl Writer {
         self.board.unarchived().expire(self.board.consensus.is_leading());
         self.saver().bodies.end_visits();
         if self.machine.take_alarm() {
-            // Let a scrub locate the damage. One that is already running is enough.
-            self.upkeep.tasks.try_send(Task::Scrub(None)).ok();
+            self.upkeep.tasks.try_send(Task::Alarm).ok();
         }
         self.check_room();
         if self.board.writer.room().is_short {

@@ -6,6 +6,8 @@ mod encrypted;
 mod exact;
 mod groups;
 #[cfg(test)]
+mod healing;
+#[cfg(test)]
 mod histories;
 mod indexes;
 mod lives;

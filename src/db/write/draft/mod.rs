@@ -193,7 +193,9 @@ impl Draft {
         let shared_before = self.shared_before();
         let mut frames = 0;
         for (number, old) in written.range(..=pages) {
-            self.read_version(*number, *old, shared_before, &mut before)?;
+            // The entry will patch the database's page, so damage there must fail it before the log.
+            let old = old.filter(|version| version.batch >= self.first_unapplied);
+            self.read_version(*number, old, shared_before, &mut before)?;
             let overwritten = self.written.get(number).copied();
             let new = overwritten.unwrap_or_else(|| self.versions.get(number).copied());
             self.read_version(*number, new, shared_before.min(pages_min), &mut after)?;

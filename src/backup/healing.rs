@@ -1,0 +1,152 @@
+//! Takes pages from the backups that a node has lost and no peer has supplied.
+//!
+//! Most pages have not changed since the last copy, and the archive rebuilds the others. The node
+//! accepts a page only if it has the right checksum. So every write stays, unlike in a restore.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::restore::{fetch, newest};
+use crate::archive::{Archive, ArchiveError, Location, Moment};
+use crate::encrypt::Identities;
+use crate::node::Handle;
+use crate::os;
+use crate::stop::Stop;
+use crate::storage::durable;
+
+/// The scratch folder in the data directory.
+const FOLDER: &str = "healing";
+
+/// How often the node is asked for damage.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long the peers have to repair a node, which costs no download.
+const PEERS_WAIT: Duration = Duration::from_mins(1);
+
+/// Time until the same pages are looked for again. The target may have been away.
+const AGAIN_AFTER: Duration = Duration::from_mins(15);
+
+/// A rebuild holds the copy and the database made from it. The node's own writes need room too.
+const DATABASES_OF_ROOM: u64 = 3;
+
+/// The page size in a database's header (SQLite: fileformat2.html, section 1.3.2).
+const PAGE_SIZE_AT: u64 = 16;
+
+/// Gives a page's bytes to the node, and returns whether they were the right ones.
+pub(crate) type Offer<'o> = &'o mut dyn FnMut(u32, &[u8]) -> bool;
+
+/// Ends the thread `healing` when it is dropped.
+pub(crate) struct Healing(Stop);
+
+impl Drop for Healing {
+    fn drop(&mut self) {
+        self.0.set();
+    }
+}
+
+/// Offers the `wanted` pages of a database file. Those that were accepted leave the list.
+pub(crate) fn offer_file(path: &Path, wanted: &mut Vec<u32>, offer: Offer<'_>) -> io::Result<()> {
+    let (file, mut size) = (File::open(path)?, [0; 2]);
+    file.read_exact_at(&mut size, PAGE_SIZE_AT)?;
+    // The largest size is stored as 1.
+    let page_bytes = u32::from_be_bytes([0, size[1], size[0], 0]);
+    let mut bytes = vec![0; page_bytes.min(1 << 16) as usize];
+    wanted.retain(|page| {
+        let at = u64::from(page.saturating_sub(1)) * u64::from(page_bytes);
+        file.read_exact_at(&mut bytes, at).is_err() || !offer(*page, &bytes)
+    });
+    Ok(())
+}
+
+/// Offers the `wanted` pages of each target's newest copy, and then those of its archive after the
+/// node's last `entry`. It works in the folder `scratch`. Returns why a target could not be read.
+pub(crate) fn offer_targets(
+    (locations, entry): (&[Location], u64),
+    (scratch, stop): (&Path, &Stop),
+    wanted: &mut Vec<u32>,
+    offer: Offer<'_>,
+) -> Vec<ArchiveError> {
+    let local = |error: io::Error| ArchiveError::Local(durable::at(scratch, &error).to_string());
+    let folder = scratch.join("state");
+    let build = |location: &Location, from_log| -> Result<PathBuf, ArchiveError> {
+        fs::create_dir_all(&folder).map_err(local)?;
+        if from_log {
+            let archive = Archive::newest(&location.store(stop)?, stop)?;
+            let (end, _) = archive.locate(Moment::Latest)?;
+            return archive.rebuild(entry.min(end.entry), &folder, &mut drop);
+        }
+        let file = folder.join("copy");
+        fetch::fetch(vec![newest::open(location, stop)?], &file, stop)?;
+        Ok(file)
+    };
+    let archives = locations.iter().filter(|location| !location.lacks_log);
+    let sources = locations.iter().map(|it| (it, false)).chain(archives.map(|it| (it, true)));
+    let mut failures = Vec::new();
+    for (location, from_log) in sources {
+        if !wanted.is_empty() {
+            let built = build(location, from_log);
+            let offered = built.and_then(|file| offer_file(&file, wanted, offer).map_err(local));
+            failures.extend(offered.err());
+            fs::remove_dir_all(&folder).ok();
+        }
+    }
+    failures
+}
+
+/// Starts the thread that heals `node` from the targets in `config`, the file of `-auto-backup`.
+pub(crate) fn start_healing(node: Handle, config: PathBuf, folder: &Path) -> io::Result<Healing> {
+    let (stop, scratch) = (Stop::default(), folder.join(FOLDER));
+    let healing = Healing(stop.clone());
+    os::spawn("healing", move || {
+        os::lower_priority();
+        fs::remove_dir_all(&scratch).ok();
+        let (mut tried, mut sound_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
+        while !stop.is_set() {
+            std::thread::sleep(LOOK_EVERY);
+            let status = node.scrub_status();
+            if status.damage.is_none() {
+                (tried, sound_at) = (None, Instant::now());
+                continue;
+            }
+            let wanted = node.unhealed_pages();
+            let is_news =
+                tried.as_ref().is_none_or(|(old, at)| *old != wanted || at.elapsed() > AGAIN_AFTER);
+            let waits = node.cluster().members.len() > 1 && sound_at.elapsed() < PEERS_WAIT;
+            // A running scrub may find more pages, which one download can serve too.
+            if is_news && !wanted.is_empty() && !waits && status.running.is_none() {
+                tried = Some((heal(&node, &config, (&scratch, &stop), wanted), Instant::now()));
+                fs::remove_dir_all(&scratch).ok();
+            }
+        }
+    })?;
+    Ok(healing)
+}
+
+/// Returns the pages that are still wanted.
+fn heal(node: &Handle, config: &Path, place: (&Path, &Stop), mut wanted: Vec<u32>) -> Vec<u32> {
+    let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(DATABASES_OF_ROOM);
+    let failures = match Location::read(config, &Identities::default()) {
+        Ok(_) if os::free_bytes(node.folder()).is_ok_and(|free| free < needed) => {
+            vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
+        }
+        Ok(targets) => {
+            let locations: Vec<Location> = targets.into_iter().map(|(it, _)| it).collect();
+            let mut offer = |page, bytes: &[u8]| node.offer_page(page, bytes, "a backup");
+            offer_targets((&locations, node.progress().1), place, &mut wanted, &mut offer)
+        }
+        Err(error) => vec![error],
+    };
+    if !wanted.is_empty() {
+        let why: String =
+            failures.iter().flat_map(|why| ["; ".to_owned(), why.to_string()]).collect();
+        log::error!(
+            "the backups have not supplied {} damaged pages{why}; quorlite repair --from FILE takes \
+             them from another backup, or on another machine",
+            wanted.len()
+        );
+    }
+    wanted
+}

@@ -1,0 +1,186 @@
+//! Replaces a page that fails its checksum, in the thread that has met it.
+//!
+//! The page is asked for by its number and checksum, and the answer is checked too. So it does not
+//! matter who supplies it. A page that nobody has fails its read, and only that.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use super::page_sums::{PageId, Place, Sums};
+use super::{seal, wal};
+use crate::db::run::fault::Damage;
+use crate::os;
+use crate::storage::durable;
+
+/// Reads of a page that nobody had fail at once for this long, so that they do not queue up.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+/// The most unhealed pages that are remembered. A file with more is replaced as a whole.
+const OPEN_MAX: usize = 10_000;
+
+/// Returns a page's bytes, and words that say where they come from.
+pub(crate) type Source = Arc<dyn Fn(PageId) -> Option<(Vec<u8>, String)> + Send + Sync>;
+
+/// Where a node gets good pages, and what it has needed. It outlives each database file.
+#[derive(Clone, Default)]
+pub(crate) struct Healer(Arc<Care>);
+
+#[derive(Default)]
+struct Care {
+    source: Mutex<Option<Source>>,
+    healed: AtomicU64,
+    alarm: AtomicBool,
+}
+
+/// The damage of one database.
+#[derive(Debug, Default)]
+pub(super) struct Wounds {
+    /// The pages that could not be healed, and when that was last tried.
+    open: BTreeMap<Place, (PageId, Instant)>,
+    /// It stays open, because closing it would drop SQLite's POSIX locks.
+    main: Option<Arc<File>>,
+}
+
+impl Healer {
+    pub(crate) fn set_source(&self, source: Option<Source>) {
+        *os::lock(&self.0.source) = source;
+    }
+
+    /// The pages that were healed since the start.
+    pub(crate) fn healed(&self) -> u64 {
+        self.0.healed.load(Ordering::Relaxed)
+    }
+
+    /// Whether a read has met new damage since the last call, healed or not.
+    pub(in crate::db) fn take_alarm(&self) -> bool {
+        self.0.alarm.load(Ordering::Relaxed) && self.0.alarm.swap(false, Ordering::Relaxed)
+    }
+}
+
+impl fmt::Debug for Healer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Healer({} healed)", self.healed())
+    }
+}
+
+impl Sums {
+    /// Puts the page `id` into `bytes`, and at `place`, where a read has found other bytes.
+    pub(super) fn heal(&self, place: Place, id: PageId, bytes: &mut [u8]) -> io::Result<()> {
+        let (file, path) = self.file_of(place)?;
+        // Another thread may have healed it, or the first read went wrong on its way.
+        self.read(&file, place, bytes)?;
+        if seal::sum(bytes) == id.sum {
+            return Ok(());
+        }
+        let damage = Damage { page: id.page, file: path };
+        let tried = os::lock(&self.0.wounds).open.get(&place).copied();
+        let tried = tried.filter(|(known, _)| *known == id).map(|(_, at)| at);
+        if self.at(place)? != Some(id) || tried.is_some_and(|at| os::since(at) < ASK_AGAIN_AFTER) {
+            return Err(damage.into());
+        }
+        if let Some((good, origin)) = self.find(id) {
+            bytes.copy_from_slice(&good);
+            self.put(place, id, &good, &origin);
+            return Ok(());
+        }
+        let open = &mut os::lock(&self.0.wounds).open;
+        if open.len() < OPEN_MAX || tried.is_some() {
+            open.insert(place, (id, os::now()));
+            if tried.is_none() {
+                log::error!("{damage}");
+                self.healer().0.alarm.store(true, Ordering::Relaxed);
+            }
+        }
+        Err(damage.into())
+    }
+
+    /// The pages that could not be healed, and that their files still lack.
+    pub(in crate::db) fn unhealed(&self) -> Vec<PageId> {
+        let mut open = os::lock(&self.0.wounds).open.clone();
+        let mut bytes = vec![0; self.page_bytes() as usize];
+        open.retain(|&place, &mut (id, _)| {
+            let read =
+                self.file_of(place).and_then(|(file, _)| self.read(&file, place, &mut bytes));
+            let is_over = (read.is_ok() && seal::sum(&bytes) == id.sum)
+                || self.at(place).is_ok_and(|now| now != Some(id));
+            if is_over {
+                os::lock(&self.0.wounds).open.remove(&place);
+            }
+            !is_over
+        });
+        open.into_values().map(|(id, _)| id).collect()
+    }
+
+    /// Takes a page that the operator or a backup has supplied. Returns whether it was wanted.
+    pub(in crate::db) fn offer(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
+        let id = PageId { page, sum: seal::sum(bytes) };
+        let is_open = os::lock(&self.0.wounds).open.values().any(|(open, _)| *open == id);
+        let is_wanted = is_open && bytes.len() == self.page_bytes() as usize;
+        for place in self.places_of(id).into_iter().filter(|_| is_wanted) {
+            self.put(place, id, bytes, origin);
+        }
+        is_wanted
+    }
+
+    fn find(&self, id: PageId) -> Option<(Vec<u8>, String)> {
+        let is_it =
+            |bytes: &[u8]| bytes.len() == self.page_bytes() as usize && seal::sum(bytes) == id.sum;
+        if id.page == 1 {
+            let known = self.known();
+            if let Some(own) =
+                [known.main.first(), &known.wal.first].into_iter().find(|it| is_it(it))
+            {
+                return Some((own.to_vec(), "its spare copy".to_owned()));
+            }
+        }
+        let source = os::lock(&self.healer().0.source).clone()?;
+        source(id).filter(|(bytes, _)| is_it(bytes))
+    }
+
+    /// Writes a good page over a bad one. If that fails, the next read heals it again.
+    fn put(&self, place: Place, id: PageId, good: &[u8], origin: &str) {
+        let write = || -> io::Result<PathBuf> {
+            let (file, path) = self.file_of(place)?;
+            // SQLite notes a page before it writes it, so this lock keeps its write from being lost.
+            let known = self.known();
+            if known.at(place)? == Some(id) {
+                let modified = file.metadata()?.modified()?;
+                file.write_all_at(good, self.offset(place))?;
+                // The mark has the old time. With another one, the next start reads the whole file.
+                file.set_modified(modified).ok();
+            }
+            Ok(path)
+        };
+        match write() {
+            Ok(path) => log::warn!(
+                "page {} of {} was damaged, and is healed from {origin}",
+                id.page,
+                path.display()
+            ),
+            Err(error) => log::error!("page {} is damaged and cannot be written: {error}", id.page),
+        }
+        os::lock(&self.0.wounds).open.remove(&place);
+        self.healer().0.healed.fetch_add(1, Ordering::Relaxed);
+        self.healer().0.alarm.store(true, Ordering::Relaxed);
+    }
+
+    fn file_of(&self, place: Place) -> io::Result<(Arc<File>, PathBuf)> {
+        let open = |path: &PathBuf| {
+            let file = File::options().read(true).write(true).open(path);
+            file.map(Arc::new).map_err(|error| durable::at(path, &error))
+        };
+        if let Place::Frame(_) = place {
+            let path = wal::path_of(self.database());
+            return Ok((open(&path)?, path));
+        }
+        let (main, path) = (&mut os::lock(&self.0.wounds).main, self.database().to_owned());
+        let file = main.take().map_or_else(|| open(&path), Ok)?;
+        Ok((Arc::clone(main.insert(file)), path))
+    }
+}

@@ -1,0 +1,293 @@
+//! The checksums of the main file's pages, and the file `sums` that keeps them.
+//!
+//! The first checksums are in memory too, as many as the budget allows. The file is changed in
+//! place and has no checksum of its own: the seal in the mark proves it at each start.
+//!
+//! | offset | content |
+//! |---|---|
+//! | 0 | the line `{"page_bytes":4096,"version":2}` |
+//! | 4096 | a copy of page 1, which differs from node to node |
+//! | behind it | for each page its CRC32C, XOR that of a page of zeros; little-endian |
+//!
+//! Version 1 has the line `{"version":1,"mark":123,"pages":2}`, the CRC32C of each page or 0 if it
+//! is unknown, and the CRC32C of all that. It is valid for the mark file with that CRC32C.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::mark;
+use super::seal::{self, Seal};
+use super::wal::Frames;
+use crate::memory;
+use crate::stats::{self, Stat};
+
+/// The file's name.
+pub(super) const NAME: &str = "sums";
+
+/// Version of the format.
+const VERSION: u64 = 2;
+
+/// The file is written in blocks of this size, which is that of most file systems.
+const BLOCK_BYTES: usize = 4096;
+
+const BLOCK_SUMS: usize = BLOCK_BYTES / size_of::<u32>();
+
+/// The most memory for checksums: enough for 8 GiB in pages of the usual size.
+const HELD_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Debug)]
+pub(super) struct Table {
+    /// If the disk has no room for the file, all checksums stay in memory.
+    file: Option<Arc<File>>,
+    page_bytes: u32,
+    /// The checksum of a page of zeros, which a page has until it is written.
+    empty: u32,
+    /// The first entries, as in the file.
+    held: Vec<u32>,
+    held_max: usize,
+    /// The blocks of `held` that the file lacks.
+    unsaved: BTreeSet<usize>,
+    first: Vec<u8>,
+    is_first_saved: bool,
+}
+
+impl Table {
+    /// A table for a database without pages. `file` must be empty.
+    pub(super) fn new(file: Option<File>, page_bytes: u32) -> Self {
+        let held_bytes = memory::scaled(HELD_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
+        let first = vec![0; page_bytes as usize];
+        Self {
+            held_max: if file.is_some() { held_bytes / size_of::<u32>() } else { usize::MAX },
+            file: file.map(Arc::new),
+            page_bytes,
+            empty: seal::sum(&first),
+            held: Vec::new(),
+            unsaved: BTreeSet::new(),
+            first,
+            is_first_saved: false,
+        }
+    }
+
+    /// Opens a saved table, which is yet to be proven.
+    pub(super) fn open(path: &Path) -> Option<Self> {
+        let file = File::options().read(true).write(true).open(path).ok()?;
+        let mut head = [0; BLOCK_BYTES];
+        file.read_exact_at(&mut head, 0).ok()?;
+        let (line, _) = first_line(&head).filter(|(line, _)| line["version"] == VERSION)?;
+        let page_bytes = u32::try_from(line["page_bytes"].as_u64()?).ok();
+        let page_bytes = page_bytes.filter(|bytes| (512..=65_536).contains(bytes))?;
+        let length = file.metadata().ok()?.len();
+        let mut table = Self::new(Some(file), page_bytes);
+        let count = usize::try_from(length.checked_sub(table.offset(0))? / 4).ok()?;
+        table.file.as_ref()?.read_exact_at(&mut table.first, BLOCK_BYTES as u64).ok()?;
+        table.held = table.entries(0, count.min(table.held_max)).ok()?;
+        table.is_first_saved = true;
+        Some(table)
+    }
+
+    pub(super) fn page_bytes(&self) -> u32 {
+        self.page_bytes
+    }
+
+    /// Page 1 as it was last written.
+    pub(super) fn first(&self) -> &[u8] {
+        &self.first
+    }
+
+    pub(super) fn set_first(&mut self, page: &[u8]) {
+        self.is_first_saved &= self.first == page;
+        self.first.copy_from_slice(page);
+    }
+
+    pub(super) fn get(&self, page: u32) -> io::Result<u32> {
+        let place = page as usize - 1;
+        let entry = if place < self.held_max {
+            self.held.get(place).copied().unwrap_or(0)
+        } else {
+            self.entries(place, 1)?[0]
+        };
+        Ok(entry ^ self.empty)
+    }
+
+    pub(super) fn set(&mut self, page: u32, sum: u32) -> io::Result<()> {
+        let (place, entry) = (page as usize - 1, sum ^ self.empty);
+        if place >= self.held_max {
+            return self.write(&entry.to_le_bytes(), self.offset(place));
+        }
+        if self.held.len() <= place {
+            // Doubling the capacity could take twice the memory that the budget allows.
+            self.held.reserve_exact((place + 1).next_multiple_of(BLOCK_SUMS) - self.held.len());
+            self.held.resize(place + 1, 0);
+        }
+        if std::mem::replace(&mut self.held[place], entry) != entry {
+            self.unsaved.insert(place / BLOCK_SUMS);
+        }
+        Ok(())
+    }
+
+    /// Forgets the pages behind the first `pages`.
+    pub(super) fn cut(&mut self, pages: u32) -> io::Result<()> {
+        self.held.truncate(pages as usize);
+        let length = self.offset(pages as usize);
+        match &self.file {
+            Some(file) if file.metadata()?.len() > length => file.set_len(length),
+            _ => Ok(()),
+        }
+    }
+
+    /// The seal of the database that the main file and `marked` make together.
+    pub(super) fn seal(&self, marked: &Frames) -> io::Result<Seal> {
+        let mut seal = Seal(0);
+        for start in (0..marked.database_pages).step_by(BLOCK_SUMS) {
+            let place = start as usize;
+            let mut entries = if place < self.held_max {
+                self.held.iter().skip(place).take(BLOCK_SUMS).copied().collect()
+            } else {
+                self.entries(place, BLOCK_SUMS)?
+            };
+            entries.resize(BLOCK_SUMS, 0);
+            for (page, entry) in (start + 1..=marked.database_pages).zip(entries) {
+                seal.change(page, self.empty, marked.sum_of(page).unwrap_or(entry ^ self.empty));
+            }
+        }
+        Ok(seal)
+    }
+
+    /// Writes what the file lacks, and returns the file for the caller to sync.
+    pub(super) fn save(&mut self) -> io::Result<Option<Arc<File>>> {
+        if self.file.is_none() {
+            return Ok(None);
+        }
+        if !self.is_first_saved {
+            let line = json!({"version": VERSION, "page_bytes": self.page_bytes});
+            let mut head = format!("{line}\n").into_bytes();
+            head.resize(BLOCK_BYTES, 0);
+            head.extend(&self.first);
+            self.write(&head, 0)?;
+            stats::add_blocks(Stat::WrittenOther, 0, head.len() as u64);
+            self.is_first_saved = true;
+        }
+        while let Some(&block) = self.unsaved.first() {
+            let entries = self.held.iter().skip(block * BLOCK_SUMS).take(BLOCK_SUMS);
+            let bytes: Vec<u8> = entries.flat_map(|entry| entry.to_le_bytes()).collect();
+            self.write(&bytes, self.offset(block * BLOCK_SUMS))?;
+            stats::add_blocks(Stat::WrittenOther, 0, bytes.len() as u64);
+            self.unsaved.remove(&block);
+        }
+        Ok(self.file.clone())
+    }
+
+    /// Reads entries from the file. Those behind its end are 0.
+    fn entries(&self, place: usize, count: usize) -> io::Result<Vec<u32>> {
+        let mut entries = Vec::with_capacity(count);
+        let mut bytes = [0; BLOCK_BYTES];
+        while entries.len() < count {
+            let bytes = &mut bytes[..4 * (count - entries.len()).min(BLOCK_SUMS)];
+            if let Some(file) = &self.file {
+                read_or_zero(file, self.offset(place + entries.len()), bytes)?;
+            }
+            entries.extend(bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes));
+        }
+        Ok(entries)
+    }
+
+    fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| file.write_all_at(bytes, offset))
+    }
+
+    fn offset(&self, place: usize) -> u64 {
+        BLOCK_BYTES as u64 + u64::from(self.page_bytes) + 4 * place as u64
+    }
+}
+
+/// Fills what lies behind the end of the file with zeros, as SQLite does.
+pub(super) fn read_or_zero(file: &File, mut offset: u64, mut into: &mut [u8]) -> io::Result<()> {
+    while !into.is_empty() {
+        match file.read_at(into, offset) {
+            Ok(0) => break,
+            Ok(count) => (into, offset) = (&mut into[count..], offset + count as u64),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    into.fill(0);
+    Ok(())
+}
+
+/// Reads the checksums of a file of version 1, if it is intact and belongs to the folder's mark.
+pub(super) fn of_version_1(folder: &Path) -> Option<Vec<Option<u32>>> {
+    let mut head = [0; BLOCK_BYTES];
+    read_or_zero(&File::open(folder.join(NAME)).ok()?, 0, &mut head).ok()?;
+    let (line, start) = first_line(&head).filter(|(line, _)| line["version"] == 1)?;
+    let bytes = fs::read(folder.join(NAME)).ok()?;
+    let (content, check) = bytes.split_last_chunk::<4>()?;
+    let (sums, rest) = content.get(start..)?.as_chunks::<4>();
+    let is_valid = crc32c::crc32c(content) == u32::from_le_bytes(*check)
+        && line["pages"] == sums.len()
+        && rest.is_empty()
+        && line["mark"] == crc32c::crc32c(&fs::read(folder.join(mark::NAME)).ok()?);
+    let known = |sum: &[u8; 4]| Some(u32::from_le_bytes(*sum)).filter(|sum| *sum != 0);
+    is_valid.then(|| sums.iter().map(known).collect())
+}
+
+/// Parses the first line, and returns it with its length.
+fn first_line(head: &[u8]) -> Option<(Value, usize)> {
+    let end = head.iter().position(|byte| *byte == b'\n')?;
+    Some((serde_json::from_slice(&head[..end]).ok()?, end + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_beyond_the_memory_lives_in_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(NAME);
+        let file = File::options().read(true).write(true).create_new(true).open(&path).unwrap();
+        let (mut small, mut large) = (Table::new(Some(file), 512), Table::new(None, 512));
+        small.held_max = BLOCK_SUMS;
+        for table in [&mut small, &mut large] {
+            (1..5000).for_each(|page| table.set(page, page * 7).unwrap());
+            table.cut(3000).unwrap();
+            table.set(3002, 5).unwrap();
+            table.set_first(&[9; 512]);
+            table.save().unwrap();
+        }
+        assert_eq!(small.held.len(), BLOCK_SUMS);
+        let marked = Frames { pages: vec![(2, 1), (2900, 1)], database_pages: 3002 };
+        let seal = large.seal(&marked).unwrap();
+        for table in [small, large, Table::open(&path).unwrap()] {
+            let sums = [1, 3000, 3001, 3002, 4000].map(|page| table.get(page).unwrap());
+            assert_eq!(sums, [7, 21_000, table.empty, 5, table.empty]);
+            assert_eq!((table.first(), table.seal(&marked).unwrap()), (&[9; 512][..], seal));
+        }
+    }
+
+    #[test]
+    fn version_1_counts_only_intact_and_beside_its_mark() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, mark) = (folder.path().join(NAME), folder.path().join(mark::NAME));
+        fs::write(&mark, "one").unwrap();
+        let line = json!({"version": 1, "mark": crc32c::crc32c(b"one"), "pages": 2});
+        let mut bytes = format!("{line}\n").into_bytes();
+        bytes.extend([10, 0, 0, 0, 0, 0, 0, 0]);
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            fs::write(&path, flipped).unwrap();
+            assert_eq!(of_version_1(folder.path()), None, "byte {at}");
+        }
+        fs::write(&path, &bytes).unwrap();
+        assert_eq!(of_version_1(folder.path()), Some(vec![Some(10), None]));
+        fs::write(&mark, "two").unwrap();
+        assert_eq!(of_version_1(folder.path()), None);
+    }
+}

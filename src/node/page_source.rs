@@ -1,0 +1,44 @@
+//! Asks the other members for a page that is damaged here. `scrub::pages` answers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+
+use super::cluster::membership::{Member, Membership};
+use super::settings::ClusterSettings;
+use crate::db::{PageId, Source};
+use crate::transport::{self, Way};
+
+/// How long a peer may be silent. The writer may be the one that waits, so it is below the time
+/// after which a leader is replaced.
+const ASK_MAX: Duration = Duration::from_millis(800);
+
+/// Returns a source that asks the other members. `members` is called for each page.
+pub(super) fn peers(
+    settings: &ClusterSettings,
+    own_address: &str,
+    members: impl Fn() -> Option<Membership> + Send + Sync + 'static,
+) -> Source {
+    let (secret, tls, own) =
+        (settings.secret.clone(), settings.tls.clone(), own_address.to_owned());
+    // The peer that had the last page is asked first, so one that hangs delays few reads.
+    let first = AtomicUsize::new(0);
+    Arc::new(move |PageId { page, sum }| {
+        let peers: Vec<Member> = members()?.members.into_values().collect();
+        let way = Way { secret: secret.as_ref(), tls: tls.as_ref(), user: None };
+        let question = json!({ "page": page, "sum": sum });
+        let in_turn = peers.iter().enumerate().cycle().skip(first.load(Ordering::Relaxed));
+        in_turn.take(peers.len()).filter(|(_, peer)| peer.raft_address != own).find_map(
+            |(place, peer)| {
+                let answer = transport::call(&peer.raft_address, "page", &question, way, ASK_MAX);
+                let bytes = STANDARD.decode(answer.ok()?["bytes"].as_str()?).ok()?;
+                first.store(place, Ordering::Relaxed);
+                Some((bytes, format!("node {}", peer.id)))
+            },
+        )
+    })
+}

@@ -1,0 +1,50 @@
+//! A single node takes damaged pages from its own backups, and keeps every write.
+
+use super::{archiving, await_archived, client, contents, fields};
+use crate::backups::shelf::{Shelf, WAIT_MAX};
+use crate::support::server::Server;
+use crate::support::{eventually, hurry, rot};
+
+const NEEDLE: &str = "a row that no copy has, but only the log";
+
+/// Returns what the node holds before its page rots.
+fn rot_after_writes(server: &mut Server) -> Vec<String> {
+    server.execute(&[&format!("INSERT INTO t(v) VALUES('{NEEDLE}')")]);
+    await_archived(server);
+    server.execute(&["CREATE TABLE later AS SELECT 1 AS a"]);
+    let before = contents(server);
+    server.terminate(rustix::process::Signal::TERM);
+    assert_eq!(rot::flip_text(&rot::database_in(server.directory()), NEEDLE), 1);
+    before
+}
+
+#[test]
+fn the_node_heals_by_itself() {
+    let shelf = Shelf::new();
+    let mut server = archiving(&shelf.config(&fields()));
+    let before = rot_after_writes(&mut server);
+    server.spawn();
+    eventually("the row can be read again", WAIT_MAX, || {
+        hurry(server.pid());
+        let said = server.try_get("/db/query?q=SELECT%20v%20FROM%20t")?;
+        assert!(said.contains(NEEDLE) || !said.contains("a row that"), "{said}");
+        (said.contains(NEEDLE) && server.is_ready()).then_some(())
+    });
+    assert_eq!(contents(&server), before);
+    assert!(server.log().contains("is healed from a backup"), "{}", server.log());
+}
+
+#[test]
+fn the_client_brings_the_page_from_an_archive_that_the_node_cannot_read() {
+    let shelf = Shelf::new();
+    let config = shelf.config(&fields());
+    let mut server = archiving(&config);
+    let before = rot_after_writes(&mut server);
+    server.change_flags(&[]);
+    server.start();
+    let port = server.http().port().to_string();
+    let (status, _, said) =
+        client(&shelf, &["-H", "127.0.0.1", "-p", &port, "repair", "--from", &config]);
+    assert_eq!(status, 0, "{said}");
+    assert_eq!(contents(&server), before);
+}
