@@ -3,6 +3,7 @@
 //! Each target has timelines of its own. The best one reaches the wanted moment, or ends last.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::location::Location;
@@ -69,17 +70,26 @@ impl Choice {
         if picked.len() == 1 {
             return Ok(Archive { has_rivals: self.is_list, ..picked.remove(0) });
         }
-        if matches!(moment, Moment::Before(_))
-            && picked.iter().any(|archive| archive.cluster() != picked[0].cluster())
-        {
+        let is_one_cluster = picked.iter().all(|archive| archive.cluster() == picked[0].cluster());
+        if matches!(moment, Moment::Before(_)) && !is_one_cluster {
             return Err(Archive::ask_to_choose(&picked, "each with entry numbers of its own")?);
         }
+        // A target that ends before a step back of the clock seems to be the newest, and certain.
+        let mut setbacks = BTreeSet::new();
+        for archive in picked.iter().filter(|_| is_one_cluster) {
+            archive.start_for(moment)?;
+            setbacks.extend(archive.index.setbacks.iter().copied());
+        }
+        let steady = |at: &Point| {
+            let passed = setbacks.iter().filter(|setback| setback.entry <= at.entry);
+            passed.fold(at.time, |time, it| time.saturating_add(it.from.saturating_sub(it.to)))
+        };
         let mut found: Vec<_> = picked.into_iter().map(|it| (it.search(moment), it)).collect();
         // An archive that ends before the moment may lack writes. One that is still being written
         // may soon have the moment.
         found.sort_by_cached_key(|(state, archive)| {
             Reverse(match state {
-                Ok((at, is_end)) => (true, !is_end, at.time, at.entry),
+                Ok((at, is_end)) => (true, !is_end, steady(at), at.entry),
                 Err(_) => (false, false, archive.last_time().unwrap_or(0), 0),
             })
         });

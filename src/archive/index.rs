@@ -30,6 +30,9 @@ pub(super) struct Index {
     pub(super) bases: Vec<Base>,
     pub(super) runs: Vec<Run>,
     pub(super) breaks: Vec<Break>,
+    /// Sorted by entry.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) setbacks: Vec<Setback>,
     /// Retention has given up the entries up to this one.
     pub(super) expired: u64,
     /// Whether the last leader encrypted the log.
@@ -101,6 +104,17 @@ pub(super) struct Break {
     /// Otherwise the node dropped the entries before they were archived.
     #[serde(rename = "load")]
     pub(super) is_load: bool,
+}
+
+/// A step back of the leader's clock. The times in between occur twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(super) struct Setback {
+    /// The first entry after the step.
+    pub(super) entry: u64,
+    /// The time before that entry, in milliseconds since 1970.
+    pub(super) from: i64,
+    /// The time of that entry.
+    pub(super) to: i64,
 }
 
 impl Base {
@@ -200,6 +214,8 @@ impl Index {
         }
         self.expired = self.expired.max(self.bases.get(place).map_or(0, Base::entry));
         self.breaks.retain(|found| found.last > self.expired);
+        let oldest = self.bases.first().map_or(0, Base::entry);
+        self.setbacks.retain(|setback| setback.entry > oldest);
     }
 
     /// The first break behind entry `from`, up to entry `to`.

@@ -57,6 +57,9 @@ pub(super) struct Summary {
     pub(super) fingerprint: u32,
     /// The entries that have a detached body.
     pub(super) bodies: Vec<u64>,
+    /// The last time that an entry has. Older releases leave it out.
+    #[serde(rename = "unix_ms", default, skip_serializing_if = "Option::is_none")]
+    pub(super) time: Option<i64>,
 }
 
 impl Summary {
@@ -67,6 +70,7 @@ impl Summary {
         }
         (self.last, self.fingerprint) = (entry.id.index, fingerprint(entry));
         self.bodies.extend(body_of(entry).map(|_| entry.id.index));
+        self.time = time_of(entry).or(self.time);
     }
 }
 

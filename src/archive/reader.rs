@@ -1,10 +1,11 @@
 //! Finds timelines, moments and statements in an archive.
 
 use std::fmt::Display;
+use std::ops::Range;
 
 use serde_json::Value;
 
-use super::index::{Base, Index, is_name};
+use super::index::{Base, Index, Setback, is_name};
 use super::log_file::{Defect, command_of, time_of};
 use super::moment::{Moment, Point, local_time};
 use super::store::{ArchiveError, Flaw, Found, Store};
@@ -162,8 +163,43 @@ impl Archive {
     }
 
     pub(super) fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
+        match self.walk(moment, self.start_for(moment)?..u64::MAX)? {
+            (_, Some(Next::Future(entry))) => Err(from_the_future(entry)),
+            (point, next) => Ok((point, next.is_none())),
+        }
+    }
+
+    /// The entry from which on times tell the `moment`. Fails for a time that occurred twice.
+    pub(super) fn start_for(&self, moment: Moment) -> Result<u64, ArchiveError> {
+        let Moment::At(at) = moment else { return Ok(0) };
+        let (first, mut start) = (self.first(), 0);
+        let repeats = |it: &&Setback| it.entry > first.entry && (it.to..it.from).contains(&at);
+        for setback in self.index.setbacks.iter().filter(repeats) {
+            // A clock that has jumped into the future never showed the times in between.
+            let has_jumped = (start == 0 && is_future(first.time))
+                || (is_future(setback.from)
+                    && matches!(
+                        self.walk(moment, start..setback.entry),
+                        Ok((_, Some(Next::Future(_))))
+                    ));
+            if !has_jumped {
+                return Err(occurred_twice(at, setback));
+            }
+            start = setback.entry;
+        }
+        Ok(start)
+    }
+
+    /// Finds the state at `moment`, and what follows it unless the archive ends there. Only the
+    /// times of the `timed` entries count.
+    fn walk(
+        &self,
+        moment: Moment,
+        timed: Range<u64>,
+    ) -> Result<(Point, Option<Next>), ArchiveError> {
         let is_within = |entry: u64, time: Option<i64>| match moment {
             Moment::Latest => true,
+            Moment::At(_) if !timed.contains(&entry) => entry < timed.start,
             Moment::At(at) => time.is_none_or(|time| time <= at),
             Moment::Before(before) => entry < before,
         };
@@ -190,20 +226,20 @@ impl Archive {
                          cluster, add --timeline"
                     )));
                 }
-                None => return Ok((reached, true)),
+                None => return Ok((reached, None)),
             };
             for entry in entries {
                 let time = time_of(&entry);
                 if !is_within(entry.id.index, time) {
-                    if matches!(moment, Moment::At(_)) && time > Some(now() + SKEW_MAX_MS) {
-                        return Err(from_the_future(entry.id.index));
+                    if matches!(moment, Moment::At(_)) && time.is_some_and(is_future) {
+                        return Ok((reached, Some(Next::Future(entry.id.index))));
                     }
-                    return Ok((reached, false));
+                    return Ok((reached, Some(Next::Later)));
                 }
                 reached = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
             }
         }
-        Ok((reached, false))
+        Ok((reached, Some(Next::Later)))
     }
 
     /// Explains that the log cannot be followed beyond `reached`, and names the nearest states.
@@ -327,14 +363,29 @@ impl Archive {
     }
 }
 
-fn now() -> i64 {
-    i64::try_from(os::wall_clock().as_millis()).unwrap_or(0)
+/// The entry behind a state.
+enum Next {
+    Later,
+    /// A wrong clock has dated this entry.
+    Future(u64),
+}
+
+fn is_future(time: i64) -> bool {
+    time > i64::try_from(os::wall_clock().as_millis()).unwrap_or(0) + SKEW_MAX_MS
+}
+
+fn occurred_twice(at: i64, setback: &Setback) -> ArchiveError {
+    let ([at, from, to], entry) = ([at, setback.from, setback.to].map(local_time), setback.entry);
+    ArchiveError::Usage(format!(
+        "{at} occurred twice, because the clock went back from {from} to {to} before entry \
+         {entry}. Find the entry with quorlite history, and use --before"
+    ))
 }
 
 fn from_the_future(entry: u64) -> ArchiveError {
     ArchiveError::Usage(format!(
         "entry {entry} is dated in the future, so a clock was wrong and times do not tell the \
-         moment. Use --before or --at latest. POST /clock corrects the cluster's time"
+         moment. Use --before or --at latest"
     ))
 }
 

@@ -1,7 +1,8 @@
 //! Writes one run of an archive: sends entries, keeps the index, and removes expired files.
 //!
 //! Each step can be repeated after an error. A body is stored before its entry, a run is in the
-//! index before its first file, and a break is in the index before the entries behind it.
+//! index before its first file, and a break or a setback is in the index before the entries behind
+//! it.
 //!
 //! No log file is replaced, because a bucket may keep and bill every version. An entry is sent in
 //! a piece at once, and a second time when the pieces are merged.
@@ -12,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use super::cluster::{NotLeading, confirm_lead};
 use super::expiry;
-use super::index::{Base, Break, Index, PIECES_MAX, Proof, Run};
-use super::log_file::{self, Defect, Summary, ZSTD_LEVEL, body_of, is_load};
+use super::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback};
+use super::log_file::{self, Defect, Summary, ZSTD_LEVEL, body_of, is_load, time_of};
 use super::presence::Presence;
 use super::store::{ArchiveError, Flaw, Store};
 use super::takeover;
@@ -43,6 +44,13 @@ const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Bounds of the pause between two checks of the index. Each check is a request.
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(5);
+
+/// A smaller step back is not a clock's: two threads stamp entries just before they are appended.
+const SETBACK_MIN_MS: i64 = 1000;
+
+/// Files in which a new leader looks for the last time. A file has none after an idle restart, or
+/// if an older release has encrypted it.
+const FILES_SEARCHED_MAX: usize = 16;
 
 /// Why the log is not archived now. The thread tries again after a pause.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +115,8 @@ pub(super) struct Writer {
     saved: Index,
     /// The last entry that the target has, or that a recorded gap covers.
     archived: u64,
+    /// The last entry whose time was looked at, and that time.
+    timed: (u64, i64),
     /// The entries of the last run's pieces.
     open: Content,
     /// Whether pieces of the last merged file may still exist.
@@ -133,6 +143,8 @@ impl Writer {
         let newest = || store.stored_index(&store.timelines().ok()?.pop()?).ok()?.ok();
         store.keys.may_follow(own.clone().or_else(newest).is_some_and(|it| it.is_encrypted))?;
         let resumed = own.map(|index| resume(store, node, index)).transpose()?.flatten();
+        let time = resumed.as_ref().map(|(index, archived)| last_time(store, index, *archived));
+        let time = time.transpose()?.unwrap_or_else(|| node.applied_time());
         let (mut index, archived) = resumed.unwrap_or_else(|| {
             let timeline = format!("{prefix}{:08x}", os::random_u64() >> 32);
             let applied = node.progress().1;
@@ -156,6 +168,7 @@ impl Writer {
             index,
             saved: Index::default(),
             archived,
+            timed: (archived, time),
             open: Content::default(),
             has_merged_pieces: true,
             cleared: 0,
@@ -248,6 +261,7 @@ impl Writer {
                 if is_load || !self.send_body(entry)? {
                     self.note(Break { first: reached, last: reached, is_load })?;
                 }
+                self.follow_time(entry)?;
                 all.push(entry);
                 piece.push(entry);
             }
@@ -335,6 +349,20 @@ impl Writer {
         self.save()
     }
 
+    /// Records a step back of the clock, so that readers know of it without reading all the log.
+    fn follow_time(&mut self, entry: &Entry) -> Result<(), WriteError> {
+        let ((last, from), index) = (self.timed, entry.id.index);
+        let Some(to) = time_of(entry).filter(|_| index > last) else { return Ok(()) };
+        if from.saturating_sub(to) > SETBACK_MIN_MS {
+            self.index.setbacks.retain(|known| known.entry != index);
+            self.index.setbacks.push(Setback { entry: index, from, to });
+            self.index.setbacks.sort_unstable();
+            self.save()?;
+        }
+        self.timed = (index, to);
+        Ok(())
+    }
+
     /// Adds the catalogue's new copies to the index, and forgets the removed ones. `retired` is
     /// the entry of the newest copy that retention has removed.
     pub(super) fn follow_catalogue(
@@ -391,6 +419,17 @@ impl Writer {
 /// Whether the target returns something else than an index under its name.
 pub(super) fn is_garbled(store: &Store, timeline: &str) -> Result<bool, ArchiveError> {
     Ok(matches!(store.stored_index(timeline)?, Err(Flaw::File(_, Defect::Checksum))))
+}
+
+/// The last time that a timeline has up to the entry `archived`, or 0.
+fn last_time(store: &Store, index: &Index, archived: u64) -> Result<i64, ArchiveError> {
+    for position in (0..index.file_count()).rev().take(FILES_SEARCHED_MAX) {
+        if let Ok(Summary { time: Some(time), .. }) = store.summary(index, position)? {
+            return Ok(time);
+        }
+    }
+    let base = index.bases.iter().rfind(|base| base.entry() <= archived);
+    Ok(base.map_or(0, |base| base.start.standing.clock))
 }
 
 /// Returns a timeline's index and last entry, or `None` if the node's log does not continue it.

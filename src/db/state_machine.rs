@@ -318,7 +318,7 @@ impl StateMachine {
             self.standing.changed_seed = stamp.map_or(0, |stamp| stamp.seed);
         }
         if let Some(stamp) = stamp {
-            // Follow the leader's clock, which only an operator sets back.
+            // Follow the leader's clock, which may be set back.
             self.standing.clock = stamp.unix_milliseconds;
         }
     }

@@ -10,6 +10,7 @@ use crossbeam_channel::{Receiver, bounded, unbounded};
 
 use super::board::Board;
 use super::bodies::Claims;
+use super::clocks;
 use super::cluster::identity::IdentityFile;
 use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
@@ -78,6 +79,9 @@ pub(super) fn assemble<T>(
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
+    // Threads keep the last clock that they used, and that must not keep the board.
+    let clock = Arc::downgrade(&wires.board);
+    readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |board| board.sql_time()));
     let backups = Backups::new(board(), Arc::clone(&readers), machine.pins(), settings);
     let writer_pragmas = machine.pragmas().map_err(sentence)?;
     wires.board.set_start(machine.applied(), directory.log.last());

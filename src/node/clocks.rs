@@ -1,9 +1,7 @@
-//! Checks the local clock against the clocks of other nodes.
+//! Checks the local clock against the clocks of other nodes, and derives the time in SQL from it.
 //!
-//! The leader stamps entries with its clock, and SQL time never goes back. A leader whose clock is
-//! ten years ahead would freeze SQL time for ten years, and machines without a clock battery can
-//! boot that way. So a node whose clock is far off avoids leading, and uses its peers' time if it
-//! leads.
+//! Machines without a clock battery can boot with any time. So a node whose clock is far off avoids
+//! leading, and uses its peers' time meanwhile.
 
 use std::time::{Duration, Instant};
 
@@ -11,6 +9,14 @@ use crate::os;
 
 /// Milliseconds of skew above which a clock is wrong. Unsynchronized clocks drift seconds a day.
 const FAR: i64 = 60_000;
+
+/// The start of 2026 in Unix milliseconds. This program is younger, so an earlier clock was never
+/// set. Boards begin in 1970, in 2000, or on the day on which their system was built.
+const SET_SINCE: i64 = 1_767_225_600_000;
+
+/// Milliseconds between SQL's time and the machine's that `/status` passes over. The two are read
+/// one after the other, and synchronized clocks differ by less.
+const UNNOTICED: i64 = 1000;
 
 /// Interval between comparisons. The monotonic clock reveals jumps in between.
 pub(super) const COMPARE_EVERY: Duration = Duration::from_secs(10);
@@ -25,14 +31,73 @@ pub(super) const FIRST_COMPARE_EVERY: Duration = Duration::from_millis(500);
 /// Timeout when asking a peer for its time.
 pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// Whether this step back means that an operator reset SQL time after all clocks had been wrong.
+/// Whether a step back is too large to wait for.
 pub(super) fn is_set_back(from: i64, to: i64) -> bool {
-    from - to > FAR
+    from.saturating_sub(to) > FAR
+}
+
+pub(super) fn agree(one: i64, other: i64) -> bool {
+    !is_set_back(one, other) && !is_set_back(other, one)
 }
 
 /// Returns the local Unix time in milliseconds.
 pub(super) fn own() -> i64 {
     i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Says how the time in SQL differs from the machine's, if it does.
+pub(super) fn warning(in_sql: i64, own: i64) -> Option<String> {
+    let side = if in_sql > own { "ahead of" } else { "behind" };
+    let milliseconds = in_sql.saturating_sub(own).saturating_abs();
+    (milliseconds > UNNOTICED).then(|| {
+        let seconds = milliseconds / 1000;
+        format!("time in SQL is {seconds} s {side} the clock of this machine: check that clock")
+    })
+}
+
+/// The time that reads and writes see, in Unix milliseconds.
+#[derive(Debug, Default)]
+pub(super) struct SqlTime {
+    /// The latest time that was given out or logged.
+    last: i64,
+    /// A time and when it was known. Adding up short intervals instead would lose their fractions.
+    known: Option<(i64, Instant)>,
+    has_told_unset: bool,
+}
+
+impl SqlTime {
+    /// Returns the time for what `clock` shows at the instant `at`.
+    pub(super) fn next(&mut self, clock: i64, at: Instant) -> i64 {
+        if let Some((time, since)) = self.known.filter(|_| clock < self.last.min(SET_SINCE)) {
+            if !std::mem::replace(&mut self.has_told_unset, true) {
+                log::warn!("the clock was never set: time in SQL goes on from the last entry");
+            }
+            let passed = i64::try_from(at.saturating_duration_since(since).as_millis());
+            self.last = self.last.max(time.saturating_add(passed.unwrap_or(i64::MAX)));
+            return self.last;
+        }
+        let before = self.last;
+        if self.follow(clock, at) {
+            let seconds = (before - clock) / 1000;
+            log::warn!("the clock has gone back by {seconds} s, and time in SQL follows it");
+        }
+        self.last
+    }
+
+    /// Goes on from `time`, unless that is a small step back. Returns whether it is a large one.
+    pub(super) fn follow(&mut self, time: i64, at: Instant) -> bool {
+        let is_set_back = is_set_back(self.last, time);
+        if time > self.last || is_set_back {
+            self.set(time, at);
+        }
+        is_set_back
+    }
+
+    /// Goes on from `time`, and returns the time before.
+    pub(super) fn set(&mut self, time: i64, at: Instant) -> i64 {
+        self.known = Some((time, at));
+        std::mem::replace(&mut self.last, time)
+    }
 }
 
 /// The result of a clock comparison.
@@ -58,7 +123,7 @@ impl Reading {
                 .filter(|other| own - **other > FAR)
                 .all(|other| *other + FAR >= stamped);
         let is_ahead = earlier * 2 > all || is_tie_lost;
-        let is_behind = later * 2 > all;
+        let is_behind = later * 2 > all || (later * 2 == all && is_set_back(stamped, own));
         let mut sorted = others.to_vec();
         sorted.sort_unstable();
         let middle = sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or(own);
@@ -112,7 +177,35 @@ mod tests {
         assert_eq!(ahead(now + YEARS, &[now]), YEARS, "of two the later one");
         assert_eq!(ahead(now, &[now + YEARS]), 0);
         assert_eq!(ahead(now, &[0]), 0, "but what has happened has happened");
+        assert_eq!(ahead(now - YEARS, &[now]), -YEARS, "and the other one agrees");
         assert_eq!(ahead(now, &[0, now + YEARS]), 0, "one on each side");
+    }
+
+    #[test]
+    fn a_small_step_back_is_waited_for_and_a_large_one_is_followed() {
+        let (now, at, mut time) = (1_800_000_000_000, Instant::now(), SqlTime::default());
+        time.follow(now, at);
+        assert_eq!(time.next(now - FAR, at), now);
+        assert_eq!(time.next(now + 1, at), now + 1);
+        assert_eq!(time.next(now - FAR, at), now - FAR);
+        assert_eq!(time.next(now + YEARS, at), now + YEARS);
+        assert_eq!(time.next(now, at), now);
+        assert!(!time.follow(now - 5, at), "an entry that arrives after a read");
+        assert_eq!(time.next(now - 9, at), now);
+    }
+
+    #[test]
+    fn time_goes_on_under_a_clock_that_was_never_set() {
+        let at = Instant::now();
+        for (logged, clock) in [(1_800_000_000_000, 7), (1_800_000_000_000, 3 * YEARS), (900, 7)] {
+            let mut time = SqlTime::default();
+            time.follow(logged, at);
+            let times =
+                (1..=30).map(|step| time.next(clock, at + Duration::from_micros(step * 100)));
+            assert_eq!(times.fold(0, i64::max), logged + 3);
+            assert_eq!(time.next(SET_SINCE, at), SET_SINCE, "it is set");
+        }
+        assert_eq!(SqlTime::default().next(7, at), 7, "nothing is logged");
     }
 
     #[test]

@@ -47,8 +47,6 @@ pub(super) enum Job {
 
 /// A client's request that the leader is to run.
 pub(super) struct Request {
-    /// A stamp from the consensus thread, which may have set the time back.
-    pub(super) given: Option<Stamp>,
     /// The stamp that the request runs with.
     pub(super) stamp: Stamp,
     pub(super) job: Job,
@@ -64,7 +62,7 @@ pub(super) struct Request {
 
 impl Request {
     /// Converts a client's proposal. Panics on any other proposal.
-    pub(super) fn new(proposal: Proposal, given: Option<Stamp>, board: &Board) -> Self {
+    pub(super) fn new(proposal: Proposal, board: &Board) -> Self {
         let Proposal { command, mut body, reply, staged, allowance } = proposal;
         let Reply::One(reply) = reply else { unreachable!("only a client's request is run") };
         let job = match (command.work, staged) {
@@ -76,14 +74,14 @@ impl Request {
         let payload = body;
         let bytes = payload.len() as u64;
         board.add_in_flight(bytes);
-        let stamp = given.unwrap_or_default();
-        Self { given, stamp, job, payload, reply, bytes, allowance, begin_by: None }
+        let stamp = Stamp::default();
+        Self { stamp, job, payload, reply, bytes, allowance, begin_by: None }
     }
 
     pub(super) fn of_errand(errand: Arc<Errand>, reply: AnswerSender) -> Self {
         let (job, stamp, allowance) = (Job::Call(errand), Stamp::default(), Allowance::Usual);
         let payload = Vec::new();
-        Self { given: None, stamp, job, payload, reply, bytes: 0, allowance, begin_by: None }
+        Self { stamp, job, payload, reply, bytes: 0, allowance, begin_by: None }
     }
 
     pub(super) fn errand(&self) -> Option<&Errand> {

@@ -1,11 +1,11 @@
-//! Clock jumps of years: database time never goes back, backups continue, and the latest is kept.
+//! Clock jumps of years: SQL follows them, backups continue, and the latest is kept.
 
 use serde_json::json;
 
-use crate::backups::shelf::{Shelf, await_backup};
-use crate::support::database;
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup};
 use crate::support::faults::{Fault, Faults};
-use crate::support::server::Options;
+use crate::support::server::{Options, Server};
+use crate::support::{database, eventually};
 
 const YEAR: i32 = 365 * 24 * 3600;
 
@@ -33,8 +33,41 @@ fn years_forth_and_back_cost_no_write_and_no_backup() {
             server.restart();
         }
     }
-    let jumps = "SELECT count(*) FROM t AS a JOIN t AS b ON a.turn < b.turn AND a.at > b.at";
-    assert_eq!(server.value(jumps), json!(0), "time goes on in the database");
-    let years = server.value("SELECT max(at) > datetime(min(at), '+19 years') FROM t");
-    assert_eq!(years, json!(1), "the clock was ahead for a while");
+    let years = "SELECT group_concat(CAST(round((unixepoch(at) - unixepoch()) / 31536e3) AS INT))
+                 FROM t";
+    assert_eq!(server.value(years), json!("0,20,20,1,1,0"), "it goes on where no clock was set");
+}
+
+#[test]
+fn reads_and_writes_see_one_time() {
+    let faults = Faults::prepare();
+    let mut server = Options::default().environment(faults.environment("one")).start();
+    server.execute(&["CREATE TABLE t(at)"]);
+    let now = "CAST(unixepoch('subsec') * 1000 AS INT)";
+    // Returns the time of a write between two reads, and the warning.
+    let look = |server: &Server| {
+        let number = |sql: &str| server.value(sql).as_i64().expect("a number");
+        let before = number(&format!("SELECT {now}"));
+        server.execute(&[&format!("REPLACE INTO t(rowid, at) VALUES(1, {now})")]);
+        let (written, after) = (number("SELECT at FROM t"), number(&format!("SELECT {now}")));
+        assert!(before <= written && written <= after, "{before}, {written}, {after}");
+        (written, server.get("/status?key=store.quorlite.clock").json()["warning"].take())
+    };
+    faults.begin("one", Fault::Clock(YEAR));
+    let (ahead, _) = look(&server);
+
+    faults.begin("one", Fault::Clock(YEAR - 59));
+    assert!(look(&server).0 >= ahead, "a small step is smoothed");
+
+    faults.begin("one", Fault::Clock(0));
+    server.restart();
+    let (right, warning) = look(&server);
+    assert!(right < ahead - i64::from(YEAR) * 999 && warning.is_null(), "{right}: {warning}");
+    assert!(server.log().contains("time in SQL follows it"), "{}", server.log());
+
+    faults.begin("one", Fault::Clock(-50 * YEAR));
+    server.restart();
+    let (unset, warning) = look(&server);
+    assert!(unset >= right && warning.to_string().contains("ahead of the clock"), "{warning}");
+    eventually("time goes on", WAIT_MAX, || (look(&server).0 > unset).then_some(()));
 }

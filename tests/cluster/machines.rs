@@ -180,7 +180,7 @@ fn the_leaders_disk_breaks() {
     story.end();
 }
 
-/// The time that SQL sees never goes back, even when the leader changes.
+/// One wrong clock does not set the time in SQL back, even when the leader changes.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn clocks_are_set_and_nobody_minds() {
@@ -252,7 +252,7 @@ fn the_only_voter_accepts_its_new_time_while_its_replica_is_down() {
     });
 }
 
-/// If that node led, SQL time would jump ahead and then stand still for ten years.
+/// If that node led, its rows would be dated ten years ahead.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_clock_that_is_years_ahead_does_not_lead_and_can_be_undone() {

@@ -237,7 +237,9 @@ fn store(api: &Api, status: &Status) -> Value {
 
 /// Builds the fields that rqlite does not have.
 fn quorlite(api: &Api, status: &Status) -> Value {
+    let (sql_time, warning) = api.node.sql_time();
     json!({
+        "clock": { "sql_time": unix_moment(sql_time), "warning": warning },
         "disk": {
             "free_bytes": status.disk.free_bytes,
             "free_bytes_min": status.disk.free_bytes_min,

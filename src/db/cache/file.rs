@@ -16,7 +16,7 @@ use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::{Cache, Version};
 use crate::db::files::wal_index::{self, BLOCK_BYTES};
-use crate::db::run::{checked, vfs};
+use crate::db::run::{checked, raw, vfs};
 
 const NAME: &CStr = c"quorlite-cache";
 
@@ -73,6 +73,7 @@ pub(in crate::db) fn open_connection(
         vfs::without_named_files(&mut ours, size_of::<File>());
         (ours.pNext, ours.zName) = (ptr::null_mut(), NAME.as_ptr());
         ours.xOpen = Some(open);
+        ours.xCurrentTimeInt64 = Some(raw::time_of_query);
         // SAFETY: the structure is never freed. Registering only links a list.
         unsafe { ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0) };
     });

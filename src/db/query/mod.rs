@@ -1,5 +1,6 @@
 //! The read path: a pool of read-only connections, and the limits on a running query.
 
+pub(super) mod clock;
 pub mod readers;
 mod reading;
 pub(crate) mod view;

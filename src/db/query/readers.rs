@@ -6,9 +6,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use super::clock::{self, Clock};
 use super::reading::Reader;
 use super::watch::Watch;
 use crate::command::Statement;
@@ -94,6 +95,7 @@ struct Shared {
     /// The replicated `PRAGMA foreign_keys` value, applied to a connection when it is borrowed.
     foreign_keys: AtomicBool,
     epoch: Instant,
+    clock: OnceLock<Clock>,
 }
 
 struct Pool {
@@ -120,6 +122,7 @@ impl Readers {
             stopped: Arc::new(AtomicBool::new(false)),
             foreign_keys: AtomicBool::new(false),
             epoch: os::now(),
+            clock: OnceLock::new(),
         });
         Self { shared }
     }
@@ -202,6 +205,11 @@ impl Readers {
     /// Sets `PRAGMA foreign_keys` for later queries.
     pub fn set_foreign_keys(&self, on: bool) {
         self.shared.foreign_keys.store(on, Ordering::Relaxed);
+    }
+
+    /// Makes `now` the time that queries see, in Unix milliseconds. Only the first call counts.
+    pub(crate) fn set_clock(&self, now: impl Fn() -> i64 + Send + Sync + 'static) {
+        self.shared.clock.get_or_init(|| Arc::new(now));
     }
 
     /// Ends all queries and refuses new ones: for shutdown.
@@ -387,6 +395,8 @@ pub(super) struct Lent {
 
 impl Lent {
     pub(super) fn reader(&self) -> &Reader {
+        // A session's connection moves between threads.
+        clock::set(self.shared.clock.get());
         self.reader.as_ref().expect("filled before it is lent")
     }
 

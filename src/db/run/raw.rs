@@ -10,6 +10,9 @@ use rusqlite::functions::Context;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Result, ffi};
 
+use super::vfs::JULIAN_EPOCH_MILLISECONDS;
+use crate::db::query::clock;
+
 /// SQLite's Unix VFS expects reads below 128 KiB.
 const READ_BYTES_MAX: usize = 64 << 10;
 
@@ -19,6 +22,16 @@ pub(in crate::db) fn schema_bytes(connection: &Connection) -> u64 {
     // SAFETY: the connection is borrowed, and the call only writes the two numbers.
     unsafe { ffi::sqlite3_db_status(connection.handle(), what, &raw mut bytes, &raw mut peak, 0) };
     bytes.unsigned_abs().into()
+}
+
+/// The clock of the VFS of read connections.
+pub(in crate::db) unsafe extern "C" fn time_of_query(
+    _: *mut ffi::sqlite3_vfs,
+    time: *mut ffi::sqlite3_int64,
+) -> c_int {
+    // SAFETY: SQLite passes a valid output pointer.
+    unsafe { *time = JULIAN_EPOCH_MILLISECONDS.saturating_add(clock::now()) };
+    ffi::SQLITE_OK
 }
 
 /// Reads the main file through SQLite's own descriptor. Closing a second descriptor would drop

@@ -25,7 +25,7 @@ use crate::os;
 use crate::stats::{self, Stat};
 
 /// The Unix epoch in Julian-day milliseconds, the unit of SQLite's clock.
-const JULIAN_EPOCH_MILLISECONDS: i64 = 210_866_760_000_000;
+pub(super) const JULIAN_EPOCH_MILLISECONDS: i64 = 210_866_760_000_000;
 
 const DAY_MILLISECONDS: f64 = 86_400_000.0;
 

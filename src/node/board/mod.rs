@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use self::consensus::ConsensusBoard;
 use self::turnstile::Turnstile;
 use self::writer::WriterBoard;
-use super::clocks::{self, Reading, SEED_STEP};
+use super::clocks::{self, Reading, SEED_STEP, SqlTime};
 use super::cluster::ranking::PRIORITY_DEFAULT;
 use super::copying::Copying;
 use super::requests::ReadError;
@@ -86,6 +86,7 @@ pub(super) struct Board {
     damage: Mutex<Option<String>>,
     /// Result of the last clock comparison; `None` before the first.
     clock: Mutex<Option<Reading>>,
+    sql_time: Mutex<SqlTime>,
     read_faults: Mutex<ReadFaults>,
     /// The node that has taken over without this one.
     pub(super) successor: OnceLock<Successor>,
@@ -167,21 +168,38 @@ impl Board {
         if corrected != own && is_alone() { self.trust_clock(own) } else { corrected }
     }
 
-    /// Issues the stamp after one with this seed. Its time is never before `earliest`.
-    pub(super) fn next_stamp(&self, earliest: i64, seed: u64) -> Stamp {
+    /// The time that SQL sees, in Unix milliseconds.
+    pub(super) fn sql_time(&self) -> i64 {
+        // Two threads may read the clock in one order and lock in the other. That is a small step.
+        let clock = self.now();
+        lock(&self.sql_time).next(clock, os::now())
+    }
+
+    /// Issues the stamp after one with this seed.
+    pub(super) fn next_stamp(&self, seed: u64) -> Stamp {
         Stamp {
-            unix_milliseconds: self.now().max(earliest),
+            unix_milliseconds: self.sql_time(),
             seed: seed.wrapping_add(SEED_STEP),
             database_blocks_max: self.writer.database_blocks_max(),
         }
     }
 
-    /// Like `now`, after an operator has said that the clocks are right. A step back since the last
-    /// comparison is that correction.
-    pub(super) fn now_as_corrected(&self) -> i64 {
+    /// Goes on from the time of the log's last entry.
+    pub(super) fn follow_time(&self, time: i64) {
+        let is_set_back = lock(&self.sql_time).follow(time, os::now());
+        // The leader's clock and this one were both corrected since the last comparison.
+        if is_set_back && clocks::agree(time, clocks::own()) {
+            self.trust_clock(clocks::own());
+        }
+    }
+
+    /// Sets the time in SQL to the clock's, after an operator has said that the clocks are right.
+    /// A step back since the last comparison is that correction. Returns the milliseconds between.
+    pub(super) fn reset_time(&self) -> u64 {
         let (own, now) = (clocks::own(), self.now());
         let is_corrected = clocks::is_set_back(now, own) && !self.is_clock_wrong();
-        if is_corrected { self.trust_clock(own) } else { now }
+        let now = if is_corrected { self.trust_clock(own) } else { now };
+        lock(&self.sql_time).set(now, os::now()).saturating_sub(now).max(0).unsigned_abs()
     }
 
     pub(super) fn is_clock_wrong(&self) -> bool {

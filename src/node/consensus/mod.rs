@@ -60,8 +60,6 @@ pub(super) struct Consensus {
     owes_members: bool,
     /// Foreign keys were requested at startup, and the database may not enforce them yet.
     wants_foreign_keys: bool,
-    /// The last entry's time, which is the lower bound for new stamps.
-    clock: i64,
     /// Starts at a random value and advances with each entry.
     seed: u64,
     tick: Duration,
@@ -136,12 +134,12 @@ impl Consensus {
         let standing = directory.machine.standing();
         // Entries that are not applied yet may change the setting.
         let enforces = standing.settings.foreign_keys && standing.applied == directory.log.last();
+        wires.board.follow_time(if directory.clock > 0 { directory.clock } else { standing.clock });
         Self {
             core,
             events,
             writer: wires.orders.clone(),
             board: Arc::clone(&wires.board),
-            clock: if directory.clock > 0 { directory.clock } else { standing.clock },
             seed: os::random_u64(),
             tick: settings.tick(),
             memberships: Memberships::new(std::mem::take(&mut directory.memberships)),

@@ -262,7 +262,7 @@ impl Consensus {
         let Copy { file, mut standing } = copy;
         assert_eq!(standing.applied, last, "one copy arrives at a time");
         standing.begins_log = true;
-        self.clock = self.clock.max(standing.clock);
+        self.board.follow_time(standing.clock);
         self.peers.forget_recent(0);
         if let Some(members) = Membership::decode(standing.membership.as_bytes()) {
             let members = members.after(self.memberships.latest(), last.term);

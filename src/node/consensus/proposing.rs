@@ -11,7 +11,6 @@ use oneshot::TryRecvError;
 
 use super::Consensus;
 use crate::command::{Batch, Command, Parameters, Stamp, Statement, Work, restamp};
-use crate::node::clocks::{self, Reading};
 use crate::node::cluster::membership::Member;
 use crate::node::messages::Order;
 use crate::node::proposals::{NewEntry, Proposal, Reply, Request, Waiting};
@@ -45,9 +44,6 @@ impl Consensus {
             Err(refusal) => proposal.refuse(refused(refusal)),
             Ok(id) => {
                 let stamp = if matches!(proposal.command.work, Work::Pages(_)) {
-                    // Follow the writer's clock, which may have been set back since this one
-                    // advanced.
-                    self.clock = proposal.command.stamp.unix_milliseconds;
                     proposal.command.stamp
                 } else {
                     self.stamp()
@@ -65,8 +61,7 @@ impl Consensus {
         if let Err(refusal) = self.core.check_leads() {
             return proposal.refuse(refused(refusal));
         }
-        let stamp = self.stamp();
-        self.order(Order::Run(Request::new(proposal, Some(stamp), &self.board)));
+        self.order(Order::Run(Request::new(proposal, &self.board)));
     }
 
     /// Keeps an accepted entry's body until the core asks for it to be written.
@@ -96,13 +91,7 @@ impl Consensus {
             if kind == EntryKind::Command
                 && let Ok(outline) = Command::outline(&body)
             {
-                // As leader, this node will continue from this time, even if it was set back. A
-                // reset makes the last clock comparison stale, so compare with the leader's time.
-                let time = outline.stamp.unix_milliseconds;
-                if clocks::is_set_back(self.clock, time) {
-                    self.board.set_clock_reading(Reading::of(clocks::own(), &[time], time));
-                }
-                self.clock = time;
+                self.board.follow_time(outline.stamp.unix_milliseconds);
             }
             NewEntry { entry: Entry { id, kind, body }, is_own: false, waiting: None }
         };
@@ -170,10 +159,8 @@ impl Consensus {
     /// Resets SQL time to the present, even if entries have later stamps.
     pub(super) fn set_clock_back(&mut self, reply: &Sender<Result<(), MemberError>>) {
         let result = if self.core.is_established() {
-            let now = self.board.now_as_corrected();
-            let ahead = Duration::from_millis(self.clock.abs_diff(now));
+            let ahead = Duration::from_millis(self.board.reset_time());
             log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
-            self.clock = now;
             // Append an entry so that later leaders learn the new time.
             drop(self.propose_by_itself(&statement("SELECT 1")));
             Ok(())
@@ -207,8 +194,8 @@ impl Consensus {
 
     /// The time and the seed for the next entry.
     fn stamp(&mut self) -> Stamp {
-        let stamp = self.board.next_stamp(self.clock, self.seed);
-        (self.clock, self.seed) = (stamp.unix_milliseconds, stamp.seed);
+        let stamp = self.board.next_stamp(self.seed);
+        self.seed = stamp.seed;
         stamp
     }
 }
@@ -251,6 +238,7 @@ mod tests {
     use super::*;
     use crate::db::readers::Readers;
     use crate::node::bodies::Claims;
+    use crate::node::clocks::{self, Reading};
     use crate::node::cluster::membership::Membership;
     use crate::node::consensus::State;
     use crate::node::consensus::changing::Changes;
@@ -309,7 +297,6 @@ mod tests {
             own: member,
             wants_foreign_keys: true,
             owes_members: false,
-            clock: 0,
             seed: 0,
             tick: Duration::from_secs(1),
             peers: Peers::new(own, Box::new(links)),
@@ -433,6 +420,10 @@ mod tests {
         assert!(consensus.stamp().unix_milliseconds >= ahead, "with peers, a jump is suspect");
         consensus.set_clock_back(&unbounded().0);
         assert!(consensus.stamp().unix_milliseconds < ahead, "the operator has confirmed it");
+        board.set_clock_reading(Reading::of(ahead, &[ahead], 0));
+        assert!(board.sql_time() >= ahead);
+        board.follow_time(clocks::own());
+        assert!(board.sql_time() < ahead, "a leader's entry confirms it too");
     }
 
     #[test]

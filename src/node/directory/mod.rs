@@ -69,7 +69,7 @@ pub(super) struct Directory {
     pub(super) terms: Vec<Term>,
     /// Detached bodies that log entries refer to.
     pub(super) named_bodies: Vec<(Index, String)>,
-    /// The last stamp in the log, or 0. After a clock reset it is not the highest.
+    /// The last stamp in the log, or 0. After a step back of the clock it is not the highest.
     pub(super) clock: i64,
     /// The membership at the log's start, then each one in the log, except those superseded by a
     /// manual recovery. Empty in a new directory.

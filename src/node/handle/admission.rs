@@ -71,7 +71,7 @@ impl Inner {
         let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
         if is_run && self.board.consensus.is_leading() {
             self.board.admit(&proposal)?;
-            let request = Request { begin_by, ..Request::new(proposal, None, &self.board) };
+            let request = Request { begin_by, ..Request::new(proposal, &self.board) };
             return self.orders.send(Order::Run(request)).map_err(|_| ProposeError::Stopped);
         }
         self.events.send(Event::Propose(proposal)).map_err(|_| ProposeError::Stopped)

@@ -9,6 +9,7 @@ use crate::command::{Statement, Value};
 use crate::db::connection;
 use crate::db::wal;
 use crate::node::board::RaftView;
+use crate::node::clocks;
 use crate::node::status::{Cluster, DatabaseStatus, Status};
 use crate::os;
 
@@ -26,6 +27,17 @@ impl super::Handle {
     /// The data directory.
     pub fn folder(&self) -> &Path {
         &self.inner.identity.directory
+    }
+
+    /// The time that SQL sees, in Unix milliseconds, and a warning if it is not the machine's.
+    pub(crate) fn sql_time(&self) -> (i64, Option<String>) {
+        let time = self.inner.board.sql_time();
+        (time, clocks::warning(time, clocks::own()))
+    }
+
+    /// The time of the last applied entry, in Unix milliseconds. It is 0 if none had a time.
+    pub(crate) fn applied_time(&self) -> i64 {
+        self.inner.board.writer.disk().applied_unix_milliseconds
     }
 
     /// The size of the database with the pages in the WAL. `None` if it cannot be read now.

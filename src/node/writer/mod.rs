@@ -58,7 +58,6 @@ use super::bodies::discard;
 use super::consensus::Turns;
 use super::messages::{Hold, Install, Order, PinAt, Wires};
 use super::sessions::table::Sessions;
-use crate::command::Stamp;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
 use crate::os;
@@ -92,10 +91,8 @@ pub(super) struct Writer {
     under_way: Arc<()>,
     /// How many requests to run one by one because their batch hit a fault.
     one_by_one: usize,
-    /// The last stamp that the writer issued.
-    stamped: Stamp,
-    /// Time was set back, and no applied entry reflects that yet.
-    is_set_back: bool,
+    /// The seed of the last stamp that the writer issued.
+    seed: u64,
     consensus: Turns,
     /// An entry whose changes are being sent to the peers ahead of it.
     detaching: Option<Detaching>,
@@ -142,8 +139,7 @@ impl Writer {
             hold: None,
             skipped,
             under_way: Arc::new(()),
-            stamped: Stamp { seed: os::random_u64(), ..Stamp::default() },
-            is_set_back: false,
+            seed: os::random_u64(),
             consensus,
             detaching: None,
             holder: None,

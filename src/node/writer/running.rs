@@ -81,8 +81,6 @@ impl Writer {
         }
         if !self.board.consensus.is_leading() {
             self.machine.drop_draft();
-            // Time may be set back while another node leads.
-            (self.stamped.unix_milliseconds, self.is_set_back) = (0, false);
             self.board.set_like_majority(false);
             self.watch_holder();
             let mut requests = std::mem::take(&mut self.saver().requests);
@@ -195,23 +193,15 @@ impl Writer {
 
     /// The time and the seed for the next request.
     fn stamp(&mut self) -> Stamp {
-        let (known, last) = (self.machine.standing().clock, self.stamped.unix_milliseconds);
-        self.is_set_back &= known > last;
-        let before = if self.is_set_back { last } else { known.max(last) };
-        self.stamped = self.board.next_stamp(before, self.stamped.seed);
-        self.stamped
+        let stamp = self.board.next_stamp(self.seed);
+        self.seed = stamp.seed;
+        stamp
     }
 
     /// Runs requests and proposes their entry. Returns whether it had no place for some of them.
     pub(super) fn run_together(&mut self, mut requests: Vec<Request>) -> bool {
         for request in &mut requests {
-            match request.given {
-                Some(given) => {
-                    self.is_set_back = self.machine.standing().clock > given.unix_milliseconds;
-                    self.stamped.unix_milliseconds = given.unix_milliseconds;
-                }
-                None => request.stamp = self.stamp(),
-            }
+            request.stamp = self.stamp();
         }
         let began = os::now();
         let drafted = self.draft(&requests).and_then(|(parts, count)| {

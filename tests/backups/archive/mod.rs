@@ -17,6 +17,8 @@ mod offsite;
 #[cfg(test)]
 mod outages;
 mod revert;
+#[cfg(test)]
+mod setbacks;
 mod stops;
 #[cfg(test)]
 mod truth;

@@ -1,0 +1,31 @@
+//! Gives queries the time that writes get.
+//!
+//! All read connections share one VFS, and a process can run several nodes. So the thread that uses
+//! a connection holds the clock of its pool.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use crate::os;
+
+/// Returns the time in SQL, in Unix milliseconds.
+pub(super) type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
+
+thread_local! {
+    static CURRENT: RefCell<Option<Clock>> = const { RefCell::new(None) };
+}
+
+/// Sets the clock for this thread's queries. `None` is the machine's.
+pub(super) fn set(clock: Option<&Clock>) {
+    CURRENT.with_borrow_mut(|current| {
+        if current.as_ref().map(Arc::as_ptr) != clock.map(Arc::as_ptr) {
+            *current = clock.cloned();
+        }
+    });
+}
+
+/// The time for a query on this thread, in Unix milliseconds.
+pub(in crate::db) fn now() -> i64 {
+    let of_machine = || i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
+    CURRENT.with_borrow(|clock| clock.as_ref().map_or_else(of_machine, |clock| clock()))
+}

@@ -1,0 +1,96 @@
+//! `--at` is exact or refuses after the clock has gone back.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::encrypted::{keygen, with};
+use super::{assert_refused, await_archived, await_copy, contents, restored};
+use crate::backups::shelf::Shelf;
+use crate::support::faults::{Fault, Faults};
+use crate::support::server::{Options, Server};
+
+const HOUR: i32 = 3600;
+
+/// Starts an archiving server whose clock is ten hours behind, so that its times are in the past.
+fn start(config: &str, faults: &Faults) -> Server {
+    let options = Options::default().environment(faults.environment("one"));
+    faults.begin("one", Fault::Clock(-10 * HOUR));
+    let server = options.flags(&["-auto-backup", config]).start();
+    server.execute(&["CREATE TABLE t(hours)"]);
+    await_copy(&server, 0);
+    server
+}
+
+/// Writes under a clock that is off by `hours`. Returns the state, and a time at which it held.
+fn write(server: &Server, faults: &Faults, hours: i32) -> (Vec<String>, String) {
+    faults.begin("one", Fault::Clock(hours * HOUR));
+    server.execute(&[&format!("INSERT INTO t VALUES({hours})")]);
+    let time = server.value("SELECT unixepoch() + 600");
+    await_archived(server);
+    (contents(server), format!("@{time}"))
+}
+
+#[test]
+fn a_time_that_occurred_twice_is_refused() {
+    for is_encrypted in [false, true] {
+        let (shelf, faults) = (Shelf::new(), Faults::prepare());
+        let (public, secret) = keygen(&shelf, "key");
+        let keys = json!({ "encrypt": { "recipients": [public], "identity_file": secret } });
+        let config = shelf.config(&with(&if is_encrypted { keys } else { json!({}) }));
+        let mut server = start(&config, &faults);
+        let before = write(&server, &faults, -9);
+        let first_time = write(&server, &faults, -7);
+        write(&server, &faults, -6);
+        // The new leader must find the last time behind a file that has none.
+        for _ in 0..2 {
+            server.restart();
+            await_archived(&server);
+        }
+        let second_time = write(&server, &faults, -8);
+        let after = write(&server, &faults, -5);
+        write(&server, &faults, -4);
+        let running = write(&server, &faults, -5);
+        let later = write(&server, &faults, -3);
+        write(&server, &faults, -2);
+        for (state, time) in [before, later] {
+            assert_eq!(restored(&shelf, &["--at", &time]), Ok(state));
+        }
+        for (_, time) in [first_time, second_time, after, running] {
+            assert_refused(restored(&shelf, &["--at", &time]), 2, &["occurred twice", "--before"]);
+        }
+    }
+}
+
+#[test]
+fn a_write_under_a_clock_of_next_year_leaves_later_times_exact() {
+    let (shelf, faults) = (Shelf::new(), Faults::prepare());
+    let server = start(&shelf.config(&with(&json!({}))), &faults);
+    let (_, unknown) = write(&server, &faults, -9);
+    write(&server, &faults, 365 * 24);
+    let (state, time) = write(&server, &faults, -8);
+    write(&server, &faults, -7);
+    assert_eq!(restored(&shelf, &["--at", &time]), Ok(state));
+    assert_refused(restored(&shelf, &["--at", &unknown]), 2, &["dated in the future"]);
+}
+
+#[test]
+fn a_target_that_ends_before_the_step_does_not_win() {
+    let (shelf, old, faults) = (Shelf::new(), Shelf::new(), Faults::prepare());
+    let target = |shelf: &Shelf, name: &str| -> Value {
+        let text = fs::read(shelf.config(&with(&json!({ "label": name })))).expect("it is there");
+        serde_json::from_slice(&text).expect("it is JSON")
+    };
+    let both = json!([target(&old, "old"), target(&shelf, "new")]).to_string();
+    let mut server = start(&old.config(&with(&json!({}))), &faults);
+    let (_, twice) = write(&server, &faults, -7);
+    server.change_flags(&["-auto-backup", &shelf.config(&with(&json!({})))]);
+    write(&server, &faults, -6);
+    server.restart();
+    await_copy(&server, 0);
+    let (latest, _) = write(&server, &faults, -8);
+    drop(server);
+    fs::write(shelf.beside("backup.json"), both).expect("it is written");
+    assert_eq!(restored(&shelf, &["--at", "latest"]), Ok(latest));
+    assert_refused(restored(&shelf, &["--at", &twice]), 2, &["occurred twice"]);
+}
