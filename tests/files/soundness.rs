@@ -75,6 +75,76 @@ fn damage_is_found_beside_what_is_none() {
     }
 }
 
+/// Checks a file for each page that `change` writes, with the write of that page lost. Returns the
+/// owner of each page, and what the check says.
+fn lose_each_write(sql: &str, change: &str) -> Vec<(String, Result<Vec<String>, LoadError>)> {
+    let home = folder();
+    let path = make(home.path(), sql);
+    let old = fs::read(&path).expect("it was made");
+    let connection = Connection::open(&path).expect("it was made");
+    connection.execute_batch(change).expect("the test is right");
+    let new = fs::read(&path).expect("it was made");
+    assert_eq!(load::check(&path, || true).expect(sql), [""; 0]);
+    let pages = old.chunks(4096).zip(new.chunks(4096)).zip(1_u32..).skip(1);
+    let lose = |((old, _), number): ((&[u8], _), u32)| {
+        let (mut bytes, damaged) = (new.clone(), home.path().join("damaged"));
+        bytes[(number as usize - 1) * 4096..][..4096].copy_from_slice(old);
+        fs::write(&damaged, bytes).expect("there is room");
+        let sql = "SELECT name FROM dbstat WHERE pageno = ?1";
+        let owner = connection.query_row(sql, [number], |row| row.get(0)).expect("it has one");
+        (owner, load::check(&damaged, || true))
+    };
+    pages.filter(|((old, new), _)| old != new).map(lose).collect()
+}
+
+#[test]
+fn a_stale_page_of_a_partial_index_is_found() {
+    for (encoding, end) in [("UTF-8", ""), ("UTF-8", "WITHOUT ROWID"), ("UTF-16le", "")] {
+        let sql = format!(
+            "PRAGMA encoding='{encoding}';
+             CREATE TABLE invoices(id INTEGER PRIMARY KEY, customer, paid) {end};
+             CREATE INDEX unpaid ON invoices(customer) WHERE paid = 0;
+             WITH n(x) AS (VALUES(1) UNION ALL SELECT x + 1 FROM n WHERE x < 2000)
+             INSERT INTO invoices SELECT x, 'customer ' || x, x % 2 FROM n"
+        );
+        let found = lose_each_write(&sql, "UPDATE invoices SET paid = 1 WHERE id = 2");
+        assert!(found.iter().any(|(owner, _)| owner == "unpaid"), "{found:?}");
+        for (owner, said) in found {
+            let said = said.expect_err(&owner).to_string();
+            assert!(said.contains("index unpaid") && said.contains("--reindex"), "{said}");
+        }
+    }
+}
+
+#[test]
+fn a_stale_page_of_a_virtual_table_is_found() {
+    let words = "INSERT INTO v(rowid, a) VALUES(1, 'one two'), (2, 'three')";
+    let boxes = "INSERT INTO v VALUES(1, 1, 2), (2, 3, 4)";
+    for (module, rows, way_out) in [
+        ("rtree(id, a, b)", boxes, "drop that table"),
+        ("rtree_i32(id, a, b)", boxes, "drop that table"),
+        ("fts5(a)", words, "'rebuild'"),
+        ("fts4(a)", words, "'rebuild'"),
+        ("fts3(a)", words, "'rebuild'"),
+    ] {
+        let sql = format!("CREATE VIRTUAL TABLE v USING {module}; {rows}");
+        let mut found = lose_each_write(&sql, "DELETE FROM v WHERE rowid = 2");
+        // SQLite does not check the figures by which FTS4 ranks, nor that FTS5 has each shortcut.
+        let is_unchecked = |owner: &str| match module {
+            "fts4(a)" => ["v_docsize", "v_stat"].contains(&owner),
+            "fts5(a)" => owner == "v_idx",
+            _ => false,
+        };
+        found.retain(|(owner, _)| !is_unchecked(owner));
+        assert!(found.len() >= 2, "{module}: {found:?}");
+        for (owner, said) in found {
+            let is_refused = matches!(&said, Err(LoadError::Damaged(how)) if how.contains(way_out))
+                || matches!(&said, Err(LoadError::Damaged(how)) if how.contains("--reindex"));
+            assert!(is_refused, "{module}, {owner}: {said:?}");
+        }
+    }
+}
+
 /// Its rows are `t`, its automatic index, `i`, `g`, `v`, `f`, `u` and `sqlite_sequence`.
 const OBJECTS: &str = "CREATE TABLE t(a UNIQUE, b); CREATE INDEX i ON t(b);
     CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END; CREATE VIEW v AS SELECT 1;

@@ -1,21 +1,22 @@
 //! Checks a database's pages and indexes for corruption.
 //!
-//! SQLite's integrity check also reports constraint violations and stale full-text indexes. It
-//! fails if the schema needs an application's extension, such as a collation. These cases are not
-//! corruption and become warnings.
+//! SQLite's integrity check also reports constraint violations and an FTS4 index that lags behind
+//! its content table. It fails if the schema needs an application's extension, such as a collation.
+//! These cases are not corruption and become warnings.
 //!
 //! `PRAGMA quick_check` checks the pages while `scan` compares the indexes with their tables.
 //! `PRAGMA integrity_check` then judges the tables for which the scans cannot vouch.
 
 use std::path::Path;
 
-use rusqlite::{Connection, ErrorCode};
+use rusqlite::{Connection, ErrorCode, Params};
 
 use super::error::LoadError;
 use super::ownership;
 use super::scan::{self, Doubts};
 use super::watch::Watch;
 use crate::db::copies::dump::literal::quote_name;
+use crate::db::copies::dump::{Module, Rows};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
@@ -27,11 +28,11 @@ const TABLE_MESSAGES_MAX: usize = 100;
 /// Prefixes of SQLite's messages about row content (SQLite: pragma.html, integrity_check).
 const OF_ROWS: &[&str] = &[
     "CHECK constraint failed in ",
-    "In RTree ",
+    OF_R_TREE,
     "NULL value in ",
     "NUMERIC value in ",
     "TEXT value in ",
-    "malformed inverted index for ",
+    OF_FULL_TEXT,
     "non-ANY value in ",
     "non-BLOB value in ",
     "non-INT value in ",
@@ -40,6 +41,12 @@ const OF_ROWS: &[&str] = &[
     "non-TEXT value in ",
     "unable to validate the inverted index for ",
 ];
+
+/// Prefix of the message about an R-Tree whose nodes disagree with each other or with its rows.
+const OF_R_TREE: &str = "In RTree ";
+
+/// Prefix of the message about a broken full-text index. The version and the table follow.
+const OF_FULL_TEXT: &str = "malformed inverted index for FTS";
 
 /// Part of the message for a valid index whose float differs in the last digit.
 const IMPRECISE: &str = " stores an imprecise floating-point value for row ";
@@ -75,11 +82,24 @@ struct Findings {
     faults: Vec<String>,
     of_indexes: Vec<String>,
     warnings: Vec<String>,
+    /// FTS4 tables without content of their own. The application keeps their index up to date.
+    may_lag: Vec<String>,
 }
 
 impl Findings {
+    fn new(connection: &Connection) -> rusqlite::Result<Self> {
+        let is_external = |module: Module| module.name == "fts4" && module.rows() != Rows::Own;
+        let mut tables = definitions(connection, "type = 'table' AND rootpage = 0", [])?;
+        tables.retain(|(_, sql)| Module::parse(sql).is_some_and(is_external));
+        Ok(Self { may_lag: tables.into_iter().map(|(name, _)| name).collect(), ..Self::default() })
+    }
+
     /// Files a message, and returns whether it is about damage.
     fn add(&mut self, message: &str) -> bool {
+        if let Some(way_out) = self.way_out_of_virtual(message) {
+            self.faults.push(format!("{message}; {way_out}"));
+            return true;
+        }
         let list = if is_of_rows(message) {
             &mut self.warnings
         } else if OF_INDEXES.iter().any(|part| message.contains(part)) {
@@ -92,6 +112,17 @@ impl Findings {
             list.push(message.to_owned());
         }
         !is_of_rows(message)
+    }
+
+    /// Says what to do, if the message is about damage inside a virtual table.
+    fn way_out_of_virtual(&self, message: &str) -> Option<&'static str> {
+        if message.starts_with(OF_R_TREE) {
+            return Some("drop that table, and create and fill it again");
+        }
+        let lags = |table: &String| message == format!("{OF_FULL_TEXT}4 table main.{table}");
+        let is_broken = message.starts_with(OF_FULL_TEXT) || message.starts_with("fts5: ");
+        (is_broken && !self.may_lag.iter().any(lags))
+            .then_some("INSERT INTO t(t) VALUES('rebuild') builds the index of a table t anew")
     }
 
     fn needs_application(&mut self, table: &str, error: &rusqlite::Error) {
@@ -110,7 +141,8 @@ impl Findings {
     }
 }
 
-/// Whether a message of the integrity check is about rows, and not about pages or indexes.
+/// Whether a message of the integrity check is about rows, and not about pages or indexes. The
+/// rows may be those in which a virtual table keeps its data.
 pub(super) fn is_of_rows(message: &str) -> bool {
     OF_ROWS.iter().any(|start| message.starts_with(start))
         || (message.starts_with("index ") && message.contains(IMPRECISE))
@@ -120,7 +152,9 @@ pub(super) fn is_of_rows(message: &str) -> bool {
 pub(super) fn check(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
     let (mut found, doubts) = scan::beside(path, watch, check_pages)?;
     if !matches!(&doubts, Doubts::Tables(tables) if tables.is_empty()) {
-        match check_indexes(&watch.open(path)?, doubts, &mut found) {
+        let connection = watch.open(path)?;
+        let checked = check_indexes(&connection, &doubts, &mut found);
+        match checked.and_then(|()| count_partial(&connection, &doubts, &mut found)) {
             Ok(()) => {}
             // The pages and the rows could be read, so this is an entry of an index.
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
@@ -135,7 +169,7 @@ pub(super) fn check(path: &Path, watch: &Watch) -> Result<Verdict, LoadError> {
 }
 
 fn check_pages(connection: &Connection) -> Result<Findings, LoadError> {
-    let mut found = Findings::default();
+    let mut found = Findings::new(connection)?;
     let mut is_whole = true;
     let mut asked = ask(connection, PAGES, &FINDINGS_MAX.to_string(), &mut found);
     if found.faults.is_empty() && matches!(asked, Ok(FINDINGS_MAX..)) {
@@ -186,7 +220,7 @@ fn check_each(connection: &Connection, found: &mut Findings) -> rusqlite::Result
 /// Lets SQLite judge what the scans have left.
 fn check_indexes(
     connection: &Connection,
-    doubts: Doubts,
+    doubts: &Doubts,
     found: &mut Findings,
 ) -> rusqlite::Result<()> {
     let check_all =
@@ -195,7 +229,7 @@ fn check_indexes(
             asked => asked.map(|_| true),
         };
     let doubted = match doubts {
-        Doubts::Tables(tables) => tables,
+        Doubts::Tables(tables) => tables.clone(),
         Doubts::Everything if check_all(found)? => return Ok(()),
         Doubts::Everything => tables(connection)?.into_iter().map(|(table, _)| table).collect(),
     };
@@ -212,6 +246,54 @@ fn check_indexes(
         check_all(found)?;
     }
     Ok(())
+}
+
+/// Finds surplus entries in the partial indexes that the scans have left. SQLite looks only for
+/// missing ones.
+fn count_partial(
+    connection: &Connection,
+    doubts: &Doubts,
+    found: &mut Findings,
+) -> rusqlite::Result<()> {
+    let is_doubted = |table: &String| match doubts {
+        Doubts::Tables(tables) => tables.contains(table),
+        Doubts::Everything => true,
+    };
+    let tables = definitions(connection, "type = 'table'", [])?;
+    for table in tables.into_iter().map(|(table, _)| table).filter(is_doubted) {
+        let of_table = "type = 'index' AND tbl_name = ?1 COLLATE NOCASE";
+        for (index, sql) in definitions(connection, of_table, [&table])? {
+            let Some(filter) = scan::filter_of(&sql) else { continue };
+            // Each cell of an index is an entry, also on an inner page.
+            let sql = format!(
+                "SELECT (SELECT sum(ncell) FROM dbstat('main') WHERE name = ?1) IS count(*)
+                 FROM main.{} NOT INDEXED {filter}",
+                quote_name(&table)
+            );
+            match connection.query_row(&sql, [&index], |row| row.get(0)) {
+                Ok(true) => {}
+                Ok(false) => drop(found.add(&format!("wrong # of entries in index {index}"))),
+                Err(error) if needs_an_application(&error) => {
+                    found.needs_application(&table, &error)
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name and SQL of the rows of the schema that meet `condition`. It leaves out those
+/// without text, which are for `schema` to judge.
+fn definitions(
+    connection: &Connection,
+    condition: &str,
+    parameters: impl Params,
+) -> rusqlite::Result<Vec<(String, String)>> {
+    let sql = format!("SELECT name, sql FROM sqlite_schema WHERE {condition}");
+    let mut statement = connection.prepare(&sql)?;
+    let rows = statement.query_map(parameters, |row| Ok(row.get(0).ok().zip(row.get(1).ok())))?;
+    rows.filter_map(Result::transpose).collect()
 }
 
 /// Builds all indexes anew from their tables, except those that need an application.

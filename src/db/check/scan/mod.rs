@@ -30,6 +30,7 @@ use std::thread;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
+pub(super) use self::plan::filter_of;
 use self::plan::{Index, Role};
 use self::record::Record;
 use self::tree::Trees;

@@ -230,8 +230,7 @@ impl Table<'_> {
         if !listed.is_partial {
             return Ok(select);
         }
-        // CASE hides the condition from the planner, so that each row is tested.
-        Ok(format!("{select} WHERE CASE WHEN ({condition}) THEN 1 END"))
+        Ok(format!("{select} {}", filter(&condition)))
     }
 
     /// A name of the row id that no column has taken.
@@ -253,6 +252,17 @@ impl Collation {
             _ => Err(Unproven),
         }
     }
+}
+
+/// The WHERE clause that selects the rows of a partial index. `None` for any other index.
+pub(in crate::db::check) fn filter_of(sql: &str) -> Option<String> {
+    let (_, condition) = split(sql);
+    (!condition.is_empty()).then(|| filter(&condition))
+}
+
+/// CASE hides the condition from the planner, so that each row is tested.
+fn filter(condition: &str) -> String {
+    format!("WHERE CASE WHEN ({condition}) THEN 1 END")
 }
 
 /// Splits a CREATE INDEX that SQLite has parsed into its terms, without ASC and DESC, and the

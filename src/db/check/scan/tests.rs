@@ -162,6 +162,12 @@ fn judge(path: &Path) -> Option<String> {
     }
 }
 
+/// The entries of all indexes.
+fn entries(path: &Path) -> i64 {
+    let sql = "SELECT sum(ncell) FROM dbstat JOIN sqlite_schema USING(name) WHERE type = 'index'";
+    load::open_untrusted(path).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
+}
+
 fn doubts(path: &Path) -> Doubts {
     beside(path, &Watch::new(|| true), |_| Ok(())).unwrap().1
 }
@@ -186,6 +192,13 @@ fn compare(files: usize, times: usize) {
                 // The integrity check does not compare the rows of the schema with their SQL.
                 (None, Err(LoadError::Damaged(how))) if how.contains("of sqlite_schema") => {
                     worse += 1;
+                }
+                // Nor does it count the entries of a partial index.
+                (None, Ok(Some(how))) if how.starts_with("wrong # of entries") => {
+                    let before = entries(&path);
+                    load::reindex(&path, || true).unwrap();
+                    assert!(entries(&path) < before, "seed {seed}, time {time}");
+                    (of_indexes, mended) = (of_indexes + 1, mended + 1);
                 }
                 (Some(_), Ok(Some(_))) => {
                     of_indexes += 1;
