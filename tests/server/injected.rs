@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::support::client::{Client, Reply};
+use crate::support::faults::{Fault, Faults};
 use crate::support::golden::say;
 use crate::support::server::{Options, Server};
 use crate::support::skipping::skip;
@@ -344,4 +345,16 @@ fn ask(server: &Server, method: &str, target: &str, body: &[u8]) -> Option<Reply
     let mut client = Client::connect(server.http()).ok()?;
     client.raw().set_read_timeout(Some(Duration::from_secs(2))).ok()?;
     client.request(method, target, &[], body).ok()
+}
+
+#[test]
+fn a_file_system_without_shared_maps_is_named() {
+    let faults = Faults::prepare();
+    let mut server = Options::default().environment(faults.environment("one")).build();
+    faults.begin("one", Fault::Maps);
+    assert!(!server.start_or_end(), "it has started");
+    assert!(server.log().contains("such as JFFS2: put the data directory"), "{}", server.log());
+    faults.end("one");
+    server.start();
+    server.execute(&["CREATE TABLE t(a)"]);
 }

@@ -6,6 +6,7 @@
  *   slow        syncs are delayed by the number of milliseconds in the file
  *   fail        syncs fail with EIO
  *   clock       the wall clock is shifted by the number of seconds in the file
+ *   maps        shared writable maps of files fail with EINVAL, as on JFFS2
  *
  * The monotonic clock is unchanged, as it is when a real clock is set.
  */
@@ -16,6 +17,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <time.h>
@@ -75,6 +77,19 @@ int fsync(int fd)
 int fdatasync(int fd)
 {
     return disturb() ? -1 : (int)syscall(SYS_fdatasync, fd);
+}
+
+void *mmap64(void *at, size_t bytes, int rights, int flags, int fd, off64_t from)
+{
+    static void *(*next)(void *, size_t, int, int, int, off64_t);
+    if (!next)
+        next = (void *(*)(void *, size_t, int, int, int, off64_t))dlsym(RTLD_NEXT, "mmap64");
+    int is_there = 0;
+    if (fd >= 0 && (flags & MAP_SHARED) && (rights & PROT_WRITE))
+        fault("maps", &is_there);
+    if (is_there)
+        errno = EINVAL;
+    return is_there ? MAP_FAILED : next(at, bytes, rights, flags, fd, from);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time)

@@ -24,6 +24,8 @@ pub(crate) enum Fault {
     Fail,
     /// The wall clock is off by this many seconds.
     Clock(i32),
+    /// The file system refuses shared writable maps.
+    Maps,
 }
 
 impl Fault {
@@ -33,12 +35,13 @@ impl Fault {
             Self::Slow(_) => "slow",
             Self::Fail => "fail",
             Self::Clock(_) => "clock",
+            Self::Maps => "maps",
         }
     }
 
     fn text(self) -> String {
         match self {
-            Self::Stall | Self::Fail => String::new(),
+            Self::Stall | Self::Fail | Self::Maps => String::new(),
             Self::Slow(milliseconds) => milliseconds.to_string(),
             Self::Clock(seconds) => seconds.to_string(),
         }

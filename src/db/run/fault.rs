@@ -14,6 +14,10 @@ use super::codes::{self, Meaning};
 use crate::memory::Short;
 use crate::os;
 
+/// SQLite says only "disk I/O error" for this.
+const NO_MAP: &str = "its WAL index cannot be mapped into memory (mmap). Some file systems refuse \
+    that, such as JFFS2: put the data directory on ext4, F2FS or UBIFS. On those, raise ulimit -v";
+
 /// A failure local to this node. The operation has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
@@ -171,6 +175,7 @@ pub(in crate::db) fn classify(error: &Error) -> Verdict {
         }
         Meaning::Own(kind) => kind,
     };
+    let message = if code == ffi::SQLITE_IOERR_SHMMAP { NO_MAP.to_owned() } else { message };
     let needs_restart = matches!(code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC);
     Verdict::Fault(Fault { needs_restart, ..Fault::new(kind, message) })
 }
