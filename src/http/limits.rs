@@ -29,6 +29,10 @@ pub(super) const STACK_BYTES: usize = 1024 * 1024;
 /// Threads allowed beyond the connection limit, for connections that are still closing.
 pub(super) const THREADS_SPARE: usize = 32;
 
+/// Threads that a listener gets even if another has used up the limit of the process. They suffice
+/// for the links of two peers, or for monitoring.
+pub(super) const THREADS_SURE: usize = 8;
+
 /// Bytes discarded during a lingering close. Covers data in flight, but not an endless body.
 pub(super) const LINGER_BYTES_MAX: usize = 16 << 20;
 

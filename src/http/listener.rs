@@ -184,6 +184,8 @@ impl Acceptor {
                 if let Err(link) = self.pool.serve(link) {
                     self.refuse(&link.socket);
                     registry.remove(&link);
+                    // The thread of an idle connection is then free for the next attempt.
+                    registry.make_room();
                 }
             }
             Err(socket) => self.refuse(&socket),

@@ -4,12 +4,23 @@
 //! thread. It waits behind other connections only at the thread limit.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::counters::{Count, Tally};
-use super::limits::{STACK_BYTES, THREAD_IDLE};
+use super::limits::{STACK_BYTES, THREAD_IDLE, THREADS_SURE};
 use super::registry::Link;
 use crate::os;
+
+/// The threads of all pools in this process, and their limit.
+static THREADS_OF_ALL: AtomicUsize = AtomicUsize::new(0);
+static THREADS_OF_ALL_MAX: OnceLock<usize> = OnceLock::new();
+
+/// Limits the threads of all listeners together, because their stacks share the address space with
+/// the heap. A connection without a thread gets a 503, but a failed allocation ends the process.
+pub(crate) fn limit_threads(max: usize) {
+    THREADS_OF_ALL_MAX.get_or_init(|| max);
+}
 
 /// The function that serves a connection. It must not panic.
 pub(super) type Work = Box<dyn Fn(Arc<Link>) + Send + Sync>;
@@ -49,13 +60,18 @@ impl Pool {
         })
     }
 
-    /// Hands `link` to a thread. Returns it if spawning a thread fails.
+    /// Hands `link` to a thread. Returns it if no thread can be started.
     pub(super) fn serve(self: &Arc<Self>, link: Arc<Link>) -> Result<(), Arc<Link>> {
         let mut state = self.lock();
         if state.queue.len() < state.waiting || state.threads >= self.threads_max {
             state.queue.push_back(link);
             self.wake.notify_one();
             return Ok(());
+        }
+        let all = THREADS_OF_ALL.load(Ordering::Relaxed);
+        if state.threads >= THREADS_SURE && THREADS_OF_ALL_MAX.get().is_some_and(|max| all >= *max)
+        {
+            return Err(link);
         }
         state.queue.push_back(Arc::clone(&link));
         let pool = Arc::clone(self);
@@ -67,6 +83,7 @@ impl Pool {
         }
         state.made += 1;
         state.threads += 1;
+        THREADS_OF_ALL.fetch_add(1, Ordering::Relaxed);
         self.tally.one(Count::Threads);
         Ok(())
     }
@@ -81,6 +98,7 @@ impl Pool {
         while let Some(link) = self.next() {
             (self.work)(link);
         }
+        THREADS_OF_ALL.fetch_sub(1, Ordering::Relaxed);
         self.tally.one_less(Count::Threads);
     }
 

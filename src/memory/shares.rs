@@ -29,6 +29,13 @@ const ENCRYPTED_CONNECTION_BYTES: u64 = 64 << 10;
 /// The address space of a connection's stack.
 const CONNECTION_ADDRESS_BYTES: u64 = MIB + CONNECTION_BYTES;
 
+/// The address space of the node's own stacks. An idle node has 42 MiB. Peers, backups and the
+/// archive add threads.
+const OWN_ADDRESS_BYTES: u64 = 56 * MIB;
+
+/// Stacks for new connections while the threads of those that they displace are still closing.
+const STACKS_SPARE: u64 = 4;
+
 /// Connections have a fixed share, so they get many only where memory is plentiful.
 const CONNECTIONS_USUAL: u64 = 320;
 
@@ -77,6 +84,8 @@ pub(crate) struct Shares {
     cache: u64,
     /// How many clients may be connected.
     pub(crate) connections: usize,
+    /// How many stacks of connections fit into the address space, also those from other nodes.
+    pub(crate) stacks: usize,
     /// The caches of the read connections that are not in use.
     pub(crate) idle_readers: u64,
     /// What each connection has for its job. With hundreds of clients, the pool's lock is slow.
@@ -97,6 +106,7 @@ impl Shares {
         buffers: BUFFERS_BYTES,
         cache: 0,
         connections: usize::MAX,
+        stacks: usize::MAX,
         idle_readers: u64::MAX,
         job_bytes: 0,
         requests: Size::UNLIMITED,
@@ -117,19 +127,30 @@ impl Shares {
         }
     }
 
+    /// The largest budget that the machine can keep. Under a limit on the address space, the
+    /// stacks of the connections get a third of what the node's own leave.
+    pub(crate) fn bytes_max(machine: &Machine) -> u64 {
+        let Some(limit) = machine.address_bytes else { return machine.bytes };
+        let space = limit.saturating_sub(OWN_ADDRESS_BYTES);
+        let count = (space / 3 / CONNECTION_ADDRESS_BYTES).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
+        space.saturating_sub(count * CONNECTION_ADDRESS_BYTES).min(machine.bytes)
+    }
+
     /// Divides the budget after setting bytes `aside` for a block that the pool cannot hold.
     fn beside(aside: u64, machine: &Machine, needs: Needs) -> Self {
         let fixed = machine.program_bytes + IDLE_BYTES + needs.standing_bytes + aside;
         let bytes_min = (fixed + FREE_BYTES_MIN).next_multiple_of(MIB);
-        let bytes = needs.bytes.unwrap_or(machine.bytes / 4 * 3).max(bytes_min);
+        let usual = (machine.bytes / 4 * 3).min(Self::bytes_max(machine));
+        let bytes = needs.bytes.unwrap_or(usual).max(bytes_min);
         let free = bytes - fixed;
         let buffers = (free / 4).min(BUFFERS_BYTES);
         let each = if needs.is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
         let addressable = machine.address_bytes.map_or(u64::MAX, |limit| {
-            limit.saturating_sub(bytes.min(limit) / 4 * 3) / CONNECTION_ADDRESS_BYTES
+            limit.saturating_sub(OWN_ADDRESS_BYTES).saturating_sub(bytes) / CONNECTION_ADDRESS_BYTES
         });
         let wanted = (free / BYTES_PER_CONNECTION).clamp(CONNECTIONS_USUAL, CONNECTIONS_MAX);
         let connections = wanted.min(free / 3 / each).min(addressable).max(CONNECTIONS_MIN);
+        let stacks = addressable.max(connections).saturating_add(STACKS_SPARE);
         let is_small = buffers < BUFFERS_BYTES;
         let job_bytes = if is_small { 0 } else { (free / 16 / connections).min(JOB_BYTES_MAX) };
         let cache = ((free - 4 * buffers) / 8).min(CACHE_BYTES_MAX - CACHE_BYTES_IN_BUFFERS as u64);
@@ -141,6 +162,7 @@ impl Shares {
             buffers,
             cache,
             connections: usize::try_from(connections).unwrap_or(usize::MAX),
+            stacks: usize::try_from(stacks).unwrap_or(usize::MAX),
             idle_readers: rest / 16,
             job_bytes,
             requests: Size { common: half / 4, largest: half - half / 4 },
@@ -236,5 +258,11 @@ mod tests {
     fn stacks_fit_into_a_limited_address_space() {
         let machine = Machine { address_bytes: Some(256 * MIB), ..machine(256) };
         assert!((64..128).contains(&Shares::of(&machine, Needs::default()).connections));
+        for limit in [128, 192, 256, 1024, 8192].map(|mib| mib * MIB) {
+            let machine = Machine { bytes: limit, address_bytes: Some(limit), ..machine };
+            let shares = Shares::of(&machine, Needs::default());
+            let stacks = OWN_ADDRESS_BYTES + shares.connections as u64 * CONNECTION_ADDRESS_BYTES;
+            assert!(shares.bytes + stacks <= limit, "{shares:?}");
+        }
     }
 }

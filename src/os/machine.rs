@@ -39,6 +39,8 @@ impl Machine {
         let read = |name: &str| fs::read_to_string(root.join(name)).unwrap_or_default();
         let groups = read("proc/self/cgroup");
         let limits = groups.lines().flat_map(|line| group_limits(root, line));
+        // In an LXC container only this file has the limit, and sysinfo(2) describes the host.
+        let limits = limits.chain(total_bytes(&read("proc/meminfo")));
         let bytes = limits.chain(address_bytes).chain([ADDRESSABLE_BYTES]).fold(bytes, u64::min);
         let mapped: u64 = read("proc/self/maps").lines().filter_map(file_bytes).sum();
         Self {
@@ -49,8 +51,7 @@ impl Machine {
     }
 }
 
-/// The memory limits of a cgroup and its ancestors, given its line in `/proc/self/cgroup`. Limits
-/// hidden by a container are missed.
+/// The memory limits of a cgroup and its ancestors, given its line in `/proc/self/cgroup`.
 fn group_limits(root: &Path, line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { return Vec::new() };
@@ -66,6 +67,13 @@ fn group_limits(root: &Path, line: &str) -> Vec<u64> {
     };
     let places = Path::new(group).ancestors();
     places.flat_map(|group| files.iter().map(move |file| (group, file))).filter_map(limit).collect()
+}
+
+/// The machine's memory, given the text of `/proc/meminfo`.
+fn total_bytes(info: &str) -> Option<u64> {
+    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kibibytes: u64 = total.trim_end().strip_suffix("kB")?.trim().parse().ok()?;
+    kibibytes.checked_mul(1024).filter(|bytes| *bytes > 0)
 }
 
 /// The size of a readable mapping of a file, given its line in `/proc/self/maps`.
@@ -114,6 +122,9 @@ mod tests {
         assert_eq!(machine(&first, None).bytes, 256 * MIB);
         assert_eq!(machine(&second[..2], None).bytes, 512 * MIB);
         assert_eq!(machine(&[], None).bytes, 512 * MIB);
+        let lxc = ("proc/meminfo", "MemTotal:         262144 kB\nMemFree:            1024 kB\n");
+        assert_eq!(machine(&[lxc], None).bytes, 256 * MIB);
+        assert_eq!(machine(&[lxc, second[0], second[2]], None).bytes, 128 * MIB);
     }
 
     #[test]

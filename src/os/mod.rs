@@ -186,16 +186,18 @@ pub fn memory_bytes() -> u64 {
     Machine::read().bytes
 }
 
-/// Limits malloc to one arena if memory is scarce. Otherwise each thread's arena reserves 64 MiB of
-/// address space and retains freed memory. Call this before spawning threads.
+/// Limits malloc to one arena if memory is scarce or the address space is limited. Otherwise each
+/// thread's arena reserves 64 MiB of address space and retains freed memory. Call this before
+/// spawning threads.
 pub fn share_memory_if_little() {
-    share_memory_of(memory_bytes());
+    let machine = Machine::read();
+    share_memory_of(machine.bytes, &machine);
 }
 
 /// Like [`share_memory_if_little`], for a process that may use `bytes`.
-pub(crate) fn share_memory_of(bytes: u64) {
+pub(crate) fn share_memory_of(bytes: u64, machine: &Machine) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    if bytes < MEMORY_FOR_POOLS {
+    if bytes < MEMORY_FOR_POOLS || machine.address_bytes.is_some() {
         #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
         // SAFETY: takes two numbers; no other thread allocates yet.
         unsafe {

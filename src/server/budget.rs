@@ -6,7 +6,7 @@ use crate::backup::Configured;
 use crate::config::Config;
 use crate::config::extras::Extras;
 use crate::memory::{self, Needs, Shares};
-use crate::{db, os};
+use crate::{db, http, os};
 
 const MIB: u64 = 1 << 20;
 
@@ -39,10 +39,11 @@ pub(super) fn install(config: &Config, extras: &Extras, parts: &Parts) -> Result
         )));
     }
     log::info!("the memory budget is {} MiB (-memory-max)", shares.bytes / MIB);
-    if shares.bytes > machine.bytes {
+    let bytes_max = Shares::bytes_max(&machine);
+    if shares.bytes > bytes_max {
         log::warn!(
             "this process may have only {} MiB, so it can be killed before it reaches its budget",
-            machine.bytes / MIB
+            bytes_max / MIB
         );
     }
     if extras.names_connections && shares.is_small() {
@@ -54,7 +55,8 @@ pub(super) fn install(config: &Config, extras: &Extras, parts: &Parts) -> Result
             );
         }
     }
-    os::share_memory_of(shares.bytes.saturating_add(shares.bytes / 3));
+    os::share_memory_of(shares.bytes.saturating_add(shares.bytes / 3), &machine);
+    http::limit_threads(shares.stacks);
     memory::install(shares);
     db::heap::keep_temporary_files_in(&config.folder);
     if shares.is_small() {

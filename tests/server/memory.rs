@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::server::small_box::DEBUG_BYTES;
+use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server, run};
 use crate::support::{Random, database, eventually};
@@ -300,4 +301,25 @@ fn a_crowd_of_large_requests_ends_no_node() {
     eventually("nothing is held any more", Duration::from_secs(30), || {
         server.post("/db/execute", &insert(10_000_000)).is_success().then_some(())
     });
+}
+
+#[test]
+fn many_writers_stay_within_a_limit_on_the_address_space() {
+    let limit = format!("--as={}", (128 << 20) + DEBUG_BYTES);
+    let server = Options::default().starter(&["prlimit", &limit]).start();
+    server.execute(&["CREATE TABLE t(a)"]);
+    let body = json!(vec![json!(["INSERT INTO t VALUES(?)", "x".repeat(50)]); 1000]).to_string();
+    let write = || {
+        let mut client = Client::connect_within(server.http(), Duration::from_mins(5)).ok()?;
+        let reply = client.request("POST", "/db/execute?transaction", &[], body.as_bytes()).ok()?;
+        (reply.status() == 200 && !reply.text().contains("error")).then_some(1000)
+    };
+    let written: u64 = std::thread::scope(|scope| {
+        let writer = |_| scope.spawn(|| (0..4).filter_map(|_| write()).sum::<u64>());
+        let writers: Vec<_> = (0..96).map(writer).collect();
+        writers.into_iter().map(|writer| writer.join().unwrap()).sum()
+    });
+    let rows = server.value("SELECT count(*) FROM t").as_u64().unwrap();
+    assert!((1..=rows).contains(&written), "{written} of {rows}");
+    assert!(!server.log().contains("cannot start thread"), "{}", server.log());
 }
