@@ -48,6 +48,12 @@ const CONNECTIONS_MIN: u64 = 32;
 /// More connections need `-http-max-conns`.
 const CONNECTIONS_MAX: u64 = 1024;
 
+/// Connections from other nodes, where memory is plentiful. Most carry forwarded requests.
+const NODE_CONNECTIONS_MAX: usize = 1024;
+
+/// With fewer, a small leader would refuse the clients of its followers long before its own.
+const NODE_CONNECTIONS_MIN: usize = 192;
+
 /// The copies of a value while it is written or read. Loading its dump takes twice as many, and a
 /// load gets about twice the memory.
 const VALUE_COPIES: u64 = 4;
@@ -183,6 +189,11 @@ impl Shares {
         usize::try_from(usual as u64 * self.buffers / BUFFERS_BYTES).unwrap_or(usual).max(1)
     }
 
+    /// How many connections other nodes may have. They are among the node's buffers.
+    pub(crate) fn node_connections(&self) -> usize {
+        self.scaled(NODE_CONNECTIONS_MAX).max(NODE_CONNECTIONS_MIN)
+    }
+
     /// The memory for the write-back cache.
     pub(crate) fn cache_bytes(&self) -> usize {
         self.scaled(CACHE_BYTES_IN_BUFFERS) + usize::try_from(self.cache).unwrap_or(0)
@@ -252,6 +263,12 @@ mod tests {
             assert!(16 * MIB + IDLE_BYTES + shares.buffers + pools < shares.bytes, "{shares:?}");
         }
         assert_eq!(Shares::of(&machine(256), needs), Shares::of(&machine(256), Needs::default()));
+    }
+
+    #[test]
+    fn a_small_leader_takes_fewer_connections_from_its_followers() {
+        let of = |mib| Shares::of(&machine(mib), Needs::default()).node_connections();
+        assert_eq!([64, 256, 1024].map(of), [192, 461, 1024]);
     }
 
     #[test]

@@ -48,10 +48,6 @@ pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Sett
     }
 }
 
-/// Connection limit of the Raft listener. Nodes are few and known, and may share an address.
-/// Forwarded client requests have their own limit.
-const NODE_CONNECTIONS_MAX: usize = 1024;
-
 /// File descriptors per database connection.
 const FILES_PER_READER: usize = 3;
 
@@ -65,7 +61,7 @@ const HEADERS_BYTES_MIN: usize = 16 << 10;
 /// so this lowers the connection limit if needed.
 pub(super) fn clients(config: &Config, extras: &Extras, files_max: usize) -> http::Limits {
     let readers = config.readers_max.unwrap_or(0) * FILES_PER_READER;
-    let others = FILES_OF_OUR_OWN + readers + NODE_CONNECTIONS_MAX;
+    let others = FILES_OF_OUR_OWN + readers + memory::shares().node_connections();
     let room = files_max.saturating_sub(others).max(files_max / 4);
     let covered = if extras.names_connections { usize::MAX } else { memory::shares().connections };
     let asked = config.limits.connections_max.min(covered);
@@ -84,11 +80,12 @@ pub(super) fn clients(config: &Config, extras: &Extras, files_max: usize) -> htt
     }
 }
 
-/// Limits of the listener for other nodes.
+/// Limits of the listener for other nodes. They are few and known, and may share an address.
 pub(super) fn nodes() -> http::Limits {
+    let connections_max = memory::shares().node_connections();
     http::Limits {
-        connections_max: NODE_CONNECTIONS_MAX,
-        connections_per_address_max: NODE_CONNECTIONS_MAX,
+        connections_max,
+        connections_per_address_max: connections_max,
         ..http::Limits::default()
     }
 }

@@ -10,10 +10,13 @@ use super::{PREFIX, counts};
 use crate::api::Api;
 use crate::api::encode::reply;
 use crate::http::{Handler, Reply, Request};
+use crate::memory;
 
 /// Limit on concurrent forwarded requests: three quarters of the Raft listener's connections. The
 /// rest stay available for Raft when a follower is flooded with requests.
-const FORWARDED_MAX: usize = 768;
+fn forwarded_max() -> usize {
+    memory::shares().node_connections() / 4 * 3
+}
 
 /// Checks a request's cluster secret.
 pub type Admits = Arc<dyn Fn(&Request<'_>) -> bool + Send + Sync>;
@@ -43,7 +46,7 @@ impl Gate {
 
     fn slot(&self) -> Option<Slot> {
         let slot = Slot(Arc::clone(&self.forwarded));
-        (self.forwarded.fetch_add(1, Ordering::AcqRel) < FORWARDED_MAX).then_some(slot)
+        (self.forwarded.fetch_add(1, Ordering::AcqRel) < forwarded_max()).then_some(slot)
     }
 }
 
