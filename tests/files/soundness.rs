@@ -84,7 +84,7 @@ fn lose_each_write(sql: &str, change: &str) -> Vec<(String, Result<Vec<String>, 
     let connection = Connection::open(&path).expect("it was made");
     connection.execute_batch(change).expect("the test is right");
     let new = fs::read(&path).expect("it was made");
-    assert_eq!(load::check(&path, || true).expect(sql), [""; 0]);
+    assert_eq!(load::check(&path, || true).expect(sql), [""; 0], "the file is sound");
     let pages = old.chunks(4096).zip(new.chunks(4096)).zip(1_u32..).skip(1);
     let lose = |((old, _), number): ((&[u8], _), u32)| {
         let (mut bytes, damaged) = (new.clone(), home.path().join("damaged"));

@@ -274,7 +274,7 @@ fn count_partial(
                 Ok(true) => {}
                 Ok(false) => drop(found.add(&format!("wrong # of entries in index {index}"))),
                 Err(error) if needs_an_application(&error) => {
-                    found.needs_application(&table, &error)
+                    found.needs_application(&table, &error);
                 }
                 Err(error) => return Err(error),
             }
