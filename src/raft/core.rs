@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::configuration::{Configuration, Configurations};
+use super::doubt::Hearsay;
 use super::durable::{Before, Held, Saving, UNWRITTEN};
 use super::flaw::{Flaw, planted};
 use super::message::{Content, Message, Payload};
@@ -147,6 +148,7 @@ pub struct Core {
     /// The elections that this node has started since it last heard from a leader.
     pub(super) vain_campaigns: u32,
     pub(super) is_removed: bool,
+    pub(super) hearsay: Hearsay,
     /// The highest `commit_once_durable` handed to the driver.
     pub(super) released: Index,
     pub(super) ready: Ready,
@@ -198,6 +200,7 @@ impl Core {
             disk_ticks: 0,
             vain_campaigns: 0,
             is_removed: false,
+            hearsay: Hearsay::default(),
             released: start.commit,
             ready: Ready::default(),
         };
@@ -323,6 +326,7 @@ impl Core {
 
     /// Takes the driver's work that has accumulated since the last call, if there is any.
     pub fn take_ready(&mut self) -> Option<Ready> {
+        self.settle_doubt();
         self.start_round_if_due();
         self.replicate();
         self.ready.commit = self.commit;

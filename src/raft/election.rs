@@ -175,7 +175,9 @@ impl Core {
         }
         let own = self.hard_state.term;
         let is_free = !self.is_removed && !self.hears_leader();
-        let granted = term > own && is_free && self.is_up_to_date(last);
+        self.hear_log(from, term, last);
+        let is_fit = self.is_up_to_date(last) && self.may_support(term, last);
+        let granted = term > own && is_free && is_fit;
         self.is_needed |= is_free && !self.is_up_to_date(last);
         let payload = Payload::PreVoteReply { granted };
         // A refusal carries this node's term. A sender with an older term needs it to ever win.
@@ -197,6 +199,7 @@ impl Core {
     fn count_pre_votes(&mut self) {
         if let Role::PreCandidate { granted } = &self.role
             && self.configuration().is_majority(|id| granted.contains(id))
+            && self.may_campaign()
         {
             self.campaign(false);
         }
@@ -209,6 +212,7 @@ impl Core {
             && may_lead
             && !self.is_unfit
             && !self.is_removed
+            && self.may_campaign()
         {
             self.campaign(true);
         }
@@ -238,11 +242,14 @@ impl Core {
 
     pub(super) fn vote_asked(&mut self, from: &NodeId, last: EntryId) {
         let is_free = self.hard_state.vote.as_ref().is_none_or(|vote| vote == from);
-        let is_free = is_free || planted(Flaw::TwoVotesATerm);
+        let is_free = is_free || self.is_in_doubt() || planted(Flaw::TwoVotesATerm);
         let may_lead = matches!(self.role, Role::Follower { leader: None }) && !self.is_removed;
-        let granted = is_free && may_lead && self.is_up_to_date(last);
+        let is_fit = self.is_up_to_date(last) && self.may_support(self.term(), last);
+        let granted = is_free && may_lead && is_fit;
         if granted {
-            if self.hard_state.vote.is_none() {
+            if self.is_in_doubt() {
+                self.note_vote_in_doubt();
+            } else if self.hard_state.vote.is_none() {
                 self.hard_state.vote = Some(from.clone());
                 self.save_hard_state();
             }
@@ -335,7 +342,8 @@ impl Core {
     /// Becomes a follower in `term`, which must not be older than the current term.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if term > self.hard_state.term {
-            self.enter_term(HardState { term, vote: None });
+            let vote = self.hard_state.vote.clone().filter(|_| self.is_in_doubt());
+            self.enter_term(HardState { term, vote });
         }
         if leader.is_some() {
             self.vain_campaigns = 0;

@@ -65,6 +65,12 @@ pub(super) enum Flaw {
     PlaceGivenAgain,
     /// A restarted follower is not probed, so it does not learn how far its log matches.
     RestartNotProbed,
+    /// A leader keeps counting on entries that a follower has lost.
+    LossNotBelieved,
+    /// A node that has lost entries votes by what is left.
+    VotesInDoubt,
+    /// A node that has lost entries votes again as soon as it has a leader.
+    DoubtEndsEarly,
     /// The driver: an entry is applied twice after a restart.
     AppliesTwice,
     /// The driver: a node that has lost its disk comes back under its old name.

@@ -15,6 +15,7 @@
 //! | `replication` | appends, snapshots, commitment (Raft paper 5.3, 5.4; thesis 5) |
 //! | `membership` | single-server changes, leadership transfer (thesis 4 and 3.10) |
 //! | `reads` | linearizable reads without a log entry (thesis 6.4) |
+//! | `doubt` | votes of a node that has lost entries |
 //! | `impossible` | detection of messages that no correct member can send |
 //! | `flaw` | bugs that tests inject |
 //! | `configuration`, `progress` | majorities; the leader's state for each peer |
@@ -64,6 +65,7 @@
 
 mod configuration;
 mod core;
+mod doubt;
 mod durable;
 mod election;
 mod flaw;

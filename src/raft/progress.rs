@@ -20,7 +20,9 @@ pub(super) struct Progress {
     pub(super) silent_ticks: u32,
     /// The latest round that the peer has answered.
     pub(super) round: u64,
-    /// Ticks until appends resume to a peer that has lost acknowledged entries.
+    /// The leader's round when `matched` last rose. An answer to a later round is newer than that.
+    pub(super) matched_round: u64,
+    /// Ticks for which the peer is still reported to have lost acknowledged entries.
     pub(super) forgetful_ticks: u32,
 }
 
@@ -59,6 +61,7 @@ impl Progress {
             on_its_way: None,
             silent_ticks: 0,
             round: 0,
+            matched_round: 0,
             forgetful_ticks: 0,
         }
     }
@@ -70,7 +73,6 @@ impl Progress {
 
     /// Handles a successful append reply. A delayed reply never lowers `matched`.
     pub(super) fn appended(&mut self, mut matched: Index) {
-        self.forgetful_ticks = 0;
         if let Some(sent) = self.on_its_way
             && planted(Flaw::SentIsMatched)
         {
@@ -109,13 +111,15 @@ impl Progress {
         }
     }
 
-    /// Handles an append rejected at `prev`; `common` is the last index that may match. A peer that
-    /// has lost acknowledged entries gets no appends for `pause` ticks.
-    pub(super) fn refused(&mut self, prev: Index, common: Index, pause: u32) {
+    /// Starts anew with a peer that has lost acknowledged entries. Its log may match up to `common`.
+    pub(super) fn start_over(&mut self, common: Index, forgetful_ticks: u32) {
+        let mode = if self.mode == Mode::Snapshot { Mode::Snapshot } else { Mode::Probe };
+        *self = Self { mode, round: self.round, forgetful_ticks, ..Self::new(common) };
+    }
+
+    /// Handles an append rejected at `prev`; `common` is the last index that may match.
+    pub(super) fn refused(&mut self, prev: Index, common: Index) {
         let is_about_this = self.on_its_way.is_some_and(|sent| sent.prev == prev);
-        if is_about_this && prev > 0 && prev <= self.matched {
-            self.forgetful_ticks = pause;
-        }
         // Ignore replies to older appends.
         if is_about_this && prev > self.matched && self.mode != Mode::Snapshot {
             self.mode = Mode::Probe;

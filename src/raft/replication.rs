@@ -59,8 +59,7 @@ impl Core {
         let start = self.log.start().index;
         let term = self.hard_state.term;
         for (id, progress) in &mut self.peers {
-            let is_busy = progress.on_its_way.is_some() || progress.mode == Mode::Snapshot;
-            if is_busy || progress.forgetful_ticks > 0 {
+            if progress.on_its_way.is_some() || progress.mode == Mode::Snapshot {
                 continue;
             }
             let is_due = progress.mode == Mode::Probe || progress.next <= last;
@@ -109,6 +108,7 @@ impl Core {
     ) {
         let end = prev.index + entries.len() as u64;
         let start = self.log.start().index;
+        self.hear_commit(commit, prev);
         if prev.index > start && !self.log.holds(prev) {
             let hint = self.log.last_common(prev.index - 1, prev.term);
             self.send(from, Payload::Refused { prev: prev.index, hint, round });
@@ -123,6 +123,7 @@ impl Core {
                 self.take_in(EntryId { term: head.term, index }, head.content);
             }
         }
+        self.hear_fitting_append(commit);
         let matched = end.max(start);
         self.agreed = self.agreed.max(matched);
         self.leader_commit = self.leader_commit.max(commit.min(matched));
@@ -156,6 +157,7 @@ impl Core {
         if planted(Flaw::HeartbeatBeyondMatched) {
             self.agreed = self.agreed.max(commit.min(self.log.last().index));
         }
+        self.hear_commit(commit, EntryId::default());
         // The entries after `agreed` may conflict with the leader's.
         self.leader_commit = self.leader_commit.max(commit.min(self.agreed));
         self.follow_commit();
@@ -174,7 +176,11 @@ impl Core {
         let patience = 2 * self.heartbeat_ticks;
         let Some(progress) = self.peers.get_mut(from) else { return };
         progress.heard(round);
+        if matched > progress.matched {
+            progress.matched_round = self.reads.round();
+        }
         progress.reported(matched, last, patience);
+        self.note_lack(from, last.saturating_add(1), last, round);
         self.advance_commit();
         self.confirm_reads();
         self.hand_over_if_ready();
@@ -185,6 +191,9 @@ impl Core {
         let Some(progress) = self.peers.get_mut(from) else { return };
         assert!(matched <= last, "{from} holds entry {matched} of this term, which ends at {last}");
         progress.heard(round);
+        if matched > progress.matched {
+            progress.matched_round = self.reads.round();
+        }
         progress.appended(matched);
         self.advance_commit();
         self.confirm_reads();
@@ -197,8 +206,21 @@ impl Core {
         let common = self.log.last_common(hint.index, hint.term).index;
         // A hint before the log's start must be kept, so that the peer gets a snapshot.
         let common = if hint.index < self.log.start().index { hint.index } else { common };
-        progress.refused(prev, common, self.election_ticks);
+        progress.refused(prev, common);
+        self.note_lack(from, prev, common, round);
         self.confirm_reads();
+    }
+
+    /// Handles an answer to `round` that shows that a peer lacks the entry `lacked`. If the peer had
+    /// acknowledged that entry before the round began, its disk has lost it.
+    fn note_lack(&mut self, from: &NodeId, lacked: Index, common: Index, round: u64) {
+        let Some(progress) = self.peers.get_mut(from) else { return };
+        let is_lost = (1..=progress.matched).contains(&lacked) && round > progress.matched_round;
+        // The next append must name every commit that rests on the lost entries.
+        let is_counted_on = self.commit < self.released.min(progress.matched);
+        if is_lost && !is_counted_on && !planted(Flaw::LossNotBelieved) {
+            progress.start_over(common.min(lacked - 1), self.election_ticks);
+        }
     }
 
     pub(super) fn snapshot_offered(

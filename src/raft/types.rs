@@ -21,6 +21,20 @@ pub struct HardState {
     pub vote: Option<NodeId>,
 }
 
+/// The vote of a node in doubt. No node has this name, so an older release grants no vote either.
+const UNKNOWN_VOTE: &str = "?";
+
+impl HardState {
+    /// The state of a node that may have lost entries or a vote; see `doubt`.
+    pub(crate) fn in_doubt(term: Term) -> Self {
+        Self { term, vote: Some(UNKNOWN_VOTE.to_owned()) }
+    }
+
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.vote.as_deref() == Some(UNKNOWN_VOTE)
+    }
+}
+
 /// Identifies an entry by term and index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {

@@ -1,9 +1,9 @@
-//! Fault injection: crashes, pauses, clock jumps, and stalled, full or lost disks.
+//! Fault injection: crashes, pauses, clock jumps, and stalled, full, forgetful or lost disks.
 
 use std::collections::BTreeSet;
 
 use super::super::flaw::{Flaw, planted};
-use super::super::types::NodeId;
+use super::super::types::{EntryId, HardState, NodeId};
 use super::disk::Disk;
 use super::node::Node;
 use super::plan::TICK;
@@ -115,8 +115,34 @@ impl World {
         self.note(|| format!("{id} crashes; {kept} of {under_way} writes are left"));
         self.node(&id).crash(kept);
         self.check_disk(&id);
+        if self.plan.has_losses()
+            && self.nodes[&id].disk.last().index > 0
+            && self.random.chance(500)
+        {
+            self.count("lost entries");
+            self.lose_entries(&id);
+            let disk = &mut self.node(&id).disk;
+            disk.hard_state = HardState::in_doubt(disk.hard_state.term);
+            self.laws.forget_vote(&id);
+        }
         let delay = self.random.below(4 * self.plan.timeout());
         self.at(delay, Event::Restart { machine });
+    }
+
+    /// Drops the last entries of a stopped node, as far as another disk has them.
+    pub(super) fn lose_entries(&mut self, id: &NodeId) {
+        for _ in 0..self.random.between(1, 30) {
+            let disk = &self.nodes[id].disk;
+            let last: EntryId = disk.last();
+            let is_spared = self.nodes.values().any(|node| node.id != *id && node.disk.keeps(last));
+            if !is_spared || last.index <= disk.checkpoint.applied.index {
+                break;
+            }
+            self.note(|| format!("{id} loses {last:?}"));
+            self.node(id).disk.log.remove(&last.index);
+            self.node(id).lost.insert(last);
+        }
+        self.drop_packets_of(id);
     }
 
     pub(super) fn restart(&mut self, machine: usize) {

@@ -41,6 +41,9 @@ const FLAWS: &[Flaw] = &[
     Flaw::TransferKeepsProposing,
     Flaw::PlaceGivenAgain,
     Flaw::RestartNotProbed,
+    Flaw::LossNotBelieved,
+    Flaw::VotesInDoubt,
+    Flaw::DoubtEndsEarly,
     Flaw::AppliesTwice,
     Flaw::OldIdentity,
     Flaw::ForgetsVote,
@@ -62,10 +65,16 @@ fn find(flaw: Flaw) -> Option<(u64, String)> {
 #[ignore = "long: scripts/check --all runs it"]
 fn every_planted_mistake_is_found() {
     let begin = Instant::now();
+    // Names such as `NoNoop,TwoVotesATerm` limit the search.
+    let names = std::env::var("SIMULATE_FLAWS").ok();
+    let is_wanted = |flaw: &&Flaw| {
+        names.as_ref().is_none_or(|names| names.split(',').any(|name| name == format!("{flaw:?}")))
+    };
+    let flaws: Vec<Flaw> = FLAWS.iter().filter(is_wanted).copied().collect();
     let next = AtomicUsize::new(0);
     let found = Mutex::new(Vec::new());
     let work = || {
-        while let Some(flaw) = FLAWS.get(next.fetch_add(1, Ordering::Relaxed)) {
+        while let Some(flaw) = flaws.get(next.fetch_add(1, Ordering::Relaxed)) {
             let outcome = find(*flaw);
             found.lock().expect("no panic in here").push((*flaw, outcome));
         }
@@ -85,6 +94,6 @@ fn every_planted_mistake_is_found() {
             None => missed.push(*flaw),
         }
     }
-    println!("{} of {} in {:?}", found.len() - missed.len(), FLAWS.len(), begin.elapsed());
+    println!("{} of {} in {:?}", found.len() - missed.len(), flaws.len(), begin.elapsed());
     assert!(missed.is_empty(), "not found in {SEEDS_MAX} seeds: {missed:?}");
 }

@@ -28,6 +28,13 @@ pub(super) struct Laws {
     acknowledged: Index,
     /// The last durable hard state of each node.
     hard_states: BTreeMap<NodeId, HardState>,
+    /// Whom each node has voted for in each term.
+    votes: BTreeMap<(NodeId, Term), NodeId>,
+}
+
+/// Whether `new` may follow `old` within one term.
+fn keeps_vote(old: &HardState, new: &HardState) -> bool {
+    old.vote.is_none() || old.vote == new.vote || (old.is_in_doubt() && new.vote.is_some())
 }
 
 /// A node's state before it handled a message.
@@ -61,6 +68,10 @@ impl Laws {
     /// Forgets entries that a lone node lost before any other node saw them.
     pub(super) fn forget(&mut self, term: Term, last: Index) {
         self.chains.retain(|id, _| id.term != term || id.index <= last);
+    }
+
+    pub(super) fn forget_vote(&mut self, node: &NodeId) {
+        self.hard_states.remove(node);
     }
 
     fn committed_at(&self, index: Index) -> Option<EntryId> {
@@ -171,9 +182,11 @@ impl World {
             }
             let node = self.nodes.get(member).expect("members were started");
             let term = core.term_at(matched);
-            let holds = term.is_none_or(|term| node.disk.keeps(EntryId { term, index: matched }));
+            let holds = term.is_none_or(|term| node.has_synced(EntryId { term, index: matched }));
             assert!(holds, "{id} takes {member} to hold {matched}@{term:?}");
-            news.push((member.clone(), matched, core.term()));
+            if node.lost.is_empty() {
+                news.push((member.clone(), matched, core.term()));
+            }
         }
         let members = core.configuration().clone();
         let node = self.nodes.get_mut(id).expect("it leads");
@@ -196,7 +209,7 @@ impl World {
         for index in known + 1..=commit {
             let term = core.term_at(index).expect("it is in the log");
             let entry = EntryId { term, index };
-            let holds = |voter: &NodeId| self.nodes.get(voter).is_some_and(|n| n.disk.keeps(entry));
+            let holds = |voter: &NodeId| self.nodes.get(voter).is_some_and(|n| n.has_synced(entry));
             let is_majority = majorities.iter().any(|configuration| {
                 let count = configuration.voters().iter().filter(|voter| holds(voter)).count();
                 count * 2 > configuration.voters().len()
@@ -222,7 +235,7 @@ impl World {
         let core = node.core.as_ref().expect("it is up");
         if let Some(new) = &ready.hard_state {
             let old = &node.last_hard_state;
-            let is_kept = old.vote.is_none() || old.vote == new.vote;
+            let is_kept = keeps_vote(old, new);
             assert!(
                 new.term > old.term || (new.term == old.term && is_kept),
                 "{id} goes from {old:?} to {new:?}"
@@ -268,8 +281,10 @@ impl World {
             _ => None,
         };
         if let (Some(vote), true) = (vote, is_same) {
-            let is_durable = durable.vote.as_ref() == Some(vote);
+            let is_durable = durable.vote.as_ref() == Some(vote) || durable.is_in_doubt();
             assert!(is_durable, "{id} votes for {vote}, and its disk has {durable:?}");
+            let first = self.laws.votes.entry((id.clone(), message.term)).or_insert(vote.clone());
+            assert!(first == vote, "{id} votes for {first} and {vote} in term {}", message.term);
         }
         let matched = match &message.payload {
             Payload::Appended { matched, .. } | Payload::HeartbeatReply { matched, .. } => *matched,
@@ -288,8 +303,7 @@ impl World {
         let disk = &node.disk;
         let new = disk.hard_state.clone();
         let old = self.laws.hard_states.entry(id.clone()).or_default();
-        let is_kept = old.term < new.term
-            || (old.term == new.term && (old.vote.is_none() || old.vote == new.vote));
+        let is_kept = old.term < new.term || (old.term == new.term && keeps_vote(old, &new));
         assert!(is_kept, "the disk of {id} goes from {old:?} to {new:?}");
         *old = new;
         let mut prev = disk.start;

@@ -33,6 +33,8 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     /// Whether the disk was wiped, which retires this node id.
     pub(super) is_dead: bool,
+    /// The entries that the disk has lost after they were synced.
+    pub(super) lost: BTreeSet<EntryId>,
     /// The log as the core has it, with bodies.
     pub(super) log: BTreeMap<Index, Entry>,
     /// The entries of the last message.
@@ -80,6 +82,7 @@ impl Node {
             state: disk.checkpoint.clone(),
             disk,
             is_dead: false,
+            lost: BTreeSet::new(),
             log: BTreeMap::new(),
             stash: BTreeMap::new(),
             received: BTreeMap::new(),
@@ -151,6 +154,11 @@ impl Node {
         self.promised = None;
         self.reporting.clear();
         self.led = 0;
+    }
+
+    /// Whether the node may have acknowledged this entry.
+    pub(super) fn has_synced(&self, id: EntryId) -> bool {
+        self.disk.keeps(id) || self.lost.contains(&id)
     }
 
     pub(super) fn is_up(&self) -> bool {

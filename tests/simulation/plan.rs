@@ -84,6 +84,12 @@ impl Plan {
         }
     }
 
+    /// Whether a crash may cost synced entries. A node that has lost a change of the members would
+    /// not know whom to ask, so the members stay the same in such a run.
+    pub(super) fn has_losses(&self) -> bool {
+        self.voters > 1 && self.changes == 0 && self.wipes == 0
+    }
+
     pub(super) fn timeout(&self) -> u64 {
         u64::from(self.election_ticks) * TICK
     }

@@ -21,7 +21,7 @@ const THREADS: u64 = 2;
 const TWICE: u64 = 50;
 
 /// Events that must each occur at least once across the seeds.
-const FAULTS: [&str; 30] = [
+const FAULTS: [&str; 32] = [
     "bodies missing",
     "bodies sent",
     "changes of members",
@@ -39,6 +39,8 @@ const FAULTS: [&str; 30] = [
     "halves",
     "isolated",
     "leaders said to be gone",
+    "lost entries",
+    "old images",
     "one sees all",
     "partition",
     "pause",

@@ -178,6 +178,13 @@ impl World {
         self.events.insert((self.now + delay, self.sequence), event);
     }
 
+    /// Drops the packets from and to a node, whose connections have ended with its process.
+    pub(super) fn drop_packets_of(&mut self, id: &NodeId) {
+        self.events.retain(
+            |_, event| !matches!(event, Event::Deliver { from, to, .. } if from == id || to == id),
+        );
+    }
+
     pub(super) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
@@ -339,6 +346,10 @@ impl World {
         let id = self.machines[machine].clone();
         if !self.nodes[&id].leads() && self.nodes[&id].is_up() {
             self.node(&id).crash(0);
+            if self.plan.has_losses() {
+                self.count("old images");
+                self.lose_entries(&id);
+            }
             self.boot(&id);
         }
     }

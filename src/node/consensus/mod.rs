@@ -118,6 +118,7 @@ struct Published {
     commit: Index,
     is_leading: bool,
     is_candidate: bool,
+    is_in_doubt: bool,
     leader: Option<NodeId>,
     membership: Index,
 }
@@ -253,6 +254,7 @@ impl Consensus {
             commit: self.core.commit(),
             is_leading,
             is_candidate: !matches!(self.core.role(), Role::Follower { .. } | Role::Leader { .. }),
+            is_in_doubt: self.core.is_in_doubt(),
             leader: self.core.leader().cloned(),
             membership: self.memberships.index(),
         };
@@ -330,6 +332,16 @@ impl Consensus {
             && seen.leader.is_some()
         {
             stats::add(Stat::LeaderChanges, 1);
+        }
+        let was_in_doubt = self.state.published.as_ref().is_some_and(|last| last.is_in_doubt);
+        match (was_in_doubt, seen.is_in_doubt) {
+            (false, true) => log::warn!(
+                "this node may have lost entries or a vote: it votes again once it has caught up \
+                 with a leader, or has heard from all other voters; if one of them is gone for \
+                 good and no leader is elected, run quorlite takeover on the node with most data"
+            ),
+            (true, false) => log::info!("this node lacks no entry any more, and votes again"),
+            (true, true) | (false, false) => {}
         }
         if seen.is_leading != was_leading {
             let role = if seen.is_leading { "now" } else { "no longer" };

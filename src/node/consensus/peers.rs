@@ -316,16 +316,16 @@ impl Consensus {
         }
     }
 
-    /// Logs a member that lost acknowledged entries. It no longer counts until an operator acts.
+    /// Logs a member that lost acknowledged entries.
     fn note_forgetful(&mut self) {
         let is_due =
             self.peers.forgetful_at.is_none_or(|at| os::since(at) >= FORGETFUL_AGAIN_AFTER);
         let mut members = self.core.configuration().members();
         let Some(id) = members.find(|id| is_due && self.core.is_forgetful(id)) else { return };
-        log::error!(
-            "node {} lacks entries that it had confirmed, and is sent no more: an old copy of its \
-             data directory was put back, or two nodes run from copies of one; run quorlite repair \
-             there, or let it join again with an empty directory",
+        log::warn!(
+            "node {} lacks entries that it had confirmed, and gets them again: its disk has lost \
+             them, or an old copy of its data directory was put back; if this recurs, replace the \
+             disk, and check that no two nodes run from copies of one directory",
             id_of(id)
         );
         self.peers.forgetful_at = Some(os::now());

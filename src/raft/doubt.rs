@@ -1,0 +1,116 @@
+//! Keeps a node that has lost entries or a vote from voting as if it had never known them.
+//!
+//! A node that knows of such a loss starts *in doubt*. It follows a leader as usual, but its own
+//! log does not say what a candidate must hold. The doubt ends in one of two ways:
+//!
+//! * It has saved all that a leader has committed, and an entry of that leader's term.
+//! * Every other voter has asked for a pre-vote, and none has a newer log. If one has, this node
+//!   votes only for a log that is as new. So one remaining copy of an entry is enough.
+//!
+//! The doubt is stored in place of the vote, so it outlasts a restart. A vote given in doubt is not
+//! stored: after a restart, the candidate's next pre-vote shows that its term is used up.
+//!
+//! A node whose disk was put back from an image knows of no loss. So no node supports a log that
+//! lacks what a leader has called committed. Without a loss, such a log could not win anyway.
+
+use std::collections::BTreeMap;
+
+use super::core::Core;
+use super::flaw::{Flaw, planted};
+use super::types::{EntryId, HardState, Index, NodeId, Term};
+
+/// What a node has heard of the logs of the others since it started.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Hearsay {
+    /// The highest commit index that a leader has named.
+    commit: Index,
+    /// The last committed entry whose term a leader has named too.
+    committed: EntryId,
+    /// In doubt: the term and the last entry of each node that has asked for a pre-vote.
+    logs: BTreeMap<NodeId, (Term, EntryId)>,
+    /// In doubt: the last term in which this node has voted.
+    voted: Term,
+    /// In doubt: the term and the commit index of the first append that fitted in that term.
+    target: (Term, Index),
+}
+
+impl Core {
+    /// Whether this node may have lost entries or a vote, and has not made up for that yet.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.hard_state.is_in_doubt()
+    }
+
+    /// Notes a leader's commit index, and an entry of its log.
+    pub(super) fn hear_commit(&mut self, commit: Index, entry: EntryId) {
+        self.hearsay.commit = self.hearsay.commit.max(commit);
+        if entry.index <= commit {
+            self.hearsay.committed = self.hearsay.committed.max(entry);
+        }
+    }
+
+    /// Notes the commit index of an append that fits. The leader then counts on no lost entry,
+    /// because an append begins after all that the leader takes this node to hold.
+    pub(super) fn hear_fitting_append(&mut self, commit: Index) {
+        if self.hearsay.target.0 < self.term() {
+            self.hearsay.target = (self.term(), commit);
+        }
+    }
+
+    /// Notes the log of a node that asks for a pre-vote for `term`.
+    pub(super) fn hear_log(&mut self, from: &NodeId, term: Term, last: EntryId) {
+        // With an older term, the sender may have led since it asked.
+        if self.is_in_doubt() && term > self.term() && self.configuration().is_voter(from) {
+            self.hearsay.logs.insert(from.clone(), (term - 1, last));
+        }
+    }
+
+    pub(super) fn note_vote_in_doubt(&mut self) {
+        self.hearsay.voted = self.term();
+    }
+
+    /// Whether nothing that this node may have lost speaks against a leader of `term` whose log
+    /// ends at `last`.
+    pub(super) fn may_support(&self, term: Term, last: EntryId) -> bool {
+        let has_committed = last.index >= self.hearsay.commit && last >= self.hearsay.committed;
+        let is_newest =
+            || self.survey().is_some_and(|(used, newest)| term > used && last >= newest);
+        (has_committed || planted(Flaw::VotesForOlderLogs))
+            && (!self.is_in_doubt() || is_newest() || planted(Flaw::VotesInDoubt))
+    }
+
+    pub(super) fn may_campaign(&self) -> bool {
+        !self.is_in_doubt() && self.may_support(self.term() + 1, self.log.last())
+    }
+
+    /// The last term in which this node can have voted, and the newest log of the other voters.
+    /// `None` until all have told. A lost entry may have added voters, so one must have told.
+    fn survey(&self) -> Option<(Term, EntryId)> {
+        let mut found = None;
+        for voter in self.configuration().voters().iter().filter(|id| **id != self.id) {
+            let (term, last) = *self.hearsay.logs.get(voter)?;
+            let (used, newest) = found.unwrap_or((self.hearsay.voted, last));
+            found = Some((used.max(term), newest.max(last)));
+        }
+        found
+    }
+
+    /// Ends the doubt if the saved log is known to lack nothing. The vote of this term stays used.
+    pub(super) fn settle_doubt(&mut self) {
+        if !self.is_in_doubt() {
+            return;
+        }
+        let (term, held) = (self.term(), self.agreed.min(self.saved));
+        let (target_term, target) = self.hearsay.target;
+        let has_caught_up = target_term == term
+            && ((held >= target && self.log.term_at(held) == Some(term))
+                || planted(Flaw::DoubtEndsEarly));
+        let saved = EntryId { term: self.log.term_at(self.saved).unwrap_or(0), index: self.saved };
+        match self.survey().filter(|(_, newest)| saved >= *newest) {
+            Some((used, _)) if used > term => self.become_follower(used, None),
+            None if !has_caught_up => return,
+            Some(_) | None => {}
+        }
+        self.hard_state = HardState { term: self.term(), vote: Some(self.id.clone()) };
+        self.save_hard_state();
+    }
+}
