@@ -81,7 +81,7 @@ impl Bodies {
         path.is_file().then_some(path)
     }
 
-    /// Reads a whole body and returns whether its hash still matches its name.
+    /// Reads a whole body and returns whether it can be read and still matches its name.
     pub fn is_whole(&self, sha256: &str) -> io::Result<bool> {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
         let hash = || -> io::Result<String> {
@@ -96,7 +96,10 @@ impl Bodies {
                 hash.update(&piece[..count]);
             }
         };
-        hash().map(|found| found == sha256).map_err(|error| durable::at(&path, &error))
+        match hash() {
+            Err(error) if durable::is_bad_block(&error) => Ok(false),
+            found => found.map(|found| found == sha256).map_err(|error| durable::at(&path, &error)),
+        }
     }
 
     /// Moves a body to `to`, which must be on the same file system.

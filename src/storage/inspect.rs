@@ -24,7 +24,7 @@ pub enum Condition {
     Good,
     /// Part of an incomplete write, or located after one. Startup truncates it.
     Torn(Flaw),
-    /// Corrupted after it was synced. The node refuses to start.
+    /// Corrupted after it was synced. Startup salvages what it can.
     Damaged(Flaw),
 }
 

@@ -90,6 +90,7 @@ pub struct Log {
     hard_state: HardState,
     /// Set by the first failure that leaves the disk's contents unknown.
     has_failed: bool,
+    was_garbled: bool,
     /// The removal of obsolete segments that is under way.
     removing: Option<Aside<io::Result<()>>>,
     assistant: Assistant,
@@ -106,7 +107,23 @@ impl Log {
     /// # Errors
     /// `Damaged` and `Version` need an operator. `Io` may be temporary.
     pub fn open(folder: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
-        let restored = recovery::restore(folder)?;
+        Ok(Self::of(folder, options, recovery::restore(folder, 0)?))
+    }
+
+    /// Opens a log that must exist and reach from `checkpoint` on. Returns `None` if it does not.
+    pub(crate) fn open_after(
+        folder: &Path,
+        checkpoint: Option<Index>,
+    ) -> Result<Option<(Self, Recovered)>, OpenError> {
+        if !Self::is_in(folder)? {
+            return Ok(None);
+        }
+        let restored = recovery::restore(folder, checkpoint.unwrap_or(0))?;
+        let fits = checkpoint.is_none_or(|index| restored.view.start().index <= index);
+        Ok(fits.then(|| Self::of(folder, Options::default(), restored)))
+    }
+
+    fn of(folder: &Path, options: Options, restored: Restored) -> (Self, Recovered) {
         let recovered = Recovered {
             hard_state: restored.hard_state.clone(),
             start: restored.view.start(),
@@ -127,10 +144,16 @@ impl Log {
             batch: Batch::default(),
             hard_state: restored.hard_state,
             has_failed: false,
+            was_garbled: restored.is_garbled,
             removing: None,
             assistant: Assistant::default(),
         };
-        Ok((log, recovered))
+        (log, recovered)
+    }
+
+    /// Whether what was cut off at the opening may have been synced, and damaged later.
+    pub(crate) const fn was_garbled(&self) -> bool {
+        self.was_garbled
     }
 
     /// Buffers the next entry. Readers see it at once.
@@ -360,7 +383,7 @@ impl Log {
         if let Err(error) = cut.and_then(|()| self.segment.file.sync_all()) {
             return self.failure(error);
         }
-        match recovery::restore(&self.folder) {
+        match recovery::restore(&self.folder, 0) {
             Ok(restored) => self.adopt(restored),
             Err(error) => return self.failure(io::Error::other(error)),
         }

@@ -9,6 +9,7 @@
 //!   raft/                    the log                                      log
 //!     0000000007-00000000000000031250.log    sealed: full, synced, read only
 //!     0000000008-00000000000000062500.log    the active segment
+//!     damaged/               the segments of the last damaged log         salvage
 //!   bodies/                  detached bodies, named by their SHA-256      bodies
 //!   reserve                  space to free when the disk is full          reserve
 //! ```
@@ -60,9 +61,9 @@
 //! | its checksums are valid but its contents are impossible | damaged |
 //! | otherwise | torn: the segment is truncated at `X` |
 //!
-//! A damaged log is left unchanged, and the error gives the file, the offset and the ways to
-//! recover. A torn log is truncated and synced before any new write, so that old bytes cannot
-//! reappear. An intact log is synced too: a killed process may have left it only in the page cache.
+//! A damaged log does not open, and `salvage` builds a new one from what is left of it. A torn log
+//! is truncated and synced before any new write, so that old bytes cannot reappear. An intact log
+//! is synced too: a killed process may have left it only in the page cache.
 //!
 //! Header checksums use a salt that only this node knows, so client data cannot pass for a record.
 //!
@@ -94,6 +95,7 @@ pub mod inspect;
 pub mod lock;
 pub mod outbox;
 pub mod reserve;
+pub(crate) mod salvage;
 
 mod batch;
 #[cfg(any(test, fuzzing))]

@@ -7,6 +7,7 @@
 //! An unreadable entry is an error, never "no such entry".
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -40,7 +41,7 @@ pub enum ReadError {
         /// The log's last entry.
         last: EntryId,
     },
-    /// The segment is corrupt. The node must stop.
+    /// The segment is corrupt.
     #[error("{path} is damaged at byte {offset}: {flaw}")]
     Damaged {
         /// The segment.
@@ -50,7 +51,7 @@ pub enum ReadError {
         /// The kind of damage.
         flaw: Flaw,
     },
-    /// The file could not be read: this node must stop.
+    /// The file could not be read.
     #[error("cannot read {path}: {source}")]
     Io {
         /// The segment.
@@ -65,7 +66,7 @@ impl Reader {
         Self { view: Arc::new(Mutex::new(view)) }
     }
 
-    /// The entry at `index`. The caller must treat `Damaged` and `Io` as fatal.
+    /// The entry at `index`.
     pub fn read(&self, index: Index) -> Result<Entry, ReadError> {
         let mut entries = self.entries(index, 0)?;
         entries.pop().ok_or_else(|| ReadError::Absent { last: self.last() })
@@ -73,8 +74,7 @@ impl Reader {
 
     /// The entries starting at `from` that fit into `bytes_max` of memory.
     ///
-    /// Returns at least one entry, however large, unless `from` is past the log's end. The caller
-    /// must treat `Damaged` and `Io` as fatal.
+    /// Returns at least one entry, however large, unless `from` is past the log's end.
     pub fn entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, ReadError> {
         let mut batch = Batch { entries: Vec::new(), next: from, bytes_left: bytes_max };
         while !batch.is_full() {
@@ -96,7 +96,10 @@ impl Reader {
                 }
                 view.span(batch.next).expect("every live entry is behind an anchor")
             };
-            batch.take_span(&span)?;
+            if let Err(error) = batch.take_span(&span) {
+                self.note_unreadable(batch.next..=span.last);
+                return Err(error);
+            }
         }
         Ok(batch.entries)
     }
@@ -114,6 +117,19 @@ impl Reader {
     /// The term of an entry in the log, or of the last compacted entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.lock().term_at(index)
+    }
+
+    /// Asks the log's owner to get rid of entries that cannot be read or sent.
+    pub(crate) fn note_unreadable(&self, entries: RangeInclusive<Index>) {
+        self.lock().unreadable = Some(entries);
+    }
+
+    /// The entries that could last not be read, while the log still holds the first of them.
+    pub(crate) fn unreadable(&self) -> Option<RangeInclusive<Index>> {
+        let mut view = self.lock();
+        let held = view.start().index + 1..=view.last().index;
+        view.unreadable.take_if(|entries| !held.contains(entries.start()));
+        view.unreadable.clone()
     }
 
     /// Bytes of entries in memory.

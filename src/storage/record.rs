@@ -34,6 +34,9 @@ pub(super) const ALIGNMENT: usize = 8;
 /// The first bytes of every record.
 pub(super) const MAGIC: [u8; 3] = *b"QLR";
 
+/// The polynomial of CRC32C, with its bits reversed.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
 /// The type of a record. It determines the meaning of the ID (term and index) in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -180,6 +183,16 @@ impl Header {
             body_checksum: u32_at(bytes, 36),
             checksum,
         })
+    }
+
+    /// The one salt with which these bytes have a valid checksum. It runs the CRC backwards.
+    pub(super) fn salt_of(bytes: &[u8; HEADER_BYTES]) -> u32 {
+        let back = |state: u32, _| {
+            if state >> 31 == 1 { (state ^ POLYNOMIAL) << 1 | 1 } else { state << 1 }
+        };
+        let covered = bytes[..HEADER_BYTES - 4].iter();
+        !covered
+            .rfold(!u32_at(bytes, 40), |state, byte| (0..8).fold(state, back) ^ u32::from(*byte))
     }
 
     /// Bytes from this record's start to the next one's.

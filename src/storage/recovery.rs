@@ -47,8 +47,8 @@ pub struct Cut {
 /// Why the log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Synced data is lost or corrupt. The node may have acknowledged it, so it must not start from
-    /// this log. It must rejoin empty or be restored from a backup.
+    /// Synced data is lost or corrupt. The node may have acknowledged it, so it must not go on as
+    /// if the log ended there.
     #[error(
         "{path} is damaged at byte {offset}: {flaw}, in data that had been synced; the node \
          cannot start, because it may have lost acknowledged writes or votes: run quorlited \
@@ -92,6 +92,10 @@ pub(super) struct Restored {
     pub(super) hard_state: HardState,
     pub(super) memberships: Vec<Entry>,
     pub(super) cut: Option<Cut>,
+    /// What was cut off had all its sectors, so it may have been synced and damaged later.
+    pub(super) is_garbled: bool,
+    /// The log is known to have been synced up to this entry.
+    checkpoint: Index,
     /// The end of the last segment's records, all of which are synced.
     pub(super) end: u64,
     /// The last segment's file length. It holds zeros from `end` to here.
@@ -100,14 +104,15 @@ pub(super) struct Restored {
     pub(super) chain: u32,
 }
 
-/// Reads all segments, or creates the first one if there is none.
-pub(super) fn restore(folder: &Path) -> Result<Restored, OpenError> {
+/// Reads all segments, or creates the first one if there is none. A log that ends before
+/// `checkpoint` is damaged.
+pub(super) fn restore(folder: &Path, checkpoint: Index) -> Result<Restored, OpenError> {
     durable::create_folder(folder)?;
     remove_temporaries(folder)?;
     // A crash may have happened between a rename and its directory sync.
     durable::sync_folder(folder)?;
     let segments = segment::list(folder)?;
-    let mut restored = Restored::default();
+    let mut restored = Restored { checkpoint, ..Restored::default() };
     if segments.is_empty() {
         restored.begin(folder)?;
     }
@@ -192,6 +197,7 @@ impl Restored {
         let is_damaged = match position {
             _ if self.end == head.header.record_bytes() => true,
             Position::Sealed => !is_blank,
+            Position::Last if self.view.last().index < self.checkpoint => true,
             Position::Last if is_blank => false,
             Position::Last => {
                 flaw == Flaw::Order || window.was_synced(self.end, head.salt).map_err(at)?
@@ -201,6 +207,7 @@ impl Restored {
             return Err(damaged(self.end, flaw));
         }
         if position == Position::Last {
+            self.is_garbled = !is_blank && !window.lacks_sector(self.end, head.salt).map_err(at)?;
             self.settle(&segment, length, is_blank).map_err(at)?;
         }
         Ok(())

@@ -37,6 +37,16 @@ const HEAD_TEXT: [u8; 8] = *b"quorlog\n";
 /// Bytes of a head's body; see the table.
 const HEAD_BODY_BYTES: usize = 16;
 
+/// Bytes of a head with its header and padding.
+pub(super) const HEAD_BYTES: u64 =
+    (HEADER_BYTES + HEAD_BODY_BYTES + record::padding(HEAD_BODY_BYTES)) as u64;
+
+/// The least that a disk writes at once.
+const SECTOR_BYTES: usize = 512;
+
+/// The least that Linux reads at once, so one bad sector makes this much unreadable.
+const BLOCK_BYTES: u64 = 4096;
+
 /// Zeros for filling and checking the space after the records. An array would be stored in the
 /// program file.
 pub(super) static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 64 << 10]);
@@ -142,7 +152,7 @@ pub(super) fn hard_state_from(id: EntryId, body: &[u8]) -> Option<HardState> {
     Some(HardState { term: id.term, vote })
 }
 
-fn file_name(sequence: u64, first: u64) -> String {
+pub(super) fn file_name(sequence: u64, first: u64) -> String {
     format!("{sequence:010}-{first:020}{ENDING}")
 }
 
@@ -157,6 +167,12 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     }
     segments.sort();
     Ok(segments)
+}
+
+/// The index of the entry before a segment's first, as its name has it.
+pub(super) fn index_before(path: &Path) -> Option<u64> {
+    let (_, first) = path.file_name()?.to_str()?.strip_suffix(ENDING)?.split_once('-')?;
+    first.parse::<u64>().ok()?.checked_sub(1)
 }
 
 fn sequence_of(path: &Path) -> Option<u64> {
@@ -175,11 +191,24 @@ pub(super) struct Window<F> {
     bytes: Vec<u8>,
     at: u64,
     capacity: usize,
+    /// Whether a block that cannot be read counts as garbage instead of as an error.
+    passes_bad_blocks: bool,
+    /// The end of the last such block, or 0.
+    bad_end: u64,
 }
 
 impl<F: Borrow<File>> Window<F> {
     pub(super) const fn new(file: F, end: u64, capacity: usize) -> Self {
-        Self { file, end, bytes: Vec::new(), at: 0, capacity }
+        Self { file, end, bytes: Vec::new(), at: 0, capacity, passes_bad_blocks: false, bad_end: 0 }
+    }
+
+    pub(super) fn past_bad_blocks(self) -> Self {
+        Self { passes_bad_blocks: true, ..self }
+    }
+
+    /// Whether a block at or after `offset` was found unreadable.
+    pub(super) const fn has_bad_block_from(&self, offset: u64) -> bool {
+        self.bad_end > offset
     }
 
     /// Up to `wanted` bytes at `offset`, limited by the file's end and the capacity.
@@ -195,22 +224,38 @@ impl<F: Borrow<File>> Window<F> {
     }
 
     fn load(&mut self, offset: u64, length: usize) -> io::Result<()> {
-        self.bytes.resize(length, 0);
+        let mut bytes = std::mem::take(&mut self.bytes);
+        bytes.resize(length, 0);
         self.at = offset;
+        let done = self.read(&mut bytes, offset)?;
+        bytes.truncate(done);
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Fills `bytes` as far as the file goes, and returns their number.
+    fn read(&mut self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut done = 0;
-        while done < length {
-            match self.file.borrow().read_at(&mut self.bytes[done..], offset + done as u64) {
+        while done < bytes.len() {
+            let (at, mut rest) = (offset + done as u64, &mut bytes[done..]);
+            if self.passes_bad_blocks {
+                let in_block = usize::try_from(BLOCK_BYTES - at % BLOCK_BYTES).unwrap_or(0);
+                let length = in_block.min(rest.len());
+                rest = &mut rest[..length];
+            }
+            match self.file.borrow().read_at(rest, at) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => {
-                    self.bytes.clear();
-                    return Err(error);
+                Err(error) if self.passes_bad_blocks && durable::is_bad_block(&error) => {
+                    rest.fill(u8::MAX);
+                    done += rest.len();
+                    self.bad_end = self.bad_end.max(offset + done as u64);
                 }
+                Err(error) => return Err(error),
             }
         }
-        self.bytes.truncate(done);
-        Ok(())
+        Ok(done)
     }
 
     /// The header at `offset`, if it is valid and its body lies inside the file.
@@ -268,13 +313,10 @@ impl<F: Borrow<File>> Window<F> {
         } else {
             let mut body: Arc<[u8]> = std::iter::repeat_n(0, header.body_bytes).collect();
             let bytes = Arc::get_mut(&mut body).expect("nobody else has it yet");
-            match self.file.borrow().read_exact_at(bytes, at) {
-                Ok(()) => body,
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    return Ok(Err(Flaw::Short));
-                }
-                Err(error) => return Err(error),
+            if self.read(bytes, at)? < header.body_bytes {
+                return Ok(Err(Flaw::Short));
             }
+            body
         };
         let is_whole =
             body.len() == header.body_bytes && record::body_checksum(&body) == header.body_checksum;
@@ -301,13 +343,58 @@ impl<F: Borrow<File>> Window<F> {
         Ok(Ok(Head { header, version, salt }))
     }
 
+    /// The header at `offset`, if one flipped bit is all that is wrong with it. Two valid headers
+    /// differ in many bits, so there is at most one.
+    pub(super) fn righted_header(&mut self, offset: u64, salt: u32) -> io::Result<Option<Header>> {
+        let Some(bytes) = self.header_bytes(offset)? else { return Ok(None) };
+        let righted = (0..HEADER_BYTES * 8).find_map(|bit| {
+            let mut bytes = bytes;
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            Header::decode(&bytes, salt)
+        });
+        Ok(righted.filter(|header| offset + header.record_bytes() <= self.end))
+    }
+
+    fn header_bytes(&mut self, offset: u64) -> io::Result<Option<[u8; HEADER_BYTES]>> {
+        Ok(self.slice(offset, HEADER_BYTES)?.try_into().ok())
+    }
+
+    /// Finds the salt of a segment whose head is damaged. Any bytes are a header with some salt, so
+    /// that salt must also fit every later record.
+    pub(super) fn find_salt(&mut self) -> io::Result<Option<u32>> {
+        let mut from = HEAD_BYTES;
+        while let Some(first) = self.find_magic(from)? {
+            let Some(bytes) = self.header_bytes(first)? else { break };
+            let (salt, mut at) = (Header::salt_of(&bytes), first);
+            while let Ok(header) = self.header(at, salt)?
+                && self.check_body(at, &header)?.is_ok()
+            {
+                at += header.record_bytes();
+            }
+            if at > first && self.is_blank(at)? {
+                return Ok(Some(salt));
+            }
+            from = at.max(first + record::ALIGNMENT as u64);
+        }
+        Ok(None)
+    }
+
     /// Finds the next valid header at or after `from`, without checking its body.
     pub(super) fn find_header(
         &mut self,
-        from: u64,
+        mut from: u64,
         salt: u32,
     ) -> io::Result<Option<(u64, Header)>> {
-        let mut at = from;
+        while let Some(at) = self.find_magic(from)? {
+            if let Ok(header) = self.bare_header(at, salt)? {
+                return Ok(Some((at, header)));
+            }
+            from = at + record::ALIGNMENT as u64;
+        }
+        Ok(None)
+    }
+
+    fn find_magic(&mut self, mut at: u64) -> io::Result<Option<u64>> {
         while at < self.end {
             let piece = self.slice(at, self.capacity)?;
             if piece.is_empty() {
@@ -315,17 +402,27 @@ impl<F: Borrow<File>> Window<F> {
             }
             let found =
                 piece.chunks(record::ALIGNMENT).position(|chunk| chunk.starts_with(&record::MAGIC));
-            let Some(position) = found else {
-                at += piece.len() as u64;
-                continue;
-            };
-            at += (position * record::ALIGNMENT) as u64;
-            if let Ok(header) = self.bare_header(at, salt)? {
-                return Ok(Some((at, header)));
+            if let Some(position) = found {
+                return Ok(Some(at + (position * record::ALIGNMENT) as u64));
             }
-            at += record::ALIGNMENT as u64;
+            at += piece.len() as u64;
         }
         Ok(None)
+    }
+
+    /// Whether a sector of the bad record at `offset` is empty or missing, as a power cut leaves it.
+    pub(super) fn lacks_sector(&mut self, offset: u64, salt: u32) -> io::Result<bool> {
+        let header = self.bare_header(offset, salt)?;
+        let end = offset + header.map_or(HEADER_BYTES as u64, |header| header.record_bytes());
+        let mut at = offset;
+        while at < end.min(self.end) {
+            let wanted = SECTOR_BYTES - usize::try_from(at % SECTOR_BYTES as u64).unwrap_or(0);
+            if self.slice(at, wanted)?.iter().all(|byte| *byte == 0) {
+                return Ok(true);
+            }
+            at += wanted as u64;
+        }
+        Ok(end > self.end)
     }
 
     /// Whether a later record proves that `offset` had been synced. If so, a bad record at `offset`

@@ -8,6 +8,7 @@
 //! between two anchors lie in one segment, in order, with no truncated entries among them.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::segment::Segment;
@@ -73,6 +74,8 @@ pub(super) struct View {
     /// A cache of the newest entries, ending at `last`.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
+    /// The entries that a reader has last failed to read.
+    pub(super) unreadable: Option<RangeInclusive<Index>>,
 }
 
 impl View {

@@ -22,6 +22,7 @@ use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
 use super::receiving::MALFORMED;
 use super::sending::{Progress, Sending};
 use super::urgent::MESSAGE_PATH;
+use crate::command::Command;
 use crate::hex;
 use crate::memory;
 use crate::os;
@@ -158,7 +159,7 @@ impl Sender {
             }
             match reply? {
                 Reply::BodyNeeded(sha256) if handed.as_ref() != Some(&sha256) => {
-                    self.hand_over(&sha256, order.epoch)?;
+                    self.hand_over(&sha256, order.epoch, contents)?;
                     handed = Some(sha256);
                 }
                 Reply::BodyNeeded(_) => return Err(Trouble::Lost),
@@ -168,7 +169,12 @@ impl Sender {
     }
 
     /// Transfers the whole body that an append needs.
-    fn hand_over(&mut self, sha256: &str, epoch: u64) -> Result<(), Trouble> {
+    fn hand_over(
+        &mut self,
+        sha256: &str,
+        epoch: u64,
+        contents: &Contents<'_>,
+    ) -> Result<(), Trouble> {
         loop {
             let is_over =
                 epoch != self.connection.shared.epoch() || self.connection.peer.is_stopping();
@@ -176,7 +182,20 @@ impl Sender {
                 _ if is_over => return Err(Trouble::Lost),
                 Step::Held => return Ok(()),
                 Step::Onwards => {}
-                Step::Failed | Step::Impossible => return Err(Trouble::Lost),
+                Step::Failed => return Err(Trouble::Lost),
+                Step::Impossible => {
+                    let names = |entry: &&Entry| {
+                        Command::body_named_by(&entry.body)
+                            .is_ok_and(|it| it.as_deref() == Some(sha256))
+                    };
+                    if let Contents::Append { entries, commit, .. } = contents
+                        && let Some(Entry { id, .. }) = entries.iter().find(names)
+                        && id.index <= *commit
+                    {
+                        self.connection.shared.log.note_unreadable(id.index..=id.index);
+                    }
+                    return Err(Trouble::Lost);
+                }
             }
         }
     }
@@ -357,7 +376,8 @@ fn read(log: &Reader, from: Index, bytes_max: usize) -> Option<Vec<Entry>> {
             Ok(entries) => return Some(entries),
             Err(ReadError::Compacted { .. } | ReadError::Absent { .. }) => return None,
             Err(error @ (ReadError::Damaged { .. } | ReadError::Io { .. })) => {
-                os::die(&format!("an entry that was written cannot be read: {error}"))
+                log::error!("an entry cannot be sent: {error}");
+                return None;
             }
         }
     }

@@ -101,7 +101,7 @@ impl Handing {
         self.piece.resize(length, 0);
         if let Err(error) = self.source.read_exact_at(&mut self.piece, offset) {
             log::warn!("cannot read body {}: {error}", self.sha256);
-            return Step::Failed;
+            return Step::Impossible;
         }
         let contents = Contents::BodyPiece {
             sha256: self.digest,

@@ -26,6 +26,7 @@ mod judged;
 mod kills;
 mod large;
 mod loads;
+mod logs;
 mod loners;
 mod machines;
 mod members;

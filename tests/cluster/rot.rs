@@ -319,9 +319,9 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
 }
 
 #[test]
-fn a_node_whose_log_is_damaged_refuses_and_joins_again_as_new() {
+fn a_node_whose_identity_is_lost_twice_refuses_and_joins_again_as_new() {
     let Some(mut story) =
-        Story::begin("rot of a log", Plan { flags: plan().flags, ..Plan::steady() })
+        Story::begin("rot of an identity", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
@@ -329,17 +329,14 @@ fn a_node_whose_log_is_damaged_refuses_and_joins_again_as_new() {
     let victim = story.cluster.others(leader)[0];
     story.kill9(victim);
     let directory = story.cluster.node(victim).directory().to_owned();
-    let logs = std::fs::read_dir(directory.join("raft")).expect("the folder is there");
-    let mut logs: Vec<_> = logs.map(|log| log.expect("it can be read").path()).collect();
-    logs.sort();
-    rot::flip(&logs[0], 300);
+    for name in ["identity", "identity.copy"] {
+        rot::flip(&directory.join(name), 30);
+    }
     story.cluster.spawn(victim);
     let status = story.cluster.node_mut(victim).await_end(WORK_MAX);
-    assert!(!status.success(), "it starts from a damaged log");
+    assert!(!status.success(), "it starts without an identity");
     let said = story.cluster.node(victim).said();
-    let name = logs[0].file_name().expect("a file").to_string_lossy().into_owned();
-    assert!(said.contains(&name) && said.contains("damaged at byte"), "{said}");
-    assert!(said.contains("quorlited forget"), "{said}");
+    assert!(said.contains("identity is damaged") && said.contains("quorlited forget"), "{said}");
 
     let forget = std::process::Command::new(env!("CARGO_BIN_EXE_quorlited"))
         .arg("forget")
@@ -347,7 +344,7 @@ fn a_node_whose_log_is_damaged_refuses_and_joins_again_as_new() {
         .output()
         .expect("it can be run");
     assert!(forget.status.success(), "{}", String::from_utf8_lossy(&forget.stderr));
-    assert!(directory.join("forgotten-1/raft").join(&name).exists(), "nothing is deleted");
+    assert!(rot::last_segment_in(&directory.join("forgotten-1")).exists(), "nothing is deleted");
     let address = story.cluster.node(leader).advertised;
     story.cluster.node_mut(victim).join = vec![address];
     story.spawn(victim);

@@ -167,7 +167,9 @@ fn what_stands_before_damage_in_the_log_is_written() {
     }
     let logs = files(&directory.path().join("raft"));
     assert!(logs.len() > 3, "{} segments", logs.len());
-    for (at, offset) in [(2, 2000), (2, 100), (1, 0)] {
+    // A flip in a head or in a header costs nothing, so these are in the bodies of entries.
+    let text_in = |at: usize| logs[at].1.windows(6).rposition(|it| it == b"INSERT").expect("SQL");
+    for (at, offset) in [(2, text_in(2)), (1, text_in(1))] {
         let (path, bytes) = &logs[at];
         let mut bytes = bytes.clone();
         bytes[offset] ^= 1;

@@ -9,8 +9,8 @@ use std::time::SystemTime;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::Random;
-use crate::support::server::{Options, Server};
+use crate::support::server::{Options, Server, run};
+use crate::support::{Random, rot};
 
 /// Bytes flipped in an ordinary test run, one at a time.
 const FLIPS: u64 = 400;
@@ -195,6 +195,65 @@ fn a_database_without_its_log_is_no_new_node() {
         assert!(!server.start_or_end(), "it starts without its log");
         assert!(server.log().contains("holds no log"), "{}", server.log());
     }
+}
+
+/// A killed node with 20 rows before its checkpoint and 10 after it. The log holds all of them.
+fn killed_after_a_checkpoint() -> Server {
+    let mut server = Options::default().flags(&["-raft-snap-int", "1h"]).start();
+    server.execute(&["CREATE TABLE t (v)"]);
+    for number in 0..30 {
+        server.execute(&[&format!("INSERT INTO t VALUES('row {number}.')")]);
+        if number == 19 {
+            assert_eq!(server.post_bytes("/snapshot", b"").status(), 200, "a checkpoint");
+        }
+    }
+    server.kill9();
+    server
+}
+
+#[test]
+fn a_damaged_record_that_a_checkpoint_covers_costs_nothing() {
+    let mut server = killed_after_a_checkpoint();
+    let path = rot::last_segment_in(server.directory());
+    assert!(rot::flip_text(&path, "row 15.") > 0);
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[..512].fill(0);
+    std::fs::write(&path, bytes).unwrap();
+
+    let file = server.scratch().join("rescued.db");
+    let paths = [server.directory(), &file].map(|path| path.to_str().unwrap());
+    let (status, _, said) = run(&["rescue", paths[0], paths[1]]);
+    assert_eq!(status, Some(0), "{said}");
+    let rescued = rusqlite::Connection::open(&file).unwrap();
+    assert_eq!(rescued.query_row("SELECT count(*) FROM t", [], |row| row.get(0)), Ok(30));
+    for _ in 0..2 {
+        server.start();
+        assert_eq!(server.value("SELECT count(*) FROM t"), 30);
+        server.kill9();
+    }
+    assert_eq!(server.log().matches("no entry after the checkpoint is lost").count(), 1);
+}
+
+#[test]
+fn a_single_node_that_has_lost_an_entry_stops_and_its_advice_keeps_the_rest() {
+    let mut server = killed_after_a_checkpoint();
+    assert!(rot::flip_text(&rot::last_segment_in(server.directory()), "row 25.") > 0);
+    for _ in 0..2 {
+        assert!(!server.start_or_end(), "it starts without an acknowledged write");
+    }
+    let (log, file) = (server.log(), server.scratch().join("rescued.db"));
+    let advice = log.lines().rfind(|line| line.contains("is damaged at byte")).unwrap();
+    let advice = advice.replace("rescued.db", file.to_str().unwrap());
+    let commands: Vec<Vec<&str>> =
+        advice.split('`').skip(1).step_by(2).map(|words| words.split(' ').collect()).collect();
+    assert_eq!(run(&commands[0][1..]).0, Some(3), "{advice}");
+    assert_eq!(run(&commands[1][1..]).0, Some(0), "{advice}");
+    server.start();
+    let mut client = std::process::Command::new(env!("CARGO_BIN_EXE_quorlite"));
+    client.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]);
+    let restored = client.args(&commands[2][1..]).output().unwrap();
+    assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+    assert_eq!(server.value("SELECT count(*) FROM t"), 25);
 }
 
 #[test]

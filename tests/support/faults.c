@@ -5,6 +5,7 @@
  *   stall       fsync and fdatasync block until the file is removed
  *   slow        syncs are delayed by the number of milliseconds in the file
  *   fail        syncs fail with EIO
+ *   bad-block   the second block of the file with this inode number cannot be read: EIO
  *   clock       the wall clock is shifted by the number of seconds in the file
  *   maps        shared writable maps of files fail with EINVAL, as on JFFS2
  *
@@ -18,6 +19,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <time.h>
@@ -90,6 +92,23 @@ void *mmap64(void *at, size_t bytes, int rights, int flags, int fd, off64_t from
     if (is_there)
         errno = EINVAL;
     return is_there ? MAP_FAILED : next(at, bytes, rights, flags, fd, from);
+}
+
+ssize_t pread64(int fd, void *bytes, size_t count, off64_t offset)
+{
+    static ssize_t (*next)(int, void *, size_t, off64_t);
+    if (!next)
+        next = (ssize_t (*)(int, void *, size_t, off64_t))dlsym(RTLD_NEXT, "pread64");
+    if (offset < 8192 && offset + (off64_t)count > 4096) {
+        int is_there;
+        long inode = fault("bad-block", &is_there);
+        struct stat status;
+        if (is_there && !fstat(fd, &status) && (long)status.st_ino == inode) {
+            errno = EIO;
+            return -1;
+        }
+    }
+    return next(fd, bytes, count, offset);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time)

@@ -22,6 +22,8 @@ pub(crate) enum Fault {
     Slow(u32),
     /// Each sync fails with an I/O error.
     Fail,
+    /// Reading the second block of the file with this inode fails with an I/O error.
+    BadBlock(u64),
     /// The wall clock is off by this many seconds.
     Clock(i32),
     /// The file system refuses shared writable maps.
@@ -34,6 +36,7 @@ impl Fault {
             Self::Stall => "stall",
             Self::Slow(_) => "slow",
             Self::Fail => "fail",
+            Self::BadBlock(_) => "bad-block",
             Self::Clock(_) => "clock",
             Self::Maps => "maps",
         }
@@ -42,6 +45,7 @@ impl Fault {
     fn text(self) -> String {
         match self {
             Self::Stall | Self::Fail | Self::Maps => String::new(),
+            Self::BadBlock(inode) => inode.to_string(),
             Self::Slow(milliseconds) => milliseconds.to_string(),
             Self::Clock(seconds) => seconds.to_string(),
         }

@@ -15,6 +15,14 @@ pub(crate) fn database_in(directory: &Path) -> PathBuf {
     paths.pop().expect("there is a database")
 }
 
+/// The segment that the log in this data directory writes to.
+pub(crate) fn last_segment_in(directory: &Path) -> PathBuf {
+    let entries = fs::read_dir(directory.join("raft")).expect("the folder is there");
+    let paths = entries.map(|entry| entry.expect("it can be read").path());
+    let segments = paths.filter(|path| path.extension().is_some_and(|ending| ending == "log"));
+    segments.max().expect("there is a log")
+}
+
 /// How often the file holds this text.
 pub(crate) fn count_text(path: &Path, text: &str) -> usize {
     places_of(path, text).len()

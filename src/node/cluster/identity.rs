@@ -14,7 +14,8 @@
 //! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
-//! It must not be copied to another directory, because two nodes would then vote as one.
+//! `identity.copy` has the same bytes. It is written first, so it is never the older one.
+//! They must not be copied to another directory, because two nodes would then vote as one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,8 +30,13 @@ use crate::storage::durable;
 
 const NAME: &str = "identity";
 
+/// The file that stands in if the first is damaged or missing.
+pub(in crate::node) const COPY: &str = "identity.copy";
+
 /// Version of the file format.
 const VERSION: u64 = 1;
+
+const OTHER_VERSION: &str = "another version has written it";
 
 /// File size limit. A membership of a thousand nodes needs a tenth of it.
 const BYTES_MAX: u64 = 4 << 20;
@@ -72,9 +78,40 @@ pub(in crate::node) enum IdentityError {
 }
 
 impl IdentityFile {
+    /// Reads the file or else its copy, and renews the one that is bad. A copy without the file and
+    /// without a log is what an older release's `forget` leaves behind.
+    pub(in crate::node) fn open(
+        directory: &Path,
+        has_log: bool,
+    ) -> Result<Option<Self>, IdentityError> {
+        let (path, copy) =
+            (directory.join(NAME), Self::read_at(directory.join(COPY)).ok().flatten());
+        let copy = copy.map(|copy| Self { path: path.clone(), ..copy });
+        let (identity, bad) = match (Self::read(directory), copy) {
+            (Ok(Some(read)), copy) if copy.as_ref() != Some(&read) => (read, directory.join(COPY)),
+            (read @ (Ok(Some(_)) | Err(IdentityError::Damaged(_, OTHER_VERSION))), _)
+            | (read, None) => return read,
+            (Ok(None), Some(_)) if !has_log => return Ok(None),
+            (Ok(None) | Err(_), Some(copy)) => {
+                log::warn!(
+                    "{} is damaged or missing, and is restored from its copy",
+                    path.display()
+                );
+                (copy, path)
+            }
+        };
+        if let Err(error) = durable::replace(&bad, identity.text().as_bytes()) {
+            log::warn!("the identity is stored only once until the next start: {error}");
+        }
+        Ok(Some(identity))
+    }
+
     /// Reads the file, or returns `None` if it does not exist.
     pub(in crate::node) fn read(directory: &Path) -> Result<Option<Self>, IdentityError> {
-        let path = directory.join(NAME);
+        Self::read_at(directory.join(NAME))
+    }
+
+    fn read_at(path: PathBuf) -> Result<Option<Self>, IdentityError> {
         let bytes = match std::fs::metadata(&path) {
             Ok(found) if found.len() > BYTES_MAX => {
                 return Err(IdentityError::Damaged(path, "it is too long"));
@@ -180,7 +217,10 @@ impl IdentityFile {
     }
 
     fn write(&self) -> Result<(), IdentityError> {
-        durable::replace(&self.path, self.text().as_bytes()).map_err(IdentityError::Files)
+        let write = |path: &Path| durable::replace(path, self.text().as_bytes());
+        write(&self.path.with_file_name(COPY))
+            .and_then(|()| write(&self.path))
+            .map_err(IdentityError::Files)
     }
 
     /// Returns the file's content.
@@ -200,7 +240,7 @@ pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, 
     }
     let value: Value = serde_json::from_str(line).map_err(|_| "it is not JSON")?;
     if value["version"].as_u64() != Some(VERSION) {
-        return Err("another version has written it");
+        return Err(OTHER_VERSION);
     }
     let read = IdentityFile::deserialize(value).map_err(|_| "a field cannot be read")?;
     if read.id.is_empty() {
@@ -257,6 +297,19 @@ mod tests {
         for line in ["{", "{\"version\":2}", r#"{"version":1,"id":"","incarnation":"x"}"#] {
             refused(format!("{line}\n{}", sum_of(line)).as_bytes(), line);
         }
+    }
+
+    #[test]
+    fn each_file_stands_in_for_the_other_and_renews_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut identity = IdentityFile::create(folder.path(), "a".to_owned(), None).unwrap();
+        identity.adopt("red").unwrap();
+        for name in [NAME, COPY, NAME] {
+            std::fs::write(folder.path().join(name), [0; 512]).unwrap();
+            assert_eq!(IdentityFile::open(folder.path(), true).unwrap().as_ref(), Some(&identity));
+        }
+        std::fs::remove_file(folder.path().join(NAME)).unwrap();
+        assert_eq!(IdentityFile::open(folder.path(), false).unwrap(), None, "a leftover");
     }
 
     #[test]

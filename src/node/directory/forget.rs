@@ -1,13 +1,13 @@
 //! `quorlited forget DIR` moves a stopped node's data aside so that it can rejoin as a new node.
 //!
-//! A node with a damaged log or identity may have lost a vote, or entries that a majority relies
-//! on. It must not return as the same voter. An empty directory gets a new incarnation, so the
-//! leader removes the old voter before the node votes again. Nothing is deleted.
+//! An empty directory gets a new incarnation, so the leader removes the old voter before the node
+//! votes again. Nothing is deleted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{StartError, sentence};
+use crate::node::cluster::identity;
 use crate::node::takeover::files::{SUPERSEDED, remove_order};
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
@@ -15,10 +15,10 @@ use crate::storage::lock::DirectoryLock;
 /// Name prefix of the directory that receives the old data.
 const ASIDE: &str = "forgotten-";
 
-/// The files to move, in order. A node with an identity but no log refuses to start, so a crash
-/// midway cannot leave a node running on partial data.
-const CONTENT: [&str; 8] =
-    ["raft", "db", "bodies", "cdc", "damage", "left", SUPERSEDED, "identity"];
+/// The files to move, in order. A node with an identity but no log knows of its loss, so a crash
+/// midway cannot leave a node that trusts partial data.
+const CONTENT: [&str; 9] =
+    ["raft", "db", "bodies", "cdc", "damage", "left", SUPERSEDED, identity::COPY, "identity"];
 
 /// Moves the directory's content aside and returns instructions for the operator.
 pub fn forget(directory: &Path) -> Result<String, StartError> {

@@ -1,10 +1,11 @@
 //! Opens and validates a data directory. Starts no threads.
 //!
-//! The order is lock, identity, log, database, so each part is checked against the earlier ones.
+//! The order is lock, identity, database, log, so each part is checked against the earlier ones.
 //! Unexpected content fails the start with an error. Nothing is guessed or repaired silently.
 
 mod capture;
 pub(super) mod forget;
+mod mending;
 pub(super) mod skipped;
 #[cfg(test)]
 pub(super) mod tests;
@@ -88,10 +89,16 @@ impl Directory {
         let lock = DirectoryLock::take(directory).map_err(sentence)?;
         durable::sweep(directory).map_err(sentence)?;
         let reserve = open_reserve(settings)?;
-        let identity = IdentityFile::read(directory).map_err(sentence)?;
         let folder = directory.join("raft");
-        check_log_is_there(&folder, directory, identity.is_some())?;
-        let (mut log, recovered) = Log::open(&folder, Options::default()).map_err(sentence)?;
+        let has_log = Log::is_in(&folder).map_err(sentence)?;
+        let identity = IdentityFile::open(directory, has_log).map_err(sentence)?;
+        // The log is created before the identity and the database, so they show if it is lost.
+        if !has_log && identity.is_none() && !directory.join("db").join(mark::NAME).exists() {
+            Log::open(&folder, Options::default()).map_err(sentence)?;
+        }
+        let mut machine = open_machine(settings)?;
+        let (mut log, recovered) =
+            mending::open_log(settings, identity.as_ref(), machine.standing())?;
         if let Some(cut) = &recovered.cut {
             log::warn!(
                 "{}: the data after byte {} was not written whole, as after a power cut, or is \
@@ -101,7 +108,6 @@ impl Directory {
             );
         }
         let skipped = skipped::read(&folder).map_err(sentence)?;
-        let mut machine = open_machine(settings)?;
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);
         }
@@ -142,6 +148,7 @@ impl Directory {
             keeps_voters: false,
         };
         opened.drop_superseded();
+        opened.doubt_if_garbled(settings)?;
         opened.recover_by_hand(settings)?;
         opened.check_members()?;
         Ok(opened)
@@ -178,6 +185,17 @@ impl Directory {
         self.terms.push(first.term);
         self.memberships.push((first.index, membership));
         self.identity.adopt(&cluster).map_err(sentence)
+    }
+
+    /// Puts the node in doubt if the end of its log may have been acknowledged before it was cut off.
+    fn doubt_if_garbled(&mut self, settings: &Settings) -> Result<(), StartError> {
+        let members = self.membership().map(|(_, members)| members);
+        if self.log.was_garbled() && mending::has_peers(settings, &self.identity, members) {
+            self.hard_state = HardState::in_doubt(self.hard_state.term);
+            self.log.set_hard_state(&self.hard_state);
+            self.log.sync().map_err(sentence)?;
+        }
+        Ok(())
     }
 
     /// Drops the memberships that predate a manual recovery.
@@ -308,24 +326,6 @@ fn open_machine(settings: &Settings) -> Result<StateMachine, StartError> {
     machine.readers().healer().set_source(None);
     stats::set_duration(Stat::DbOpenDuration, os::since(began));
     Ok(machine)
-}
-
-/// Detects a lost log. The log is created before the identity and the database, and never deleted.
-fn check_log_is_there(log: &Path, directory: &Path, is_known: bool) -> Result<(), StartError> {
-    let mark = directory.join("db").join(mark::NAME);
-    if (is_known || mark.exists()) && !Log::is_in(log).map_err(sentence)? {
-        let witness = if is_known {
-            "it has an identity".to_owned()
-        } else {
-            format!("there is {}", mark.display())
-        };
-        return Err(StartError(format!(
-            "{} holds no log, though {witness}: files of the data directory are missing. Bring \
-             them back, or start with an empty data directory and restore a backup, or join again",
-            log.display()
-        )));
-    }
-    Ok(())
 }
 
 /// Checks that the log holds the database's last applied entry. If the database was just installed

@@ -60,7 +60,7 @@ fn a_database_from_a_leader_begins_the_log_and_any_other_must_fit_it() {
         mark.write(&folder.path().join("db")).unwrap();
         match opened(folder.path()) {
             Err(error) => {
-                assert!(!is_good && error.contains("do not belong together"), "{error}");
+                assert!(!is_good && error.contains("does not hold entry 100 of term 5"), "{error}");
             }
             Ok(directory) => {
                 assert!(is_good, "taken without a word");
@@ -86,9 +86,14 @@ fn what_is_missing_is_noticed() {
     std::fs::remove_dir_all(folder.path().join("db")).unwrap();
     std::fs::rename(folder.path().join("raft"), folder.path().join("away")).unwrap();
     let error = opened(folder.path()).err().unwrap();
-    assert!(error.contains("holds no log, though it has an identity"), "{error}");
+    assert!(error.contains("holds no log"), "{error}");
     std::fs::rename(folder.path().join("away"), folder.path().join("raft")).unwrap();
+    for name in ["identity", "identity.copy", "identity"] {
+        std::fs::remove_file(folder.path().join(name)).unwrap();
+        assert_eq!(opened(folder.path()).unwrap().identity.incarnation, incarnation, "{name}");
+    }
     std::fs::remove_file(folder.path().join("identity")).unwrap();
+    std::fs::remove_file(folder.path().join("identity.copy")).unwrap();
     let error = opened(folder.path()).err().unwrap();
     assert!(error.contains("has lost its file identity"), "{error}");
 }

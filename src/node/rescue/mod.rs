@@ -93,18 +93,13 @@ fn with_ending(file: &Path, ending: &str) -> PathBuf {
 
 /// Builds the output file from the scratch copy.
 fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, StartError> {
-    let (log, flaw) = scratch.open_log()?;
     let mut replay = Replay::open(&scratch.database()).map_err(StartError)?;
     let checkpoint = replay.machine().applied();
-    let stopped = if log.term_at(checkpoint.index) == Some(checkpoint.term) {
-        apply_all(&mut replay, &log, directory)?
-    } else if replay.machine().standing().begins_log || flaw.is_some() {
-        // Either a leader's database replaced the whole log, or too little of the log is left.
-        None
-    } else {
-        let (first, last) = (log.start().index + 1, log.last().index);
-        Some(format!("The log has entries {first} to {last}, which do not follow the checkpoint"))
-    };
+    let found = scratch.salvage(directory, checkpoint)?;
+    // A database from the leader may have replaced the whole log.
+    let is_replaced = found.is_elsewhere() && replay.machine().standing().begins_log;
+    let stopped = apply_all(&mut replay, &found.log, directory)?;
+    let flaw = found.loss.filter(|_| !is_replaced).or(found.garbled);
     let applied = replay.machine().applied();
     let database = replay.finish().map_err(StartError)?;
     let warnings = finish(&database, file)?;

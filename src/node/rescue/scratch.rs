@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use crate::db::mark::Mark;
 use crate::node::directory::{StartError, sentence};
 use crate::os;
-use crate::storage::{Log, OpenError, Options, durable};
+use crate::raft::EntryId;
+use crate::storage::durable;
+use crate::storage::salvage::Salvage;
 
 /// Folders of the data directory that are copied.
 const DATABASE: &str = "db";
@@ -38,7 +40,7 @@ impl Scratch {
         file.with_file_name(name)
     }
 
-    /// Copies the node's files, if there is enough disk space for the whole rescue.
+    /// Copies the database's files, if there is enough disk space for the whole rescue.
     pub(super) fn copy(directory: &Path, file: &Path) -> Result<Self, StartError> {
         let folder = Self::folder_for(file);
         DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
@@ -52,10 +54,8 @@ impl Scratch {
         let scratch = Self { folder };
         let files = files_of(directory)?;
         check_room(directory, file, &files)?;
-        for part in [DATABASE, LOG] {
-            durable::create_folder(&scratch.folder.join(part)).map_err(sentence)?;
-        }
-        for (name, _) in &files {
+        durable::create_folder(&scratch.database()).map_err(sentence)?;
+        for (name, _) in files.iter().filter(|(name, _)| name.starts_with(DATABASE)) {
             let (from, to) = (directory.join(name), scratch.folder.join(name));
             copy_with_time(&from, &to).map_err(|error| sentence(durable::at(&from, &error)))?;
         }
@@ -66,29 +66,13 @@ impl Scratch {
         self.folder.join(DATABASE)
     }
 
-    /// Opens the log, truncating it at the first damage. Also returns a description of the damage.
-    pub(super) fn open_log(&self) -> Result<(Log, Option<String>), StartError> {
-        let folder = self.folder.join(LOG);
-        if !Log::is_in(&folder).map_err(sentence)? {
-            let text = format!("{} holds no log", folder.display());
-            return Ok((Log::open(&folder, Options::default()).map_err(sentence)?.0, Some(text)));
-        }
-        let mut damage: Option<(PathBuf, u64, String)> = None;
-        loop {
-            match Log::open(&folder, Options::default()) {
-                Ok((log, _)) => return Ok((log, damage.map(|(.., text)| text))),
-                Err(OpenError::Damaged { path, offset, flaw }) => {
-                    let is_cut =
-                        damage.as_ref().is_some_and(|(cut, at, _)| (cut, *at) == (&path, offset));
-                    // If truncating did not help, the segment's start is damaged, so delete it.
-                    let keeps = if is_cut { 0 } else { offset };
-                    cut(&folder, &path, keeps).map_err(sentence)?;
-                    let text = format!("{} is damaged at byte {offset}: {flaw}", path.display());
-                    damage = Some((path, offset, text));
-                }
-                Err(error) => return Err(sentence(error)),
-            }
-        }
+    /// Copies the entries after `checkpoint` from the log of `directory`, as far as they are sound.
+    pub(super) fn salvage(
+        &self,
+        directory: &Path,
+        checkpoint: EntryId,
+    ) -> Result<Salvage, StartError> {
+        Salvage::read(&directory.join(LOG), &self.folder.join(LOG), checkpoint).map_err(sentence)
     }
 
     /// Replaces scratch paths in a message with the original paths.
@@ -144,19 +128,4 @@ fn copy_with_time(from: &Path, to: &Path) -> io::Result<()> {
     fs::copy(from, to)?;
     let modified = File::open(from)?.metadata()?.modified()?;
     OpenOptions::new().write(true).open(to)?.set_modified(modified)
-}
-
-/// Truncates the copied log after `keeps` bytes of `segment`.
-fn cut(folder: &Path, segment: &Path, keeps: u64) -> io::Result<()> {
-    for found in fs::read_dir(folder)? {
-        let path = found?.path();
-        let is_behind = path.extension() == segment.extension() && path.as_path() > segment;
-        if is_behind || (keeps == 0 && path == segment) {
-            durable::remove(&path)?;
-        }
-    }
-    if keeps > 0 {
-        OpenOptions::new().write(true).open(segment)?.set_len(keeps)?;
-    }
-    Ok(())
 }

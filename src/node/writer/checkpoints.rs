@@ -181,6 +181,7 @@ impl Writer {
         if self.machine.is_writing_back() {
             return;
         }
+        self.drop_unreadable();
         let mut asked = std::mem::take(&mut self.checkpoints.asked);
         if self.machine.applied() <= self.checkpoints.last {
             asked.drain(..).for_each(|(_, reply)| drop(reply.try_send(Ok(false))));
@@ -209,6 +210,21 @@ impl Writer {
                 let ended = self.note_checkpoint(Err(fault), begun.at, 0);
                 self.end_checkpoint(begun, ended);
             }
+        }
+    }
+
+    /// Compacts the log past entries that cannot be read. A member that needs them then gets the
+    /// database, and the archive begins with a new copy.
+    fn drop_unreadable(&mut self) {
+        let Some(entries) = self.saver().log.reader().unreadable() else { return };
+        let (first, covered) = (*entries.start(), self.checkpoints.last.index);
+        if first > self.saver().commit {
+            os::die_of_disk(&format!("entry {first} cannot be read, and is not committed yet"));
+        } else if first <= covered {
+            let last = covered.min(*entries.end());
+            log::warn!("entry {first} cannot be read: the log now begins after entry {last}");
+            self.saver().compact_aside(last);
+            self.note_log_size();
         }
     }
 
@@ -274,7 +290,8 @@ impl Writer {
     }
 
     fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
-        let is_overdue = self.has_old_uncovered_change();
+        let is_unreadable = self.saver().log.reader().unreadable().is_some();
+        let is_overdue = self.has_old_uncovered_change() || is_unreadable;
         let log_bytes = self.saver().bytes();
         let state = &mut self.checkpoints;
         let entries = self.machine.applied().index - state.last.index;

@@ -1,0 +1,365 @@
+//! Rebuilds a damaged log from the records that can still be read.
+//!
+//! The new log begins at the checkpoint, so damage before it costs nothing. After it, an entry is
+//! kept only if it provably follows the one before. The caller decides whether to go on without the
+//! rest. Until then, the old log is only read.
+//!
+//! The new log has one segment. Renaming it to `mended` commits it. The old segments then move to
+//! `damaged/`, and a start after a crash finishes that.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::durable;
+use super::log::{Log, Options};
+use super::record::{ALIGNMENT, Flaw, Header, Kind};
+use super::recovery::OpenError;
+use super::segment::{self, HEAD_BYTES, VERSION, Window};
+use super::view::{Entry, bytes_in_memory};
+use crate::memory;
+use crate::raft::{EntryId, EntryKind, HardState, Index, Term};
+
+/// The folder in which the new log is written.
+const MENDING: &str = "mending";
+
+/// The committed new segment, until it has replaced the old ones.
+const MENDED: &str = "mended";
+
+/// The folder for the segments of the last damaged log.
+pub(crate) const DAMAGED: &str = "damaged";
+
+/// Bytes of a segment read at a time.
+const WINDOW_BYTES: usize = 256 << 10;
+
+/// Bytes of entries that wait in memory for a sync.
+const BATCH_BYTES: usize = 4 << 20;
+
+const ONE_SEGMENT: Options =
+    Options { segment_bytes: u64::MAX, ahead_bytes: 0, recent_bytes_max: 0 };
+
+/// What could be read of a log.
+pub(crate) struct Salvage {
+    /// The entries that follow the checkpoint, as far as none is missing.
+    pub(crate) log: Log,
+    /// Where the first damage is.
+    pub(crate) damage: Option<String>,
+    /// Where entries after the checkpoint were lost that may have been acknowledged.
+    pub(crate) loss: Option<String>,
+    /// Where the last batch is garbled, by a power cut or by later damage.
+    pub(crate) garbled: Option<String>,
+    /// The last readable hard state, in the highest term that any record names.
+    pub(crate) hard_state: HardState,
+    /// No damage can hide a later hard state.
+    pub(crate) is_vote_known: bool,
+    /// The last readable membership, even if it is not in `log`.
+    pub(crate) membership: Option<Entry>,
+    /// The device has refused to read some blocks.
+    pub(crate) has_bad_blocks: bool,
+    checkpoint: EntryId,
+    /// The index at which the old log ended, as of the last record read.
+    end: Index,
+    /// The old log has another entry in the checkpoint's place.
+    is_foreign: bool,
+    /// The checksum that the next record repeats, if it is known.
+    chain: Option<u32>,
+    unsynced_bytes: usize,
+}
+
+impl Salvage {
+    /// Begins to mend the log in `folder`. [`Self::replace`] or [`Self::discard`] must follow.
+    pub(crate) fn beside(folder: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
+        remove_folder(&folder.join(MENDING))?;
+        Self::read(folder, &folder.join(MENDING), checkpoint)
+    }
+
+    /// Reads the log in `folder`, and writes what follows `checkpoint` to a new log in `into`.
+    pub(crate) fn read(folder: &Path, into: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
+        let segments = match folder.join(MENDED) {
+            mended if mended.exists() => vec![(1, mended)],
+            _ if folder.is_dir() => segment::list(folder)?,
+            _ => Vec::new(),
+        };
+        let (mut log, _) = Log::open(into, ONE_SEGMENT)?;
+        log.reset(checkpoint).map_err(io::Error::other)?;
+        let mut salvage = Self {
+            log,
+            damage: None,
+            loss: None,
+            garbled: None,
+            hard_state: HardState::default(),
+            is_vote_known: false,
+            membership: None,
+            has_bad_blocks: false,
+            checkpoint,
+            end: 0,
+            is_foreign: false,
+            chain: None,
+            unsynced_bytes: 0,
+        };
+        for (place, (_, path)) in segments.iter().enumerate() {
+            salvage.read_segment(path, place + 1 == segments.len())?;
+        }
+        let (end, at) = (salvage.end, checkpoint.index);
+        if segments.is_empty() {
+            salvage.lose(format!("{} holds no log", folder.display()));
+        } else if salvage.is_elsewhere() {
+            salvage.lose(format!(
+                "the log in {} ends at entry {end}, and does not hold entry {at} of term {}, at \
+                 which the database stands",
+                folder.display(),
+                checkpoint.term
+            ));
+        }
+        salvage.note_term(checkpoint.term);
+        salvage.log.sync().map_err(io::Error::other)?;
+        Ok(salvage)
+    }
+
+    /// Whether the old log does not lead to the checkpoint.
+    pub(crate) const fn is_elsewhere(&self) -> bool {
+        self.end < self.checkpoint.index || self.is_foreign
+    }
+
+    /// Makes the new log, with `hard_state`, the log in `folder`.
+    pub(crate) fn replace(mut self, folder: &Path, hard_state: &HardState) -> io::Result<()> {
+        self.log.set_hard_state(hard_state);
+        self.log.sync().map_err(io::Error::other)?;
+        let segments = segment::list(&folder.join(MENDING))?;
+        let [(_, only)] = &segments[..] else {
+            return Err(io::Error::other("there is no room on the disk to mend the log"));
+        };
+        remove_folder(&folder.join(DAMAGED))?;
+        durable::rename(only, &folder.join(MENDED))?;
+        finish(folder)
+    }
+
+    /// Removes the new log, and leaves `folder` as it was.
+    pub(crate) fn discard(self, folder: &Path) -> io::Result<()> {
+        drop(self);
+        remove_folder(&folder.join(MENDING))
+    }
+
+    fn read_segment(&mut self, path: &Path, is_last: bool) -> Result<(), OpenError> {
+        let at = |error| OpenError::Io(durable::at(path, &error));
+        let file = File::open(path).map_err(at)?;
+        let length = file.metadata().map_err(at)?.len();
+        let mut window = Window::new(file, length, WINDOW_BYTES).past_bad_blocks();
+        let salt = match window.head().map_err(at)? {
+            Ok(head) if head.version > VERSION => {
+                return Err(OpenError::Version { path: path.to_owned(), version: head.version });
+            }
+            Ok(head) => {
+                self.follow_chain(&head.header, path, 0);
+                self.end_at(head.header.id, path, 0);
+                Some(head.salt)
+            }
+            Err(flaw) => {
+                self.chain = None;
+                self.note_damage(path, 0, flaw);
+                // The name says where the segment begins, but not in which term.
+                let index = segment::index_before(path).unwrap_or(Index::MAX);
+                self.end_at(EntryId { term: self.log.term_at(index).unwrap_or(0), index }, path, 0);
+                window.find_salt().map_err(at)?
+            }
+        };
+        match salt {
+            Some(salt) => self.read_records(&mut window, salt, path, is_last).map_err(at)?,
+            None => self.skip(path, 0, Flaw::Header),
+        }
+        self.has_bad_blocks |= window.has_bad_block_from(0);
+        Ok(())
+    }
+
+    fn read_records(
+        &mut self,
+        window: &mut Window<File>,
+        salt: u32,
+        path: &Path,
+        is_last: bool,
+    ) -> io::Result<()> {
+        let (mut offset, mut synced) = (HEAD_BYTES, 0);
+        loop {
+            let header = match window.header(offset, salt)? {
+                Err(Flaw::Header) => window.righted_header(offset, salt)?.ok_or(Flaw::Header),
+                header => header,
+            };
+            // A sector that was written to the wrong place holds valid records.
+            let is_in_place = |header: &Header| (synced..=offset).contains(&header.synced);
+            let header = header.and_then(|it| Some(it).filter(is_in_place).ok_or(Flaw::Order));
+            let body = match &header {
+                Ok(header) => window.body(offset, header)?,
+                Err(flaw) => Err(*flaw),
+            };
+            if let Err(flaw) = body
+                && offset > HEAD_BYTES
+            {
+                if flaw == Flaw::Blank && window.is_blank(offset)? {
+                    return Ok(());
+                }
+                let may_be_torn = is_last
+                    && self.end >= self.checkpoint.index
+                    && (flaw == Flaw::Blank || !window.has_bad_block_from(offset));
+                if may_be_torn && !window.was_synced(offset, salt)? {
+                    let is_garbled = !window.lacks_sector(offset, salt)?;
+                    self.garbled = is_garbled.then(|| place(path, offset, flaw));
+                    return Ok(());
+                }
+            }
+            match header {
+                Ok(header) => {
+                    self.follow_chain(&header, path, offset);
+                    self.take(&header, body, path, offset)?;
+                    (offset, synced) = (offset + header.record_bytes(), header.synced);
+                }
+                Err(flaw) => {
+                    self.skip(path, offset, flaw);
+                    let next = window.find_header(offset + ALIGNMENT as u64, salt)?;
+                    let Some((next, _)) = next else { return Ok(()) };
+                    offset = next;
+                }
+            }
+        }
+    }
+
+    fn follow_chain(&mut self, header: &Header, path: &Path, offset: u64) {
+        if self.chain.is_some_and(|chain| chain != header.chain) {
+            self.skip(path, offset, Flaw::Chain);
+        }
+        self.chain = Some(header.checksum);
+    }
+
+    /// Replays a record whose header is valid.
+    fn take(
+        &mut self,
+        header: &Header,
+        body: Result<Arc<[u8]>, Flaw>,
+        path: &Path,
+        offset: u64,
+    ) -> io::Result<()> {
+        let id = header.id;
+        self.note_term(id.term);
+        if let Err(flaw) = body {
+            self.note_damage(path, offset, flaw);
+        }
+        match (header.kind, body) {
+            (Kind::HardState, body) => {
+                let read = body.ok().and_then(|body| segment::hard_state_from(id, &body));
+                let read = read.filter(|read| read.term == self.hard_state.term);
+                self.is_vote_known = read.is_some();
+                self.hard_state.vote = read.and_then(|read| read.vote);
+            }
+            (Kind::Compact, _) => {}
+            (Kind::Head | Kind::Truncate | Kind::Reset, _) => self.end_at(id, path, offset),
+            (Kind::Entry(kind), body) => {
+                let entry = body.map(|body| Entry { id, kind, body });
+                if kind == EntryKind::Membership {
+                    self.membership = entry.clone().ok().or(self.membership.take());
+                }
+                match entry {
+                    _ if id.index <= self.checkpoint.index => self.end_at(id, path, offset),
+                    Ok(entry) if self.is_next(id) => self.append(&entry)?,
+                    Ok(_) => self.lose(place(path, offset, Flaw::Order)),
+                    Err(flaw) => self.lose(place(path, offset, flaw)),
+                }
+                self.end = id.index;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether an entry follows the new log. Damage may hide that entries were replaced, but one
+    /// leader wrote all entries of a term, and the checkpoint is committed.
+    fn is_next(&self, id: EntryId) -> bool {
+        let before = self.log.term_at(id.index - 1).filter(|_| !self.is_foreign);
+        let is_first = id.index - 1 == self.checkpoint.index;
+        let is_unbroken = self.loss.is_none() && id.index - 1 == self.log.last().index;
+        before.is_some_and(|term| term == id.term || (term < id.term && (is_first || is_unbroken)))
+    }
+
+    fn append(&mut self, entry: &Entry) -> io::Result<()> {
+        self.loss = None;
+        self.log.truncate_from(entry.id.index);
+        self.log.append(entry);
+        self.unsynced_bytes += bytes_in_memory(entry.body.len());
+        if self.unsynced_bytes >= memory::scaled(BATCH_BYTES) {
+            self.unsynced_bytes = 0;
+            self.log.sync().map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Handles a record that shows that the old log ended at `id`. If the new log reaches that far,
+    /// earlier damage has cost nothing.
+    fn end_at(&mut self, id: EntryId, path: &Path, offset: u64) {
+        self.end = id.index;
+        let checkpoint = self.checkpoint;
+        if id.index <= checkpoint.index {
+            self.is_foreign = id.index == checkpoint.index && id.term != checkpoint.term;
+        } else if self.log.term_at(id.index) != Some(id.term) {
+            return self.lose(place(path, offset, Flaw::Gap));
+        }
+        self.loss = None;
+        self.log.truncate_from(id.index.max(checkpoint.index) + 1);
+    }
+
+    fn note_term(&mut self, term: Term) {
+        if term > self.hard_state.term {
+            self.hard_state = HardState { term, vote: None };
+            self.is_vote_known = false;
+        }
+    }
+
+    /// Notes a stretch that may have held any records.
+    fn skip(&mut self, path: &Path, offset: u64, flaw: Flaw) {
+        self.chain = None;
+        self.is_vote_known = false;
+        self.lose(place(path, offset, flaw));
+    }
+
+    fn lose(&mut self, place: String) {
+        self.damage.get_or_insert_with(|| place.clone());
+        self.loss.get_or_insert(place);
+    }
+
+    fn note_damage(&mut self, path: &Path, offset: u64, flaw: Flaw) {
+        self.damage.get_or_insert_with(|| place(path, offset, flaw));
+    }
+}
+
+fn place(path: &Path, offset: u64, flaw: Flaw) -> String {
+    format!("{} is damaged at byte {offset}: {flaw}", path.display())
+}
+
+/// Lets a committed new segment replace the old ones, if there is one.
+pub(crate) fn finish(folder: &Path) -> io::Result<()> {
+    let (mended, aside) = (folder.join(MENDED), folder.join(DAMAGED));
+    if mended.exists() {
+        durable::create_folder(&aside)?;
+        for (_, path) in segment::list(folder)? {
+            durable::rename(&path, &aside.join(path.file_name().unwrap_or_default()))?;
+        }
+        durable::sync_folder(folder)?;
+        durable::rename(&mended, &first_segment(folder, &mended)?)?;
+    }
+    remove_folder(&folder.join(MENDING))
+}
+
+/// The path under which the segment at `path` begins the log in `folder`.
+fn first_segment(folder: &Path, path: &Path) -> io::Result<PathBuf> {
+    let file = File::open(path).map_err(|error| durable::at(path, &error))?;
+    let head = Window::new(file, HEAD_BYTES, WINDOW_BYTES).head()?;
+    let head = head.map_err(|flaw| io::Error::other(place(path, 0, flaw)))?;
+    Ok(folder.join(segment::file_name(1, head.header.id.index + 1)))
+}
+
+fn remove_folder(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(durable::at(folder, &error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

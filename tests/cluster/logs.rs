@@ -1,0 +1,175 @@
+//! A member whose log is damaged, shortened or old heals from its peers.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
+use crate::support::faults::Fault;
+use crate::support::{eventually, rot};
+
+/// Rows that fill several blocks of the log.
+const ROWS: usize = 30;
+
+const IN_DOUBT: &str = "may have lost entries or a vote";
+
+/// A cluster with an empty table, which a checkpoint covers on every node.
+fn cluster() -> Option<Cluster> {
+    let mut cluster = Cluster::start(Plan { has_faults: true, ..Plan::default() })?;
+    write(&cluster, "CREATE TABLE t (v UNIQUE)");
+    cluster.converge(CONVERGE_MAX);
+    for node in &cluster.nodes {
+        node.request("POST", "/snapshot?trailing_logs=1000", b"");
+    }
+    Some(cluster)
+}
+
+fn write(cluster: &Cluster, sql: &str) {
+    eventually("a write succeeds", CONVERGE_MAX, || {
+        cluster.try_write(cluster.current_leader()?, sql).then_some(())
+    });
+}
+
+fn row(round: &str, number: usize) -> String {
+    format!("row {number} of {round}.")
+}
+
+fn fill(cluster: &Cluster, round: &str) {
+    for number in 0..ROWS {
+        let (text, padding) = (row(round, number), "x".repeat(200));
+        write(cluster, &format!("INSERT OR IGNORE INTO t VALUES('{text}{padding}')"));
+    }
+}
+
+fn await_rows(cluster: &Cluster, number: usize, rows: usize) {
+    let target = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t";
+    eventually("the node has all rows", CONVERGE_MAX, || {
+        let found = cluster.node(number).ask(target);
+        (found["results"][0]["values"] == json!([[rows]])).then_some(())
+    });
+}
+
+fn segment(cluster: &Cluster, number: usize) -> PathBuf {
+    rot::last_segment_in(cluster.node(number).directory())
+}
+
+fn cut_in_half(path: &Path) {
+    let mut bytes = fs::read(path).expect("it can be read");
+    let used = bytes.iter().rposition(|byte| *byte != 0).expect("it is not empty");
+    bytes.truncate(used / 2);
+    fs::write(path, bytes).expect("it can be written");
+}
+
+#[test]
+fn a_leader_or_follower_with_a_damaged_log_heals_and_counts_again() {
+    let Some(mut cluster) = cluster() else { return };
+    let kinds = ["last record", "middle", "shortened", "missing", "unreadable"];
+    for (round, kind) in kinds.into_iter().enumerate() {
+        fill(&cluster, kind);
+        let leader = cluster.leader();
+        let victim = if round % 2 == 0 { cluster.others(leader)[0] } else { leader };
+        await_rows(&cluster, victim, ROWS * (round + 1));
+        cluster.kill9(victim);
+        let path = segment(&cluster, victim);
+        match kind {
+            "last record" => assert!(rot::flip_text(&path, &row(kind, ROWS - 1)) > 0),
+            "middle" => assert!(rot::flip_text(&path, &row(kind, ROWS / 2)) > 0),
+            "shortened" => cut_in_half(&path),
+            "missing" => fs::remove_file(&path).unwrap(),
+            _ => cluster.begin_fault(victim, Fault::BadBlock(path.metadata().unwrap().ino())),
+        }
+        cluster.spawn(victim);
+        await_rows(&cluster, victim, ROWS * (round + 1));
+        // Without the healed node there is no majority now.
+        let other = cluster.others(victim)[0];
+        write(&cluster, "PRAGMA user_version = 1");
+        cluster.converge(CONVERGE_MAX);
+        cluster.kill9(other);
+        write(&cluster, "PRAGMA user_version = 2");
+        cluster.spawn(other);
+        cluster.await_all_ready(CONVERGE_MAX);
+    }
+    cluster.converge(CONVERGE_MAX);
+}
+
+#[test]
+fn a_follower_that_is_put_back_from_an_image_catches_up() {
+    let Some(mut cluster) = cluster() else { return };
+    let victim = cluster.others(cluster.leader())[0];
+    let (directory, image) =
+        (cluster.node(victim).directory().to_owned(), cluster.scratch().join("image"));
+    cluster.kill9(victim);
+    assert!(Command::new("cp").arg("-a").args([&directory, &image]).status().unwrap().success());
+    cluster.spawn(victim);
+    fill(&cluster, "after the image");
+    await_rows(&cluster, victim, ROWS);
+    cluster.kill9(victim);
+    fs::remove_dir_all(&directory).unwrap();
+    fs::rename(&image, &directory).unwrap();
+    cluster.spawn(victim);
+    await_rows(&cluster, victim, ROWS);
+    cluster.converge(CONVERGE_MAX);
+}
+
+#[test]
+fn a_node_that_has_lost_entries_elects_nobody_who_lacks_them() {
+    let Some(mut cluster) = cluster() else { return };
+    let leader = cluster.leader();
+    let [victim, lagging] = cluster.others(leader)[..] else { panic!("there are three nodes") };
+    cluster.kill9(lagging);
+    fill(&cluster, "two copies");
+    cluster.kill9(victim);
+    cluster.kill9(leader);
+    assert!(rot::flip_text(&segment(&cluster, victim), &row("two copies", ROWS / 2)) > 0);
+    cluster.spawn(victim);
+    cluster.spawn(lagging);
+    for number in [victim, lagging] {
+        eventually("both ask for pre-votes", CONVERGE_MAX, || {
+            let (role, _) = cluster.role(number)?;
+            assert_ne!(role, "Leader", "node {number} lacks acknowledged writes");
+            (role == "Candidate").then_some(())
+        });
+    }
+    assert!(cluster.node(victim).said().contains(IN_DOUBT), "{}", cluster.node(victim).said());
+    cluster.spawn(leader);
+    for number in 1..=3 {
+        await_rows(&cluster, number, ROWS);
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_read_an_entry_or_its_body_sends_the_database() {
+    let Some(mut cluster) = cluster() else { return };
+    for (round, kind) in ["record", "body"].into_iter().enumerate() {
+        let lagging = cluster.others(cluster.leader())[0];
+        cluster.kill9(lagging);
+        fill(&cluster, kind);
+        // These entries push the rows out of memory. The last one has a body.
+        for bytes in [900_000, 900_000, 900_000, 900_000, 900_000, 900_000, 6_000_000] {
+            write(&cluster, &format!("CREATE TABLE IF NOT EXISTS {kind} (b)"));
+            write(&cluster, &format!("INSERT INTO {kind} VALUES(randomblob({bytes}))"));
+        }
+        for number in cluster.others(lagging) {
+            await_rows(&cluster, number, ROWS * (round + 1));
+        }
+        let leader = cluster.leader();
+        if kind == "record" {
+            assert!(rot::flip_text(&segment(&cluster, leader), &row(kind, ROWS / 2)) > 0);
+        } else {
+            for body in fs::read_dir(cluster.node(leader).directory().join("bodies")).unwrap() {
+                rot::flip(&body.unwrap().path(), 50);
+            }
+        }
+        cluster.spawn(lagging);
+        cluster.await_all_ready(CONVERGE_MAX);
+        cluster.converge(CONVERGE_MAX);
+        await_rows(&cluster, lagging, ROWS * (round + 1));
+        let said = cluster.node(leader).said();
+        let has_dropped = said.matches("the log now begins after entry").count() > round;
+        assert!(has_dropped || cluster.leader() != leader, "{kind}: {said}");
+        assert!(cluster.node_mut(leader).ended().is_none(), "{kind}: {said}");
+    }
+}
