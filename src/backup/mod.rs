@@ -61,7 +61,7 @@ use serde_json::{Value, json};
 
 pub use board::Gauges;
 pub use boards::Board;
-pub(crate) use healing::{offer_file, offer_targets, start_healing};
+pub(crate) use healing::{Healing, offer_file, offer_targets, start_healing};
 pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
 #[doc(hidden)]

@@ -117,7 +117,7 @@ pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration
 }
 
 /// Takes a shared POSIX lock on one byte, without waiting. It bars only other processes.
-#[allow(unsafe_code, reason = "rustix locks only whole files")]
+#[expect(unsafe_code, reason = "rustix locks only whole files")]
 pub(crate) fn lock_shared(file: &File, byte: u8) -> io::Result<()> {
     // SAFETY: the structure is plain numbers, and the call only reads it.
     let code = unsafe {

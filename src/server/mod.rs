@@ -136,8 +136,7 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     node.join(&settings).map_err(sentence)?;
     let start_backups = |backups: backup::Configured| backups.start(node.handle(), others);
     let mut backups = parts.backups.take().map(start_backups).transpose().map_err(sentence)?;
-    let heal_from = |file| backup::start_healing(node.handle(), file, &config.folder);
-    let healing = config.auto_backup.clone().map(heal_from).transpose().map_err(sentence)?;
+    let healing = start_healing(config, &node).map_err(sentence)?;
     let restore = restore.map(|restore| restore.install(node.handle(), backup::Stop::default()));
     let restore = restore.transpose().map_err(sentence)?;
     announce(config);
@@ -197,6 +196,11 @@ fn last_word(end: End, signals: &mut Signals) -> End {
     }
     log::info!("Quorlite has stopped; for scripts: rqlite server stopped");
     End::Stop
+}
+
+fn start_healing(config: &Config, node: &Node) -> std::io::Result<Option<backup::Healing>> {
+    let start = |file| backup::start_healing(node.handle(), file, &config.folder);
+    config.auto_backup.clone().map(start).transpose()
 }
 
 /// Waits until the archive can restore all writes so far. Another SIGINT or SIGTERM ends the wait.

@@ -22,6 +22,7 @@ mod counters;
 mod discovery;
 mod extensions;
 mod idle;
+#[cfg(test)]
 mod judged;
 mod kills;
 mod large;

@@ -91,7 +91,8 @@ fn assert_not_served(cluster: &Cluster, number: usize) {
 fn rot_unseen(cluster: &Cluster, number: usize) {
     rot(cluster, number);
     let folder = cluster.node(number).directory().join("db");
-    quorlite::db::mark::Mark::read(&folder).unwrap().write(&folder).unwrap();
+    let mark = quorlite::db::mark::Mark::read(&folder).expect("it has a mark");
+    mark.write(&folder).expect("it can be written");
 }
 
 #[test]

@@ -54,6 +54,14 @@ struct Key {
     to: Vec<Option<String>>,
 }
 
+/// The foreign keys that have a column at either end.
+struct Keys {
+    column: String,
+    is_unique: bool,
+    /// Each key with the number of its rows that have no parent.
+    orphans: Vec<(Key, i64)>,
+}
+
 struct Column {
     name: String,
     is_key: bool,
@@ -85,11 +93,7 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
     let others = others.query_map([&table], |row| row.get(0))?.collect::<Result<Vec<String>>>()?;
     let counter = counter(connection, &table, &sql)?;
     let values = count(connection, &quoted, &old[place])?;
-    let (column, orphans) =
-        (&old[place].name, count_orphans(connection, &table, &old[place].name)?);
-    let is_unique =
-        || connection.query_row(IS_UNIQUE, [&table, column], |row| row.get::<_, bool>(0));
-    let was_unique = is_unique()?;
+    let keys = Keys::of(connection, &table, &old[place].name)?;
 
     let mut parked: Vec<String> = (0..old.len()).map(|place| format!("c{place}")).collect();
     connection.execute_batch(&format!("CREATE TEMP TABLE {PARKED}({})", parked.join(",")))?;
@@ -131,29 +135,42 @@ fn rebuild(connection: &Connection, wish: &Redefinition) -> Result<()> {
         connection.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [&table])?;
         connection.execute("INSERT INTO main.sqlite_sequence VALUES(?1, ?2)", (&table, counter))?;
     }
-    // Orphans from before stay, unless the definition itself has the key.
     let is_restated = scan::has_word(&wish.definition, "REFERENCES");
-    for (key, count) in count_orphans(connection, &table, column)? {
-        let Key { child, parent, from, .. } = &key;
-        let is_parent =
-            parent.eq_ignore_ascii_case(&table) && key.to == [Some(new[place].name.clone())];
-        if is_parent && was_unique && !is_unique()? {
-            return Err(refusal(format!(
-                "ALTER COLUMN {column} cannot take its UNIQUE away, because {child} refers to it: \
-                 repeat that in the new definition"
-            )));
-        }
-        let is_defined = is_restated && *child == table && from.len() == 1 && !is_parent;
-        let before = orphans.iter().find(|(old, _)| *old == key && !is_defined);
-        if count > before.map_or(0, |(_, count)| *count) {
-            let from = from.join(", ");
-            let message = format!(
-                "FOREIGN KEY constraint failed: {child}.{from} has a value that {parent} lacks"
-            );
-            return Err(failure(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, message));
-        }
+    Keys::of(connection, &table, &new[place].name)?.check(&keys, &table, is_restated)
+}
+
+impl Keys {
+    fn of(connection: &Connection, table: &str, column: &str) -> Result<Self> {
+        let is_unique = connection.query_row(IS_UNIQUE, [table, column], |row| row.get(0))?;
+        let orphans = count_orphans(connection, table, column)?;
+        Ok(Self { column: column.to_owned(), is_unique, orphans })
     }
-    Ok(())
+
+    /// Fails if the change has broken a key. Orphans from before may stay, unless the new definition
+    /// itself has the key, which `is_restated` says.
+    fn check(&self, before: &Self, table: &str, is_restated: bool) -> Result<()> {
+        let column = &self.column;
+        for (key, count) in &self.orphans {
+            let Key { child, parent, from, to } = key;
+            let is_parent = parent.eq_ignore_ascii_case(table) && *to == [Some(column.clone())];
+            if is_parent && before.is_unique && !self.is_unique {
+                return Err(refusal(format!(
+                    "ALTER COLUMN {column} cannot take its UNIQUE away, because {child} refers to \
+                     it: repeat that in the new definition"
+                )));
+            }
+            let is_defined = is_restated && child == table && from.len() == 1 && !is_parent;
+            let old = before.orphans.iter().find(|(old, _)| old == key && !is_defined);
+            if *count > old.map_or(0, |(_, count)| *count) {
+                let from = from.join(", ");
+                let message = format!(
+                    "FOREIGN KEY constraint failed: {child}.{from} has a value that {parent} lacks"
+                );
+                return Err(failure(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, message));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns the table's own spelling of its name, and its SQL.

@@ -82,7 +82,7 @@ impl Class {
             Self::Begin | Self::Commit | Self::Rollback if has_surplus(sql) => Self::Unknown,
             Self::Begin => Self::of_begin(sql),
             Self::Pragma => {
-                let is_on = Pragma::of(sql).and_then(|pragma| pragma.foreign_keys());
+                let is_on = Pragma::of(sql).and_then(Pragma::foreign_keys);
                 is_on.map_or(Self::Pragma, Self::ForeignKeys)
             }
             class => class,
