@@ -148,7 +148,7 @@ impl Court {
     }
 
     /// Returns the file and the outcome.
-    fn trial(&mut self, states: &mut Vec<Value>) -> (&'static str, &'static str) {
+    fn trial(&mut self) -> (&'static str, &'static str) {
         use Harm::{Flipped, Misplaced, Missing, Older, Shortened, Zeroed};
         let name =
             self.pick(&["database", "database", "database-wal", "mark", "mark.spare", "sums"]);
@@ -164,6 +164,7 @@ impl Court {
         let victim = self.pick(&[leader, self.cluster.others(leader)[0]]);
         say(&format!("{harm:?} in {name} of node {victim}, {when:?}; node {leader} leads"));
         let (older, mut ends) = (fs::read(self.file(victim, name)).unwrap_or_default(), 0);
+        let states = &mut vec![self.truth()];
         for step in ["/snapshot", "/db/digest"] {
             self.write(victim, &mut ends);
             self.await_truth(victim, states, &mut ends);
@@ -172,6 +173,9 @@ impl Court {
             let method = if step == "/snapshot" { "POST" } else { "GET" };
             self.cluster.node(victim).request(method, step, b"");
         }
+        // A node that starts again is behind for a moment, but never behind its checkpoint.
+        (1..=3).for_each(|number| self.await_truth(number, states, &mut ends));
+        states.remove(0);
         let path = self.file(victim, name);
         match when {
             When::Running => {}
@@ -193,16 +197,13 @@ impl Court {
             fs::write(&file, Some(copy).filter(|copy| copy.status() == 200)?.body).unwrap();
             database::assert_sound(&file);
             let read = database::open(&file).query_row(READ, [], |row| row.get::<_, String>(0));
-            assert!(
-                states.contains(&json!(read.as_ref().unwrap()))
-                    || json!(read.unwrap()) == self.truth()
-            );
-            Some(())
+            let read = json!(read.unwrap());
+            assert!(read == self.truth() || states.contains(&read), "the backup holds {read}");
+            (read == self.truth()).then_some(())
         });
         for number in 1..=3 {
             self.await_truth(number, states, &mut ends);
         }
-        states.push(self.truth());
         (name, ["healed, or no effect", "healed by a restart", "stopped"][ends.min(2) as usize])
     }
 }
@@ -223,11 +224,10 @@ fn no_fault_of_one_disk_gives_a_wrong_answer_or_spreads() {
     truth.execute_batch(SCHEMA).unwrap();
     cluster.node(cluster.leader()).execute(&[SCHEMA]);
     let mut court = Court { cluster, truth, random: Random(seed()) };
-    // A node that starts again is behind for a moment, and a new one is empty.
-    let mut states = vec![Value::Null, court.truth()];
+    (1..=3).for_each(|number| court.await_truth(number, &[], &mut 0));
     let mut table = BTreeMap::<_, u64>::new();
     for _ in 0..environment_number("DISK_FAULTS", 12) {
-        let (name, outcome) = court.trial(&mut states);
+        let (name, outcome) = court.trial();
         assert!(outcome != "stopped" || name == "database", "{name}");
         *table.entry((name, outcome)).or_default() += 1;
     }

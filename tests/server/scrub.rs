@@ -111,6 +111,7 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
 fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
     let mut server = with_rows(&FAST);
     let path = rot::database_in(server.directory());
+    quorlite(&server, &["backup", "good.db"]).run().expect();
     scrub(&server);
     rot_needle(&server);
     scrub(&server);
@@ -133,6 +134,13 @@ fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
         assert_eq!(scrub(&server)["findings"], json!([]));
         assert_known(&server);
     }
+    for sql in ["SELECT v FROM quiet WHERE id = 2001", "UPDATE quiet SET v = v || '!'"] {
+        let said = server.post("/db/request", &json!([sql])).text();
+        assert!(said.contains("damaged"), "{said}");
+    }
+    quorlite(&server, &["restore", "--yes", "good.db"]).run().expect();
+    server.restart();
+    assert_eq!(server.value("SELECT v FROM quiet WHERE id = 2001"), NEEDLE);
 }
 
 #[test]

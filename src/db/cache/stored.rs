@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use crate::db::files::page_sums::{PageId, Place, Sums};
 use crate::db::files::wal_index::{self, Position};
 use crate::db::files::{seal, wal};
+use crate::db::run::fault::Damage;
 use crate::os;
 use crate::storage::durable;
 
@@ -144,6 +145,9 @@ impl Stored {
     /// Reads a whole page, and checks it.
     pub(super) fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
         let Files { main, wal, sums, .. } = &*self.files;
+        if sums.is_unproven() {
+            return Err(Damage::Unknown(sums.database().to_owned()).into());
+        }
         if number > self.pages {
             into.fill(0);
             return Ok(());

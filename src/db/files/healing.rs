@@ -78,7 +78,7 @@ impl Sums {
         if seal::sum(bytes) == id.sum {
             return Ok(());
         }
-        let damage = Damage { page: id.page, file: path };
+        let damage = Damage::Page { page: id.page, file: path };
         let tried = os::lock(&self.0.wounds).open.get(&place).copied();
         let tried = tried.filter(|(known, _)| *known == id).map(|(_, at)| at);
         if self.at(place)? != Some(id) || tried.is_some_and(|at| os::since(at) < ASK_AGAIN_AFTER) {
@@ -147,7 +147,8 @@ impl Sums {
     fn put(&self, place: Place, id: PageId, good: &[u8], origin: &str) {
         let write = || -> io::Result<PathBuf> {
             let (file, path) = self.file_of(place)?;
-            // SQLite notes a page before it writes it, so this lock keeps its write from being lost.
+            // A checkpoint changes a page's checksum before it writes the page. So under this lock,
+            // the old page cannot overwrite a newer one.
             let known = self.known();
             if known.at(place)? == Some(id) {
                 let modified = file.metadata()?.modified()?;

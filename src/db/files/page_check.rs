@@ -1,4 +1,4 @@
-//! Checks pages that one read transaction takes from the main file past SQLite.
+//! Tells a snapshot which pages it may read straight from the main file, without SQLite.
 //!
 //! Pages with a version in the WAL are left out. No checkpoint can write the other pages during the
 //! transaction.

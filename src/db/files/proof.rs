@@ -61,7 +61,7 @@ pub(super) fn prove(folder: &Path, mark: &Mark, sealed: Option<Seal>, healer: He
             let mut options = File::options();
             let file = options.read(true).write(true).create(true).truncate(true).open(&*temporary);
             let mut table = make(Some(file?))?;
-            // What the old file holds may still be put right by hand.
+            // Checksums that the seal does not prove must not replace the saved ones.
             if sealed.is_none() || is_older || is_proven(&table) {
                 table.save()?;
                 durable::sync_file(&temporary)?;

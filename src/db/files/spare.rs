@@ -23,7 +23,8 @@ pub(super) fn renew(folder: &Path, mark: &str) -> io::Result<()> {
     written.or_else(|_| durable::remove(&path))
 }
 
-/// Appends the text of a mark for the WAL's last commit. Only that way out depends on it.
+/// Appends the text of a mark for the WAL's last commit. An error is ignored, because the text is
+/// needed only if another program opens the database after a crash.
 pub(super) fn append(folder: &Path, mark: &str) {
     let file = File::options().append(true).open(folder.join(NAME));
     file.and_then(|mut file| file.write_all(mark.as_bytes())).ok();

@@ -63,12 +63,15 @@ impl fmt::Display for Fault {
 
 impl StdError for Fault {}
 
-/// A page that fails its checksum and could not be healed.
+/// Why a page must not be used.
 #[derive(Debug, thiserror::Error)]
-#[error("page {page} of {file} has changed, and no transaction wrote it; no good copy was found")]
-pub(in crate::db) struct Damage {
-    pub(in crate::db) page: u32,
-    pub(in crate::db) file: std::path::PathBuf,
+pub(in crate::db) enum Damage {
+    #[error(
+        "page {page} of {file} has changed, and no transaction wrote it; no good copy was found"
+    )]
+    Page { page: u32, file: std::path::PathBuf },
+    #[error("a page of {0} has changed, and no checksum tells which")]
+    Unknown(std::path::PathBuf),
 }
 
 impl Damage {

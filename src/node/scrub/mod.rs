@@ -142,7 +142,7 @@ impl Scrub {
                 Task::Compare => self.compare_and_tell(),
                 Task::Differs(index) => self.differs_at = Some((index, false)),
                 Task::Mend => self.mend(),
-                // Damage seldom comes alone.
+                // A disk that has damaged one page may have damaged others.
                 Task::Alarm => {
                     self.check_unhealed();
                     self.later.push_back(Task::Scrub(None));
