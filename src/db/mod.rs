@@ -71,7 +71,7 @@ pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub(crate) use copies::pipe;
 pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub(crate) use files::healing::Source;
-pub(crate) use files::page_sums::PageId;
+pub(crate) use files::seal::PageId;
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;
 pub(crate) use query::view;

@@ -102,9 +102,7 @@ export const tests = {
     const db = open(nodes);
     try {
       await db.raw("CREATE TABLE owner(id INTEGER PRIMARY KEY)");
-      await db.raw(
-        "CREATE TABLE pet(owner REFERENCES owner DEFERRABLE INITIALLY DEFERRED)",
-      );
+      await db.raw("CREATE TABLE pet(owner REFERENCES owner DEFERRABLE INITIALLY DEFERRED)");
       const orphan = db.transaction((tx) => tx("pet").insert({ owner: 9 }));
       await assert.rejects(orphan, /FOREIGN KEY/);
       await db("t").insert({ v: "next" });

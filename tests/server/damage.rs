@@ -130,7 +130,7 @@ fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
             let is_there = names.iter().any(|name| name.ends_with(needed));
             assert!(is_there, "no {needed} among {names:?}");
         }
-        let mut refusals = 0;
+        let mut noticed = 0;
         for turn in 0..FLIPS / 2 {
             let path = &paths[usize::try_from(turn).expect("small") % paths.len()];
             // Startup does not detect damaged pages in the main file. A scrub does.
@@ -149,12 +149,13 @@ fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
             bytes[at] ^= 1 << random.below(8);
             let what = format!("byte {at} of {name}");
             image.damage(path, Some(&bytes));
+            let before = image.server.log().len();
             if let Some(said) = image.start(&what) {
                 assert_clear(&said, path, &what);
-                refusals += 1;
             }
+            noticed += usize::from(image.server.log()[before..].contains("damaged"));
         }
-        assert!(refusals > 10, "only {refusals} refusals");
+        assert!(noticed > 10, "only {noticed} flips were noticed");
     }
 }
 

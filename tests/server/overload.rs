@@ -241,8 +241,10 @@ fn a_backup_in_the_way_of_the_wal_is_cut() {
     let longest = std::fs::metadata(&wal).unwrap().len();
     assert!(longest < 100 << 20, "the WAL has grown to {longest} bytes");
     server.assert_well("backups that were cut");
-    // The WAL starts over with the next checkpoint, which may be a second away.
+    // The WAL starts over with the next checkpoint, which may be a second away. Until then a
+    // backup is cut, before or after its head.
     eventually("a backup is made again", Duration::from_secs(60), || {
-        (server.get("/db/backup").status() == 200).then_some(())
+        let reply = server.client().request("GET", "/db/backup", &[], b"");
+        reply.is_ok_and(|reply| reply.status() == 200).then_some(())
     });
 }

@@ -20,8 +20,8 @@ use std::sync::{Arc, Mutex};
 
 use rpds::HashTrieMapSync;
 
-use super::files::page_sums::PageId;
 use super::files::seal;
+use super::files::seal::PageId;
 use crate::os;
 
 pub(in crate::db) use file::open_connection;

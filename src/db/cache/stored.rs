@@ -9,7 +9,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use crate::db::files::page_sums::{PageId, Place, Sums};
+use crate::db::files::page_sums::{Place, Sums};
+use crate::db::files::seal::PageId;
 use crate::db::files::wal_index::{self, Position};
 use crate::db::files::{seal, wal};
 use crate::db::run::fault::Damage;

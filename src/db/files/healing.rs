@@ -12,8 +12,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use super::page_sums::{PageId, Place, Sums};
-use super::{seal, wal};
+use super::page_sums::{Place, Sums};
+use super::seal::{self, PageId};
+use super::wal;
 use crate::db::run::fault::Damage;
 use crate::os;
 use crate::storage::durable;

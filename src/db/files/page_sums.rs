@@ -9,17 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::healing::{Healer, Wounds};
-use super::seal;
+use super::seal::{self, PageId};
 use super::sums_table::{self, Table};
 use super::wal::{self, Frames};
 use crate::storage::durable;
-
-/// A version of a page.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PageId {
-    pub(crate) page: u32,
-    pub(crate) sum: u32,
-}
 
 /// Where a page is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

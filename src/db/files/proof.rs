@@ -9,8 +9,8 @@ use std::path::Path;
 
 use super::healing::Healer;
 use super::mark::{Mark, State};
-use super::page_sums::{Known, PageId, Sums, Written};
-use super::seal::{self, Seal};
+use super::page_sums::{Known, Sums, Written};
+use super::seal::{self, PageId, Seal};
 use super::spare;
 use super::sums_table::{self, NAME, Table};
 use super::wal::{self, Frames};

@@ -15,6 +15,13 @@ use crate::db::run::meanwhile;
 /// Bytes read at a time: few system calls, and still within the processor's cache.
 const READ_BYTES: usize = 256 << 10;
 
+/// A version of a page.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PageId {
+    pub(crate) page: u32,
+    pub(crate) sum: u32,
+}
+
 /// The checksum of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seal(pub(super) u64);

@@ -22,8 +22,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use super::page_sums::PageId;
-use super::seal;
+use super::seal::{self, PageId};
 use crate::storage::durable;
 
 /// Bytes before the first frame (SQLite: fileformat2.html, section 4.1).

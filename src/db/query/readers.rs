@@ -16,7 +16,7 @@ use crate::command::Statement;
 use crate::db::cache::{Cache, Version};
 use crate::db::check::load::immutable_uri;
 use crate::db::files::healing::Healer;
-use crate::db::files::page_sums::PageId;
+use crate::db::files::seal::PageId;
 use crate::db::run::counters::Counters;
 use crate::db::run::execute::reads_only;
 use crate::db::run::fault::Fault;

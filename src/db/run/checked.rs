@@ -17,7 +17,8 @@ use rusqlite::ffi;
 use super::fault::{Damage, note_disk_full};
 use super::vfs;
 use crate::db::files::header::HEADER_BYTES;
-use crate::db::files::page_sums::{PageId, Place, Sums};
+use crate::db::files::page_sums::{Place, Sums};
+use crate::db::files::seal::PageId;
 use crate::db::files::wal;
 use crate::os;
 

@@ -27,7 +27,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 60] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 61] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -55,6 +55,7 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 60] = [
     ("POST", "/snapshot", &["snapshot"]),
     ("POST", "/scrub", &["snapshot"]),
     ("POST", "/repair", &["snapshot"]),
+    ("POST", "/repair/page", &["snapshot"]),
     ("POST", "/reap", &["snapshot"]),
     ("DELETE", "/remove", &["remove"]),
     ("POST", "/promote", &["join"]),
