@@ -54,6 +54,7 @@
 //! | `encrypt` | encrypts backups in the age format |
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
+//! | `flaw` | bugs that tests plant, to see that the simulation finds them |
 //! | `memory` | the memory budget, and who waits for it |
 //! | [`auth`] | users, passwords and permissions |
 //! | [`tls`] | certificates and encryption |
@@ -99,6 +100,7 @@ pub mod duration;
 mod encrypt;
 mod extensions;
 mod fields;
+mod flaw;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod hex;

@@ -340,6 +340,27 @@ pub enum OpenError {
     },
 }
 
+impl OpenError {
+    /// Whether the database is damaged. A mark that cannot be read may be a later release's.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Recovery(error) => matches!(error, RecoveryError::Changed { .. }),
+            Self::Fault { fault, .. } => fault.kind == FaultKind::Damaged,
+        }
+    }
+
+    /// What is wrong, without the advice.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Self::Recovery(RecoveryError::Changed { database, how }) => {
+                format!("{}: {how}", database.display())
+            }
+            Self::Recovery(error) => error.to_string(),
+            Self::Fault { database, fault } => format!("{}: {fault}", database.display()),
+        }
+    }
+}
+
 fn remedy(fault: &Fault) -> &'static str {
     if fault.kind != FaultKind::Damaged {
         return "";

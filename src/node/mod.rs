@@ -51,7 +51,6 @@
 //! | `copying` | database transfers and the log entries they need |
 //! | `clocks`, `maintenance` | detecting clock skew; scheduled VACUUM and PRAGMA optimize |
 //! | `legacy` | logging SQL for members of release 0.1.0, and the switch to pages |
-//! | `flaw` | bugs that tests inject |
 //!
 //! # The path of a write
 //!
@@ -82,7 +81,6 @@ mod cluster;
 mod consensus;
 mod copying;
 mod directory;
-mod flaw;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod handle;

@@ -27,18 +27,21 @@ pub(super) fn peers(
         (settings.secret.clone(), settings.tls.clone(), own_address.to_owned());
     // The peer that had the last page is asked first, so one that hangs delays few reads.
     let first = AtomicUsize::new(0);
-    Arc::new(move |PageId { page, sum }| {
-        let peers: Vec<Member> = members()?.members.into_values().collect();
+    Arc::new(move |PageId { page, sum }, takes| {
+        let peers: Vec<Member> = members().unwrap_or_default().members.into_values().collect();
         let way = Way { secret: secret.as_ref(), tls: tls.as_ref(), user: None };
         let question = json!({ "page": page, "sum": sum });
+        let ask = |peer: &Member| {
+            let answer = transport::call(&peer.raft_address, "page", &question, way, ASK_MAX);
+            STANDARD.decode(answer.ok()?["bytes"].as_str()?).ok()
+        };
         let in_turn = peers.iter().enumerate().cycle().skip(first.load(Ordering::Relaxed));
-        in_turn.take(peers.len()).filter(|(_, peer)| peer.raft_address != own).find_map(
-            |(place, peer)| {
-                let answer = transport::call(&peer.raft_address, "page", &question, way, ASK_MAX);
-                let bytes = STANDARD.decode(answer.ok()?["bytes"].as_str()?).ok()?;
-                first.store(place, Ordering::Relaxed);
-                Some((bytes, format!("node {}", peer.id)))
-            },
-        )
+        let mut others = in_turn.take(peers.len()).filter(|(_, peer)| peer.raft_address != own);
+        let has_it = |(_, peer): &(usize, &Member)| {
+            ask(peer).is_some_and(|bytes| takes(bytes, &format!("node {}", peer.id)))
+        };
+        if let Some((place, _)) = others.find(has_it) {
+            first.store(place, Ordering::Relaxed);
+        }
     })
 }

@@ -1,25 +1,43 @@
-//! One fault of the disk at a time, in each file of the database, judged by plain SQLite.
+//! One fault of the disk at a time, in each file of a node, judged by plain SQLite.
 //!
 //! `DISK_FAULTS` sets the number of trials, and `CLUSTER_SEED` their order.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
+use crate::client::program::quorlite_alone;
 use crate::cluster::harness::{Between, Cluster, Plan};
 use crate::cluster::story::seed;
+use crate::support::client::Reply;
+use crate::support::faults::Fault;
 use crate::support::golden::say;
-use crate::support::{Random, database, environment_number, eventually, hurry, rot};
+use crate::support::{Random, database, environment_number, eventually, hurry, rot, server};
 
 const HEAL_MAX: Duration = Duration::from_secs(120);
 
 const ROWS: u64 = 400;
 const PAGE_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
+
+/// The files to harm. The large ones stand twice.
+const FILES: [&str; 10] = [
+    "db/database",
+    "db/database",
+    "db/database-wal",
+    "db/mark",
+    "db/mark.spare",
+    "db/sums",
+    "log",
+    "log",
+    "identity",
+    "identity.copy",
+];
 
 const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT, long TEXT);
     CREATE INDEX by_v ON t(v);
@@ -37,6 +55,7 @@ enum Harm {
     Misplaced,
     Shortened,
     Missing,
+    Unreadable,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,10 +65,31 @@ enum When {
     Killed,
 }
 
+/// How a trial has ended. A later one is worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    HealedOrNoEffect,
+    /// The process has ended once, and its supervisor has started it.
+    HealedByRestart,
+    /// It has refused the page, and `quorlite repair --from` has brought it.
+    RepairedByAdvice,
+    /// It has not started, or has refused all SQL, and its advice has led to the data.
+    RestoredByAdvice,
+    /// No node can tell a damaged last write from one that a power cut has interrupted.
+    LastWriteDropped,
+}
+
 struct Court {
     cluster: Cluster,
     truth: Connection,
     random: Random,
+    /// The states that a node may show while it catches up.
+    states: Vec<Value>,
+    /// The writes since the backup of this trial.
+    writes: Vec<String>,
+    outcome: Outcome,
+    /// How often the victim's process has ended by itself in this trial.
+    ends: u32,
 }
 
 impl Harm {
@@ -60,7 +100,9 @@ impl Harm {
             return;
         }
         let pages: Vec<&[u8]> = bytes.chunks(PAGE_BYTES).collect();
-        let (at, page) = (random.place(bytes.len()), random.place(pages.len()));
+        // A log ends with the zeros that it is yet to fill.
+        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
+        let (at, page) = (random.place(used), random.place(used.div_ceil(PAGE_BYTES)));
         match self {
             Self::Flipped => rot::flip(path, at),
             Self::Zeroed => {
@@ -83,153 +125,251 @@ impl Harm {
             }
             Self::Shortened => rot::shorten(path, at),
             Self::Missing => fs::remove_file(path).unwrap(),
+            Self::Unreadable => unreachable!("the preloaded library does that"),
         }
     }
 }
 
 impl Court {
+    fn open(nodes: usize) -> Option<Self> {
+        let (flags, between) = (vec!["-scrub-rate", "0"], Between::Nothing);
+        let plan = Plan { nodes, flags, between, has_faults: true, ..Plan::default() };
+        let (cluster, truth) = (Cluster::start(plan)?, Connection::open_in_memory().unwrap());
+        truth.execute_batch(SCHEMA).unwrap();
+        cluster.node(cluster.leader()).execute(&[SCHEMA]);
+        let (random, outcome) = (Random(seed()), Outcome::HealedOrNoEffect);
+        // A follower may lack the table for a moment.
+        let (states, writes) = (vec![Value::Null], Vec::new());
+        let mut court = Self { cluster, truth, random, states, writes, outcome, ends: 0 };
+        court.await_truth_everywhere();
+        Some(court)
+    }
+
     fn pick<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.random.place(all.len())]
     }
 
-    fn file(&self, number: usize, name: &str) -> PathBuf {
-        let folder = self.cluster.node(number).directory().join("db");
-        let mark = fs::read_to_string(folder.join("mark")).unwrap_or_default();
-        let mark: Value =
-            serde_json::from_str(mark.lines().next().unwrap_or("")).unwrap_or_default();
-        let database = mark["database"].as_str().unwrap_or("unknown");
-        folder.join(name.replace("database", database))
+    fn is_alone(&self) -> bool {
+        self.cluster.nodes.len() == 1
     }
 
-    /// Starts a node that has ended, as its supervisor would. If it ends again, this follows
-    /// its advice, and lets it join as a new node.
-    fn supervise(&mut self, number: usize, ends: &mut u32) {
+    fn file(&self, number: usize, name: &str) -> PathBuf {
+        let directory = self.cluster.node(number).directory();
+        if name == "log" {
+            return rot::last_segment_in(directory);
+        }
+        let mark = fs::read_to_string(directory.join("db/mark")).unwrap_or_default();
+        let mark: Value =
+            serde_json::from_str(mark.lines().next().unwrap_or("")).unwrap_or_default();
+        directory.join(name.replace("database", mark["database"].as_str().unwrap_or("unknown")))
+    }
+
+    fn backup(&self) -> PathBuf {
+        self.cluster.scratch().join("backup.db")
+    }
+
+    fn note(&mut self, outcome: Outcome) {
+        self.outcome = self.outcome.max(outcome);
+    }
+
+    /// Starts a node that has ended, as its supervisor would, and follows a single node's advice.
+    fn supervise(&mut self, number: usize) {
         let node = self.cluster.node_mut(number);
         if node.ended().is_some() {
-            *ends += 1;
-            if *ends > 1 {
-                let said = node.said();
-                assert!(said.lines().last().unwrap().contains("quorlited forget"), "{said}");
-                node.wipe();
+            self.ends += 1;
+            if self.ends > 1 {
+                return self.restore(number);
             }
-            self.cluster.spawn(number);
+            self.note(Outcome::HealedByRestart);
+            return self.cluster.spawn(number);
+        }
+        let damage = node.ask("/status?key=store.quorlite.scrub")["damage"].take();
+        if self.is_alone() && !damage.is_null() {
+            let backup = self.backup().display().to_string();
+            let is_repaired = self.client(&["repair", "--from", &backup]);
+            self.note(Outcome::RepairedByAdvice);
+            if !is_repaired {
+                self.cluster.kill9(number);
+                self.restore(number);
+            }
         }
     }
 
+    fn client(&self, words: &[&str]) -> bool {
+        let port = self.cluster.node(1).http.port().to_string();
+        let words = [&["-H", "127.0.0.1", "-p", &port], words].concat();
+        let ran = quorlite_alone(self.cluster.scratch(), &words).run();
+        say(&format!("{words:?}: {}", ran.stderr));
+        ran.status == Some(0)
+    }
+
+    /// Rescues what the message promises. Then it restores the backup, and repeats later writes.
+    fn restore(&mut self, number: usize) {
+        let node = self.cluster.node(number);
+        let (said, directory) = (node.said(), node.directory().display().to_string());
+        let advice = said.lines().rfind(|line| line.contains("restore")).unwrap_or_default();
+        say(advice);
+        assert!(self.is_alone(), "its peers have the data: {said}");
+        if advice.contains("quorlited rescue") {
+            let file = self.cluster.scratch().join("rescued.db");
+            server::run(&["rescue", &directory, &file.display().to_string()]);
+            assert!(self.states.contains(&read_file(&file)), "{said}");
+            fs::remove_file(file).unwrap();
+        }
+        assert_eq!(server::run(&["forget", &directory]).0, Some(0));
+        self.cluster.end_fault(number);
+        self.cluster.spawn(number);
+        self.cluster.await_all_ready(HEAL_MAX);
+        assert!(self.client(&["restore", "--yes", &self.backup().display().to_string()]));
+        self.writes.iter().for_each(|sql| self.cluster.node(number).execute(&[sql]));
+        self.note(Outcome::RestoredByAdvice);
+    }
+
     /// An update can be repeated until it is acknowledged.
-    fn write(&mut self, victim: usize, ends: &mut u32) {
-        let (id, value) = (self.random.below(ROWS), self.random.next());
+    fn write(&mut self, victim: usize) {
+        let (id, value) = (self.random.below(ROWS) + 1, self.random.next());
         let sql = format!("UPDATE t SET v = 'then {value}' WHERE id IN ({id}, {id} + 150)");
         self.truth.execute(&sql, []).unwrap();
-        let asked = self.cluster.others(victim)[0];
+        self.states.push(self.truth());
+        let asked = self.cluster.others(victim).first().copied().unwrap_or(victim);
         eventually("the write is acknowledged", HEAL_MAX, || {
-            self.supervise(victim, ends);
+            self.supervise(victim);
             self.cluster.try_write(asked, &sql).then_some(())
         });
+        self.writes.push(sql);
     }
 
     fn truth(&self) -> Value {
         json!(self.truth.query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
     }
 
-    /// Waits until the node has the truth. Any other answer must be `before`, or an error.
-    fn await_truth(&mut self, number: usize, before: &[Value], ends: &mut u32) {
-        let (truth, body) = (self.truth(), json!([READ]).to_string());
-        eventually("it answers with the last write", HEAL_MAX, || {
-            self.supervise(number, ends);
+    /// What a ready node answers, which must be a recent state.
+    fn read(&mut self, number: usize) -> Option<Value> {
+        self.supervise(number);
+        let (node, body) = (self.cluster.node(number), json!([READ]).to_string());
+        node.pid().inspect(|pid| hurry(*pid));
+        let is_ready = node.is_ready();
+        let reply = node.try_request("POST", "/db/query?level=none", body.as_bytes()).ok()?;
+        let read = Some(reply).filter(Reply::is_success)?.json();
+        let read = &read["results"][0]["values"][0][0];
+        assert!(self.states.contains(read) || *read == self.truth(), "{read}\n{}", node.said());
+        is_ready.then(|| read.clone())
+    }
+
+    fn await_truth_everywhere(&mut self) {
+        for number in 1..=self.cluster.nodes.len() {
+            eventually("it answers with the last write", HEAL_MAX, || {
+                (self.read(number)? == self.truth()).then_some(())
+            });
+        }
+    }
+
+    /// Waits for a backup of the node's own files that has the truth.
+    fn await_sound_files(&mut self, number: usize, file: &Path) {
+        eventually("its files are sound", HEAL_MAX, || {
+            self.supervise(number);
             let node = self.cluster.node(number);
-            node.pid().inspect(|pid| hurry(*pid));
-            let reply = node.try_request("POST", "/db/query?level=none", body.as_bytes()).ok()?;
-            let read = Some(reply).filter(|reply| reply.is_success() && node.is_ready())?.json();
-            let read = &read["results"][0]["values"][0][0];
-            assert!(*read == truth || before.contains(read), "{read}\n{}", node.said());
-            (*read == truth).then_some(())
+            node.try_request("POST", "/snapshot", b"").ok().filter(|it| it.status() < 300)?;
+            let copy = node.try_request("GET", "/db/backup?noleader", b"").ok()?;
+            fs::write(file, Some(copy).filter(|copy| copy.status() == 200)?.body).unwrap();
+            let read = read_file(file);
+            assert!(self.states.contains(&read), "the backup holds {read}");
+            (read == self.truth()).then_some(())
         });
     }
 
-    /// Returns the file and the outcome.
-    fn trial(&mut self) -> (&'static str, &'static str) {
-        use Harm::{Flipped, Misplaced, Missing, Older, Shortened, Zeroed};
-        let name =
-            self.pick(&["database", "database", "database-wal", "mark", "mark.spare", "sums"]);
-        let harm = self.pick(&[Flipped, Zeroed, Older, Misplaced, Shortened, Missing]);
-        let when = self.pick(&[When::Running, When::Running, When::Stopped, When::Killed]);
+    /// Leaves one write in the main file, and one in the log and perhaps in the WAL.
+    fn prepare(&mut self, victim: usize) {
+        (self.outcome, self.ends, self.states) = (Outcome::HealedOrNoEffect, 0, vec![self.truth()]);
+        self.write(victim);
+        self.await_truth_everywhere();
+        self.cluster.node(victim).request("POST", "/snapshot", b"");
+        self.write(victim);
+        self.await_truth_everywhere();
+        // A node that starts again is behind for a moment, but never behind its checkpoint.
+        self.states.remove(0);
+        fs::write(self.backup(), self.cluster.node(victim).get("/db/backup?noleader").body)
+            .unwrap();
+    }
+
+    /// Returns the file that was harmed.
+    fn trial(&mut self) -> &'static str {
+        use Harm::{Flipped, Misplaced, Missing, Older, Shortened, Unreadable, Zeroed};
+        let name = self.pick(&FILES);
+        let harm = self.pick(&[Flipped, Zeroed, Older, Misplaced, Shortened, Missing, Unreadable]);
+        let when = self.pick(&[When::Running, When::Stopped, When::Killed]);
         // A disk does not unlink an open file. An older mark is an older data directory.
         let harm = match (harm, when) {
             (Missing, When::Running) => Zeroed,
-            (Older, _) if name == "mark" => Flipped,
+            (Older, _) if name == "db/mark" => Flipped,
             _ => harm,
         };
         let leader = self.cluster.leader();
-        let victim = self.pick(&[leader, self.cluster.others(leader)[0]]);
+        let victim = self.pick(&[leader, *self.cluster.others(leader).first().unwrap_or(&leader)]);
         say(&format!("{harm:?} in {name} of node {victim}, {when:?}; node {leader} leads"));
-        let (older, mut ends) = (fs::read(self.file(victim, name)).unwrap_or_default(), 0);
-        let states = &mut vec![self.truth()];
-        for step in ["/snapshot", "/db/digest"] {
-            self.write(victim, &mut ends);
-            self.await_truth(victim, states, &mut ends);
-            states.push(self.truth());
-            // The first reaches the main file, and the second the WAL.
-            let method = if step == "/snapshot" { "POST" } else { "GET" };
-            self.cluster.node(victim).request(method, step, b"");
-        }
-        // A node that starts again is behind for a moment, but never behind its checkpoint.
-        (1..=3).for_each(|number| self.await_truth(number, states, &mut ends));
-        states.remove(0);
-        let path = self.file(victim, name);
+        let older = fs::read(self.file(victim, name)).unwrap_or_default();
+        self.prepare(victim);
+        let (path, last_write) = (self.file(victim, name), self.writes.pop().unwrap());
+        self.writes.clear();
         match when {
             When::Running => {}
             When::Stopped => drop(self.cluster.node_mut(victim).terminate()),
             When::Killed => drop(self.cluster.kill9(victim)),
         }
-        harm.inflict(&path, &older, &mut self.random);
+        match (harm, path.metadata()) {
+            (Unreadable, Ok(file)) => self.cluster.begin_fault(victim, Fault::BadBlock(file.ino())),
+            (_, Ok(_)) => harm.inflict(&path, &older, &mut self.random),
+            (_, Err(_)) => {}
+        }
         if when != When::Running {
             self.cluster.spawn(victim);
         }
-        self.write(victim, &mut ends);
-        self.await_truth(victim, states, &mut ends);
-        eventually("its files are sound", HEAL_MAX, || {
-            self.supervise(victim, &mut ends);
-            let node = self.cluster.node(victim);
-            node.try_request("POST", "/snapshot", b"").ok().filter(|it| it.status() < 300)?;
-            let copy = node.try_request("GET", "/db/backup?noleader", b"").ok()?;
-            let file = self.cluster.scratch().join("copy.db");
-            fs::write(&file, Some(copy).filter(|copy| copy.status() == 200)?.body).unwrap();
-            database::assert_sound(&file);
-            let read = database::open(&file).query_row(READ, [], |row| row.get::<_, String>(0));
-            let read = json!(read.unwrap());
-            assert!(read == self.truth() || states.contains(&read), "the backup holds {read}");
-            (read == self.truth()).then_some(())
-        });
-        for number in 1..=3 {
-            self.await_truth(number, states, &mut ends);
+        if self.is_alone() && eventually("it answers", HEAL_MAX, || self.read(1)) != self.truth() {
+            assert!(name == "log" && when == When::Killed, "{}", self.cluster.node(1).said());
+            self.cluster.node(1).execute(&[&last_write]);
+            self.note(Outcome::LastWriteDropped);
         }
-        (name, ["healed, or no effect", "healed by a restart", "stopped"][ends.min(2) as usize])
+        self.write(victim);
+        self.await_truth_everywhere();
+        let copy = self.cluster.scratch().join("copy.db");
+        self.await_sound_files(victim, &copy);
+        self.cluster.end_fault(victim);
+        // Some damage shows only at a start, and the next trial must meet none.
+        if when == When::Running {
+            self.cluster.node_mut(victim).terminate();
+            self.cluster.spawn(victim);
+            self.await_truth_everywhere();
+        }
+        eventually("all vote", HEAL_MAX, || {
+            let listed = self.cluster.node(victim).ask("/nodes?ver=2");
+            (listed["nodes"].as_array()?.len() == self.cluster.nodes.len()).then_some(())
+        });
+        name
+    }
+
+    fn sit(&mut self) {
+        let mut table = BTreeMap::<_, u64>::new();
+        for _ in 0..environment_number("DISK_FAULTS", 12) {
+            let name = self.trial();
+            *table.entry((name, self.outcome)).or_default() += 1;
+        }
+        for ((name, outcome), count) in table {
+            say(&format!("of {} nodes: {name} {outcome:?} {count}", self.cluster.nodes.len()));
+        }
     }
 }
 
+fn read_file(file: &Path) -> Value {
+    database::assert_sound(file);
+    json!(database::open(file).query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
+}
+
 #[test]
-fn no_fault_of_one_disk_gives_a_wrong_answer_or_spreads() {
-    let flags = vec!["-scrub-rate", "0"];
-    let Some(mut cluster) =
-        Cluster::start(Plan { flags, between: Between::Nothing, ..Plan::default() })
-    else {
-        return;
-    };
-    for number in 1..=3 {
-        let others = cluster.others(number).into_iter().map(|other| cluster.node(other).advertised);
-        cluster.node_mut(number).join = others.collect();
-    }
-    let truth = Connection::open_in_memory().unwrap();
-    truth.execute_batch(SCHEMA).unwrap();
-    cluster.node(cluster.leader()).execute(&[SCHEMA]);
-    let mut court = Court { cluster, truth, random: Random(seed()) };
-    (1..=3).for_each(|number| court.await_truth(number, &[], &mut 0));
-    let mut table = BTreeMap::<_, u64>::new();
-    for _ in 0..environment_number("DISK_FAULTS", 12) {
-        let (name, outcome) = court.trial();
-        assert!(outcome != "stopped" || name == "database", "{name}");
-        *table.entry((name, outcome)).or_default() += 1;
-    }
-    say(&format!("{table:#?}"));
+fn no_fault_of_one_disk_gives_a_wrong_answer_spreads_or_needs_a_human() {
+    Court::open(3).iter_mut().for_each(Court::sit);
+}
+
+#[test]
+fn a_single_node_heals_a_fault_of_its_disk_or_says_the_way_out() {
+    Court::open(1).iter_mut().for_each(Court::sit);
 }

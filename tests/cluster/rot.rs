@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::client::program::quorlite_alone;
 use crate::cluster::harness::{Cluster, Plan};
 use crate::cluster::node::Node;
 use crate::cluster::story::Story;
@@ -117,6 +118,44 @@ fn three_nodes_with_other_damaged_pages_heal_each_other_under_load() {
     }
     story.await_writes(50);
     story.end();
+}
+
+#[test]
+fn a_leader_whose_disk_keeps_failing_lets_another_lead() {
+    let Some(cluster) = Cluster::start(plan()) else { return };
+    let worn = cluster.node(cluster.leader());
+    worn.execute(&["CREATE TABLE large AS SELECT randomblob(600000)"]);
+    plant(&cluster);
+    rot::overwrite(&rot::database_in(worn.directory()), 4096, &vec![0; 120 * 4096]);
+    assert_eq!(scrub(&cluster, worn.number)["findings"], json!([]));
+    let leader = cluster.node(cluster.other_leader(worn.number));
+    let port = leader.http.port().to_string();
+    let listed =
+        quorlite_alone(cluster.scratch(), &["-H", "127.0.0.1", "-p", &port, "nodes"]).run();
+    assert!(listed.stderr.contains(&format!("120 on node {}", worn.id())), "{}", listed.stderr);
+    assert!(worn.said().contains("replace it"), "{}", worn.said());
+}
+
+#[test]
+fn members_without_their_databases_rejoin_only_a_sound_leader() {
+    let Some(mut cluster) = Cluster::start(plan()) else { return };
+    plant(&cluster);
+    let aside = |cluster: &Cluster, number| cluster.node(number).directory().join("forgotten-1");
+    let files = [1, 2, 3].map(|number| rot::database_in(cluster.node(number).directory()));
+    for number in 1..=3 {
+        cluster.kill9(number);
+    }
+    std::fs::remove_file(&files[0]).unwrap();
+    cluster.spawn(1);
+    assert!(!cluster.node_mut(1).await_end(WORK_MAX).success());
+    assert!(!aside(&cluster, 1).exists(), "nobody is known to have the data");
+    cluster.spawn(2);
+    cluster.spawn(3);
+    cluster.leader();
+    cluster.spawn(1);
+    cluster.converge(WORK_MAX);
+    await_sound(&cluster, 1);
+    assert!(aside(&cluster, 1).join("raft").exists());
 }
 
 #[test]

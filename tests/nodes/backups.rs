@@ -42,6 +42,7 @@ pub(super) fn open(snapshot: Snapshot) -> Pages {
 pub(super) fn read_all(mut pages: Pages) -> Vec<u8> {
     let mut bytes = Vec::new();
     pages.read_to_end(&mut bytes).expect("pages can be read");
+    super::rot::assert_fresh(&bytes);
     bytes
 }
 

@@ -15,6 +15,7 @@ mod laws;
 mod network;
 mod node;
 mod plan;
+mod rot;
 mod runs;
 mod scripts;
 mod transactions;

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use super::backups::{Backup, open, read_all};
 use super::network::{Copy, Flight, Said, Speaker, Wire, Wish, Wishes};
+use super::rot::Spares;
 use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::snapshot::Limits;
@@ -65,7 +66,7 @@ pub(super) struct Running {
 pub(super) struct Node {
     pub(super) place: usize,
     pub(super) address: String,
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
     pub(super) home: TempDir,
     /// The incarnation number, incremented at each start.
     pub(super) life: u64,
@@ -129,7 +130,7 @@ impl Node {
     }
 
     /// Starts the node from its files.
-    pub(super) fn start(&mut self, now: u64) {
+    pub(super) fn start(&mut self, now: u64, spares: &Arc<Spares>) {
         let settings = self.settings();
         let mut directory = Directory::open(&settings)
             .unwrap_or_else(|error| panic!("node {} does not start: {error}", self.place));
@@ -144,6 +145,9 @@ impl Node {
         };
         let (parts, (gate, log, claims)) =
             assemble(directory, &settings, connect).expect("its parts fit");
+        let damage = parts.handle.inner.board.damage();
+        assert!(damage.is_none(), "node {} starts, and {damage:?}", self.place);
+        spares.connect(self.place, &parts.handle.inner.readers);
         self.life += 1;
         let mut running = Running {
             parts,

@@ -23,6 +23,8 @@ pub(super) struct Plan {
     pub(super) removals: u64,
     /// Only for runs without removals, because the two together can cost the majority for good.
     pub(super) lost_disks: u64,
+    /// Like `lost_disks`.
+    pub(super) rot: u64,
     /// Per thousand requests.
     pub(super) loads: u64,
     pub(super) large: u64,
@@ -43,6 +45,7 @@ impl Plan {
             transfers: rate(200, 3_000),
             removals: rate(100, 1_000),
             lost_disks: 0,
+            rot: 0,
             loads: rate(5, 150),
             large: rate(50, 600),
             torn: random.below(1_000),

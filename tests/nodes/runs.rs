@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use super::super::flaw::{Flaw, plant};
 use super::world::World;
+use crate::flaw::{Flaw, plant};
 
 /// Number of seeds that the tests run.
 const SEEDS: u64 = 6;
@@ -13,10 +13,19 @@ const SEEDS: u64 = 6;
 /// Simulated milliseconds with faults for each seed in `cargo test`.
 const SHORT_LENGTH: u64 = 4_000;
 
+/// The disks lie in the runs of this seed and the later ones, in every second of them.
+const ROTTEN_FROM: u64 = 1_000;
+
+/// Faults of the disks in a million steps.
+const ROT: u64 = 8_000;
+
 /// Runs a seed. Returns the simulated milliseconds and event counts, or the failure.
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(seed);
+        if seed >= ROTTEN_FROM && seed.is_multiple_of(2) {
+            (world.plan.rot, world.plan.removals) = (ROT, 0);
+        }
         world.run();
         (world.now, std::mem::take(&mut world.counts))
     }));
@@ -62,6 +71,10 @@ fn every_planted_mistake_is_found() {
         (Flaw::CommitAnsweredEarly, 1, "was acknowledged, and no node has it"),
         (Flaw::LostSlipsIntoAutocommit, 1, "half a transfer"),
         (Flaw::UnknownCountsAsLost, 1, "was rolled back, and it is there"),
+        (Flaw::ReadsUnchecked, ROTTEN_FROM, "rotten page"),
+        (Flaw::SumsFromDisk, ROTTEN_FROM, "rotten page"),
+        (Flaw::SumsLostInCrash, ROTTEN_FROM, "does not tell"),
+        (Flaw::HealsUnchecked, ROTTEN_FROM, "rotten page"),
     ] {
         plant(Some(flaw));
         let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(words))?));
@@ -103,6 +116,21 @@ fn whole_nodes_lose_nothing_with_a_disk() {
     }
     println!("{lost} disks were lost");
     assert!(lost > 0, "no disk was lost");
+}
+
+/// `SIMULATE_ROT` asks for more seeds.
+#[test]
+fn whole_nodes_lose_nothing_to_disks_that_lie() {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for seed in 1..=setting("SIMULATE_ROT").unwrap_or(SEEDS) {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        (world.plan.length, world.plan.removals, world.plan.rot) = (2 * SHORT_LENGTH, 0, 2 * ROT);
+        world.run();
+        world.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+    }
+    println!("{counts:#?}");
+    assert!(counts["pages healed"] > 0 && counts["damaged logs"] > 0);
 }
 
 #[test]

@@ -26,7 +26,7 @@ impl World {
     }
 
     /// Whether it is committed that every node votes with its present disk, and one may be lost.
-    fn can_spare_disk(&self) -> bool {
+    pub(super) fn can_spare_disk(&self) -> bool {
         let ids: Vec<_> = self.nodes.iter().filter_map(Node::speaker).map(|it| it.id).collect();
         let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());
         let knows = running.any(|running| {
@@ -48,6 +48,9 @@ impl World {
             self.count("lost disks");
             self.kill(at);
             self.nodes[at].wipe();
+        }
+        if self.plan.rot > 0 && self.happens(self.plan.rot) {
+            self.rot(at);
         }
         if self.happens(self.plan.pauses) {
             self.nodes[at].paused_until = self.now + self.random.between(1, 5 * ELECTION);

@@ -1,6 +1,7 @@
 //! The simulated cluster and its main loop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{TryRecvError, bounded};
@@ -11,6 +12,7 @@ use super::network::{Flight, Said};
 use super::node::{Asker, ELECTION, Node};
 use super::plan::Plan;
 use super::random::{Random, place};
+use super::rot::{LogLoss, Spares};
 use super::transactions::Transactions;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::Event;
@@ -44,7 +46,9 @@ pub(super) struct World {
     /// No backup begins before this time.
     pub(super) backs_up_at: u64,
     /// The highest log index seen so far.
-    last: Index,
+    pub(super) last: Index,
+    pub(super) spares: Arc<Spares>,
+    pub(super) log_loss: LogLoss,
     pub(super) laws: Laws,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
@@ -83,6 +87,8 @@ impl World {
             transactions: Transactions::new(seed),
             backs_up_at: 0,
             last: 0,
+            spares: Arc::default(),
+            log_loss: None,
             laws: Laws::default(),
             counts: BTreeMap::new(),
         }
@@ -177,7 +183,7 @@ impl World {
         for at in due {
             self.starts.remove(&at);
             self.enter(at);
-            self.nodes[at].start(self.now);
+            self.nodes[at].start(self.now, &self.spares);
         }
         let first = place(self.random.below(self.nodes.len() as u64));
         for step in 0..self.nodes.len() {
@@ -285,10 +291,12 @@ impl World {
         self.transactions.cut_off(at);
         let own = self.nodes[at].speaker().expect("it runs");
         let running = self.nodes[at].running.as_mut().expect("it runs");
+        let healed = running.parts.handle.pages_healed();
         for Asker { who, is_append, .. } in std::mem::take(&mut running.askers) {
             let said = Said::Lost { is_append, is_copy: false, is_refused: true };
             self.reply(&own, &who, said);
         }
+        *self.counts.entry("pages healed").or_default() += healed;
         self.nodes[at].kill();
         let pause = self.random.between(1, 4 * ELECTION);
         self.starts.insert(at, self.now + pause);

@@ -107,12 +107,13 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("text", &[]),
     ("tls", &[]),
     ("hex", &[]),
+    ("flaw", &[]),
     ("separated", &[]),
     ("utc", &[]),
 ];
 
 /// Modules of pure functions that every layer may use.
-pub(super) const HELPERS: &[&str] = &["hex", "separated", "utc"];
+pub(super) const HELPERS: &[&str] = &["flaw", "hex", "separated", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
 pub(super) const FENCES: [(&str, &[&str]); 15] = [

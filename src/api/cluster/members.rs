@@ -235,6 +235,9 @@ fn describe(api: &Api, member: &Member, cluster: &Cluster, health: Option<&Healt
     if let Some(priority) = priority.filter(|priority| *priority != u64::from(PRIORITY_DEFAULT)) {
         fields.insert("priority".to_owned(), json!(priority));
     }
+    if let Some(pages) = health.map(|health| health.pages_healed).filter(|pages| *pages > 0) {
+        fields.insert("pages_healed".to_owned(), json!(pages));
+    }
     if let Err(why) = version {
         fields.insert("error".to_owned(), json!(why.to_string()));
     }

@@ -68,6 +68,8 @@ pub(in crate::api) struct Health {
     pub(in crate::api) progress: Option<(u64, u64)>,
     /// The member's `-raft-priority`, if it has said.
     pub(in crate::api) priority: Option<u64>,
+    /// The damaged pages that it has healed since its start.
+    pub(in crate::api) pages_healed: u64,
 }
 
 impl Api {
@@ -78,6 +80,7 @@ impl Api {
             || self.node.disk().is_short.then(|| "there is no room on its disk".to_owned());
         json!({
             "priority": self.node.priority(),
+            "pages_healed": self.node.pages_healed(),
             "cdc": self.node.outbox().is_some(),
             "trouble": self.node.fault().or_else(|| self.node.damage()).or_else(no_room),
             "commit": commit,
@@ -124,11 +127,12 @@ impl Api {
     /// Probes one member. This node always counts as reachable.
     fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> Health {
         let began = Instant::now();
-        let (mut progress, mut priority) = (None, None);
+        let (mut progress, mut priority, mut pages_healed) = (None, None, 0);
         let version = if member.id == cluster.id {
             stats::add(Stat::InfoRequestsLocal, 1);
             progress = Some(self.node.progress());
             priority = Some(self.node.priority().into());
+            pages_healed = self.node.pages_healed();
             Ok(RQLITE_VERSION.to_owned())
         } else {
             let forwarder = &self.remote.forwarder;
@@ -137,13 +141,14 @@ impl Api {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());
                 priority = info["priority"].as_u64();
+                pages_healed = info["pages_healed"].as_u64().unwrap_or(0);
                 // A version that omits the field has no TLS support.
                 let is_https = info["https"].as_bool().unwrap_or(false);
                 self.schemes.note(&member.raft_address, is_https);
                 Ok(version)
             })
         };
-        Health { version, time: began.elapsed(), progress, priority }
+        Health { version, time: began.elapsed(), progress, priority, pages_healed }
     }
 
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.

@@ -14,6 +14,7 @@ import { bytes, count, duration, number, seconds, sentence } from "./format.js";
  * @property {boolean} reachable
  * @property {number} time
  * @property {number} [behind]
+ * @property {number} [pages_healed]
  * @property {string} [error]
  *
  * @typedef {object} Check
@@ -46,7 +47,7 @@ export function ofLeader({ leader, members }) {
 }
 
 /** @type {(member: Member, report: any) => Omit<Check, "name">} */
-export function memberState({ id, reachable, error, behind = 0 }, report) {
+export function memberState({ id, reachable, error, behind = 0, pages_healed }, report) {
   if (!reachable)
     return { tone: "bad", state: "unreachable", trouble: `Node ${id} does not answer: ${error}` };
   if (!report || report.unknown) {
@@ -58,6 +59,10 @@ export function memberState({ id, reachable, error, behind = 0 }, report) {
     return { tone: "warn", state: "not ready", trouble: `Node ${id}: ${report.not_ready}` };
   if (behind > BEHIND_MAX)
     return { tone: "warn", state: "behind", trouble: `Node ${id} is far behind the leader` };
+  if (pages_healed) {
+    const trouble = `Node ${id} has healed ${count(pages_healed, "damaged page")}. Check its disk`;
+    return { tone: "warn", state: "disk errors", trouble };
+  }
   return { tone: "good", state: "ready" };
 }
 

@@ -43,8 +43,8 @@ impl Nodes {
         };
         let warnings = match answer["superseded"].as_str() {
             // Its members are those from before the takeover, so their state says nothing.
-            Some(why) => [Some(format!("warning: {why}")), None],
-            None => [warning(&nodes), silent_replicas(&nodes)],
+            Some(why) => [Some(format!("warning: {why}")), None, None],
+            None => [warning(&nodes), silent_replicas(&nodes), bad_disks(&nodes)],
         };
         nodes.retain(|node| self.all || node["voter"] != false);
         let output = &mut session.output;
@@ -80,6 +80,20 @@ fn silent_replicas(nodes: &[Value]) -> Option<String> {
         format!(
             "warning: read replicas that do not answer: {}; start them, or run quorlite remove ID",
             ids.join(", ")
+        )
+    })
+}
+
+/// Warns of nodes whose disks have damaged pages.
+fn bad_disks(nodes: &[Value]) -> Option<String> {
+    let count = |node: &Value| {
+        Some(format!("{} on node {}", node["pages_healed"].as_u64()?, raw(&node["id"])))
+    };
+    let counts: Vec<String> = nodes.iter().filter_map(count).collect();
+    (!counts.is_empty()).then(|| {
+        format!(
+            "warning: damaged pages that were healed: {}; replace a disk whose count grows",
+            counts.join(", ")
         )
     })
 }

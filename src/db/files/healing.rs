@@ -16,6 +16,7 @@ use super::page_sums::{Place, Sums};
 use super::seal::{self, PageId};
 use super::wal;
 use crate::db::run::fault::Damage;
+use crate::flaw::{Flaw, planted};
 use crate::os;
 use crate::storage::durable;
 
@@ -25,8 +26,8 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// The most unhealed pages that are remembered. A file with more is replaced as a whole.
 const OPEN_MAX: usize = 10_000;
 
-/// Returns a page's bytes, and words that say where they come from.
-pub(crate) type Source = Arc<dyn Fn(PageId) -> Option<(Vec<u8>, String)> + Send + Sync>;
+/// Offers versions of a page, each with words that say where it comes from, until one is taken.
+pub(crate) type Source = Arc<dyn Fn(PageId, &mut dyn FnMut(Vec<u8>, &str) -> bool) + Send + Sync>;
 
 /// Where a node gets good pages, and what it has needed. It outlives each database file.
 #[derive(Clone, Default)]
@@ -141,7 +142,13 @@ impl Sums {
             }
         }
         let source = os::lock(&self.healer().0.source).clone()?;
-        source(id).filter(|(bytes, _)| is_it(bytes))
+        let mut found = None;
+        source(id, &mut |bytes, origin| {
+            let is_taken = is_it(&bytes) || planted(Flaw::HealsUnchecked);
+            found = is_taken.then(|| (bytes, origin.to_owned()));
+            is_taken
+        });
+        found
     }
 
     /// Writes a good page over a bad one. If that fails, the next read heals it again.

@@ -12,6 +12,7 @@ use super::healing::{Healer, Wounds};
 use super::seal::{self, PageId};
 use super::sums_table::{self, Table};
 use super::wal::{self, Frames};
+use crate::flaw::{Flaw, planted};
 use crate::storage::durable;
 
 /// Where a page is stored.
@@ -142,7 +143,8 @@ impl Sums {
         id: PageId,
         bytes: &mut [u8],
     ) -> io::Result<()> {
-        if seal::sum(bytes) == id.sum { Ok(()) } else { self.heal(place, id, bytes) }
+        let is_good = seal::sum(bytes) == id.sum || planted(Flaw::ReadsUnchecked);
+        if is_good { Ok(()) } else { self.heal(place, id, bytes) }
     }
 
     /// Records that SQLite is about to write a page of the main file.
@@ -190,6 +192,9 @@ impl Sums {
 
     /// Syncs the checksums of the main file. If that fails, the next start reads the database.
     pub(super) fn save(&self) -> io::Result<()> {
+        if planted(Flaw::SumsLostInCrash) {
+            return Ok(());
+        }
         let file = self.change().main.save()?;
         file.map_or(Ok(()), |file| durable::sync_open(&file, Path::new(sums_table::NAME)))
     }

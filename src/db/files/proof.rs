@@ -15,6 +15,7 @@ use super::spare;
 use super::sums_table::{self, NAME, Table};
 use super::wal::{self, Frames};
 use crate::db::run::connection::PAGE_BYTES;
+use crate::flaw::{Flaw, planted};
 use crate::storage::durable;
 
 /// A database as its mark describes it.
@@ -29,7 +30,7 @@ pub(super) struct Proven {
 /// Returns the checksums for `mark`. Without a seal, as in an older release's mark or for a new
 /// file, what the disk holds is all that can be known.
 pub(super) fn prove(folder: &Path, mark: &Mark, sealed: Option<Seal>, healer: Healer) -> Proven {
-    let database = mark.path(folder);
+    let (database, sealed) = (mark.path(folder), sealed.filter(|_| !planted(Flaw::SumsFromDisk)));
     // Up to 0.3.0, a checkpoint by another program left a wrong seal for sound pages.
     let is_older = !folder.join(spare::NAME).exists() && Table::open(&folder.join(NAME)).is_none();
     let (wal, frames) = match mark.state {

@@ -19,10 +19,10 @@ use crate::storage::durable;
 const EMPTY_BYTES: u64 = 4096;
 
 /// Advice for the operator when the database does not match its mark.
-const REMEDY: &str = "to use the file as it is, which may lack the latest writes, copy it \
-     elsewhere with sqlite3's .backup, start with an empty data directory and load the copy; in a \
-     cluster, set this node's data aside with `quorlited forget DIR`, and let it join again with \
-     -join";
+const REMEDY: &str = "run `quorlited forget DIR`, which sets the data aside. In a cluster, start \
+     the node with -join. Otherwise start it, and restore a backup or an archive with `quorlite \
+     restore`. To use the file as it is, which may lack the latest writes, copy it with sqlite3's \
+     .backup, and restore that copy";
 
 /// Why a node cannot start from its database folder.
 #[derive(Debug, thiserror::Error)]

@@ -58,6 +58,9 @@ impl Default for Inquiries {
     }
 }
 
+/// Healed pages after which a disk counts as dying. One bad spot costs a few.
+const WORN_AFTER_PAGES: u64 = 100;
+
 #[derive(Debug, Default)]
 pub(super) struct Board {
     pub(super) consensus: ConsensusBoard,
@@ -65,6 +68,8 @@ pub(super) struct Board {
     pub(super) turnstile: Turnstile,
     pub(super) inquiries: Inquiries,
     priority: OnceLock<u32>,
+    /// The disk has damaged so many pages that this node leads only if no other can.
+    is_worn: AtomicBool,
     /// The commit index when this node last became the leader.
     inherited: AtomicU64,
     /// The first commit index learned after startup, plus 1; 0 until then.
@@ -102,7 +107,18 @@ impl Board {
     }
 
     pub(super) fn priority(&self) -> u32 {
-        self.priority.get().copied().unwrap_or(PRIORITY_DEFAULT)
+        let priority = self.priority.get().copied().unwrap_or(PRIORITY_DEFAULT);
+        if self.is_worn.load(Ordering::Relaxed) { 0 } else { priority }
+    }
+
+    /// Notes how many pages were healed since the start.
+    pub(super) fn note_healed(&self, pages: u64) {
+        if pages >= WORN_AFTER_PAGES && !self.is_worn.swap(true, Ordering::Relaxed) {
+            log::error!(
+                "the disk has damaged {pages} pages: replace it. Until its next start, this node \
+                 has priority 0, and leads only if no other can"
+            );
+        }
     }
 
     pub(super) fn set_inherited(&self, commit: Index) {

@@ -12,6 +12,7 @@
 //! | a copy of a member that runs | stops (see `twins`) |
 //! | alone, with `-join` | keeps asking for another cluster there (see `loner`) |
 //! | leads, and a member has lost its disk | calls it back (see `recall`) |
+//! | a member whose database cannot be opened | joins as a new node (see `wreck`) |
 //! | left out by a takeover | none (see `takeover`) |
 //! | listed correctly | none |
 //!
@@ -36,6 +37,7 @@ pub(super) mod survivors;
 #[cfg(test)]
 mod tests;
 pub(super) mod twins;
+mod wreck;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

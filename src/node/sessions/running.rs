@@ -14,9 +14,9 @@ use crate::db::readers::{Gone, Readers};
 use crate::db::session::{Done, Failure, Kind, Step, Yield};
 use crate::db::stepping::Results;
 use crate::db::view::View;
+use crate::flaw::{Flaw, planted};
 use crate::memory::{self, Held, Job, Patience, Short};
 use crate::node::board::Board;
-use crate::node::flaw::{Flaw, planted};
 use crate::node::requests::{ProposeError, ReadError};
 use crate::os;
 

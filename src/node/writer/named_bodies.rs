@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use crate::db::fault::Fault;
+use crate::flaw::{Flaw, planted};
 use crate::node::bodies::Claims;
-use crate::node::flaw::{Flaw, planted};
 use crate::node::messages::Task;
 use crate::os;
 use crate::raft::Index;

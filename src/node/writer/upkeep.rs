@@ -139,6 +139,7 @@ impl Writer {
         self.board.unarchived().expire(self.board.consensus.is_leading());
         self.saver().bodies.end_visits();
         if self.machine.take_alarm() {
+            self.board.note_healed(self.machine.readers().healer().healed());
             self.upkeep.tasks.try_send(Task::Alarm).ok();
         }
         self.check_room();

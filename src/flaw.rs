@@ -1,7 +1,7 @@
 //! Bugs that tests inject to check that the node simulation finds them. Other builds omit them.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(crate) enum Flaw {
     /// Requests are acknowledged although their entry came from an outdated draft and had no
     /// effect.
     AnswersForVoid,
@@ -17,16 +17,24 @@ pub(super) enum Flaw {
     LostSlipsIntoAutocommit,
     /// A COMMIT with an unknown outcome is reported as rolled back.
     UnknownCountsAsLost,
+    /// A page is used as the disk gives it.
+    ReadsUnchecked,
+    /// A start takes the checksums from what the disk holds.
+    SumsFromDisk,
+    /// A checkpoint does not save the checksums.
+    SumsLostInCrash,
+    /// A damaged page is replaced with the first bytes that arrive.
+    HealsUnchecked,
 }
 
 /// Always false outside unit tests.
 #[cfg(not(test))]
-pub(super) const fn planted(_: Flaw) -> bool {
+pub(crate) const fn planted(_: Flaw) -> bool {
     false
 }
 
 #[cfg(test)]
-pub(super) use planting::{plant, planted};
+pub(crate) use planting::{plant, planted};
 
 #[cfg(test)]
 mod planting {
@@ -39,12 +47,12 @@ mod planting {
     }
 
     /// Whether this bug is enabled on the current thread.
-    pub(in crate::node) fn planted(flaw: Flaw) -> bool {
+    pub(crate) fn planted(flaw: Flaw) -> bool {
         PLANTED.get() == Some(flaw)
     }
 
     /// Enables one bug, or none, on the current thread.
-    pub(in crate::node) fn plant(flaw: Option<Flaw>) {
+    pub(crate) fn plant(flaw: Option<Flaw>) {
         PLANTED.set(flaw);
     }
 }
