@@ -190,7 +190,8 @@ fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
     for number in cluster.others(victim) {
         let file = rot::database_in(cluster.node(number).directory());
         eventually("the old page is gone", WORK_MAX, || {
-            cluster.node(number).request("POST", "/snapshot", b"");
+            // With the log in place, the leader sends its database only to a node that asks.
+            cluster.node(number).request("POST", "/snapshot?trailing_logs=1000", b"");
             (rot::count_text(&file, "500 AND SOME MORE") == 1).then_some(())
         });
     }
@@ -198,6 +199,7 @@ fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
     cluster.spawn(victim);
     cluster.converge(WORK_MAX);
     await_sound(&cluster, victim);
+    assert!(cluster.node(victim).said().contains("exchanged"), "{}", cluster.node(victim).said());
 }
 
 #[test]

@@ -14,6 +14,7 @@ use super::world::World;
 use crate::db::mark::Mark;
 use crate::db::readers::Readers;
 use crate::db::{PageId, Source};
+use crate::node::cluster::identity::IdentityFile;
 use crate::os::lock;
 use crate::raft::Index;
 
@@ -110,11 +111,17 @@ fn flip(path: &Path, random: &mut Random) {
 impl World {
     /// Damages the files of a node. Only a start reads the small ones and the whole log.
     pub(super) fn rot(&mut self, at: usize) {
-        if self.nodes[at].running.is_some() && self.random.chance(300) {
-            let is_log_spared = self.can_spare_disk() && self.has_all_logs();
+        if let Some(running) = &self.nodes[at].running
+            && self.random.chance(200)
+        {
+            let cluster = running.parts.handle.inner.board.consensus.raft().membership.cluster;
+            let is_log_spared = !cluster.is_empty() && self.can_spare_disk() && self.has_all_logs();
             self.kill(at);
             let folder = self.nodes[at].folder.clone();
             if is_log_spared {
+                // A real node has recorded its cluster when it joined.
+                let own = IdentityFile::read(&folder).ok().flatten();
+                own.expect("it has run").adopt(&cluster).expect("it is its cluster");
                 let files = fs::read_dir(folder.join("raft")).expect("it is there").flatten();
                 let mut logs: Vec<_> = files.map(|file| file.path()).collect();
                 logs.retain(|path| path.extension().is_some_and(|ending| ending == "log"));

@@ -223,7 +223,10 @@ impl Consensus {
         self.peers.copy = Some(copy);
         self.core.step(from, message);
         self.heard(from, None, false);
-        self.board.expect_more();
+        // A repair keeps the log, so an idle leader sends no append after it.
+        if !self.awaits_copy() {
+            self.board.expect_more();
+        }
     }
 
     /// Sends the database to a member that requested it, regardless of its replication progress.

@@ -148,6 +148,9 @@ pub(in crate::node) fn compare(handle: &Handle, ask: Ask<'_>) -> Comparison {
     if others.is_empty() {
         return Comparison::Alone;
     }
+    if handle.inner.board.writer.fault().is_some() {
+        return Comparison::Unknown("this node applies no entries now".to_owned());
+    }
     let mut last = Comparison::Unknown("no other node has answered".to_owned());
     for attempt in 1..=ATTEMPTS {
         last = compare_once(handle, &cluster.id, &others, ask, attempt);

@@ -223,15 +223,20 @@ impl Scrub {
     }
 
     fn scrub(&mut self) -> Result<Tally, ScrubError> {
-        let mut tally = Tally::default();
-        match self.check_all(&mut tally) {
-            Err(ScrubError::Damaged(fault)) => {
-                let what = fault.to_string();
-                tally.findings.push(Finding { page: None, table: None, what });
+        loop {
+            let (mut tally, database) = (Tally::default(), self.database_name());
+            match self.check_all(&mut tally) {
+                Err(ScrubError::Damaged(fault)) => {
+                    let what = fault.to_string();
+                    tally.findings.push(Finding { page: None, table: None, what });
+                }
+                checked => checked?,
             }
-            checked => checked?,
+            // What was found in a file says nothing of the one that has replaced it.
+            if tally.findings.is_empty() || database == self.database_name() {
+                return Ok(tally);
+            }
         }
-        Ok(tally)
     }
 
     fn check_all(&mut self, tally: &mut Tally) -> Result<(), ScrubError> {
