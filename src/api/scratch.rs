@@ -85,7 +85,7 @@ impl Scratch {
     }
 
     fn reserve(&self) -> u64 {
-        (self.free_bytes_min)().saturating_add(MARGIN_BYTES)
+        (self.free_bytes_min)().saturating_add(os::margin(&self.directory, MARGIN_BYTES))
     }
 
     fn is_short(&self) -> bool {

@@ -81,7 +81,8 @@ fn unpack(packed: impl Read, path: &Path) -> Result<u64, Unfit> {
     let own = |why: String| Unfit { why, fault: Fault::Node };
     let failed = |error: io::Error| own(durable::at(path, &error).to_string());
     let folder = path.parent().map(PathBuf::from).unwrap_or_default();
-    let mut upload = Upload::new(packed, Room { folder, reserve: FREE_BYTES_MIN })?;
+    let reserve = crate::os::margin(&folder, FREE_BYTES_MIN);
+    let mut upload = Upload::new(packed, Room { folder, reserve })?;
     if upload.kind() != Kind::Database {
         let why = "it is no SQLite database".to_owned();
         return Err(Unfit { why, fault: Fault::Content });

@@ -378,9 +378,10 @@ impl Archiver {
             return Ok(());
         }
         let (folder, copies) = (self.proof_folder(), pair.clone());
-        let needed = (self.status.with(|status| status.newest_bytes) + PROOF_BYTES)
-            .saturating_add(self.settings.min_free);
-        let archive = Archive::new(&self.store, writer.index().clone(), &self.stop);
+        let (bytes, left) =
+            (self.status.with(|status| status.newest_bytes), self.settings.min_free);
+        let needed = (bytes + os::margin(&self.folder, PROOF_BYTES)).saturating_add(left);
+        let archive = Archive::new(&self.store, writer.index().clone(), &self.stop).leaving(left);
         let work = move || prove(&archive, &copies, &folder, needed);
         self.proof = Some((os::spawn("proof", work)?, pair.clone()));
         Ok(())

@@ -23,7 +23,7 @@ use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields};
 use crate::places::{Address, PlaceKind, Purpose};
 use crate::stop::Stop;
-use crate::{duration, text};
+use crate::{duration, os, text};
 
 /// The newest supported version of the format.
 const VERSION_MAX: u64 = 1;
@@ -168,6 +168,9 @@ pub(super) fn parse(
 fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), ConfigError> {
     let kind = fields.word("type")?;
     let has_log = fields.clone().take("log").is_some();
+    let sub = fields.clone().take("sub").unwrap_or_default();
+    let disks = [Some(context.folder.as_path()), sub["dir"].as_str().map(Path::new)];
+    let min_free = disks.into_iter().flatten().fold(MIN_FREE_DEFAULT, |it, at| os::margin(at, it));
     let mut plan = Plan {
         due: due(&mut fields)?,
         pack: pack(&mut fields)?,
@@ -175,7 +178,7 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
         vacuum: fields.flag("vacuum")?.unwrap_or(false),
         verify: fields.flag("verify")?.unwrap_or(true),
         keep: keep(&mut fields, has_log)?,
-        min_free: fields.bytes("min_free")?.unwrap_or(MIN_FREE_DEFAULT),
+        min_free: fields.bytes("min_free")?.unwrap_or(min_free),
         max_rate: fields.bytes("max_rate")?.filter(|rate| *rate > 0),
         log: None,
         keys: keys(&mut fields)?,

@@ -1,8 +1,9 @@
 //! Calls a URL after each good backup, so that a monitor notices when the calls end.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::time::Duration;
 
+use serde_json::Value;
 use ureq::Agent;
 use ureq::http::Uri;
 
@@ -13,6 +14,9 @@ use crate::{outbound, proxy, tls};
 /// A monitor answers at once. A stop waits no longer than [`STOP_MAX`] for it.
 const CALL_MAX: Duration = Duration::from_secs(10);
 const STOP_MAX: Duration = Duration::from_secs(1);
+
+/// A refusal is a few words.
+const ANSWER_BYTES_MAX: u64 = 4096;
 
 /// A lost call would raise a false alarm, so it is repeated after these pauses.
 const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(20)];
@@ -30,6 +34,8 @@ enum Unheard {
     Request(#[from] ureq::Error),
     #[error("it answers with status {0}")]
     Status(u16),
+    #[error("it answers that it has {0}")]
+    Ignored(&'static str),
 }
 
 impl Heartbeat {
@@ -69,7 +75,39 @@ impl Heartbeat {
         if let Some(login) = outbound::login(&self.url) {
             request = request.header("Authorization", login);
         }
-        let status = request.call()?.status();
-        if status.is_success() { Ok(()) } else { Err(Unheard::Status(status.as_u16())) }
+        let answer = request.call()?;
+        if !answer.status().is_success() {
+            return Err(Unheard::Status(answer.status().as_u16()));
+        }
+        let mut start = Vec::new();
+        // The status stands if the rest of the answer is lost.
+        answer.into_body().into_reader().take(ANSWER_BYTES_MAX).read_to_end(&mut start).ok();
+        refusal(&start).map_or(Ok(()), |why| Err(Unheard::Ignored(why)))
+    }
+}
+
+/// Healthchecks.io and older versions of Uptime Kuma refuse a call with status 200.
+fn refusal(answer: &[u8]) -> Option<&'static str> {
+    let is_refused = serde_json::from_slice::<Value>(answer).is_ok_and(|it| it["ok"] == false);
+    match answer.trim_ascii() {
+        b"OK (not found)" => Some("no check with this URL"),
+        b"OK (rate limited)" => Some("ignored the call, because it gets too many"),
+        _ => is_refused.then_some("no active monitor with this URL"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_known_refusals_count() {
+        let refused = r#"{"ok":false,"msg":"Monitor not found or not active."}"#;
+        for answer in ["OK (not found)\n", "OK (rate limited)", refused] {
+            assert!(refusal(answer.as_bytes()).is_some(), "{answer}");
+        }
+        for answer in ["", "OK", "Created", "Got it, thanks!", r#"{"ok":true}"#, "[]", "{}"] {
+            assert_eq!(refusal(answer.as_bytes()), None, "{answer}");
+        }
     }
 }

@@ -57,7 +57,8 @@ impl Keep {
 
     /// The copies to remove, oldest first. Never includes the newest or the newest verified copy.
     pub(super) fn removable<'c>(&self, catalogue: &'c Catalogue) -> Vec<&'c Entry> {
-        let newest_first: Vec<&Entry> = catalogue.taken().rev().filter(|it| !it.is_extra).collect();
+        let counts = |entry: &&Entry| !entry.is_extra && !entry.is_broken;
+        let newest_first: Vec<&Entry> = catalogue.taken().rev().filter(counts).collect();
         let mut kept = BTreeSet::new();
         let spared = [catalogue.newest(), catalogue.newest_verified()];
         kept.extend(spared.into_iter().flatten().map(|entry| entry.sequence));
@@ -75,15 +76,11 @@ impl Keep {
                 }
             }
         }
-        // An extra copy stays as long as the log around it: until a gap opens among the others.
+        // Any other copy stays as long as the log around it: until a gap opens among the others.
         let is_old = |entry: &&Entry| !kept.contains(&entry.sequence);
         let unbroken = newest_first.iter().position(is_old).and_then(|at| at.checked_sub(1));
         let log_from = unbroken.map_or(0, |at| newest_first[at].sequence);
-        catalogue
-            .taken()
-            .filter(is_old)
-            .filter(|it| !it.is_extra || it.sequence < log_from)
-            .collect()
+        catalogue.taken().filter(is_old).filter(|it| counts(it) || it.sequence < log_from).collect()
     }
 }
 
@@ -143,6 +140,14 @@ mod tests {
         assert_eq!(kept(json!(1), &[1, 2, 3], &[1]), [1, 3], "the newest verified one stays");
         assert_eq!(kept(json!(9), &[1, 2], &[]), [1, 2]);
         assert_eq!(kept(json!(1), &[], &[]), [0; 0]);
+    }
+
+    #[test]
+    fn a_broken_copy_pushes_out_no_good_one() {
+        let mut all = catalogue(&[1, 2, 3, 4], &[]);
+        all.entries[2].is_broken = true;
+        let removed = Keep::parse(json!(2)).unwrap().removable(&all);
+        assert_eq!(removed.iter().map(|entry| entry.sequence).collect::<Vec<_>>(), [1]);
     }
 
     #[test]

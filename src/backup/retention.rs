@@ -61,6 +61,10 @@ impl Runner {
             return Ok(());
         }
         *removed = missing;
+        // Nor must copies that were changed.
+        for copy in present.entries.iter_mut().filter(|copy| copy.is_taken) {
+            copy.is_broken = !self.is_stored(copy)?;
+        }
         for entry in keep.removable(&present) {
             let name = &entry.name;
             let is_stored = self.is_stored(entry)?;

@@ -252,7 +252,7 @@ impl Runner {
         let seen = if self.plan.timestamp {
             Seen::Absent
         } else {
-            self.set_foreign_copy_aside(catalogue)?
+            self.set_foreign_copy_aside(catalogue, staged.index)?
         };
         let name = self.name(catalogue, staged.taken_at)?;
         let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
@@ -316,9 +316,13 @@ impl Runner {
         Ok(taken)
     }
 
-    /// Renames the file that the upload would replace, unless it is known to be this cluster's.
-    /// Returns what the upload may replace.
-    fn set_foreign_copy_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
+    /// Renames the file that the upload would replace, unless it is known to be this cluster's, and
+    /// not later than the entry `index`. Returns what the upload may replace.
+    fn set_foreign_copy_aside(
+        &mut self,
+        catalogue: &mut Catalogue,
+        index: u64,
+    ) -> Result<Seen, BackupError> {
         let name = self.target.name().to_owned();
         // Look before the check of ownership, so that any later change makes the upload fail.
         let found = self.target.find(&name)?;
@@ -330,19 +334,28 @@ impl Runner {
             return Ok(seen);
         }
         let own = catalogue.taken().find(|entry| entry.name == name).cloned();
+        // A later one shows that the node was put back from an image.
+        let (own, later) = if own.as_ref().is_some_and(|own| own.index > index) {
+            (None, own)
+        } else {
+            (own, None)
+        };
         if own.is_some_and(|own| self.is_stored(&own).unwrap_or(false)) {
             return Ok(seen);
         }
-        let other = catalogue.others.iter().rfind(|entry| entry.name == name);
+        let other = later.as_ref().or(catalogue.others.iter().rfind(|entry| entry.name == name));
         let kept_as = self.free_name(catalogue, other.map_or_else(now, |other| other.taken_at))?;
         let place = self.target.describe();
         self.target
             .place
             .set_aside(&name, &kept_as)
             .map_err(|error| BackupError::ForeignCopy { target: place.clone(), error })?;
-        log::warn!(
-            "{place} held a copy that is not known as this cluster's: it is kept as {kept_as}"
-        );
+        let what = if later.is_some() {
+            "later than this cluster's data"
+        } else {
+            "not known as this cluster's"
+        };
+        log::warn!("{place} held a copy that is {what}: it is kept as {kept_as}");
         self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
         // A target that cannot rename leaves the original in place.
         Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })

@@ -7,10 +7,12 @@ use crossbeam_channel::select;
 
 use super::board::TargetBoard;
 use super::catalogue::{Catalogue, Entry};
+use super::config::Due;
 use super::run::{Outcome, Runner};
 use super::timetable::{Now, Timetable};
 use crate::archive::Archiving;
 use crate::os::{self, Sleeper, Worker};
+use crate::places::memory::{Fact, Memory};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 
@@ -93,6 +95,8 @@ pub(super) struct Timed {
     zero: i64,
     /// Monotonic time of the newest copy that this process took.
     taken: Option<Duration>,
+    /// When a schedule began on this node. It tells whether the first backup was missed.
+    since: Option<i64>,
 }
 
 impl Timed {
@@ -102,6 +106,7 @@ impl Timed {
         let table = Timetable::new(runner.plan.due.clone(), now);
         Self {
             board,
+            since: matches!(runner.plan.due, Due::At(_)).then(|| since(&runner, now.wall)),
             heartbeat: None,
             runner,
             table,
@@ -199,7 +204,8 @@ impl Timed {
 
     fn resume(&mut self, catalogue: &Catalogue) {
         let newest = catalogue.taken().rfind(|it| !it.is_extra).map(|newest| newest.taken_at);
-        self.table.resume(newest, self.now());
+        let now = self.now();
+        self.table.resume(newest.or(self.since.filter(|since| *since <= now.wall)), now);
     }
 
     /// Handles a wall-clock jump: corrects the time of this process's last copy, or else
@@ -262,6 +268,17 @@ impl Timed {
             }
         }
     }
+}
+
+/// The time at which this node first started with the runner's target, which may be `now`.
+fn since(runner: &Runner, now: i64) -> i64 {
+    let place = format!("schedule of {}", runner.target.describe());
+    let mut memory = Memory::new(&runner.folder, place);
+    let known = memory.get(Fact::Since).and_then(|since| since.parse().ok());
+    // A time in the future is from a wrong clock.
+    let since = known.unwrap_or(now).min(now);
+    memory.note(Fact::Since, &since.to_string());
+    since
 }
 
 fn now(began: Instant) -> Now {

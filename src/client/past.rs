@@ -1,8 +1,8 @@
 //! Makes the database of a past moment from an archive.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -26,8 +26,7 @@ const VARIABLE: &str = "QUORLITE_ARCHIVE";
 /// States that stay in the cache. A diff needs two.
 const CACHED_MAX: usize = 2;
 
-/// Permissions of files and folders: databases are private.
-const FILE_MODE: u32 = 0o600;
+/// Databases are private.
 const FOLDER_MODE: u32 = 0o700;
 
 /// The options that name an archive.
@@ -195,7 +194,7 @@ impl Past {
         session.terminal.remark(format_args!("the newest sound copy is {place}"));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
-        fs::set_permissions(&file, Permissions::from_mode(FILE_MODE)).map_err(failed)?;
+        copies::make_private(&file).map_err(failed)?;
         output
             .map(|output| copies::rename_new(&file, &std::path::absolute(output)?))
             .transpose()
@@ -270,7 +269,7 @@ impl State {
             error => error,
         })?;
         let file = path.join(format!("entry-{last}.db"));
-        fs::set_permissions(&built, Permissions::from_mode(FILE_MODE)).map_err(failed)?;
+        copies::make_private(&built).map_err(failed)?;
         fs::rename(&built, &file).map_err(failed)?;
         Ok((file, scratch))
     }

@@ -104,7 +104,8 @@ impl Loads {
         upload: &mut dyn Read,
         accept: Accept,
     ) -> Result<Option<Staged>, LoadError> {
-        let room = Room { folder: self.folder.clone(), reserve: FREE_BYTES_MIN };
+        let reserve = os::margin(&self.folder, FREE_BYTES_MIN);
+        let room = Room { folder: self.folder.clone(), reserve };
         let mut upload = Upload::new(upload, room).map_err(refuse)?;
         let kind = upload.kind();
         match (kind, accept) {

@@ -167,6 +167,21 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
+/// The size of the file system that holds `path`, or would hold it. Unlimited if it is unknown.
+pub(crate) fn disk_bytes(path: &Path) -> u64 {
+    let mut folders = path.ancestors().chain([Path::new(".")]);
+    let status = folders.find_map(|folder| rustix::fs::statvfs(folder).ok());
+    let bytes = status.map(|status| status.f_blocks.saturating_mul(status.f_frsize));
+    bytes.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+}
+
+/// The bytes that a job leaves free on the disk of `path`: the `usual` ones, or fewer on a small disk.
+pub(crate) fn margin(path: &Path, usual: u64) -> u64 {
+    /// A job may need several margins at once, and must still fit beside the node's own.
+    const SHARE_OF_DISK: u64 = 16;
+    usual.min(disk_bytes(path) / SHARE_OF_DISK)
+}
+
 /// Whether a write failed because of a full disk, a quota or the file size limit (`ulimit -f`).
 pub fn is_no_room(error: &io::Error) -> bool {
     matches!(

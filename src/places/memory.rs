@@ -29,6 +29,8 @@ pub(crate) enum Fact {
     ReadableCatalogue,
     /// The timeline that this cluster has at the target.
     Timeline,
+    /// When this node first had the target, in milliseconds since 1970.
+    Since,
 }
 
 impl Fact {
@@ -38,6 +40,7 @@ impl Fact {
             Self::OwnDisk => "own_disk",
             Self::ReadableCatalogue => "readable_catalogue",
             Self::Timeline => "timeline",
+            Self::Since => "since",
         }
     }
 }

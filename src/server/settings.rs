@@ -15,9 +15,11 @@ use crate::duration;
 use crate::http;
 use crate::memory;
 use crate::node;
+use crate::os;
 use crate::transport;
 
 pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Settings {
+    let disk = config.disk.on_disk_of(os::disk_bytes(&config.folder));
     node::Settings {
         directory: config.folder.clone(),
         id: config.node_id.clone(),
@@ -41,8 +43,8 @@ pub(super) fn node(config: &Config, parts: &Parts, restores: bool) -> node::Sett
         },
         scrub: node::ScrubSettings { interval: config.scrub.interval, rate: config.scrub.rate },
         disk: node::DiskLimits {
-            free_bytes_min: config.disk.free_bytes_min,
-            reserve_bytes: config.disk.reserve_bytes,
+            free_bytes_min: disk.free_bytes_min,
+            reserve_bytes: disk.reserve_bytes,
         },
         cluster: cluster(config, parts),
     }

@@ -4,9 +4,9 @@
 //! backup there is better than none, so this module ignores that error, unlike [`super::durable`].
 //! The caller warns the user.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, renameat_with};
@@ -31,7 +31,7 @@ pub(crate) fn share(made: &File, folder: &Path) {
         && folder.gid() == own.gid();
     if is_shared {
         let more = if own.is_dir() { Mode::RGRP | Mode::XGRP } else { Mode::RGRP };
-        made.set_permissions(Permissions::from_mode(own.mode() | more.bits())).ok();
+        set_mode(made, own.mode() | more.bits()).ok();
     }
 }
 
@@ -41,6 +41,19 @@ pub(crate) fn share_folder(made: &Path, folder: &Path) {
     if let Ok(made) = rustix::fs::open(made, flags, Mode::empty()) {
         share(&made.into(), folder);
     }
+}
+
+/// Sets the mode of our own file. A file system with fixed modes may refuse, which is no error.
+pub(crate) fn set_mode(file: &File, mode: u32) -> io::Result<()> {
+    match rustix::fs::fchmod(file, Mode::from_raw_mode(mode)) {
+        Ok(()) | Err(Errno::PERM | Errno::ACCESS | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Lets only its owner read a file, as far as the file system has modes.
+pub(crate) fn make_private(path: &Path) -> io::Result<()> {
+    File::open(path).and_then(|file| set_mode(&file, 0o600)).map_err(|error| at(path, &error))
 }
 
 /// Like [`durable::rename`], but tolerates a directory that cannot be synced.
@@ -53,10 +66,13 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     let renamed = renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
     let renamed = match renamed {
-        // Fall back to a hard link on file systems without `RENAME_NOREPLACE`.
-        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
-            fs::hard_link(from, to).and_then(|()| fs::remove_file(from))
-        }
+        // The file system lacks `RENAME_NOREPLACE`.
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => match fs::hard_link(from, to) {
+            Ok(()) => fs::remove_file(from),
+            Err(_) if fs::symlink_metadata(to).is_ok() => Err(Errno::EXIST.into()),
+            // It has no hard links either, as exFAT through FUSE.
+            Err(_) => fs::rename(from, to),
+        },
         renamed => renamed.map_err(io::Error::from),
     };
     renamed.map_err(|error| at(to, &error))?;

@@ -18,3 +18,4 @@ mod s3;
 mod s3_backups;
 mod s3_faults;
 pub(crate) mod shelf;
+mod small;

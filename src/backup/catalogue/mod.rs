@@ -201,19 +201,17 @@ impl Catalogue {
         Ok(Self { place, ..Self::of(sequence, copies) })
     }
 
-    /// Lists all copies in restore order: verified before unverified, each group newest first.
+    /// Lists all copies in restore order: the newest first, because a restore checks each.
     /// The copies of a replaced cluster come behind those of its successors.
     ///
     /// Begun copies are included. A file gets its name only when it is complete, and a crash may
     /// have prevented the catalogue update.
     pub(super) fn candidates(bytes: &[u8]) -> Result<Vec<Candidate>, Unreadable> {
         let catalogue = Self::parse(bytes)?;
-        let (verified, others): (Vec<_>, Vec<_>) =
-            catalogue.entries.iter().rev().partition(|entry| entry.is_verified);
         let begun = catalogue.entries.iter().filter(|entry| !entry.is_taken);
         let begun: Vec<&String> = begun.map(|entry| &entry.name).collect();
         let mut candidates: Vec<Candidate> = Vec::new();
-        for entry in successors_first([verified, others].concat()) {
+        for entry in successors_first(catalogue.entries.iter().rev().collect()) {
             if !candidates.iter().any(|known| known.name == entry.name) {
                 // If a replacement was begun, the file may be the old copy or the new one.
                 let sha256 = entry.stored_sha256.clone().filter(|_| !begun.contains(&&entry.name));

@@ -33,7 +33,6 @@ mod storing;
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use self::config::Wanted;
@@ -44,8 +43,8 @@ use crate::archive::{Choice, Location, Moment, Step};
 use crate::node::Handle;
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
-use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
+use crate::storage::{copies, durable};
 
 pub use install::Installing;
 
@@ -131,7 +130,7 @@ impl Restore {
         let folder = directory.join(FOLDER);
         remove(&folder)?;
         durable::create_folder(&folder)?;
-        fs::set_permissions(database, fs::Permissions::from_mode(0o600))?;
+        copies::make_private(database)?;
         durable::sync_file(database)?;
         durable::rename(database, &folder.join(COPY))?;
         durable::replace(&folder.join(ADOPTED), origin.as_bytes())

@@ -6,8 +6,11 @@ use super::choice::Choice;
 use super::error::RestoreError;
 use crate::archive::Location;
 use crate::backup::catalogue::Candidate;
+use crate::backup::run::now;
 use crate::fields::ConfigError;
-use crate::places::{self, CATALOGUE, Place, PlaceError, PlaceKind, Purpose, Reader, versions};
+use crate::places::{
+    self, CATALOGUE, Listed, Place, PlaceError, PlaceKind, Purpose, Reader, versions,
+};
 use crate::stop::Stop;
 
 /// How every timestamp of this millennium begins. It keeps the listing of a bucket short.
@@ -18,10 +21,8 @@ pub(in crate::backup) struct Candidates {
     place: Box<dyn Place>,
     /// The copies that are left, once the catalogue has been read.
     choice: Option<Choice>,
-    /// A command whose catalogue was with the nodes, so that only the configured name is known.
+    /// A command whose catalogue was with the nodes, and that lists no copies with a timestamp.
     is_single: bool,
-    /// There is no catalogue, as with rqlite's backups, and the place has not been listed yet.
-    may_list: bool,
 }
 
 impl Candidates {
@@ -31,7 +32,7 @@ impl Candidates {
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
         let place = location.address.open(Purpose::Restore(timeout), stop)?;
-        Ok(Self { location, place, choice: None, is_single: false, may_list: false })
+        Ok(Self { location, place, choice: None, is_single: false })
     }
 
     /// How the log names the current copy.
@@ -64,9 +65,6 @@ impl Candidates {
             None if self.is_single => Err(RestoreError::NothingFetched(best.name.clone())),
             None => {
                 self.choice.iter_mut().for_each(Choice::pass_missing);
-                if std::mem::take(&mut self.may_list) {
-                    self.list();
-                }
                 Ok(None)
             }
             opened => Ok(opened),
@@ -95,15 +93,15 @@ impl Candidates {
         !may_be_intact && !self.is_single && self.choice.as_mut().is_some_and(Choice::pass_over)
     }
 
-    /// Looks for timestamped copies, once the configured name has turned out to be missing.
-    fn list(&mut self) {
-        match (self.place.list(TIME_START), &mut self.choice) {
-            (Ok(Some(files)), Some(choice)) => {
-                choice.add_timestamped(files.into_iter().map(|file| file.name));
-            }
-            (Ok(_), _) => {}
-            (Err(why), _) => log::warn!("cannot look for copies with a timestamp: {why}"),
+    /// The files whose names begin with `prefix`, as far as the place tells.
+    fn list(&self, prefix: &str) -> Vec<Listed> {
+        match self.place.list(prefix) {
+            Ok(files) => return files.unwrap_or_default(),
+            // The keys need not allow it.
+            Err(PlaceError::Denied(why)) => log::debug!("{why}"),
+            Err(why) => log::warn!("cannot look for copies that no catalogue lists: {why}"),
         }
+        Vec::new()
     }
 
     fn choose(&mut self) -> Result<Choice, RestoreError> {
@@ -119,11 +117,25 @@ impl Candidates {
             }
             Err(error) => return Err(error.into()),
         };
-        self.may_list = catalogue.is_none();
-        Choice::new(name, catalogue.as_deref()).map_err(|why| RestoreError::Catalogue {
-            place: self.place.locate(&file),
-            why,
-            name: name.to_owned(),
-        })
+        let mut choice = Choice::new(name, catalogue.as_deref()).map_err(|why| {
+            RestoreError::Catalogue { place: self.place.locate(&file), why, name: name.to_owned() }
+        })?;
+        if choice.add_listed(&self.list(TIME_START), now()) {
+            let is_plain = |best: &Candidate| best.name == name;
+            let has_plain = || self.list(name).iter().any(|file| file.name == name);
+            if choice.first().is_some_and(is_plain) && !has_plain() {
+                choice.pass_missing();
+            }
+            if let Some(Candidate { name, .. }) = choice.first().filter(|best| !is_plain(best)) {
+                let why = if catalogue.is_some() {
+                    "the catalogue is stale"
+                } else {
+                    "there is no catalogue"
+                };
+                log::warn!("{why}, so {name} counts as the newest copy by its name");
+            }
+            self.is_single = false;
+        }
+        Ok(choice)
     }
 }

@@ -14,9 +14,9 @@
 //! from its hidden name (`recover`). If there is no old backup, the sidecar is renamed first,
 //! because a backup without one would never be pruned.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use super::aside::{Kept, Old};
@@ -114,7 +114,7 @@ impl Part {
 fn set_access(file: &File, mode: u32, group: u32) -> io::Result<()> {
     let has_group = file.metadata()?.gid() == group || fchown(file, None, Some(group)).is_ok();
     let mode = mode & if has_group { 0o777 } else { 0o707 };
-    if mode == MODE { Ok(()) } else { file.set_permissions(Permissions::from_mode(mode)) }
+    if mode == MODE { Ok(()) } else { copies::set_mode(file, mode) }
 }
 
 /// The preserved old file, if any, and the result of placing the sidecar.

@@ -254,7 +254,8 @@ impl Backups {
             Format::Vacuum => {
                 let number = self.next_name.fetch_add(1, Ordering::Relaxed);
                 let name = format!("vacuum-{number}");
-                let copy = vacuum::vacuum(snapshot, &self.folder, &name, FREE_BYTES_MIN, || true)?;
+                let margin = os::margin(&self.folder, FREE_BYTES_MIN);
+                let copy = vacuum::vacuum(snapshot, &self.folder, &name, margin, || true)?;
                 return Ok((Some(copy.length()), Box::new(copy)));
             }
             Format::Sql { tables } => {

@@ -9,9 +9,8 @@
 
 mod scratch;
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use self::scratch::Scratch;
@@ -22,9 +21,6 @@ use crate::raft::Index;
 use crate::storage::bodies::Bodies;
 use crate::storage::lock::DirectoryLock;
 use crate::storage::{Log, copies, durable};
-
-/// Permissions of the file: databases are private.
-const MODE: u32 = 0o600;
 
 /// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
@@ -145,7 +141,7 @@ fn finish(database: &Path, file: &Path) -> Result<Vec<String>, StartError> {
     let verdict = load::examine(database, || true).map_err(|error| {
         StartError(format!("{} is not written, since it would be damaged: {error}", file.display()))
     })?;
-    fs::set_permissions(database, Permissions::from_mode(MODE)).map_err(sentence)?;
+    copies::make_private(database).map_err(sentence)?;
     durable::sync_file(database).map_err(sentence)?;
     copies::rename_new(database, file).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {

@@ -45,15 +45,13 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Pla
     if version(to)?.map_or(Seen::Absent, Seen::Marked) != *seen {
         return Err(taken());
     }
-    if *seen == Seen::Absent {
-        match copies::rename_new(from, to) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(taken()),
-            // Some file systems have only the plain rename.
-            Err(_) if from.exists() => {}
-            renamed => return Ok(renamed?),
-        }
+    match seen {
+        Seen::Absent => copies::rename_new(from, to),
+        _ => copies::rename(from, to),
     }
-    Ok(copies::rename(from, to)?)
+    .map_err(
+        |error| if error.kind() == io::ErrorKind::AlreadyExists { taken() } else { error.into() },
+    )
 }
 
 /// Locks a folder; `None` if that is not possible.

@@ -1,0 +1,80 @@
+//! Backups on a small disk, on a box that is off at night, and from a stale catalogue.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::client::program::{quorlite, quorlite_alone};
+use crate::support::disk::Disk;
+use crate::support::faults::{Fault, Faults};
+use crate::support::server::Options;
+use crate::support::{database, eventually};
+
+/// The rows of table `t` in the newest copy.
+fn newest_rows(shelf: &Shelf, config: &str) -> i64 {
+    let file = shelf.beside("newest.db");
+    fs::remove_file(&file).ok();
+    let words = ["restore", "--from", config, "--newest-copy", "-o", "newest.db"];
+    let ran = quorlite_alone(&shelf.beside(""), &words).run();
+    assert_eq!(ran.status, Some(0), "{ran:?}");
+    let count = database::open(&file).query_row("SELECT count(*) FROM t", [], |row| row.get(0));
+    count.expect("it has the table")
+}
+
+#[test]
+fn a_database_of_one_megabyte_does_everything_on_a_disk_of_32() {
+    let (Some(disk), shelf) = (Disk::mount(32), Shelf::new()) else { return };
+    let config = shelf.config(&json!({
+        "timestamp": true, "keep": 2, "log": "100ms", "interval": "1s", "min_free": null
+    }));
+    let options = Options::default().directory(&disk.path().join("node"));
+    let server = options.flags(&["-auto-backup", &config]).start();
+    server.execute(&["CREATE TABLE t AS SELECT randomblob(1000000) v"]);
+    eventually("the archive is proven", WAIT_MAX, || {
+        server.execute(&["INSERT INTO t VALUES(1)"]);
+        status(&server)["log"]["proven"].as_str().map(drop)
+    });
+    for words in [
+        &["execute", "VACUUM"][..],
+        &["backup", "--vacuum", "-o", "copy.db"],
+        &["restore", "--yes", "copy.db"],
+        &["undo", "--yes"],
+    ] {
+        let ran = quorlite(&server, words).run();
+        assert_eq!(ran.status, Some(0), "{words:?}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_box_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_start() {
+    let (shelf, faults) = (Shelf::new(), Faults::prepare());
+    let config = shelf.config(&json!({ "interval": null, "schedule": "15 3 29 2 *" }));
+    let options = Options::default().environment(faults.environment("one"));
+    let mut server = options.flags(&["-auto-backup", &config]).start();
+    server.execute(&["CREATE TABLE t AS SELECT 1 v"]);
+    server.kill9();
+    faults.begin("one", Fault::Clock(8 * 366 * 86_400));
+    server.start();
+    await_backup(&server);
+    assert_eq!(newest_rows(&shelf, &config), 1);
+}
+
+#[test]
+fn neither_a_stale_catalogue_nor_a_verified_copy_hides_a_later_one() {
+    let shelf = Shelf::new();
+    let mut server = server(&shelf.config(&json!({ "timestamp": true })));
+    await_backup(&server);
+    server.kill9();
+    let catalogue = shelf.folder().join("b.gz.catalogue.json");
+    let stale = fs::read(&catalogue).unwrap();
+    let config = shelf.config(&json!({ "timestamp": true, "verify": false }));
+    server.start();
+    server.execute(&["INSERT INTO t(v) VALUES('later')"]);
+    await_backup(&server);
+    let rows = server.value("SELECT count(*) FROM t");
+    server.kill9();
+    assert_eq!(newest_rows(&shelf, &config), rows);
+    fs::write(&catalogue, stale).unwrap();
+    assert_eq!(newest_rows(&shelf, &config), rows);
+}
