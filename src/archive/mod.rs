@@ -28,11 +28,13 @@
 //! | `own` | opening the archive on the node that writes it |
 //! | `writer`, `expiry` | sending entries; removing them |
 //! | `thread`, `progress` | when to do so, and the proof; what the node must keep |
+//! | `clock` | noticing that the leader's clock goes back |
 //! | `presence` | telling a target that is away from a new one |
 //! | `drain` | completing the archive before the node stops |
 //! | `status` | the state that is shared with the backup thread and with `/status` |
 
 mod choice;
+mod clock;
 mod cluster;
 pub(crate) mod download;
 mod drain;

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::RecvTimeoutError;
 use serde_json::json;
 
+use super::clock::Shown;
 use super::cluster::{Peers, is_on_duty};
 use super::drain::{self, Drain};
-use super::index::{Base, Proof};
+use super::index::{Base, Proof, Setback};
 use super::presence::Presence;
 use super::progress::Progress;
 use super::reader::Archive;
@@ -106,6 +107,9 @@ struct Archiver {
     /// The timeline whose index came back garbled. Nothing is sent while it does.
     garbled: Option<String>,
     progress: Progress,
+    shown: Shown,
+    /// The steps back of the clock that the index lacks.
+    setbacks: Vec<Setback>,
 }
 
 /// Starts the thread, if there is an archive. `folder` is the data directory.
@@ -162,6 +166,8 @@ impl Archiver {
             locked: None,
             garbled: None,
             progress,
+            shown: Shown::now(node),
+            setbacks: Vec::new(),
         })
     }
 
@@ -208,6 +214,7 @@ impl Archiver {
 
     fn tick(&mut self) {
         let (is_leading, term) = (is_on_duty(&self.node), self.node.term());
+        self.setbacks.extend(self.shown.follow(Shown::now(&self.node)).filter(|_| is_leading));
         if !is_leading && self.status.with(|status| status.is_stopping) {
             // The writer stays for the last upload, because the successor may be stopping too.
             return;
@@ -280,6 +287,10 @@ impl Archiver {
         if self.writer.is_none() {
             self.target.check()?;
             (self.writer, self.due) = (Some(self.open()?), os::now());
+        }
+        while let (Some(setback), Some(writer)) = (self.setbacks.last(), &mut self.writer) {
+            writer.note_setback(*setback)?;
+            self.setbacks.pop();
         }
         if self.status.with(|status| status.is_doubted) {
             self.writer.as_mut().map_or(Ok(()), Writer::check_index)?;

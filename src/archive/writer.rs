@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::clock::SETBACK_MIN_MS;
 use super::cluster::{NotLeading, confirm_lead};
 use super::expiry;
 use super::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback};
@@ -44,9 +45,6 @@ const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Bounds of the pause between two checks of the index. Each check is a request.
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(5);
-
-/// A smaller step back is not a clock's: two threads stamp entries just before they are appended.
-const SETBACK_MIN_MS: i64 = 1000;
 
 /// Files in which a new leader looks for the last time. A file has none after an idle restart, or
 /// if an older release has encrypted it.
@@ -354,13 +352,17 @@ impl Writer {
         let ((last, from), index) = (self.timed, entry.id.index);
         let Some(to) = time_of(entry).filter(|_| index > last) else { return Ok(()) };
         if from.saturating_sub(to) > SETBACK_MIN_MS {
-            self.index.setbacks.retain(|known| known.entry != index);
-            self.index.setbacks.push(Setback { entry: index, from, to });
-            self.index.setbacks.sort_unstable();
-            self.save()?;
+            self.note_setback(Setback { entry: index, from, to })?;
         }
         self.timed = (index, to);
         Ok(())
+    }
+
+    pub(super) fn note_setback(&mut self, setback: Setback) -> Result<(), WriteError> {
+        if let Err(place) = self.index.setbacks.binary_search(&setback) {
+            self.index.setbacks.insert(place, setback);
+        }
+        self.save()
     }
 
     /// Adds the catalogue's new copies to the index, and forgets the removed ones. `retired` is

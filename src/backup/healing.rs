@@ -79,7 +79,9 @@ pub(crate) fn offer_targets(
             return archive.rebuild(entry.min(end.entry), &folder, &mut drop);
         }
         let file = folder.join("copy");
-        fetch::fetch(vec![newest::open(location, stop)?], &file, stop)?;
+        let mut source = newest::open(location, stop)?;
+        source.is_for_pages = true;
+        fetch::fetch(vec![source], &file, stop)?;
         Ok(file)
     };
     let archives = locations.iter().filter(|location| !location.lacks_log);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::BufReader;
+use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::db::apply::Task;
 use crate::db::drafting::{PagesTask, Written};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::replace;
-use crate::db::snapshot::Limits;
+use crate::db::snapshot::{self, Limits};
 use crate::db::state_machine::{Options, StateMachine};
 use crate::raft::{EntryId, EntryKind, Index};
 use crate::storage::{Entry, durable};
@@ -72,6 +72,26 @@ impl Replay {
             }
         }
         Ok(())
+    }
+
+    /// Reads every page, and says which fail their checksums.
+    pub(super) fn damage(&mut self) -> Option<String> {
+        /// More would fill the screen.
+        const NAMED_MAX: usize = 10;
+        let readers = self.machine.readers();
+        if readers.is_unproven() {
+            return Some("A page has changed, and db/sums does not tell which".to_owned());
+        }
+        let slice = snapshot::connect(&readers.path()).and_then(|it| self.machine.pin_slice(it));
+        let read = slice.map_err(io::Error::other).and_then(|slice| slice.read(1, u64::MAX));
+        let findings = match read {
+            Ok(read) => read.findings,
+            Err(error) => return Some(format!("The pages cannot be checked: {error}")),
+        };
+        let pages = findings.iter().filter_map(|finding| finding.page).take(NAMED_MAX);
+        let pages: Vec<String> = pages.map(|page| page.to_string()).collect();
+        let (count, pages) = (findings.len(), pages.join(", "));
+        (count > 0).then(|| format!("Pages that fail their checksums: {count} (page {pages})"))
     }
 
     /// Closes the database and returns its file, which then stands alone.

@@ -325,3 +325,21 @@ fn it_keeps_to_its_timetable_and_its_rate() {
     let never = Options::default().flags(&["-scrub-interval", "0"]).start();
     assert_eq!(never.get("/status?key=store.quorlite.scrub.next_in").json(), json!(null));
 }
+
+#[test]
+fn neither_rescue_nor_undo_passes_a_damaged_page_off_as_sound() {
+    let mut server = with_rows(&FAST);
+    let good = server.get("/db/backup").body;
+    server.kill9();
+    rot_needle(&server);
+    let [directory, file] = [server.directory(), &server.scratch().join("rescued.db")]
+        .map(|path| path.display().to_string());
+    let (status, out, err) = crate::support::server::run(&["rescue", &directory, &file]);
+    assert_eq!(status, Some(3), "{out}{err}");
+    assert!((out + &err).contains("fail their checksums: 1 (page "));
+    server.start();
+    assert_eq!(server.request("POST", "/db/load", &[], &good).status(), 200, "a load");
+    let undone = server.post_bytes("/db/undo", b"");
+    assert!(undone.text().contains("the disk has damaged a page"), "{}", undone.text());
+    assert_eq!(server.value("SELECT v FROM quiet WHERE id = 2001"), NEEDLE);
+}

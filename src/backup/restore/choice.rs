@@ -22,19 +22,6 @@ impl Choice {
     /// Lists the catalogue's copies, then the configured name. Fails if the catalogue is invalid.
     pub(super) fn new(plain: &str, catalogue: Option<&[u8]>) -> Result<Self, Unreadable> {
         let candidates = catalogue.map(Catalogue::candidates).transpose()?.unwrap_or_default();
-        warn_of_others(&candidates);
-        let parsed = catalogue.and_then(|bytes| Catalogue::parse(bytes).ok());
-        let newest = parsed
-            .as_ref()
-            .and_then(|all| all.taken().rfind(|copy| all.successor_of(copy.cluster()).is_none()));
-        if let Some(Log { timeline, .. }) = newest.and_then(|copy| copy.log.as_ref()) {
-            // By then, the latest state of all is that of the cluster which is starting now.
-            log::warn!(
-                "the archive may have later writes than the copy that is restored. To get them, \
-                 add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the file and begin with \
-                 an empty data directory, or give the client --at latest"
-            );
-        }
         let mut left = VecDeque::from(candidates);
         if !left.iter().any(|candidate| candidate.name == plain) {
             // Try it last, because it may be older than the timestamped copies.
@@ -87,6 +74,23 @@ impl Choice {
         {
             log::warn!("{} is listed in the catalogue but missing", missing.name);
         }
+    }
+}
+
+/// Warns of what else a catalogue has, which a restore of its newest copy leaves out.
+pub(super) fn warn_of_rest(catalogue: &[u8]) {
+    warn_of_others(&Catalogue::candidates(catalogue).unwrap_or_default());
+    let parsed = Catalogue::parse(catalogue).ok();
+    let newest = parsed
+        .as_ref()
+        .and_then(|all| all.taken().rfind(|copy| all.successor_of(copy.cluster()).is_none()));
+    if let Some(Log { timeline, .. }) = newest.and_then(|copy| copy.log.as_ref()) {
+        // By then, the latest state of all is that of the cluster which is starting now.
+        log::warn!(
+            "the archive may have later writes than the copy that is restored. To get them, \
+                 add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the file and begin with \
+                 an empty data directory, or give the client --at latest"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::choice::Choice;
+use super::choice::{Choice, warn_of_rest};
 use super::error::RestoreError;
 use crate::archive::Location;
 use crate::backup::catalogue::Candidate;
@@ -23,6 +23,8 @@ pub(in crate::backup) struct Candidates {
     choice: Option<Choice>,
     /// A command whose catalogue was with the nodes, and that lists no copies with a timestamp.
     is_single: bool,
+    /// The copy is only searched for pages, so advice about a restore would mislead.
+    pub(in crate::backup) is_for_pages: bool,
 }
 
 impl Candidates {
@@ -32,7 +34,7 @@ impl Candidates {
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
         let place = location.address.open(Purpose::Restore(timeout), stop)?;
-        Ok(Self { location, place, choice: None, is_single: false })
+        Ok(Self { location, place, choice: None, is_single: false, is_for_pages: false })
     }
 
     /// How the log names the current copy.
@@ -120,6 +122,7 @@ impl Candidates {
         let mut choice = Choice::new(name, catalogue.as_deref()).map_err(|why| {
             RestoreError::Catalogue { place: self.place.locate(&file), why, name: name.to_owned() }
         })?;
+        catalogue.iter().filter(|_| !self.is_for_pages).for_each(|bytes| warn_of_rest(bytes));
         if choice.add_listed(&self.list(TIME_START), now()) {
             let is_plain = |best: &Candidate| best.name == name;
             let has_plain = || self.list(name).iter().any(|file| file.name == name);

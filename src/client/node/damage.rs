@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,6 +25,9 @@ use crate::stop::Stop;
 
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
+
+/// How long a healed node may take to apply the entries that waited, and to lift its verdict.
+const LIFT_MAX: Duration = Duration::from_secs(10);
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -123,7 +126,7 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     let wanted = serde_json::from_value(state["pages_unhealed"].take());
     let old = "this node runs a release that cannot take single pages: upgrade it";
     let mut wanted: Vec<u32> = wanted.map_err(|_| Failure::refused(old))?;
-    let (count, mut failure) = (wanted.len(), None);
+    let (count, mut failure, mut is_unread) = (wanted.len(), None, false);
     let mut offer = |page: u32, bytes: &[u8]| {
         let body = json!({ "page": page, "bytes": STANDARD.encode(bytes) }).to_string();
         let answer =
@@ -138,24 +141,33 @@ fn heal_from(file: &Path, session: &mut Session) -> Result<(), Failure> {
     } else {
         let (scratch, _removed) = past::scratch_in(&inspect::scratch_folder())?;
         let place = (scratch.as_path(), &Stop::default());
-        backup::offer_targets(
+        let unread = backup::offer_targets(
             (&locations, state["applied"].as_u64().unwrap_or(u64::MAX)),
             place,
             &mut wanted,
             &mut offer,
-        )
-        .into_iter()
-        .for_each(terminal::warn);
+        );
+        is_unread = !unread.is_empty();
+        unread.into_iter().for_each(terminal::warn);
     }
     failure.map_or(Ok(()), Err)?;
     let healed = format!("{} of {count} damaged pages are healed", count - wanted.len());
     if !wanted.is_empty() {
-        let why = "the others have changed since that backup, or it is a dump or was vacuumed";
-        return Err(Failure::new(Status::NotReady, format!("{healed}; {why}: try another")));
+        let why = if is_unread {
+            "a target could not be read: mend that, and try again"
+        } else {
+            "the others have changed since that backup, or it is a dump or was vacuumed: try another"
+        };
+        return Err(Failure::new(Status::NotReady, format!("{healed}; {why}")));
     }
     writeln!(session.output, "{healed}")?;
     session.output.flush()?;
-    damage(&scrub(session)?)
+    let (mut state, until) = (scrub(session)?, Instant::now() + LIFT_MAX);
+    while damage(&state).is_err() && Instant::now() < until {
+        sleep(POLL_EVERY);
+        state = fetch(&mut session.client, STATE)?;
+    }
+    damage(&state)
 }
 
 /// Whether the file begins as JSON does.

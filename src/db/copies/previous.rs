@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::pages::{Journal, Pages};
 use super::snapshot::{self, Limits, Pins};
 use crate::db::files::mark::{Mark, Stamp};
-use crate::db::files::wal;
+use crate::db::files::{undo_seal, wal};
 use crate::raft::EntryId;
 use crate::storage::durable;
 
@@ -35,10 +35,10 @@ impl Previous {
         let Some(path) = path_in(folder)? else { return Ok(None) };
         let previous = Self::at(&path).map_err(|error| durable::at(&path, &error))?;
         // A load writes the mark before it removes the WAL, so an equal mark rules that out.
-        if path_in(folder)? != Some(path) {
+        if path_in(folder)?.as_ref() != Some(&path) {
             return Err(io::Error::other("another load has just replaced it"));
         }
-        Ok(Some(previous))
+        Ok(Some(Self { file: undo_seal::check(&path, previous.file), ..previous }))
     }
 
     fn at(path: &Path) -> io::Result<Self> {

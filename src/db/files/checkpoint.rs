@@ -24,8 +24,8 @@ use super::mark::{Mark, Stamp, Standing, State};
 use super::page_sums::Sums;
 use super::proof::{self, Proven};
 use super::seal::Seal;
-use super::spare;
 use super::wal::{self, Frames};
+use super::{spare, undo_seal};
 use crate::db::run::fault::Fault;
 use crate::raft::EntryId;
 use crate::storage::durable;
@@ -102,6 +102,12 @@ impl Marked {
         if let Err(error) = self.sums().save() {
             log::warn!("cannot save the checksums of the pages: {error}");
         }
+    }
+
+    /// Keeps the seal for the time when another file has replaced the database.
+    pub(super) fn seal_for_undo(&self) -> io::Result<()> {
+        let page_bytes = self.sums().page_bytes();
+        undo_seal::write(&self.folder, &self.mark.database, page_bytes, self.proven.seal)
     }
 
     /// The mark as it is on the disk.

@@ -119,6 +119,11 @@ impl Sums {
         open.into_values().map(|(id, _)| id).collect()
     }
 
+    /// Whether a page that could not be healed is in the WAL.
+    pub(in crate::db) fn has_bad_frame(&self) -> bool {
+        os::lock(&self.0.wounds).open.keys().any(|place| matches!(place, Place::Frame(_)))
+    }
+
     /// Takes a page that the operator or a backup has supplied. Returns whether it was wanted.
     pub(in crate::db) fn offer(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
         let id = PageId { page, sum: seal::sum(bytes) };

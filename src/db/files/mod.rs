@@ -12,5 +12,6 @@ pub mod replace;
 pub(super) mod seal;
 mod spare;
 mod sums_table;
+pub(super) mod undo_seal;
 pub mod wal;
 pub(super) mod wal_index;

@@ -19,9 +19,9 @@ use crate::storage::durable;
 const EMPTY_BYTES: u64 = 4096;
 
 /// Advice for the operator when the database does not match its mark.
-const REMEDY: &str = "run `quorlited forget DIR`, which sets the data aside. In a cluster, start \
-     the node with -join. Otherwise start it, and restore a backup or an archive with `quorlite \
-     restore`. To use the file as it is, which may lack the latest writes, copy it with sqlite3's \
+const REMEDY: &str = "run `quorlited forget` with the data directory, which sets the data aside. \
+     In a cluster, start the node with -join. Otherwise start it, and restore a backup or an archive with `quorlite \
+     restore`. To use a file that is there as it is, which may lack the latest writes, copy it with sqlite3's \
      .backup, and restore that copy";
 
 /// Why a node cannot start from its database folder.
@@ -248,11 +248,14 @@ fn describe_change(expected: Stamp, found: Stamp, is_sealed: bool) -> String {
             found.bytes, expected.bytes
         );
     }
-    if is_sealed {
-        return "its content differs: another program wrote to it while the node was stopped"
-            .to_owned();
-    }
     let time = jiff::Timestamp::from_nanosecond(expected.modified).unwrap_or_default();
+    if is_sealed {
+        return format!(
+            "its content differs: another program wrote to it while the node was stopped. If it \
+             was only copied, a page is damaged: after `touch -d {time} FILE` the node starts and \
+             can heal that"
+        );
+    }
     format!(
         "it was written to by another program while the node was stopped, or copied without its \
          times, which `cp -a` keeps; if it was only copied, `touch -d {time} FILE` gives it its \

@@ -59,7 +59,11 @@ pub fn replace(
 ) -> Result<PathBuf, ReplaceError> {
     let before = marked.mark().clone();
     let old = old.filter(|_| before.standing.changed.index > 0);
+    let kept = marked.duplicate();
     let path = switch(marked, file, standing, old.map(|_| before.database.clone()))?;
+    if let Some(Err(error)) = old.map(|_| kept.seal_for_undo()) {
+        log::warn!("an undo cannot check the previous database: {error}");
+    }
     if old.is_some_and(|old| old.complete) {
         discard(&wal::path_of(&before.path(marked.folder())));
     }

@@ -243,6 +243,11 @@ impl Readers {
         self.version().map(|version| version.stored.sums().unhealed()).unwrap_or_default()
     }
 
+    /// Whether one of those is in the WAL.
+    pub(crate) fn has_bad_frame(&self) -> bool {
+        self.version().is_some_and(|version| version.stored.sums().has_bad_frame())
+    }
+
     /// Whether the start has found damage, and no checksums that tell in which page.
     pub(crate) fn is_unproven(&self) -> bool {
         self.version().is_some_and(|version| version.stored.sums().is_unproven())

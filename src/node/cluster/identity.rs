@@ -66,7 +66,8 @@ pub(in crate::node) enum IdentityError {
     /// The file is corrupt, for the given reason.
     #[error(
         "{0} is damaged: {1}; run quorlited forget on the data directory and let the node join \
-         again with -join, or restore a backup into an empty directory"
+         again with -join. For a single node, first save its data with quorlited rescue, and then \
+         restore that file"
     )]
     Damaged(PathBuf, &'static str),
     /// The directory belongs to another cluster.

@@ -25,6 +25,11 @@ use crate::storage::{Log, copies, durable};
 /// Suffixes of files that SQLite would treat as part of the new database.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 
+/// What a damaged page means for the file, and the way around it.
+const DAMAGED_PAGES: &str = "Rows in damaged pages may be wrong or missing. If the node starts, \
+     `quorlite repair --from BACKUP` puts those pages back and keeps all writes. Otherwise \
+     compare the file with a backup, or restore a backup or an archive instead.";
+
 const READ_BYTES: usize = 4 << 20;
 
 /// The result of a rescue.
@@ -97,13 +102,20 @@ fn write(directory: &Path, file: &Path, scratch: &Scratch) -> Result<Rescued, St
     let stopped = apply_all(&mut replay, &found.log, directory)?;
     let flaw = found.loss.filter(|_| !is_replaced).or(found.garbled);
     let applied = replay.machine().applied();
-    let database = replay.finish().map_err(StartError)?;
-    let warnings = finish(&database, file)?;
+    let damage = replay.damage().map(|what| format!("{what}. {DAMAGED_PAGES}"));
+    let with_damage =
+        |why: String| StartError(damage.iter().fold(why, |why, damage| format!("{why}\n{damage}")));
+    let database = replay.finish().map_err(with_damage)?;
+    let warnings = finish(&database, file).map_err(|error| with_damage(error.0))?;
     let troubles = stopped.into_iter().chain(flaw);
     let troubles: Vec<String> =
         troubles.map(|text| scratch.in_words_of(directory, &text)).collect();
     let text = report((directory, file), (checkpoint.index, applied.index), &troubles, &warnings);
-    Ok(Rescued { text, is_whole: troubles.is_empty() })
+    let is_whole = troubles.is_empty() && damage.is_none();
+    Ok(Rescued {
+        text: damage.into_iter().fold(text, |text, damage| text + &damage + "\n"),
+        is_whole,
+    })
 }
 
 /// Applies entries until one fails, and returns the reason for that failure. Returns `Err` if the

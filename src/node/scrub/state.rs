@@ -17,13 +17,20 @@ pub(in crate::node) const TASKS_MAX: usize = 16;
 
 /// Advice for the operator of a single node.
 const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BACKUP puts back the \
-     damaged pages and keeps all writes; if no backup has them, stop the node and keep a copy of its \
-     data directory (sqlite3's .recover may save what a backup lacks), then restore a backup with \
-     quorlite restore";
+     damaged pages and keeps all writes; if no backup has them, stop the node and keep what \
+     `quorlited rescue` gives, then restore a backup with quorlite restore";
+
+/// The same if no checksum names the page.
+const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and keep what `quorlited \
+     rescue` gives, then restore a backup with quorlite restore";
+
+/// The same for a page in the WAL.
+const REMEDY_WAL: &str = "restart the node, which builds its WAL anew from the log";
 
 /// Advice for the operator of a cluster.
 const REMEDY_WITH_OTHERS: &str = "it repairs itself once it knows that the others are right; \
-     POST /repair to this node, or quorlite repair, takes the leader's database in any case";
+     POST /repair to this node, or quorlite repair, takes the leader's database in any case; if \
+     all nodes are damaged, quorlite repair --from BACKUP brings the pages";
 
 /// The status of scrubs and repairs.
 #[derive(Clone, Debug, Default)]
@@ -142,8 +149,12 @@ impl Handle {
     /// Describes any known damage to the database and how to fix it.
     pub fn damage(&self) -> Option<String> {
         let damage = self.inner.board.damage()?;
-        let remedy =
-            if self.cluster().members.len() > 1 { REMEDY_WITH_OTHERS } else { REMEDY_ALONE };
+        let remedy = match &self.inner.readers {
+            _ if self.cluster().members.len() > 1 => REMEDY_WITH_OTHERS,
+            readers if readers.is_unproven() => REMEDY_UNPROVEN,
+            readers if readers.has_bad_frame() => REMEDY_WAL,
+            _ => REMEDY_ALONE,
+        };
         Some(format!("the database of this node is damaged ({damage}); {remedy}"))
     }
 }

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::encrypted::{keygen, with};
 use super::{assert_refused, await_archived, await_copy, contents, restored};
-use crate::backups::shelf::Shelf;
+use crate::backups::shelf::{Shelf, WAIT_MAX};
+use crate::support::eventually;
 use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, Server};
 
@@ -93,4 +94,16 @@ fn a_target_that_ends_before_the_step_does_not_win() {
     fs::write(shelf.beside("backup.json"), both).expect("it is written");
     assert_eq!(restored(&shelf, &["--at", "latest"]), Ok(latest));
     assert_refused(restored(&shelf, &["--at", &twice]), 2, &["occurred twice"]);
+}
+
+#[test]
+fn the_idle_time_before_a_step_back_is_refused_too() {
+    let (shelf, faults) = (Shelf::new(), Faults::prepare());
+    let server = start(&shelf.config(&with(&json!({}))), &faults);
+    let now = || server.value("SELECT unixepoch()").as_i64().expect("it is a number");
+    let idle = now() + 2;
+    eventually("the time passes", WAIT_MAX, || (now() > idle + 1).then_some(()));
+    write(&server, &faults, -11);
+    write(&server, &faults, -9);
+    assert_refused(restored(&shelf, &["--at", &format!("@{idle}")]), 2, &["occurred twice"]);
 }

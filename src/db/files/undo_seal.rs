@@ -1,0 +1,68 @@
+//! The file `undo.seal`: the seal of the database that the last load has replaced.
+//!
+//! That database has no checksums of its pages any more. Without the seal, an undo would give new
+//! checksums to its damaged pages.
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use super::seal::{self, Seal};
+use crate::storage::durable;
+
+const NAME: &str = "undo.seal";
+
+/// A stream of a database that fails at its end unless it has the seal.
+struct Sealed {
+    file: Box<dyn Read>,
+    path: PathBuf,
+    page_bytes: usize,
+    /// The start of the next page.
+    page: Vec<u8>,
+    pages: u32,
+    /// The checksum of a page of zeros.
+    empty: u32,
+    /// The seal without the pages so far.
+    left: Seal,
+}
+
+/// Records the seal of the file `database`.
+pub(super) fn write(folder: &Path, database: &str, page_bytes: u32, seal: Seal) -> io::Result<()> {
+    durable::replace(&folder.join(NAME), format!("{database} {page_bytes} {}\n", seal.0).as_bytes())
+}
+
+/// Checks `file`, the bytes of the database at `path`. An older release has left no seal.
+pub(in crate::db) fn check(path: &Path, file: Box<dyn Read>) -> Box<dyn Read> {
+    let text = fs::read_to_string(path.with_file_name(NAME)).unwrap_or_default();
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let [name, page_bytes, seal] = words[..] else { return file };
+    match (path.ends_with(name), page_bytes.parse(), seal.parse()) {
+        (true, Ok(page_bytes @ 512..=65_536), Ok(seal)) => {
+            let (path, empty) = (path.to_owned(), seal::sum(&vec![0; page_bytes]));
+            let (page, left) = (Vec::new(), Seal(seal));
+            Box::new(Sealed { file, path, page_bytes, page, pages: 0, empty, left })
+        }
+        _ => file,
+    }
+}
+
+impl Read for Sealed {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read(buffer)?;
+        if count == 0 && !buffer.is_empty() && self.left != Seal(0) {
+            let path = self.path.display();
+            return Err(io::Error::other(format!(
+                "the disk has damaged a page of {path}; sqlite3 can read the other rows from a \
+                 copy of that file"
+            )));
+        }
+        self.page.extend_from_slice(&buffer[..count]);
+        let whole = self.page.len() - self.page.len() % self.page_bytes;
+        for page in self.page[..whole].chunks(self.page_bytes) {
+            self.pages += 1;
+            self.left.change(self.pages, seal::sum(page), self.empty);
+        }
+        self.page.drain(..whole);
+        Ok(count)
+    }
+}
