@@ -137,25 +137,28 @@ fn a_leader_whose_disk_keeps_failing_lets_another_lead() {
 }
 
 #[test]
-fn members_without_their_databases_rejoin_only_a_sound_leader() {
+fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader() {
     let Some(mut cluster) = Cluster::start(plan()) else { return };
     plant(&cluster);
-    let aside = |cluster: &Cluster, number| cluster.node(number).directory().join("forgotten-1");
-    let files = [1, 2, 3].map(|number| rot::database_in(cluster.node(number).directory()));
-    for number in 1..=3 {
+    // Only the two victims have this row, and only in their logs.
+    let [sound, victim] = cluster.others(cluster.leader())[..] else { panic!("there are three") };
+    let victims = [cluster.leader(), victim];
+    cluster.kill9(sound);
+    cluster.node(victims[0]).execute(&["INSERT INTO quiet(v) VALUES('late')"]);
+    for number in victims {
         cluster.kill9(number);
     }
-    std::fs::remove_file(&files[0]).unwrap();
-    cluster.spawn(1);
-    assert!(!cluster.node_mut(1).await_end(WORK_MAX).success());
-    assert!(!aside(&cluster, 1).exists(), "nobody is known to have the data");
-    cluster.spawn(2);
-    cluster.spawn(3);
-    cluster.leader();
-    cluster.spawn(1);
-    cluster.converge(WORK_MAX);
-    await_sound(&cluster, 1);
-    assert!(aside(&cluster, 1).join("raft").exists());
+    for number in victims {
+        std::fs::remove_file(rot::database_in(cluster.node(number).directory())).unwrap();
+        cluster.spawn(number);
+        eventually("it runs", WORK_MAX, || known(&cluster, number)["damage"].as_str().map(drop));
+        assert_not_served(&cluster, number);
+    }
+    cluster.spawn(sound);
+    cluster.converge(2 * WORK_MAX);
+    for node in &cluster.nodes {
+        assert_eq!(node.rows("SELECT count(*), max(v) FROM quiet"), json!([[502, "late"]]));
+    }
 }
 
 #[test]

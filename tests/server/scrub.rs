@@ -343,3 +343,15 @@ fn neither_rescue_nor_undo_passes_a_damaged_page_off_as_sound() {
     assert!(undone.text().contains("the disk has damaged a page"), "{}", undone.text());
     assert_eq!(server.value("SELECT v FROM quiet WHERE id = 2001"), NEEDLE);
 }
+
+#[test]
+fn a_page_is_never_healed_by_checksums_that_are_unproven() {
+    let mut server = with_rows(&FAST);
+    server.kill9();
+    let path = rot::database_in(server.directory());
+    std::fs::remove_file(server.directory().join("db/sums")).unwrap();
+    rot::flip(&path, 15);
+    let before = std::fs::read(&path).unwrap();
+    assert!(!server.start_or_stall(), "{}", server.log());
+    assert!(std::fs::read(&path).unwrap() == before, "{}", server.log());
+}

@@ -74,6 +74,10 @@ impl fmt::Debug for Healer {
 impl Sums {
     /// Puts the page `id` into `bytes`, and at `place`, where a read has found other bytes.
     pub(super) fn heal(&self, place: Place, id: PageId, bytes: &mut [u8]) -> io::Result<()> {
+        if self.is_unproven() {
+            // The checksum may be the wrong one, and healing would destroy a good page.
+            return Err(Damage::Page { page: id.page, file: self.database().to_owned() }.into());
+        }
         let (file, path) = self.file_of(place)?;
         // Another thread may have healed it, or the first read went wrong on its way.
         self.read(&file, place, bytes)?;

@@ -110,6 +110,28 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
     Ok(marked)
 }
 
+/// Moves a database that cannot be opened to the folder `aside`, and leaves an empty file in its
+/// place. That keeps the position in the log and lacks the seal, so it counts as damaged until
+/// another replaces it. Returns false if an older release has left no seal.
+pub(crate) fn give_up(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
+    let Ok((old, seal @ Some(_))) = Mark::read_sealed(folder) else { return Ok(false) };
+    if !folder.join(spare::NAME).exists() {
+        return Ok(false);
+    }
+    let (database, name) = (old.path(folder), next_name(&old.database));
+    let stamp = place_empty(&folder.join(&name))?;
+    let move_aside = || -> io::Result<()> {
+        durable::create_folder(aside)?;
+        for file in [folder.join(sums_table::NAME), wal::path_of(&database), database.clone()] {
+            if file.exists() {
+                durable::rename(&file, &aside.join(file.file_name().unwrap_or_default()))?;
+            }
+        }
+        Mark { database: name, state: State::Whole(stamp), ..old }.write_sealed(folder, seal)
+    };
+    move_aside().map(|()| true).map_err(RecoveryError::Files)
+}
+
 /// The name of the database file that comes after `current`.
 pub fn next_name(current: &str) -> String {
     mark::next_name(current)
@@ -136,11 +158,7 @@ fn create(folder: &Path) -> Result<(Mark, Option<Seal>), RecoveryError> {
     }
     let name = next_name("");
     let path = folder.join(&name);
-    let unfinished = durable::temporary_path(&path);
-    make_empty(&unfinished).map_err(RecoveryError::Create)?;
-    durable::sync_file(&unfinished).map_err(RecoveryError::Files)?;
-    durable::rename(&unfinished, &path).map_err(RecoveryError::Files)?;
-    let stamp = Stamp::of(&path).map_err(RecoveryError::Files)?;
+    let stamp = place_empty(&path)?;
     let mark = Mark {
         database: name,
         undo: None,
@@ -150,6 +168,16 @@ fn create(folder: &Path) -> Result<(Mark, Option<Seal>), RecoveryError> {
     let seal = Seal::of(&path, |_, _| ()).map_err(RecoveryError::Files)?;
     mark.write_sealed(folder, seal).map_err(RecoveryError::Files)?;
     Ok((mark, seal))
+}
+
+fn place_empty(path: &Path) -> Result<Stamp, RecoveryError> {
+    let unfinished = durable::temporary_path(path);
+    remove(&unfinished)?;
+    make_empty(&unfinished).map_err(RecoveryError::Create)?;
+    durable::sync_file(&unfinished)
+        .and_then(|()| durable::rename(&unfinished, path))
+        .and_then(|()| Stamp::of(path))
+        .map_err(RecoveryError::Files)
 }
 
 /// Creates an empty database. Closing it leaves one page and no WAL.

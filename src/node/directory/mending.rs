@@ -1,6 +1,9 @@
-//! Opens the log, and decides what becomes of a damaged one.
+//! Opens the database and the log, and decides what becomes of a damaged one.
 //!
-//! | the damage may have cost | with other voters | without |
+//! With other voters, a node starts without a database that cannot be opened. It keeps its log and
+//! its vote, and repairs itself as from any other damage.
+//!
+//! | the log's damage may have cost | with other voters | without |
 //! |---|---|---|
 //! | only entries that the checkpoint covers | goes on | goes on |
 //! | a vote, or the last batch | goes on in doubt | goes on |
@@ -10,14 +13,43 @@
 
 use std::path::Path;
 
-use super::{StartError, sentence};
-use crate::db::mark::Standing;
+use super::{StartError, open_machine, sentence};
+use crate::db::mark::{Mark, Standing};
+use crate::db::recovery;
+use crate::db::state_machine::StateMachine;
 use crate::node::cluster::identity::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::settings::Settings;
 use crate::raft::HardState;
 use crate::storage::salvage::{self, DAMAGED, Salvage};
 use crate::storage::{Log, OpenError, Options, Recovered};
+
+/// The folder in the data directory for a database that could not be opened.
+const ASIDE: &str = "damaged-database";
+
+pub(super) fn open_database(
+    settings: &Settings,
+    identity: Option<&IdentityFile>,
+) -> Result<StateMachine, StartError> {
+    let damage = match open_machine(settings) {
+        Err(error) if error.is_damage() => error,
+        opened => return opened.map_err(sentence),
+    };
+    let (folder, aside) = (settings.directory.join("db"), settings.directory.join(ASIDE));
+    let mark = Mark::read(&folder).ok();
+    let members = mark.and_then(|mark| Membership::decode(mark.standing.membership.as_bytes()));
+    let has_peers = identity.is_some_and(|own| has_peers(settings, own, members.as_ref()));
+    if !has_peers || !recovery::give_up(&folder, &aside).map_err(sentence)? {
+        return Err(sentence(damage));
+    }
+    log::warn!(
+        "{}: this node takes the database from the leader; its own files in {} may be deleted once \
+         it is ready",
+        damage.cause(),
+        aside.display()
+    );
+    open_machine(settings).map_err(sentence)
+}
 
 /// Opens the log of a node that has run before. Its database is at `standing`.
 pub(super) fn open_log(

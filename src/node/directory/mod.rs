@@ -84,13 +84,6 @@ pub(super) struct Directory {
 impl Directory {
     /// Opens the directory, creating it if needed.
     pub(super) fn open(settings: &Settings) -> Result<Self, StartError> {
-        Self::open_unless_wrecked(settings)?.map_err(sentence)
-    }
-
-    /// Like `open`. The inner error is damage to the database that keeps it from opening.
-    pub(super) fn open_unless_wrecked(
-        settings: &Settings,
-    ) -> Result<Result<Self, OpenError>, StartError> {
         let directory = &settings.directory;
         settings.id.as_ref().map_or(Ok(()), |id| check_length(id))?;
         let lock = DirectoryLock::take(directory).map_err(sentence)?;
@@ -103,20 +96,7 @@ impl Directory {
         if !has_log && identity.is_none() && !directory.join("db").join(mark::NAME).exists() {
             Log::open(&folder, Options::default()).map_err(sentence)?;
         }
-        match open_machine(settings) {
-            Ok(machine) => Self::around(machine, (lock, reserve, identity), settings).map(Ok),
-            Err(error) if error.is_damage() => Ok(Err(error)),
-            Err(error) => Err(sentence(error)),
-        }
-    }
-
-    /// Opens the log and the bodies, and checks them against the database.
-    fn around(
-        mut machine: StateMachine,
-        (lock, reserve, identity): (DirectoryLock, Reserve, Option<IdentityFile>),
-        settings: &Settings,
-    ) -> Result<Self, StartError> {
-        let directory = &settings.directory;
+        let mut machine = mending::open_database(settings, identity.as_ref())?;
         let (mut log, recovered) =
             mending::open_log(settings, identity.as_ref(), machine.standing())?;
         if let Some(cut) = &recovered.cut {
@@ -127,7 +107,7 @@ impl Directory {
                 cut.offset
             );
         }
-        let skipped = skipped::read(&directory.join("raft")).map_err(sentence)?;
+        let skipped = skipped::read(&folder).map_err(sentence)?;
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);
         }

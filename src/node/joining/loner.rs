@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::info::Info;
-use super::{Joining, survivors, wreck};
+use super::{Joining, survivors};
 use crate::node::directory::{Directory, StartError, sentence};
 use crate::node::settings::{ClusterSettings, Settings};
 
@@ -59,18 +59,13 @@ impl Lookout {
 
 /// Returns the directory to start with: this one, or an empty one in its place.
 pub(in crate::node) fn open(settings: &Settings) -> Result<Directory, StartError> {
-    match Directory::open_unless_wrecked(settings)? {
-        Ok(opened) => settle(opened, settings)?.map_or_else(|| Directory::open(settings), Ok),
-        Err(damage) => wreck::rejoin(settings, &damage),
-    }
+    settle(Directory::open(settings)?, settings)?.map_or_else(|| Directory::open(settings), Ok)
 }
 
 /// Empties the directory if the node would begin anew, so that a restore finds it unused.
 pub(in crate::node) fn make_way(settings: &Settings) -> Result<(), StartError> {
-    if Directory::may_be_unwritten(&settings.directory)
-        && let Ok(opened) = Directory::open_unless_wrecked(settings)?
-    {
-        settle(opened, settings)?;
+    if Directory::may_be_unwritten(&settings.directory) {
+        settle(Directory::open(settings)?, settings)?;
     }
     Ok(())
 }

@@ -12,7 +12,6 @@
 //! | a copy of a member that runs | stops (see `twins`) |
 //! | alone, with `-join` | keeps asking for another cluster there (see `loner`) |
 //! | leads, and a member has lost its disk | calls it back (see `recall`) |
-//! | a member whose database cannot be opened | joins as a new node (see `wreck`) |
 //! | left out by a takeover | none (see `takeover`) |
 //! | listed correctly | none |
 //!
@@ -37,7 +36,6 @@ pub(super) mod survivors;
 #[cfg(test)]
 mod tests;
 pub(super) mod twins;
-mod wreck;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

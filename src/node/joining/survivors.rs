@@ -38,14 +38,9 @@ pub(in crate::node) fn ask(address: &str, settings: &Settings) -> Option<Info> {
 }
 
 fn ask_with(address: &str, question: &Value, settings: &Settings) -> Option<Info> {
-    Info::from_json(&call(address, "info", question, settings)?)
-}
-
-/// Makes a call before this node runs.
-pub(super) fn call(address: &str, name: &str, question: &Value, own: &Settings) -> Option<Value> {
-    let cluster = &own.cluster;
+    let cluster = &settings.cluster;
     let way = Way { secret: cluster.secret.as_ref(), tls: cluster.tls.as_ref(), user: None };
-    transport::call(address, name, question, way, ASK_MAX).ok()
+    Info::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
 }
 
 /// Asks all other nodes at once, and returns those that answer.
