@@ -242,9 +242,7 @@ impl Receiving {
         let to_come: u64 = to_come.map(to_come_of).sum();
         let free = os::free_bytes(self.folder.folder())
             .map_err(|error| Refusal::new(500, format!("cannot check the disk space: {error}")))?;
-        let needed = bytes
-            .saturating_add(to_come)
-            .saturating_add(os::margin(self.folder.folder(), SPACE_RESERVE));
+        let needed = bytes.saturating_add(to_come).saturating_add(SPACE_RESERVE);
         if needed > free {
             let text = format!(
                 "no room for {bytes} bytes: {free} are free, and {} are reserved for other writes",

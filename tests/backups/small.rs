@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, server, status};
+use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::faults::{Fault, Faults};
@@ -56,7 +56,7 @@ fn a_box_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_start
     server.kill9();
     faults.begin("one", Fault::Clock(8 * 366 * 86_400));
     server.start();
-    await_backup(&server);
+    eventually("a backup", WAIT_MAX, || (counter(&server, "num_uploads_ok") == 1).then_some(()));
     assert_eq!(newest_rows(&shelf, &config), 1);
 }
 

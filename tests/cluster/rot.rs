@@ -152,7 +152,8 @@ fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader()
         std::fs::remove_file(rot::database_in(cluster.node(number).directory())).unwrap();
         cluster.spawn(number);
         eventually("it runs", WORK_MAX, || known(&cluster, number)["damage"].as_str().map(drop));
-        assert_not_served(&cluster, number);
+        let read = cluster.node(number).get("/db/query?level=none&q=SELECT%20*%20FROM%20quiet");
+        assert!(read.text().contains("is damaged"), "{}", read.text());
     }
     cluster.spawn(sound);
     cluster.converge(2 * WORK_MAX);

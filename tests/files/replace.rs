@@ -65,7 +65,8 @@ fn the_new_database_is_there_and_the_old_one_is_kept_for_undo() {
             "database-4.sqlite-wal",
             "mark",
             "mark.spare",
-            "sums"
+            "sums",
+            "undo.seal"
         ]
     );
     let undo = Connection::open(home.path().join("database-3.sqlite")).unwrap();

@@ -22,7 +22,7 @@ const EMPTY_BYTES: u64 = 4096;
 const REMEDY: &str = "run `quorlited forget` with the data directory, which sets the data aside. \
      In a cluster, start the node with -join. Otherwise start it, and restore a backup or an archive with `quorlite \
      restore`. To use a file that is there as it is, which may lack the latest writes, copy it with sqlite3's \
-     .backup, and restore that copy";
+     .backup, and load the copy";
 
 /// Why a node cannot start from its database folder.
 #[derive(Debug, thiserror::Error)]

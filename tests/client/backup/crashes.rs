@@ -209,7 +209,7 @@ fn a_failure_at_each_step_is_told_and_cleaned_up() {
         ("rename:error=EIO:when=3", "app.db is replaced, but not described"),
         ("ftruncate:error=EIO:when=1", ".app.db.part: Input/output error"),
         // `fchmod` copies the permissions of the old backup.
-        ("fchmod:error=EPERM:when=1", ".app.db.part: Operation not permitted"),
+        ("fchmod:error=EIO:when=1", ".app.db.part: Input/output error"),
         ("flock:error=ENOLCK:when=1", ".app.db.part: No locks available"),
         ("fstatfs,statfs:error=EIO", "free space"),
     ] {
@@ -223,6 +223,9 @@ fn a_failure_at_each_step_is_told_and_cleaned_up() {
         assert!(is_clean, "{inject}: {left:?}");
     }
     assert_eq!(replaced, 3);
+    scene.reset();
+    let (status, said) = traced(&scene, "fchmod:error=EPERM");
+    assert_eq!(status, Some(0), "a share with fixed modes: {said}");
     scene.assert_goes_on("after the failures");
 }
 
