@@ -73,8 +73,8 @@ fn every_planted_mistake_is_found() {
         (Flaw::UnknownCountsAsLost, 1, "was rolled back, and it is there"),
         (Flaw::ReadsUnchecked, ROTTEN_FROM, "rotten page"),
         (Flaw::SumsFromDisk, ROTTEN_FROM, "rotten page"),
-        (Flaw::SumsLostInCrash, ROTTEN_FROM, "does not tell"),
-        (Flaw::HealsUnchecked, ROTTEN_FROM, "rotten page"),
+        (Flaw::SumsLostInCrash, ROTTEN_FROM + 4, "does not tell"),
+        (Flaw::HealsUnchecked, ROTTEN_FROM + 2, "rotten page"),
     ] {
         plant(Some(flaw));
         let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(words))?));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::server::small_box::DEBUG_BYTES;
+use crate::server::small_box::debug_bytes;
 use crate::support::client::Client;
 use crate::support::golden::say;
 use crate::support::server::{Options, Server, run};
@@ -24,7 +24,7 @@ fn insert(bytes: usize) -> Value {
 }
 
 fn budgeted(mib: u64) -> Server {
-    Options::default().flags(&["-memory-max", &((mib << 20) + DEBUG_BYTES).to_string()]).start()
+    Options::default().flags(&["-memory-max", &((mib << 20) + debug_bytes()).to_string()]).start()
 }
 
 fn figure(server: &Server, key: &str) -> usize {
@@ -169,7 +169,7 @@ fn a_schema_that_reads_cannot_hold_is_refused() {
 
 #[test]
 fn a_queued_request_that_can_never_fit_is_lost_alone() {
-    let budget = ((48 << 20) + DEBUG_BYTES).to_string();
+    let budget = ((48 << 20) + debug_bytes()).to_string();
     let flags =
         ["-memory-max", &budget, "-write-queue-timeout", "1h", "-write-queue-batch-size", "3"];
     let server = Options::default().flags(&flags).start();
@@ -190,7 +190,7 @@ fn a_budget_too_small_for_the_passwords_is_refused() {
     let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
     let users = folder.path().join("users.json");
     std::fs::write(&users, json!([{ "username": "a", "password": hash }]).to_string()).unwrap();
-    let (budget, data) = (((40 << 20) + DEBUG_BYTES).to_string(), folder.path().join("node"));
+    let (budget, data) = (((40 << 20) + debug_bytes()).to_string(), folder.path().join("node"));
     let (users, data) = (users.to_str().unwrap(), data.to_str().unwrap());
     let (code, _, said) = run(&["-memory-max", &budget, "-auth", users, data]);
     assert!(code == Some(1) && said.contains("argon2id"), "{code:?}: {said}");
@@ -212,7 +212,7 @@ fn the_largest_value_can_be_read_in_every_form() {
         );
     }
     assert!(server.get("/db/backup?fmt=sql").text().len() > 4 * bytes);
-    assert!(server.resident_peak() <= (48 << 20) + DEBUG_BYTES, "{}", server.resident_peak());
+    assert!(server.resident_peak() <= (48 << 20) + debug_bytes(), "{}", server.resident_peak());
 }
 
 /// The first client never sends its body, and so keeps the place of the largest request.
@@ -305,7 +305,7 @@ fn a_crowd_of_large_requests_ends_no_node() {
 
 #[test]
 fn many_writers_stay_within_a_limit_on_the_address_space() {
-    let limit = format!("--as={}", (128 << 20) + DEBUG_BYTES);
+    let limit = format!("--as={}", (128 << 20) + debug_bytes());
     let server = Options::default().starter(&["prlimit", &limit]).start();
     server.execute(&["CREATE TABLE t(a)"]);
     let body = json!(vec![json!(["INSERT INTO t VALUES(?)", "x".repeat(50)]); 1000]).to_string();

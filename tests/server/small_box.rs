@@ -10,13 +10,15 @@ use serde_json::{Value, json};
 use crate::support::client::{Client, Reply};
 use crate::support::disk::Disk;
 use crate::support::golden::say;
-use crate::support::server::{Options, Server};
+use crate::support::server::{Options, Server, release_build};
 use crate::support::{Random, environment_number, eventually};
 
 const MIB: u64 = 1 << 20;
 
 /// The code of a debug build is larger by this much, and it counts as resident.
-pub(crate) const DEBUG_BYTES: u64 = if cfg!(debug_assertions) { 18 * MIB } else { 0 };
+pub(crate) fn debug_bytes() -> u64 {
+    if cfg!(debug_assertions) && release_build().is_none() { 18 * MIB } else { 0 }
+}
 
 /// Longer than any wait on a slow machine.
 const SILENCE_MAX: Duration = Duration::from_mins(10);
@@ -170,7 +172,7 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     let disks: Vec<_> = budgets.iter().map(|_| Disk::mount(disk_megabytes)).collect();
     let mut nodes = Vec::new();
     for (budget, disk) in budgets.iter().zip(&disks) {
-        nodes.push(start(budget * MIB + DEBUG_BYTES, disk.as_ref(), nodes.first()));
+        nodes.push(start(budget * MIB + debug_bytes(), disk.as_ref(), nodes.first()));
     }
     let leader = &nodes[0];
     leader.execute(&SCHEMA);
@@ -218,12 +220,12 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
             |key: &str| ["requests", "work"].map(|pool| used[pool][key].to_string()).join("+");
         say(&format!(
             "budget {budget} MiB: peak {:.1} MiB, {} waits, {} given up, {} refusals",
-            (peak - DEBUG_BYTES) as f64 / MIB as f64,
+            (peak - debug_bytes()) as f64 / MIB as f64,
             sum("waits"),
             sum("timeouts"),
             sum("refusals"),
         ));
-        assert!(peak <= budget * MIB + DEBUG_BYTES, "a peak of {peak} bytes");
+        assert!(peak <= budget * MIB + debug_bytes(), "a peak of {peak} bytes");
     }
 }
 

@@ -31,6 +31,11 @@ pub(crate) const SOON: Duration = Duration::from_secs(5);
 /// Lines of the log shown when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
 
+/// The release build of the server, if `RELEASE_SERVER` names one to test instead.
+pub(crate) fn release_build() -> Option<PathBuf> {
+    std::env::var_os("RELEASE_SERVER").map(PathBuf::from)
+}
+
 /// A readiness probe for the server at an address.
 pub(crate) type Ready = Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>;
 
@@ -217,15 +222,16 @@ impl Server {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let program = release_build().unwrap_or_else(|| PROGRAM.into());
+        let mut command = Command::new(&program);
         if let [starter, arguments @ ..] = self.options.starter.as_slice() {
             command = Command::new(starter);
-            command.args(arguments).arg(PROGRAM);
+            command.args(arguments).arg(&program);
         }
         if !self.tracing.is_empty() {
             // The server stays this process's child; the tracer is its grandchild.
             command = Command::new("strace");
-            command.args(["-D", "-f", "-qq", "-o", "/dev/null"]).args(&self.tracing).arg(PROGRAM);
+            command.args(["-D", "-f", "-qq", "-o", "/dev/null"]).args(&self.tracing).arg(&program);
         }
         command.args(["-http-addr", &self.http.to_string()]);
         command.args(["-raft-addr", &self.raft.to_string()]);
