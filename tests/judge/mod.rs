@@ -36,6 +36,12 @@ fn every_answer_is_that_of_plain_sqlite() {
     tally.assert_varied();
 }
 
+/// In this seed, an ALTER fails after SQLite has parsed an index of an analyzed table.
+#[test]
+fn a_failed_alter_changes_no_later_plan() {
+    play(1_798_000_033, &mut Machines::new(), &mut Tally::default());
+}
+
 #[test]
 fn one_node_writes_reads_backs_up_and_restores_as_plain_sqlite_does() {
     on_servers(1);

@@ -193,6 +193,8 @@ impl Applier {
         let left_open = !self.writer.connection.is_autocommit();
         let is_sweeping = self.is_sweeping();
         self.rollback()?;
+        // An ALTER or a CREATE INDEX that has failed may have changed the planner's row counts.
+        self.schema_version.take_if(|_| result.iter().flatten().any(has_failed));
         self.clean_up()?;
         let mut outcomes = result?;
         if left_open {
