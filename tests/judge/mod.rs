@@ -42,6 +42,12 @@ fn a_failed_alter_changes_no_later_plan() {
     play(1_798_000_033, &mut Machines::new(), &mut Tally::default());
 }
 
+/// In this seed, the first request fails in a file that has free pages despite `auto_vacuum=FULL`.
+#[test]
+fn a_failed_request_keeps_the_pages_that_an_automatic_vacuum_has_moved() {
+    play(1_798_000_052, &mut Machines::new(), &mut Tally::default());
+}
+
 #[test]
 fn one_node_writes_reads_backs_up_and_restores_as_plain_sqlite_does() {
     on_servers(1);

@@ -348,6 +348,10 @@ impl Applier {
         // Only a row-changing statement sets the count. This one cannot touch a user table.
         let sql = "DELETE FROM sqlite_dbpage WHERE 0";
         let reset = self.unguarded(|connection| connection.prepare_cached(sql)?.execute([]));
+        // Its commit may have vacuumed the file, which a rollback of the request does not undo.
+        if let Place::Draft(files, _) = &self.place {
+            os::lock(&files.draft).keep();
+        }
         reset.map(drop).map_err(|error| Fault::of(&error))
     }
 
