@@ -210,7 +210,7 @@ impl Court {
         let advice = said.lines().rfind(|line| line.contains("restore")).unwrap_or_default();
         say(advice);
         assert!(self.is_alone(), "its peers have the data: {said}");
-        if advice.contains("quorlited rescue") {
+        if advice.contains("To keep all that is left") {
             let file = self.cluster.scratch().join("rescued.db");
             server::run(&["rescue", &directory, &file.display().to_string()]);
             assert!(self.states.contains(&read_file(&file)), "{said}");

@@ -17,12 +17,14 @@ pub(in crate::node) const TASKS_MAX: usize = 16;
 
 /// Advice for the operator of a single node.
 const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BACKUP puts back the \
-     damaged pages and keeps all writes; if no backup has them, stop the node and keep what \
-     `quorlited rescue` gives, then restore a backup with quorlite restore";
+     damaged pages and keeps all writes; if no backup has them, stop the node and keep a copy of its \
+     data directory (quorlited rescue or sqlite3's .recover may save what a backup lacks), then \
+     restore a backup with quorlite restore";
 
 /// The same if no checksum names the page.
-const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and keep what `quorlited \
-     rescue` gives, then restore a backup with quorlite restore";
+const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and keep a copy of its data \
+     directory (sqlite3's .recover may save what a backup lacks), then restore a backup with \
+     quorlite restore";
 
 /// The same for a page in the WAL.
 const REMEDY_WAL: &str = "restart the node, which builds its WAL anew from the log";
