@@ -162,7 +162,8 @@ fn temporary_databases_give_way_to_the_node() {
     refused(&huge, 507, "make room");
     let state = || server.post_bytes(&format!("/db/archive/state?before={entry}"), b"");
     assert_eq!(state().status(), 200);
-    disk.fill(48 << 20);
+    // That is less than `-disk-free-min` and a sixteenth of this disk.
+    disk.fill(22 << 20);
     let scratch = server.directory().join("scratch");
     eventually("the state is removed", PATIENCE, || (!scratch.exists()).then_some(()));
     refused(&state(), 507, "make room");
