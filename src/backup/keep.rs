@@ -76,7 +76,7 @@ impl Keep {
                 }
             }
         }
-        // Any other copy stays as long as the log around it: until a gap opens among the others.
+        // An extra or broken copy stays as long as the log around it: up to the first expired copy.
         let is_old = |entry: &&Entry| !kept.contains(&entry.sequence);
         let unbroken = newest_first.iter().position(is_old).and_then(|at| at.checked_sub(1));
         let log_from = unbroken.map_or(0, |at| newest_first[at].sequence);

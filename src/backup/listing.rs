@@ -73,10 +73,7 @@ impl Runner {
         *catalogue = read;
         change(catalogue);
         let (origin, term) = (&*self.origin, self.term);
-        // It may list many copies. A restore finds the new ones by their names.
-        if !(self.plan.timestamp && self.target.withholds_catalogue()) {
-            self.target.save_catalogue(&catalogue.to_bytes(), &mut || may_replace(origin, term))?;
-        }
+        self.target.save_catalogue(&catalogue.to_bytes(), &mut || may_replace(origin, term))?;
         self.known = Some(catalogue.clone());
         Ok(())
     }

@@ -49,8 +49,6 @@ enum Home {
     Bucket {
         memory: Memory,
         is_hidden: bool,
-        /// It is hidden, and a listing shows that it exists.
-        is_withheld: bool,
     },
     /// A command's real destination is unknown, so the nodes keep the catalogue.
     Nodes(Replicated),
@@ -70,7 +68,6 @@ impl Target {
             PlaceKind::Bucket => Home::Bucket {
                 memory: Memory::new(&context.folder, place.describe()),
                 is_hidden: false,
-                is_withheld: false,
             },
             PlaceKind::Command => {
                 Home::Nodes(Replicated::new(Keeper::new(&context.folder), place.name(), &command))
@@ -141,12 +138,11 @@ impl Target {
     /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
     pub(super) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, PlaceError> {
         let name = self.catalogue_name();
-        let (memory, is_hidden, is_withheld) = match &mut self.home {
+        let (memory, is_hidden) = match &mut self.home {
             Home::Folder => return places::optional(self.place.read(&name)),
             Home::Nodes(catalogue) => return Ok(catalogue.newest()?),
-            Home::Bucket { memory, is_hidden, is_withheld } => (memory, is_hidden, is_withheld),
+            Home::Bucket { memory, is_hidden } => (memory, is_hidden),
         };
-        *is_withheld = false;
         match self.place.read(&name) {
             Ok(bytes) => {
                 memory.note(Fact::ReadableCatalogue, "yes");
@@ -160,22 +156,21 @@ impl Target {
                 if !std::mem::replace(is_hidden, true) {
                     log::warn!("{why}: older copies are not known, and none is removed");
                 }
-                let files = self.place.list(&name).ok().flatten().unwrap_or_default();
-                *is_withheld = files.iter().any(|file| file.name == name);
                 Ok(None)
             }
             Err(error) => Err(error),
         }
     }
 
+    /// Whether this node would take a refusal of the catalogue for keys that may only write.
+    pub(super) fn has_never_read(&self) -> bool {
+        let Home::Bucket { memory, .. } = &self.home else { return false };
+        memory.get(Fact::ReadableCatalogue).is_none()
+    }
+
     /// Whether there may be a catalogue that this node has no right to read.
     pub(super) fn hides_catalogue(&self) -> bool {
         matches!(self.home, Home::Bucket { is_hidden: true, .. })
-    }
-
-    /// Whether there is a catalogue that cannot be read now, as at a provider's daily cap.
-    pub(super) fn withholds_catalogue(&self) -> bool {
-        matches!(self.home, Home::Bucket { is_withheld: true, .. })
     }
 
     /// Whether other clusters may keep their copies in the same catalogue.

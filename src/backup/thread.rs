@@ -25,6 +25,9 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The same while the archive is being opened. No write can be restored before the first copy.
 const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 
+/// The longest pause between a follower's attempts to read the catalogue. Each is one request.
+const TRY_EVERY_MAX: Duration = Duration::from_hours(1);
+
 /// The running threads; dropping this ends them.
 pub struct Thread(pub(super) Vec<Running>);
 
@@ -97,6 +100,8 @@ pub(super) struct Timed {
     taken: Option<Duration>,
     /// When a schedule began on this node. It tells whether the first backup was missed.
     since: Option<i64>,
+    /// Monotonic time at which a follower next tries to read the catalogue.
+    try_at: Duration,
 }
 
 impl Timed {
@@ -107,6 +112,7 @@ impl Timed {
         Self {
             board,
             since: matches!(runner.plan.due, Due::At(_)).then(|| since(&runner, now.wall)),
+            try_at: Duration::ZERO,
             heartbeat: None,
             runner,
             table,
@@ -143,6 +149,7 @@ impl Timed {
         }
         self.watch_clock();
         if !is_due {
+            self.try_catalogue();
             return POLL_EVERY;
         }
         if self.board.archive(|log| log.is_opening()) {
@@ -171,6 +178,19 @@ impl Timed {
 
     fn now(&self) -> Now {
         now(self.began)
+    }
+
+    /// Reads a bucket's catalogue on a follower, until that has worked once. As the leader, the
+    /// node then knows that a refusal is temporary, and does not replace the catalogue.
+    fn try_catalogue(&mut self) {
+        let now = self.now().steady;
+        if now < self.try_at || !self.runner.target.has_never_read() {
+            return;
+        }
+        self.try_at = now + self.table.interval().min(TRY_EVERY_MAX);
+        if let Err(why) = self.runner.target.catalogue() {
+            log::debug!("the catalogue cannot be read yet: {why}");
+        }
     }
 
     /// Handles gaining or losing leadership, which makes the cached state of the target stale.

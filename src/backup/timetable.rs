@@ -57,7 +57,7 @@ impl Timetable {
         table
     }
 
-    fn interval(&self) -> Duration {
+    pub(super) fn interval(&self) -> Duration {
         match &self.due {
             Due::Every(interval) => *interval,
             Due::At(_) => Duration::MAX,

@@ -341,7 +341,8 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the database is damaged. A mark that cannot be read may be a later release's.
+    /// Whether the database is damaged. An unreadable mark does not count, because a later release
+    /// may have written it.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Recovery(error) => matches!(error, RecoveryError::Changed { .. }),

@@ -355,3 +355,26 @@ fn a_page_is_never_healed_by_checksums_that_are_unproven() {
     assert!(!server.start_or_stall(), "{}", server.log());
     assert!(std::fs::read(&path).unwrap() == before, "{}", server.log());
 }
+
+#[test]
+fn the_advice_for_a_damaged_file_without_its_time_keeps_every_row() {
+    let mut server = with_rows(&FAST);
+    quorlite(&server, &["backup", "good.db"]).run().expect();
+    server.execute(&["INSERT INTO busy(v) VALUES('later')"]);
+    server.terminate(rustix::process::Signal::TERM);
+    rot_needle(&server);
+    let path = rot::database_in(server.directory());
+    let touch = |options: &[&str]| {
+        let status = std::process::Command::new("touch").args(options).arg(&path).status();
+        assert!(status.expect("touch runs").success());
+    };
+    touch(&["-d", "2001-01-01"]);
+    assert!(!server.start_or_stall());
+    let log = server.log();
+    let time = log.split("`touch -d ").nth(1).and_then(|rest| rest.split(' ').next());
+    touch(&["-d", time.expect("the message has the command")]);
+    server.start();
+    quorlite(&server, &["repair", "--from", "good.db"]).run().expect();
+    assert_eq!(server.value("SELECT v FROM quiet WHERE id = 2001"), NEEDLE);
+    assert_eq!(server.value("SELECT v FROM busy"), "later");
+}

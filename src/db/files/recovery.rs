@@ -20,9 +20,9 @@ const EMPTY_BYTES: u64 = 4096;
 
 /// Advice for the operator when the database does not match its mark.
 const REMEDY: &str = "run `quorlited forget` with the data directory, which sets the data aside. \
-     In a cluster, start the node with -join. Otherwise start it, and restore a backup or an archive with `quorlite \
-     restore`. To use a file that is there as it is, which may lack the latest writes, copy it with sqlite3's \
-     .backup, and load the copy";
+     In a cluster, start the node with -join. Otherwise start it, and restore a backup or an \
+     archive with `quorlite restore`. If the file exists, you can instead copy it with sqlite3's \
+     .backup and load the copy, which may lack the latest writes";
 
 /// Why a node cannot start from its database folder.
 #[derive(Debug, thiserror::Error)]
@@ -111,8 +111,10 @@ pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
 }
 
 /// Moves a database that cannot be opened to the folder `aside`, and leaves an empty file in its
-/// place. That keeps the position in the log and lacks the seal, so it counts as damaged until
-/// another replaces it. Returns false if an older release has left no seal.
+/// place. The mark keeps its position in the log and its seal. The empty file does not match that
+/// seal, so the node counts as damaged until it has the leader's database.
+///
+/// Returns false, and changes nothing, for the directory of an older release.
 pub(crate) fn give_up(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
     let Ok((old, seal @ Some(_))) = Mark::read_sealed(folder) else { return Ok(false) };
     if !folder.join(spare::NAME).exists() {

@@ -243,7 +243,7 @@ impl Readers {
         self.version().map(|version| version.stored.sums().unhealed()).unwrap_or_default()
     }
 
-    /// Whether one of those is in the WAL.
+    /// Whether a page that could not be healed is in the WAL.
     pub(crate) fn has_bad_frame(&self) -> bool {
         self.version().is_some_and(|version| version.stored.sums().has_bad_frame())
     }

@@ -348,7 +348,7 @@ impl Applier {
         // Only a row-changing statement sets the count. This one cannot touch a user table.
         let sql = "DELETE FROM sqlite_dbpage WHERE 0";
         let reset = self.unguarded(|connection| connection.prepare_cached(sql)?.execute([]));
-        // Its commit may have vacuumed the file, which a rollback of the request does not undo.
+        // With `auto_vacuum`, that commit may move pages. They stay moved if the request fails.
         if let Place::Draft(files, _) = &self.place {
             os::lock(&files.draft).keep();
         }

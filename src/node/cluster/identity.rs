@@ -65,9 +65,9 @@ pub(in crate::node) enum IdentityError {
     Files(io::Error),
     /// The file is corrupt, for the given reason.
     #[error(
-        "{0} is damaged: {1}; run quorlited forget on the data directory and let the node join \
-         again with -join. For a single node, first save its data with quorlited rescue, and then \
-         restore that file"
+        "{0} is damaged: {1}. In a cluster, run quorlited forget on the data directory and let the \
+         node join again with -join. For a single node, save its data with quorlited rescue, run \
+         quorlited forget, start the node, and restore the saved file"
     )]
     Damaged(PathBuf, &'static str),
     /// The directory belongs to another cluster.
