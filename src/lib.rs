@@ -50,7 +50,8 @@
 //! | [`api`] | the HTTP API; uses the node only through `node::Handle` |
 //! | `places` | where backups go: a folder, a command, S3, Google Cloud Storage |
 //! | [`backup`] | scheduled backups, and restore at the first start |
-//! | `archive` | the log between the backups, from which any moment can be restored |
+//! | `archive` | writes the log between the backups, from which any moment can be restored |
+//! | `past` | reads backups and archives, and decides which state is the newest |
 //! | `encrypt` | encrypts backups in the age format |
 //! | `cdc` | delivers changed rows to an endpoint |
 //! | `extensions` | finds and loads SQLite extensions |
@@ -112,6 +113,7 @@ pub mod node;
 pub mod os;
 mod otlp;
 mod outbound;
+mod past;
 mod places;
 pub mod proxy;
 pub mod raft;

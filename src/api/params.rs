@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
+use crate::db::lineage::Lineage;
 use crate::duration::Span;
 use crate::node::Freshness;
 use crate::stats::{self, Stat};
@@ -71,6 +72,7 @@ enum Key {
     Grep,
     Watch,
     Text,
+    Origin,
 }
 
 enum Name {
@@ -154,6 +156,8 @@ pub(super) struct Params {
     pub(super) watch: Option<Duration>,
     /// The format of a query's rows. Only `/db/query` validates it.
     pub(super) text: Option<String>,
+    /// The stored states that a loaded file descends from.
+    pub(super) ancestors: Lineage,
 }
 
 /// Why a query string is rejected. `Display` gives the response body.
@@ -199,6 +203,7 @@ impl Default for Params {
             grep: String::new(),
             watch: None,
             text: None,
+            ancestors: Lineage::default(),
         }
     }
 }
@@ -276,6 +281,7 @@ impl Params {
             Key::Watch if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
             Key::Watch => self.watch = Some(read_duration("watch", &value)?),
             Key::Text => self.text = Some(value.into_owned()),
+            Key::Origin => self.ancestors = Lineage::parse(&value),
             Key::Version => self.wants_node_list = value == "2",
             Key::Path => self.key = Some(value.into_owned()),
             Key::BackupTarget => self.backup_target = Some(value.into_owned()),
@@ -339,6 +345,7 @@ fn lookup(name: &str) -> Option<Name> {
         "trailing_logs" => Name::Key(Key::TrailingLogs),
         "before" => Name::Key(Key::Before),
         "at" => Name::Key(Key::At),
+        "origin" => Name::Key(Key::Origin),
         "grep" => Name::Key(Key::Grep),
         "index" => Name::Key(Key::Index),
         "q" => Name::Key(Key::Sql),

@@ -7,7 +7,7 @@ use Path::{Exact, Prefix};
 
 use super::archive::{changes, past, revert};
 use super::cluster::{members, roles, scrub, takeover};
-use super::copies::{backup, delta, digest, inspect, load, undo};
+use super::copies::{backup, delta, digest, inspect, load, scheduled, undo};
 use super::encode::reply::{self, JSON, PLAIN};
 use super::hrana::routes as hrana;
 use super::monitoring::{leading, metrics, overview, status};
@@ -170,6 +170,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(Post, Exact("/scrub"), Permission::Snapshot, scrub::scrub, None, Some(JSON)),
     route(Post, Exact("/repair"), Permission::Snapshot, scrub::repair, None, Some(JSON)),
     route(Post, Exact("/repair/page"), Permission::Snapshot, scrub::offer_page, None, Some(JSON)),
+    route(Get, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
+    route(Post, Exact("/backups"), Permission::Backup, scheduled::backups, None, Some(JSON)),
     route(Get, Exact("/db/history"), Permission::Backup, history::history, None, Some(JSON)),
     route(Get, Exact("/db/archive"), Permission::Backup, changes::changes, None, Some(JSON)),
     route(Post, Exact("/db/archive/state"), Permission::Backup, past::state, None, Some(JSON)),
@@ -225,6 +227,7 @@ const FORWARDED: &[Path] = &[
     Prefix("/db/load"),
     Exact("/db/undo"),
     Prefix("/db/archive"),
+    Exact("/backups"),
     Prefix("/remove"),
     Exact("/promote"),
     Exact("/demote"),

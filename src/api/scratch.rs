@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::encode::errors::Failure;
-use crate::archive::Point;
 use crate::db::upload::Room;
 use crate::os;
+use crate::past::Point;
 
 /// The folder in the data directory.
 const FOLDER: &str = "scratch";

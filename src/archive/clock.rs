@@ -5,9 +5,9 @@
 
 use std::time::Instant;
 
-use super::index::Setback;
 use crate::node::Handle;
 use crate::os;
+use crate::past::index::Setback;
 
 /// A smaller step back is not a clock's: two threads stamp entries just before they are appended.
 pub(super) const SETBACK_MIN_MS: i64 = 1000;

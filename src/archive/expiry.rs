@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::index::{Index, Run};
-use super::log_file::Defect;
-use super::store::{ArchiveError, Flaw, Store};
+use crate::past::index::{Index, Run};
+use crate::past::log_file::Defect;
+use crate::past::store::{ArchiveError, Flaw, Store};
 
 /// Removes about `most` files that hold only entries up to `expired`, and forgets them. Returns
 /// how many. The last file stays, and so does the last run, because its leader may still merge it.

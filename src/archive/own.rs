@@ -1,9 +1,9 @@
 //! Opens the archive on the leader that writes it.
 
-use super::moment::Moment;
-use super::reader::Archive;
 use super::status::SharedStatus;
-use super::store::{ArchiveError, Store};
+use crate::past::Archive;
+use crate::past::Moment;
+use crate::past::store::{ArchiveError, Store};
 use crate::stop::Stop;
 
 const NOT_READY: &str = "the leader has not opened it yet, or it has no copy yet. Try again soon";
@@ -23,7 +23,7 @@ impl SharedStatus {
         let settings = self.with(|status| status.settings.clone());
         let settings = settings.ok_or_else(|| unreadable("this node has none"))?;
         let store = Store::new(&settings.address, settings.keys, stop).map_err(unreadable)?;
-        Archive::pick(Archive::all(&store, Some(timeline), stop)?, Moment::Latest)
+        Ok(Archive::pick(Archive::all(&store, Some(timeline), stop)?, Moment::Latest)?)
     }
 }
 

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::index::Index;
-use super::log_file::Defect;
 use super::settings::Settings;
-use super::store::{ArchiveError, Flaw, Store, TIMELINES};
 use crate::hex;
 use crate::os;
+use crate::past::index::Index;
+use crate::past::log_file::Defect;
+use crate::past::store::{ArchiveError, Flaw, Store, TIMELINES};
 use crate::places::memory::{Fact, Memory};
 
 /// How long a leader waits. It covers the restart of a file server. A new disk or an emptied
@@ -71,7 +71,10 @@ impl Presence {
             && listed.is_none()
             && store.has(&store.path(TIMELINES))?
             && !store.timelines()?.contains(&timeline);
-        if is_dropped || os::since(*self.missed_since.get_or_insert_with(os::now)) > AWAY_MAX {
+        if is_dropped
+            || store.is_emptied()?
+            || os::since(*self.missed_since.get_or_insert_with(os::now)) > AWAY_MAX
+        {
             log::error!("{why}: the archive begins a new timeline");
             return Ok(None);
         }

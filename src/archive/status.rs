@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::index::{Base, Index, Proof};
 use super::settings::Settings;
-use super::store::Flaw;
+use crate::past::index::{Base, Index, Proof};
+use crate::past::store::Flaw;
 use crate::{duration, os};
 
 /// After this many entries, a scheduled copy is taken even if they changed nothing.
@@ -35,6 +35,8 @@ pub(crate) struct Status {
     pub(crate) has_backup_failed: bool,
     /// A copy is gone, and the archive's thread has not looked for its index since.
     pub(crate) is_doubted: bool,
+    /// Somebody waits for the newest entries to be sent.
+    pub(crate) is_awaited: bool,
     /// The node has got the signal to stop.
     pub(super) is_stopping: bool,
     /// The stopping leader waits for the archive.
@@ -48,7 +50,7 @@ pub(crate) struct Status {
     pub(super) applied: u64,
     /// Since when entries have been waiting, or the target has not answered.
     pub(super) behind_since: Option<Instant>,
-    pub(super) error: Option<String>,
+    pub(crate) error: Option<String>,
     /// Why the last proof could not be tried.
     pub(super) unproven: Option<String>,
 }
@@ -154,11 +156,10 @@ impl Status {
             .map(|base| (base.name.as_str(), &base.proof))
     }
 
-    /// Whether a proof has failed because this copy is damaged. The index stores only the sentence.
+    /// Whether a proof has failed because this copy is damaged.
     pub(crate) fn blames(&self, name: &str) -> bool {
-        let start = Flaw::BadCopy { name: name.to_owned(), why: String::new() }.to_string();
         let mut bases = self.index.iter().flat_map(|index| &index.bases);
-        bases.any(|base| matches!(&base.proof, Proof::Failed(why) if why.starts_with(&start)))
+        bases.any(|base| matches!(&base.proof, Proof::Failed(why) if Flaw::blames(why, name)))
     }
 
     /// The ranges of entries that cannot be restored: from a break up to the next copy.
@@ -245,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_failed_proof_blames_only_the_copy_that_it_names() {
-        let mut index = Index::parse("t", include_bytes!("index.golden.json")).unwrap();
+        let mut index = Index::parse("t", include_bytes!("../past/index.golden.json")).unwrap();
         let why = Flaw::BadCopy { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
         index.bases[0].proof = Proof::Failed(why.to_string());
         let status = Status { index: Some(index), ..Status::default() };

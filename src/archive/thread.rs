@@ -14,16 +14,16 @@ use serde_json::json;
 use super::clock::Shown;
 use super::cluster::{Peers, is_on_duty};
 use super::drain::{self, Drain};
-use super::index::{Base, Proof, Setback};
 use super::presence::Presence;
 use super::progress::Progress;
-use super::reader::Archive;
 use super::settings::Settings;
 use super::status::SharedStatus;
-use super::store::{ArchiveError, Store};
 use super::writer::{WriteError, Writer, is_garbled};
 use crate::node::Handle;
 use crate::os::{self, Sleeper, Worker};
+use crate::past::Archive;
+use crate::past::index::{Base, Proof, Setback};
+use crate::past::store::{ArchiveError, Store};
 use crate::places::{Place, Purpose};
 use crate::stop::Stop;
 
@@ -225,7 +225,10 @@ impl Archiver {
             self.status.with(|status| status.error = None);
             return self.follow();
         }
-        if os::now() < self.retry_at {
+        let is_awaited = self.status.with(|status| status.is_awaited);
+        if is_awaited {
+            self.due = os::now();
+        } else if os::now() < self.retry_at {
             return;
         }
         let error = self.lead().err();
@@ -238,7 +241,10 @@ impl Archiver {
             self.due = self.retry_at;
         }
         self.publish();
-        self.status.with(|status| status.error = error.map(|error| error.to_string()));
+        self.status.with(|status| {
+            status.error = error.map(|error| error.to_string());
+            status.is_awaited &= !is_awaited;
+        });
     }
 
     /// Publishes the state, and lets the node drop the archived entries.
@@ -326,7 +332,7 @@ impl Archiver {
 
     /// Sends all entries that are applied now.
     fn send(&mut self) -> Result<(), WriteError> {
-        let (began, applied) = (os::now(), self.node.progress().1);
+        let (began, (applied, lineage)) = (os::now(), self.node.lineage());
         while let Some(writer) = self.writer.as_mut().filter(|it| it.archived() < applied) {
             self.target.check()?;
             let free = self.target.free_bytes();
@@ -341,6 +347,7 @@ impl Archiver {
             writer.send(applied)?;
             self.publish();
         }
+        self.writer.as_mut().map_or(Ok(()), |writer| writer.note_lineage(lineage))?;
         self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
         Ok(())
     }
@@ -423,9 +430,9 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::archive::index::Index;
     use crate::fields::Fields;
     use crate::node::{Node, test_settings};
+    use crate::past::index::Index;
 
     struct Alone;
 
@@ -474,7 +481,7 @@ mod tests {
         };
         let store = archiver.store.clone();
         let stored = || store.index(&timeline).unwrap().unwrap().bases;
-        let copies = Index::parse("t", include_bytes!("index.golden.json")).unwrap().bases;
+        let copies = Index::parse("t", include_bytes!("../past/index.golden.json")).unwrap().bases;
         catalogue(&copies);
         archiver.lead().unwrap();
         assert_eq!(stored(), copies);

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 use super::clock::SETBACK_MIN_MS;
 use super::cluster::{NotLeading, confirm_lead};
 use super::expiry;
-use super::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback};
-use super::log_file::{self, Defect, Summary, ZSTD_LEVEL, body_of, is_load, time_of};
 use super::presence::Presence;
-use super::store::{ArchiveError, Flaw, Store};
-use super::takeover;
+use crate::db::lineage::Lineage;
 use crate::encrypt::WasEncrypted;
-use crate::node::Handle;
+use crate::node::{Fork, Handle};
+use crate::past::index::{Base, Break, Index, PIECES_MAX, Proof, Run, Setback, Takeover};
+use crate::past::log_file::{self, Defect, Summary, ZSTD_LEVEL, body_of, is_load, time_of};
+use crate::past::store::{ArchiveError, Flaw, Store};
 use crate::places::PlaceError;
 use crate::places::throttle::Metered;
 use crate::stop::Stop;
@@ -145,16 +145,14 @@ impl Writer {
         let time = time.transpose()?.unwrap_or_else(|| node.applied_time());
         let (mut index, archived) = resumed.unwrap_or_else(|| {
             let timeline = format!("{prefix}{:08x}", os::random_u64() >> 32);
-            let applied = node.progress().1;
-            (Index { timeline, expired: applied, ..Index::default() }, applied)
+            let (applied, lineage) = node.lineage();
+            (Index { timeline, expired: applied, lineage, ..Index::default() }, applied)
         });
         index.is_encrypted = store.keys.recipients.is_some();
         if index.takeover.is_none() {
-            index.takeover = takeover::of(node, store)?;
+            index.takeover = takeover_of(node, store)?;
         }
-        index.runs.retain(|run| !run.files.is_empty());
-        let name = format!("{:020}-{:016x}", archived + 1, os::random_u64());
-        index.runs.push(Run { name, files: 0..0 });
+        index.begin_run(archived + 1, os::random_u64());
         let mut writer = Self {
             store: store.clone(),
             node: node.clone(),
@@ -365,6 +363,17 @@ impl Writer {
         self.save()
     }
 
+    /// Records the lineage of an archived state, if it has a new stretch or new forebears.
+    pub(super) fn note_lineage(&mut self, lineage: Lineage) -> Result<(), WriteError> {
+        let id = |it: &Lineage| it.stretches.last().map(|last| (last.term, last.id));
+        if id(&lineage) != id(&self.index.lineage)
+            || lineage.forebears != self.index.lineage.forebears
+        {
+            self.index.lineage = lineage;
+        }
+        if self.index.lineage == self.saved.lineage { Ok(()) } else { self.save() }
+    }
+
     /// Adds the catalogue's new copies to the index, and forgets the removed ones. `retired` is
     /// the entry of the newest copy that retention has removed.
     pub(super) fn follow_catalogue(
@@ -418,6 +427,14 @@ impl Writer {
     }
 }
 
+/// Describes the last takeover of this node's cluster, if there was one.
+fn takeover_of(node: &Handle, store: &Store) -> Result<Option<Takeover>, ArchiveError> {
+    let Some(Fork { history, last, unix_ms }) = node.fork() else { return Ok(None) };
+    let prefix = format!("{history}-");
+    let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
+    Ok(Some(Takeover { unix_ms, replaces: node.replaced_histories(), parent, last }))
+}
+
 /// Whether the target returns something else than an index under its name.
 pub(super) fn is_garbled(store: &Store, timeline: &str) -> Result<bool, ArchiveError> {
     Ok(matches!(store.stored_index(timeline)?, Err(Flaw::File(_, Defect::Checksum))))
@@ -458,7 +475,13 @@ fn resume(store: &Store, node: &Handle, index: Index) -> Result<Option<(Index, u
         .into_iter()
         .find(|own| own.id.index == archived);
     let differs = |(own, file): (Entry, Summary)| log_file::fingerprint(&own) != file.fingerprint;
-    if newest > node.progress().1 || own.zip(last).is_some_and(differs) {
+    // The node may have dropped that entry.
+    let lineage = node.lineage().1.stretches;
+    let has_left = index.lineage.stretches.last().is_some_and(|noted| {
+        lineage.iter().any(|own| own.term <= noted.term)
+            && !lineage.iter().any(|own| own.has(noted))
+    });
+    if newest > node.progress().1 || has_left || own.zip(last).is_some_and(differs) {
         log::warn!("this cluster's data was set back: the archive begins a new timeline");
         return Ok(None);
     }

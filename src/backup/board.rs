@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::catalogue::{Catalogue, Entry, Log, moment};
 use super::config::Plan;
 use super::watch::{Doubt, Lookup, Watch};
-use crate::archive::{Base, SharedStatus, Status};
+use crate::archive::{SharedStatus, Status};
 use crate::duration;
 use crate::os;
+use crate::past::Location;
+use crate::past::catalogue::{Catalogue, Entry, moment};
 
 /// The upload time that rqlite shows before the first upload.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -23,6 +24,12 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 /// The warning for a target that another cluster also uses.
 const OTHERS: &str = "another cluster writes to this place, or has copies there: this cluster never \
     removes them; give each cluster its own location, and delete unneeded copies by hand";
+
+const UNSOUND: &str = "the copy is stored, but it has a broken index: run REINDEX";
+
+/// The warning for copies that the database has left behind.
+const LEFT: &str = "the data was set back, and the target has later copies that it does not descend \
+    from: they are never removed, and quorlite backups lists them";
 
 /// What a node cannot do with an encrypted archive.
 const NO_IDENTITY: &str = "the proof after each copy, and the past in the console and under \
@@ -36,6 +43,7 @@ const LISTED_MAX: usize = 200;
 pub(super) struct TargetBoard {
     state: Arc<Mutex<State>>,
     pub(super) archive: SharedStatus,
+    location: Arc<Location>,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +64,8 @@ struct State {
     spent: Duration,
     /// Counts only uploads by this process.
     last_upload_bytes: u64,
+    /// Kept only for a command.
+    catalogue: Option<Catalogue>,
     sequence: u64,
     kept: usize,
     /// The newest copy comes first.
@@ -68,6 +78,8 @@ struct State {
     earlier: usize,
     /// Number of other clusters' copies at the same target.
     others: usize,
+    /// Those of them that this cluster has left behind when it was set back.
+    left: usize,
     /// Time since the database last matched the newest verified copy.
     verified_age: Age,
     failures: u32,
@@ -84,7 +96,8 @@ struct State {
 
 impl State {
     fn warning(&self) -> Option<String> {
-        let others = (self.others > 0).then(|| OTHERS.to_owned());
+        let others = (self.others > self.left).then(|| OTHERS.to_owned());
+        let left = (self.left > 0).then(|| LEFT.to_owned());
         let clear = (self.clear > 0 && !self.encrypted_to.is_empty()).then(|| {
             format!(
                 "{} older copies and their log are not encrypted: remove them, or wait until keep \
@@ -92,7 +105,7 @@ impl State {
                 self.clear
             )
         });
-        let all = [self.shrunk.clone(), others, clear, self.heartbeat_error.clone()];
+        let all = [self.shrunk.clone(), others, left, clear, self.heartbeat_error.clone()];
         all.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
     }
 }
@@ -194,7 +207,8 @@ impl TargetBoard {
             verifies: plan.verify,
             ..State::default()
         };
-        Self { state: Arc::new(Mutex::new(state)), archive: SharedStatus::new(plan.log.clone()) }
+        let (archive, location) = (SharedStatus::new(plan.log.clone()), Arc::new(plan.location()));
+        Self { state: Arc::new(Mutex::new(state)), archive, location }
     }
 
     pub(super) fn label(&self) -> String {
@@ -214,6 +228,18 @@ impl TargetBoard {
     pub(super) fn alarm(&self) -> Option<String> {
         let doubt = || self.with(|state| state.doubt.as_ref().map(Doubt::to_string));
         self.archive(|log| log.alarm()).or_else(doubt)
+    }
+
+    /// Like [`Self::alarm`], and also says that the newest copy has not passed its check.
+    pub(super) fn flaw(&self) -> Option<String> {
+        let is_unsound =
+            self.with(|it| it.verifies && it.newest.as_ref().is_some_and(|it| !it.is_verified));
+        self.alarm().or_else(|| is_unsound.then(|| UNSOUND.to_owned()))
+    }
+
+    /// The target for a reader, with its catalogue if only the nodes have that.
+    pub(super) fn location(&self) -> (Location, Option<Catalogue>) {
+        (Location::clone(&self.location), self.with(|state| state.catalogue.clone()))
     }
 
     /// Begins to bring [`Self::alarm`] up to date with the target.
@@ -276,24 +302,22 @@ impl TargetBoard {
     }
 
     pub(super) fn kept(&self, catalogue: &Catalogue) {
-        let copies = catalogue.taken().filter_map(|copy| {
-            let Log { timeline, start } = copy.log.clone()?;
-            Some((
-                timeline,
-                Base::new(copy.name.clone(), copy.taken_at, copy.stored_sha256.clone(), start),
-            ))
-        });
+        let copies = catalogue.taken().filter_map(Entry::base);
         self.archive(|log| {
             log.copies = Some(copies.collect());
             log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
         });
         self.with(|state| {
+            state.catalogue = (self.location.address.kind == "exec").then(|| catalogue.clone());
             state.sequence = catalogue.sequence;
             state.kept = catalogue.taken().count();
             let replaced = &state.replaced;
             let (earlier, others): (Vec<_>, Vec<_>) =
                 catalogue.taken_by_others().partition(|copy| copy.is_before(replaced));
             (state.earlier, state.others) = (earlier.len(), others.len());
+            let is_own =
+                |copy: &Entry| catalogue.newest().is_some_and(|it| it.cluster() == copy.cluster());
+            state.left = others.iter().filter(|copy| copy.is_left && is_own(copy)).count();
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
             state.listed = listed.map(|copy| Listed::of(copy, replaced)).collect();
             state.missed.retain(|missed| catalogue.taken().any(|copy| key(copy) == *missed));
@@ -447,7 +471,9 @@ mod tests {
 
     #[test]
     fn ages_begin_where_they_were_learnt() {
-        let board = TargetBoard { state: Arc::default(), archive: SharedStatus::default() };
+        let text = r#"{"type": "file", "interval": "1h", "sub": {"dir": "/x", "name": "b"}}"#;
+        let targets = crate::backup::config::parse(text, &|_| None, "/data".as_ref()).unwrap();
+        let board = TargetBoard::new(String::new(), &targets[0].0);
         assert_eq!(board.verified_age(), None);
         assert_eq!(board.status()["last_upload_time"], NEVER);
         let now = i64::try_from(os::wall_clock().as_millis()).unwrap();

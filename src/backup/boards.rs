@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::board::{Gauges, TargetBoard};
-use crate::archive::{Archive, ArchiveError};
+use crate::past::{Archive, ArchiveError, inventory};
 use crate::stop::Stop;
 
 /// The status of automatic backups. Clones are cheap and share their state.
@@ -151,6 +151,11 @@ impl Board {
             status["targets"] = self.0.iter().map(|it| (it.label(), it.status())).collect();
         }
         status
+    }
+
+    /// Reads the targets, and lists what they can restore.
+    pub(crate) fn inventory(&self) -> Value {
+        inventory(self.0.iter().map(TargetBoard::location), &Stop::default())
     }
 
     /// The status of each target with its copies, for `/overview`.

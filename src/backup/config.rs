@@ -17,10 +17,11 @@ use super::heartbeat::Heartbeat;
 use super::keep::Keep;
 use super::schedule::Schedule;
 use super::target::{Context, Target};
-use crate::archive::{self, Store};
+use crate::archive;
 use crate::encrypt::{Identities, Keys, Recipients};
 use crate::fields::expand::{self, Lookup};
 use crate::fields::{ConfigError, Fields};
+use crate::past::{self, Location, Store};
 use crate::places::{Address, PlaceKind, Purpose};
 use crate::stop::Stop;
 use crate::{duration, os, text};
@@ -71,6 +72,7 @@ pub(super) struct Plan {
     pub(super) heartbeat: Option<Heartbeat>,
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
+    address: Address,
 }
 
 /// Why the file of a flag cannot be used.
@@ -83,6 +85,14 @@ pub(crate) enum FileError {
 }
 
 impl Plan {
+    /// The target as a reader names it.
+    pub(super) fn location(&self) -> Location {
+        let mut location = Location::new(self.address.clone());
+        (location.label, location.lacks_log) = (self.label.clone(), self.log.is_none());
+        location.given = self.keys.identities.clone();
+        location
+    }
+
     /// The interval or schedule, formatted for `/status`.
     pub(super) fn rhythm(&self) -> String {
         match &self.due {
@@ -123,7 +133,7 @@ pub(super) fn each<T>(
     lookup: Lookup<'_>,
     mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
 ) -> Result<Vec<T>, ConfigError> {
-    archive::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
+    past::parse_targets(expand::parse(text, lookup)?, |number, mut fields| {
         if fields.count("version")?.unwrap_or(0) > VERSION_MAX {
             return Err(ConfigError::rule("invalid version"));
         }
@@ -185,14 +195,14 @@ fn parse_one(mut fields: Fields, context: &Context) -> Result<(Plan, Target), Co
         is_append_only: fields.flag("append_only")?.unwrap_or(false),
         heartbeat: fields.text("heartbeat")?.map(|url| Heartbeat::new(&url)).transpose()?,
         label: label(&mut fields)?,
+        address: Address::new(&kind, fields.object("sub", "in sub")?),
     };
-    let address = Address::new(&kind, fields.object("sub", "in sub")?);
-    if address.sub.clone().take("encrypt").or(fields.take("identity_file")).is_some() {
+    if plan.address.sub.clone().take("encrypt").or(fields.take("identity_file")).is_some() {
         return Err(ConfigError::rule(
             "encrypt belongs beside sub, and identity_file into encrypt",
         ));
     }
-    let address = Address { is_append_only: plan.is_append_only, ..address };
+    let address = Address { is_append_only: plan.is_append_only, ..plan.address.clone() };
     let target = Target::new(&address, context)?;
     if plan.is_append_only {
         check_append_only(&plan, &address, context)?;

@@ -1,9 +1,9 @@
 //! Decides whether the newest copy at a target still serves.
 
-use super::catalogue::{Catalogue, Entry};
 use super::error::BackupError;
 use super::run::{Runner, now};
 use super::target::Found;
+use crate::past::catalogue::{Catalogue, Entry};
 
 /// An append-only target gets a new copy of an unchanged database after 23 hours. A rule of the
 /// target that removes old files would otherwise remove the last one.

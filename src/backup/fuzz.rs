@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::catalogue::Catalogue;
 use super::config::{self, Due};
 use super::restore::config as restore;
+use crate::past::catalogue::Catalogue;
 use crate::stop::Stop;
 
 pub(crate) fn configuration(data: &[u8]) {

@@ -9,11 +9,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::restore::{fetch, newest};
-use crate::archive::{Archive, ArchiveError, Location, Moment};
 use crate::encrypt::Identities;
 use crate::node::Handle;
 use crate::os;
+use crate::past::{ArchiveError, Choice, Copies, Location, Moment, Wish};
 use crate::stop::Stop;
 use crate::storage::durable;
 
@@ -73,15 +72,17 @@ pub(crate) fn offer_targets(
     let folder = scratch.join("state");
     let build = |location: &Location, from_log| -> Result<PathBuf, ArchiveError> {
         fs::create_dir_all(&folder).map_err(local)?;
+        // The checksums tell whether a page is right, whatever its history.
+        let (one, wish) =
+            (std::slice::from_ref(location), Wish { takes_any: true, ..Wish::default() });
         if from_log {
-            let archive = Archive::newest(&location.store(stop)?, stop)?;
+            let archive =
+                Choice::open(one, wish, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
             let (end, _) = archive.locate(Moment::Latest)?;
             return archive.rebuild(entry.min(end.entry), &folder, &mut drop);
         }
         let file = folder.join("copy");
-        let mut source = newest::open(location, stop)?;
-        source.is_for_pages = true;
-        fetch::fetch(vec![source], &file, stop)?;
+        Copies::of(one, wish, stop)?.fetch(&file)?;
         Ok(file)
     };
     let archives = locations.iter().filter(|location| !location.lacks_log);

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use jiff::civil::{Date, DateTime};
 use serde_json::Value;
 
-use super::catalogue::{Catalogue, Entry};
 use super::schedule::civil;
 use crate::fields::{self, ConfigError, Fields};
+use crate::past::catalogue::{Catalogue, Entry};
 
 /// Maps a time to the first day of its period.
 type Span = fn(DateTime) -> Date;

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::catalogue::Catalogue;
 use crate::archive::Peers;
 use crate::hex;
+use crate::past::catalogue::Catalogue;
 use crate::storage::durable;
 
 /// Name of the file in the data directory.

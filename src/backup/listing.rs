@@ -1,9 +1,9 @@
 //! Reads and updates the catalogue at a target, and recovers from interrupted uploads.
 
-use super::catalogue::{Catalogue, Entry, Unreadable};
 use super::error::BackupError;
 use super::run::{Runner, may_replace, now, stamp};
 use super::target::Found;
+use crate::past::catalogue::{Catalogue, Entry, Unreadable};
 use crate::stats::{self, Stat};
 
 impl Runner {
@@ -18,7 +18,7 @@ impl Runner {
             self.target.catalogue().inspect_err(|_| stats::add(Stat::UploadSumsFailed, 1))?;
         let Some(bytes) = read else { return self.without_catalogue() };
         match Catalogue::parse(&bytes) {
-            Ok(catalogue) => Ok(catalogue.of_cluster(&self.origin.cluster_name())),
+            Ok(catalogue) => Ok(catalogue.of_history(&self.origin.position())),
             Err(Unreadable::Newer) => {
                 Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
@@ -82,8 +82,13 @@ impl Runner {
     /// may still be running.
     pub(super) fn load(&mut self) -> Result<Catalogue, BackupError> {
         self.term = self.origin.confirm_lead()?;
+        self.origin.catch_up();
         self.target.place.check()?;
         let mut catalogue = self.read()?;
+        // Without the mark, later writes could make the numbers of its entries look like a descent.
+        if self.known.is_none() && catalogue.others.iter().any(|copy| copy.is_left) {
+            self.update(&mut catalogue, |_| ())?;
+        }
         let place = self.target.describe();
         let begun: Vec<Entry> =
             catalogue.entries.iter().filter(|entry| !entry.is_taken).cloned().collect();

@@ -2,29 +2,29 @@
 //!
 //! A *copy* is one stored backup, and a *target* is where copies go. Each target has a `backup`
 //! thread, which takes copies only on the leader. Scheduling and retention are pure code. The module `places` does the
-//! I/O, and `archive` keeps the log between the copies.
+//! I/O, `archive` keeps the log between the copies, and `past` reads both.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file of `-auto-backup` |
 //! | `timetable`, `schedule` | when the next backup is due |
 //! | `thread`, `run`, `listing` | the thread; the steps of one backup; catalogue updates |
+//! | `order` | backups that a user asks for |
 //! | `current` | whether the newest copy still serves |
 //! | `stage` | copying, verifying and compressing |
 //! | `origin` | the database that is copied |
-//! | `catalogue`, `keep` | the list of copies and their states; which ones stay |
+//! | `keep` | which copies stay |
 //! | `retention`, `watch` | removing old copies; noticing that the newest one is gone |
 //! | `target`, `keeper` | a place with its catalogue; the catalogue that the nodes keep |
 //! | `restore` | loading a copy into a new cluster |
 //! | `healing` | taking damaged pages from the copies and the archive |
-//! | `verify`, `prune` | checking and thinning a target from another machine |
+//! | `prune` | thinning a target from another machine |
 //! | `board`, `boards`, `heartbeat` | the status of a target, and of all; telling a monitor |
 //! | `error` | why a backup fails |
 //! | `released` | the interfaces of earlier releases |
 
 mod board;
 mod boards;
-mod catalogue;
 mod config;
 mod current;
 mod error;
@@ -35,6 +35,7 @@ mod heartbeat;
 mod keep;
 mod keeper;
 mod listing;
+mod order;
 mod origin;
 mod prune;
 mod released;
@@ -46,7 +47,6 @@ mod stage;
 mod target;
 mod thread;
 mod timetable;
-mod verify;
 mod watch;
 
 #[cfg(test)]
@@ -66,16 +66,14 @@ pub use keeper::Keeper;
 pub(crate) use prune::{Pruning, prune};
 #[doc(hidden)]
 pub use released::{Source, Target, open_source, open_target};
-pub(crate) use restore::newest::{check_latest, fetch_newest};
 pub use restore::{Installing, Restore};
 #[doc(hidden)]
 pub use target::{Context, Found};
 pub use thread::Thread;
-pub(crate) use verify::{Verified, verify};
 
 pub use crate::archive::Peers;
 #[doc(hidden)]
-pub use crate::archive::{Archive, ArchiveError, Moment, Point, Step, local_time, parse_time};
+pub use crate::past::{Archive, ArchiveError, Moment, Point, Step, local_time, parse_time};
 #[doc(hidden)]
 pub use crate::places::{Copy, Seen};
 pub use crate::stop::Stop;

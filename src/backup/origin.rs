@@ -1,8 +1,15 @@
 //! The database that backups are taken of.
 
+use std::time::Duration;
+
 use super::error::BackupError;
 use crate::archive::{self, NotLeading};
+use crate::db::lineage::Lineage;
 use crate::node::{Content, Handle};
+use crate::past::Position;
+
+/// A new leader applies the entries of its predecessor within this time.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The node operations that a backup needs.
 pub(super) trait Origin: Send {
@@ -22,6 +29,18 @@ pub(super) trait Origin: Send {
 
     /// The tag that a copy taken now would have: equal tags mean equal content.
     fn content_tag(&self) -> String;
+
+    /// Waits briefly until the database has what earlier leaders have committed.
+    fn catch_up(&self) {}
+
+    /// The lineage of the database.
+    fn lineage(&self) -> Lineage;
+
+    /// Identifies the data.
+    fn position(&self) -> Position {
+        let tag = self.content_tag();
+        Position::of(&tag, &self.lineage()).unwrap_or_default()
+    }
 
     /// Whether the database has no tables or other schema objects.
     fn is_empty(&self) -> Result<bool, BackupError>;
@@ -53,6 +72,15 @@ impl Origin for Handle {
 
     fn content_tag(&self) -> String {
         Self::content_tag(self)
+    }
+
+    fn catch_up(&self) {
+        // A damaged database applies nothing, and its copy is needed all the more.
+        self.wait_applied(APPLY_WAIT_MAX).ok();
+    }
+
+    fn lineage(&self) -> Lineage {
+        Self::lineage(self).1
     }
 
     fn is_empty(&self) -> Result<bool, BackupError> {

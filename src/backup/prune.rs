@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::catalogue::{Catalogue, Entry};
 use super::config;
 use super::keep::Keep;
 use super::run::now;
-use crate::archive::{self, ArchiveError, Location, Store};
+use crate::archive;
 use crate::encrypt::Keys;
 use crate::fields::{ConfigError, Fields};
+use crate::past::catalogue::{Catalogue, Entry};
+use crate::past::{ArchiveError, Location, Store};
 use crate::places::{self, Address, CATALOGUE, Place, PlaceError, Purpose, versions};
 use crate::stop::Stop;
 
@@ -73,7 +74,7 @@ pub(crate) fn prune(
     Ok(Some(Pruned { copies, other_files }))
 }
 
-/// Names the copies that `keep` does not retain. Each cluster counts for itself.
+/// Names the copies that `keep` does not retain. Each history counts for itself.
 fn expired(
     place: &dyn Place,
     catalogue: &[u8],
@@ -83,8 +84,13 @@ fn expired(
         .map_err(|why| refused(place, &format!("its catalogue is not understood ({why})")))?;
     let mut names = BTreeSet::new();
     let Some(keep) = keep else { return Ok(names) };
-    for cluster in all.entries.iter().map(Entry::cluster).collect::<BTreeSet<_>>() {
-        let own = all.clone().of_cluster(cluster);
+    let mut rest = all.clone();
+    while let Some(last) = rest.entries.last().map(Entry::position) {
+        let own = rest.of_history(&last);
+        if own.entries.is_empty() {
+            break;
+        }
+        rest = Catalogue { entries: own.others.clone(), ..Catalogue::default() };
         let mut present = own.clone();
         for copy in own.taken() {
             if is_stored(place, copy)? {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::restore::source::Candidates;
 use super::target::{self, Context, Found};
-use crate::archive::{Location, Peers};
+use crate::archive::Peers;
 use crate::fields::Fields;
+use crate::past::{Copies, Location, Shelf, Wish};
 use crate::places::{Address, Copy, Guarded, PlaceError, PlaceKind, SILENCE_MAX, Seen};
 
 type MayReplace<'a> = &'a mut dyn FnMut() -> Result<(), String>;
@@ -22,9 +22,9 @@ pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn 
 
 /// Builds a restore source from the `type` and `sub` fields of a configuration.
 pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Source>, String> {
-    let open =
-        |sub| Candidates::new(Location::new(Address::new(kind, sub)), SILENCE_MAX, &context.stop);
-    Ok(Box::new(Adapter(text(Fields::new("in sub", sub).and_then(open))?)))
+    let open = |sub| Shelf::new(Location::new(Address::new(kind, sub)), SILENCE_MAX, &context.stop);
+    let shelf = text(Fields::new("in sub", sub).and_then(open))?;
+    Ok(Box::new(Adapter(Copies::new(vec![shelf], Wish::default(), &context.stop))))
 }
 
 /// A destination for backups.
@@ -272,7 +272,7 @@ impl Target for Adapter<target::Target> {
     }
 }
 
-impl Source for Adapter<Candidates> {
+impl Source for Adapter<Copies> {
     fn describe(&self) -> String {
         self.0.describe()
     }

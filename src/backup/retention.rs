@@ -7,11 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use super::catalogue::{Catalogue, Entry};
 use super::error::BackupError;
 use super::keep::Keep;
 use super::run::Runner;
 use super::target::Found;
+use crate::past;
+use crate::past::catalogue::{Catalogue, Entry};
 
 impl Runner {
     /// Removes expired copies. Failed removals are retried next time.
@@ -68,7 +69,9 @@ impl Runner {
         for entry in keep.removable(&present) {
             let name = &entry.name;
             let is_stored = self.is_stored(entry)?;
-            if self.board.archive(|log| log.refuses_removal(name)) {
+            if self.bears_rival(entry, &present)
+                || self.board.archive(|log| log.refuses_removal(name))
+            {
                 continue;
             }
             if !is_stored {
@@ -84,6 +87,22 @@ impl Runner {
             removed.push(name.clone());
         }
         Ok(())
+    }
+
+    /// Whether a log needs the copy, and may have writes that this cluster lost when it was set back.
+    fn bears_rival(&self, copy: &Entry, catalogue: &Catalogue) -> bool {
+        let timeline = |copy: &Entry| copy.log.as_ref().map(|log| log.timeline.clone());
+        let Some(name) = timeline(copy) else { return false };
+        let own = self.board.archive(|log| log.timeline());
+        let mut all = catalogue.taken().chain(catalogue.taken_by_others());
+        own.is_some_and(|own| own != name)
+            && !all.any(|it| it.sequence > copy.sequence && timeline(it).as_ref() == Some(&name))
+            && past::may_outrun(
+                &self.board.location().0,
+                &name,
+                &self.origin.position(),
+                &self.stop,
+            )
     }
 
     /// Adds the copies that `prune` or a rule of the target has removed to `removed`.
@@ -153,6 +172,7 @@ impl Runner {
         gone.retain(|copy| {
             copy.is_before(&replaced)
                 || present.iter().all(|other| other.cluster() != copy.cluster())
+                || copy.is_left
         });
         if gone.is_empty() {
             return Ok(());

@@ -8,8 +8,8 @@
 //! | record it as taken | a complete copy, which the next run records |
 //! | remove old copies | old copies, which the next run removes |
 //!
-//! A copy without a timestamp replaces the previous one only if that is known to belong to this
-//! cluster. Any other file is renamed first, because it may be the last copy of a lost database.
+//! A copy without a timestamp replaces the previous one only if the database is known to descend
+//! from that. Any other file is renamed first, because it may be the last copy of a lost database.
 //!
 //! The catalogue is re-read before each change, because disks may be rotated, and another cluster
 //! or leader may have added a copy.
@@ -19,7 +19,6 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use super::board::TargetBoard;
-use super::catalogue::{Catalogue, Entry, Log, moment};
 use super::config::{Pack, Plan};
 use super::error::BackupError;
 use super::origin::Origin;
@@ -27,8 +26,11 @@ use super::schedule::civil;
 use super::stage::{self, Staged};
 use super::target::{Context, Found, Target};
 use crate::archive::NotLeading;
+use crate::db::lineage::Lineage;
 use crate::node::Content;
 use crate::os;
+use crate::past::catalogue::{Catalogue, Entry, Log, moment};
+use crate::past::label;
 use crate::places::throttle::Metered;
 use crate::places::{Copy, PlaceError, Seen};
 use crate::stats::{self, Stat};
@@ -125,8 +127,8 @@ impl Runner {
         let is_needed = self.origin.is_damaged() || self.board.archive(|log| log.wants_copy());
         if !is_needed && self.is_unchanged(catalogue, &now)? {
             let is_extra = catalogue.newest().is_some_and(|newest| newest.is_extra);
-            if is_extra {
-                self.update(catalogue, |catalogue| catalogue.confirm(&now))?;
+            if let Some(newest) = catalogue.newest().filter(|_| is_extra).cloned() {
+                self.update(catalogue, |catalogue| catalogue.confirm(&now, &newest.lineage))?;
             }
             if is_extra || self.has_failed_removal || self.plan.is_append_only {
                 self.clear_old(catalogue);
@@ -194,7 +196,7 @@ impl Runner {
         Ok(match self.target.find(&name)? {
             Found::Bytes(_) => Some(true),
             Found::Absent => Some(false),
-            Found::Unknown => None,
+            Found::Unknown => self.target.fetch(&name).map(|_| true),
         })
     }
 
@@ -233,7 +235,7 @@ impl Runner {
             return Ok(false);
         }
         check_leads(&*self.origin, self.term)?;
-        self.update(catalogue, |now| now.confirm(&staged.tag))?;
+        self.update(catalogue, |now| now.confirm(&staged.tag, &staged.lineage))?;
         Ok(true)
     }
 
@@ -243,41 +245,21 @@ impl Runner {
         staged: &mut Staged,
         catalogue: &mut Catalogue,
     ) -> Result<Entry, BackupError> {
-        let (source, packed_bytes) = staged.source(self.plan.pack)?;
-        let (mut source, encrypted_to) =
-            (stage::encrypt(source, &self.plan.keys)?, self.plan.keys.short_names());
-        let stored_bytes = packed_bytes.filter(|_| encrypted_to.is_empty());
+        let (mut source, packed_bytes) = staged.source(self.plan.pack)?;
         self.check_room(catalogue, packed_bytes, staged.bytes)?;
         check_leads(&*self.origin, self.term)?;
         let seen = if self.plan.timestamp {
             Seen::Absent
         } else {
-            self.set_foreign_copy_aside(catalogue, staged.index)?
+            self.set_foreign_copy_aside(catalogue)?
         };
-        let name = self.name(catalogue, staged.taken_at)?;
-        let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
-        let begun = Entry {
-            name,
-            sequence: catalogue.sequence + 1,
-            is_taken: false,
-            taken_at: staged.taken_at,
-            index: staged.index,
-            term: staged.term,
-            tag: staged.tag.clone(),
-            bytes: staged.bytes,
-            stored_bytes: stored_bytes.unwrap_or(0),
-            sha256: staged.sha256.clone(),
-            stored_sha256: None,
-            version: None,
-            is_verified: staged.is_verified,
-            tables: if encrypted_to.is_empty() { staged.tables.clone() } else { BTreeMap::new() },
-            encrypted_to,
-            packed: self.plan.pack.name().to_owned(),
-            log: log.map(|(timeline, start)| Log { timeline, start }),
-            is_extra: self.board.archive(|log| log.is_unscheduled),
-            replaces: self.origin.replaced(),
-            is_broken: false,
-        };
+        let stored_bytes = packed_bytes.filter(|_| self.plan.keys.recipients.is_none());
+        let begun =
+            Entry { stored_bytes: stored_bytes.unwrap_or(0), ..self.describe(staged, catalogue)? };
+        if self.plan.pack == Pack::Gzip {
+            source = Box::new(label::attach(source, &begun)?);
+        }
+        let mut source = stage::encrypt(source, &self.plan.keys)?;
         self.update(catalogue, |now| now.begin(begun.clone()))?;
         let copy = Copy {
             name: begun.name.clone(),
@@ -316,13 +298,35 @@ impl Runner {
         Ok(taken)
     }
 
-    /// Renames the file that the upload would replace, unless it is known to be this cluster's, and
-    /// not later than the entry `index`. Returns what the upload may replace.
-    fn set_foreign_copy_aside(
-        &mut self,
-        catalogue: &mut Catalogue,
-        index: u64,
-    ) -> Result<Seen, BackupError> {
+    /// Makes the entry of a copy whose upload begins.
+    fn describe(&mut self, staged: &Staged, catalogue: &Catalogue) -> Result<Entry, BackupError> {
+        let name = self.name(catalogue, staged.taken_at)?;
+        let log = self.board.archive(|log| log.timeline()).zip(staged.start.clone());
+        let encrypted_to = self.plan.keys.short_names();
+        Ok(Entry {
+            name,
+            sequence: catalogue.sequence + 1,
+            taken_at: staged.taken_at,
+            index: staged.index,
+            term: staged.term,
+            tag: staged.tag.clone(),
+            bytes: staged.bytes,
+            sha256: staged.sha256.clone(),
+            is_verified: staged.is_verified,
+            tables: if encrypted_to.is_empty() { staged.tables.clone() } else { BTreeMap::new() },
+            encrypted_to,
+            packed: self.plan.pack.name().to_owned(),
+            log: log.map(|(timeline, start)| Log { timeline, start }),
+            is_extra: self.board.archive(|log| log.is_unscheduled),
+            replaces: self.origin.replaced(),
+            lineage: staged.lineage.clone(),
+            ..Entry::default()
+        })
+    }
+
+    /// Renames the file that the upload would replace, unless the database descends from it.
+    /// Returns what the upload may replace.
+    fn set_foreign_copy_aside(&mut self, catalogue: &mut Catalogue) -> Result<Seen, BackupError> {
         let name = self.target.name().to_owned();
         // Look before the check of ownership, so that any later change makes the upload fail.
         let found = self.target.find(&name)?;
@@ -330,28 +334,28 @@ impl Runner {
             return Ok(Seen::Absent);
         }
         let seen = self.target.version(&name)?.map_or(Seen::Unknown, Seen::Marked);
-        if found == Found::Unknown {
-            return Ok(seen);
-        }
         let own = catalogue.taken().find(|entry| entry.name == name).cloned();
-        // A later one shows that the node was put back from an image.
-        let (own, later) = if own.as_ref().is_some_and(|own| own.index > index) {
-            (None, own)
-        } else {
-            (own, None)
+        let is_own = match found {
+            Found::Unknown => self.fetches_own(&name, own.as_ref())?,
+            _ => own.is_some_and(|own| self.is_stored(&own).unwrap_or(false)),
         };
-        if own.is_some_and(|own| self.is_stored(&own).unwrap_or(false)) {
+        if is_own {
             return Ok(seen);
         }
-        let other = later.as_ref().or(catalogue.others.iter().rfind(|entry| entry.name == name));
+        let other = catalogue.others.iter().rfind(|entry| entry.name == name);
         let kept_as = self.free_name(catalogue, other.map_or_else(now, |other| other.taken_at))?;
         let place = self.target.describe();
-        self.target
-            .place
-            .set_aside(&name, &kept_as)
-            .map_err(|error| BackupError::ForeignCopy { target: place.clone(), error })?;
-        let what = if later.is_some() {
-            "later than this cluster's data"
+        let Lineage { is_born, forebears, .. } = self.origin.position().lineage;
+        let may_descend = !is_born || !forebears.is_empty() || !self.origin.replaced().is_empty();
+        match self.target.place.set_aside(&name, &kept_as) {
+            // Commands that know only one name must go on working after a restore from them.
+            Err(PlaceError::Final(_)) if found == Found::Unknown && may_descend => return Ok(seen),
+            kept => {
+                kept.map_err(|error| BackupError::ForeignCopy { target: place.clone(), error })?;
+            }
+        }
+        let what = if other.is_some_and(|other| other.is_left) {
+            "later than this cluster's data was when it was set back"
         } else {
             "not known as this cluster's"
         };
@@ -359,6 +363,23 @@ impl Runner {
         self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
         // A target that cannot rename leaves the original in place.
         Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
+    }
+
+    /// Whether the database descends from the file that a command prints. True if there is no such
+    /// command. A file without a label is read whole, so only for a leader's first upload.
+    fn fetches_own(&self, name: &str, own: Option<&Entry>) -> Result<bool, BackupError> {
+        let Some(file) = self.target.fetch(name) else { return Ok(true) };
+        if let Some(found) = label::read(file) {
+            return Ok(self.origin.position().continues(&found.position(), false));
+        }
+        let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
+        if self.sent_tag.is_some() {
+            return Ok(true);
+        }
+        let mut file = self.target.place.get(name)?;
+        let mut metered = Metered::new(&mut file, None, self.stop.clone());
+        std::io::copy(&mut metered, &mut std::io::sink()).map_err(PlaceError::from)?;
+        Ok(metered.finish().map_err(PlaceError::from)?.1 == *digest)
     }
 
     /// Cleans up after a failed upload. If that fails too, a later run does it.

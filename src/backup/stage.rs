@@ -11,6 +11,7 @@ use std::sync::Mutex;
 
 use super::config::{Pack, Plan};
 use super::error::BackupError;
+use crate::db::lineage::Lineage;
 use crate::db::pages::{Journal, Pages};
 use crate::db::pipe::Pipe;
 use crate::db::snapshot::Snapshot;
@@ -35,6 +36,7 @@ pub(super) struct Staged {
     database: Database,
     /// The content tag of the database.
     pub(super) tag: String,
+    pub(super) lineage: Lineage,
     /// Index of the last log entry in the copy.
     pub(super) index: u64,
     pub(super) term: u64,
@@ -101,24 +103,23 @@ pub(super) fn stage(
     let Content { snapshot, tag } = content;
     let (index, term, bytes) = (snapshot.at().index, snapshot.at().term, snapshot.bytes());
     let taken_at = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
-    let (sha256, is_verified, tables) = (None, plan.verify, BTreeMap::new());
     let start = plan.log.as_ref().map(|_| Start::of(&snapshot, &|| !stop.is_set()));
-    let start = start.transpose()?;
+    let staged = Staged {
+        database: Database::Pinned(None),
+        tag,
+        lineage: snapshot.standing().lineage(),
+        index,
+        term,
+        taken_at,
+        bytes,
+        sha256: None,
+        is_verified: false,
+        tables: BTreeMap::new(),
+        start: start.transpose()?,
+    };
     if !plan.verify && !plan.vacuum {
-        let pages = Pages::new(snapshot, Journal::Delete)?;
-        let database = Database::Pinned(Some(pages));
-        return Ok(Staged {
-            database,
-            tag,
-            index,
-            term,
-            taken_at,
-            bytes,
-            sha256,
-            is_verified,
-            tables,
-            start,
-        });
+        let database = Database::Pinned(Some(Pages::new(snapshot, Journal::Delete)?));
+        return Ok(Staged { database, ..staged });
     }
     let turn = os::lock(&COPYING);
     check_room(&snapshot, plan, folder)?;
@@ -128,10 +129,8 @@ pub(super) fn stage(
     let (is_verified, tables) = (verified.is_some(), verified.unwrap_or_default());
     let mut file = File::open(&*scratch).map_err(|error| durable::at(&scratch, &error))?;
     drop(scratch);
-    let bytes = file.metadata()?.len();
-    let sha256 = Some(digest(&mut file, stop)?);
-    let database = Database::File(file);
-    Ok(Staged { database, tag, index, term, taken_at, bytes, sha256, is_verified, tables, start })
+    let (bytes, sha256) = (file.metadata()?.len(), Some(digest(&mut file, stop)?));
+    Ok(Staged { database: Database::File(file), bytes, sha256, is_verified, tables, ..staged })
 }
 
 /// Writes the copy to a file, and vacuums it if the plan says so.

@@ -10,7 +10,7 @@ use crate::fields::ConfigError;
 use crate::places::memory::{Fact, Memory};
 use crate::places::{
     self, Address, CATALOGUE, Content, Copy, MayReplace, Place, PlaceError, PlaceKind, Purpose,
-    Put, Seen,
+    Put, Reader, Seen,
 };
 use crate::stop::Stop;
 
@@ -109,6 +109,11 @@ impl Target {
             Err(PlaceError::Missing(_)) => Ok(Found::Absent),
             Err(error) => Err(error),
         }
+    }
+
+    /// Opens a file, if the target is a command that can print it. Such a target tells no sizes.
+    pub(super) fn fetch(&self, name: &str) -> Option<Reader> {
+        (self.place.kind() == PlaceKind::Command).then(|| self.place.get(name).ok())?
     }
 
     /// Identifies the stored version of a copy; `None` if the place does not tell.

@@ -3,15 +3,16 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::select;
+use crossbeam_channel::{never, select};
 
 use super::board::TargetBoard;
-use super::catalogue::{Catalogue, Entry};
 use super::config::Due;
+use super::order::Report;
 use super::run::{Outcome, Runner};
 use super::timetable::{Now, Timetable};
 use crate::archive::Archiving;
 use crate::os::{self, Sleeper, Worker};
+use crate::past::catalogue::Catalogue;
 use crate::places::memory::{Fact, Memory};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
@@ -127,7 +128,15 @@ impl Timed {
         let watch = self.board.watch();
         loop {
             let pause = self.tick();
+            // An order waits like the timetable, until the leader is ready for it.
+            let is_ready = self.is_leading && !self.board.archive(|log| log.is_opening());
+            let ordered = if is_ready { watch.ordered.clone() } else { never() };
             select! {
+                recv(ordered) -> first => {
+                    let waiting: Vec<_> = first.into_iter().chain(ordered.try_iter()).collect();
+                    let report = self.obey();
+                    waiting.iter().for_each(|reply| drop(reply.send(report.clone())));
+                }
                 recv(sleeper.0) -> _ => return,
                 recv(watch.asked) -> probe => {
                     if self.is_leading {
@@ -167,7 +176,7 @@ impl Timed {
                 // The archive's first copy takes the place of the first scheduled one.
                 self.table.resume(Some(self.now().wall), self.now());
             }
-            self.take_one(is_scheduled || is_first);
+            self.take_one(is_scheduled || is_first).ok();
         }
         let now = self.now();
         let wait = self.table.wait(now);
@@ -246,14 +255,23 @@ impl Timed {
 
     /// Calls the heartbeat's URL, unless the copy has a broken index or the archive is in trouble.
     fn beat(&self) {
-        let is_sound = |copy: Entry| copy.is_verified || !self.runner.plan.verify;
-        if self.board.newest().is_some_and(is_sound) && self.board.alarm().is_none() {
+        if self.board.newest().is_some() && self.board.flaw().is_none() {
             self.heartbeat.iter().for_each(Worker::wake);
         }
     }
 
+    /// Takes a backup that has all writes so far.
+    fn obey(&mut self) -> Report {
+        let goal = self.runner.origin.position().changed;
+        // After a load, the archive first gets the database as the load left it.
+        let is_needed = self.board.archive(|log| log.needs_copy());
+        let first = self.take_one(!is_needed)?;
+        let is_old = self.board.newest().is_some_and(|copy| copy.position().changed < goal);
+        if is_old { self.take_one(true) } else { Ok(first) }
+    }
+
     /// An unscheduled backup leaves the timetable alone, or frequent loads would put it off.
-    fn take_one(&mut self, is_scheduled: bool) {
+    fn take_one(&mut self, is_scheduled: bool) -> Report {
         let now = self.now();
         self.board.archive(|log| log.is_unscheduled = !is_scheduled);
         if is_scheduled {
@@ -262,9 +280,9 @@ impl Timed {
         self.board.running(Some(now.wall));
         let outcome = self.runner.run();
         self.board.running(None);
-        match outcome {
+        match &outcome {
             Ok(outcome @ (Outcome::Taken | Outcome::Unchanged)) => {
-                if outcome == Outcome::Taken {
+                if *outcome == Outcome::Taken {
                     self.taken = Some(now.steady);
                 }
                 if is_scheduled {
@@ -284,9 +302,10 @@ impl Timed {
                 let place = self.runner.target.describe();
                 log::warn!("failed to upload to {place}: {why}");
                 self.table.failed(self.now());
-                self.board.failed(&why);
+                self.board.failed(why);
             }
         }
+        outcome.map_err(|why| why.to_string())
     }
 }
 

@@ -6,8 +6,9 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
+use super::order::Report;
 use super::run::Runner;
 use crate::os::{self, lock};
 
@@ -35,12 +36,16 @@ pub(super) struct Watch {
     /// The backup thread drops each message when the lookup is done.
     pub(super) asked: Receiver<Sender<()>>,
     asked_at: Mutex<Option<Instant>>,
+    /// Orders for a backup, each with the channel for its report.
+    pub(super) order: Sender<Sender<Report>>,
+    pub(super) ordered: Receiver<Sender<Report>>,
 }
 
 impl Default for Watch {
     fn default() -> Self {
         let (ask, asked) = bounded(1);
-        Self { ask, asked, asked_at: Mutex::default() }
+        let (order, ordered) = unbounded();
+        Self { ask, asked, asked_at: Mutex::default(), order, ordered }
     }
 }
 

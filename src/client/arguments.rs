@@ -94,6 +94,8 @@ pub(super) enum Command {
     Rejoin(node::Rejoin),
     /// Hash a password for the server's file of users
     HashPassword(HashPassword),
+    /// List the scheduled backups at their targets; "backups now" takes them at once
+    Backups(super::backups::Backups),
     /// Prove that the scheduled backups at their targets can be restored
     Verify(offsite::Verify),
     /// Remove old scheduled backups from append-only targets

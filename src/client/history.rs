@@ -9,8 +9,8 @@ use super::failure::{Failure, Status};
 use super::past::Origin;
 use super::session::Session;
 use super::terminal::warn;
-use crate::archive::{Archive, Moment, local_time, parse_time};
 use crate::command::history::{CUT, LEFT_OUT, is_partial};
+use crate::past::{Archive, Moment, local_time, parse_time};
 
 /// Characters of a statement that a line shows. `--json` shows all.
 const SHOWN_MAX: usize = 200;

@@ -17,7 +17,7 @@ use super::past::{Origin, State};
 use super::reindex::{self, Broken};
 use super::session::Session;
 use super::sidecar::Sidecar;
-use crate::archive::Moment;
+use crate::past::Moment;
 
 /// The argument that means the cluster's database. A file of this name is `./live`.
 const LIVE: &str = "live";

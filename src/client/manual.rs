@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 
 use clap::Command;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap_mangen::Man;
 
 use super::arguments;
 use super::failure::STATUSES;
-use crate::manual::PAGES;
+use crate::manual::{self, PAGES};
 
 /// The ENVIRONMENT section.
 const ENVIRONMENT: [(&str, &str); 12] = [
@@ -61,12 +61,13 @@ const EXAMPLES: [(&str, &str); 4] = [
     ("source <(quorlite completions bash)", "completion in this shell"),
 ];
 
-/// Returns the word after `help` if parsing failed because that word is not a command.
+/// Returns the word after `help` if it names a page, or if it is no command.
 pub(super) fn topic<'a>(given: &'a [OsString], error: &clap::Error) -> Option<&'a str> {
     let [.., help, topic] = given else { return None };
     let topic = topic.to_str().filter(|_| help == "help")?;
     match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(unknown)) if unknown == topic => Some(topic),
+        None if error.kind() == ErrorKind::DisplayHelp => manual::find(topic).map(|_| topic),
         _ => None,
     }
 }

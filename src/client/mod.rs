@@ -20,6 +20,8 @@
 //! | `sql_text`   | normalises the encoding and line endings of SQL files           |
 //! | `screen`     | standard output, escaped for terminals                          |
 //! | `inspect`    | identifies and verifies local files                             |
+//! | `ancestry`   | tells a cluster what a restored file descends from              |
+//! | `backups`    | lists and takes the scheduled backups                           |
 //! | `decrypt`    | decrypts a backup into a temporary file                         |
 //! | `private`    | the folder for such clear copies                                |
 //! | `terminal`   | colours, progress, messages                                     |
@@ -43,8 +45,10 @@
 //! | `sidecar`    | the metadata file beside a backup                               |
 //! | `shell`      | the interactive shell                                           |
 
+mod ancestry;
 mod arguments;
 mod backup;
+mod backups;
 mod bench;
 mod connection;
 mod decrypt;
@@ -106,7 +110,11 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments = match Arguments::try_parse_from(&given) {
         Ok(arguments) => arguments,
         Err(error) if !error.use_stderr() => {
-            return match error.print().and_then(|()| io::stdout().flush()) {
+            let printed = match manual::topic(&given, &error).and_then(pages::find) {
+                Some(page) => io::stdout().write_all(page.text.as_bytes()),
+                None => error.print(),
+            };
+            return match printed.and_then(|()| io::stdout().flush()) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => end(&error.into()),
             };
@@ -190,6 +198,7 @@ fn text_of(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8>>, Fai
         | Command::Undo(_)
         | Command::Revert(_)
         | Command::Diff(_)
+        | Command::Backups(_)
         | Command::Verify(_)
         | Command::Prune(_)
         | Command::Status(_)
@@ -227,6 +236,7 @@ fn dispatch(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Undo(asked) => asked.run(session),
         Command::Revert(asked) => asked.run(session),
         Command::Diff(asked) => asked.run(session),
+        Command::Backups(asked) => asked.run(session),
         Command::Verify(asked) => asked.run(session),
         Command::Prune(asked) => asked.run(session),
         Command::Status(asked) => asked.run(session),

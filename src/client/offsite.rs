@@ -10,9 +10,9 @@ use super::session::Session;
 use super::terminal::warn;
 use super::values::read_duration;
 use super::{past, private};
-use crate::archive::{ArchiveError, Location, local_time};
-use crate::backup::{self, Pruning, Verified};
+use crate::backup::{self, Pruning};
 use crate::fields::Fields;
+use crate::past::{ArchiveError, Location, Verified, local_time, verify};
 use crate::{duration, os};
 
 #[derive(Debug, clap::Args)]
@@ -43,10 +43,16 @@ pub(super) struct Prune {
 impl Verify {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (folder, terminal) = (private::enter()?, session.terminal);
+        let from = self.from.iter().map(|file| format!(" --from {}", file.display()));
+        let command = from.fold("quorlite restore".to_owned(), |all, more| all + &more);
         each(self.from.as_deref(), session, |location, fields| {
             let _waiting = terminal.waiting("verifying");
             let (scratch, _removed) = past::scratch_in(&folder)?;
-            let verified = backup::verify(location, fields, &scratch).map_err(with_advice)?;
+            let verified = verify(location, fields, &command, &scratch).map_err(with_advice)?;
+            verified
+                .question
+                .iter()
+                .for_each(|text| warn(format_args!("a restore would ask: {text}")));
             self.check_age(&verified)?;
             let Verified { copy, end, proven_from, .. } = verified;
             let end = end.map(|end| format!("; the log is sound up to {end}")).unwrap_or_default();

@@ -14,11 +14,15 @@ use super::reindex::Broken;
 use super::session::Session;
 use super::terminal::{Terminal, show_logged_warnings, warn};
 use super::{inspect, private, witness};
-use crate::archive::{Archive, ArchiveError, Choice, Location, Moment, Point, Step};
+use crate::db::lineage::Lineage;
 use crate::fields::Fields;
+use crate::os;
+use crate::past::{
+    self, Archive, ArchiveError, Choice, Copies, FetchError, Fetched, Location, Moment, Point,
+    Step, Wish,
+};
 use crate::stop::Stop;
 use crate::storage::copies;
-use crate::{backup, os};
 
 /// The variable that stands in for `--from`.
 const VARIABLE: &str = "QUORLITE_ARCHIVE";
@@ -35,7 +39,7 @@ pub(super) struct Origin {
     /// The file of -auto-backup that names the archive
     #[arg(long, value_name = "CONFIG")]
     from: Option<PathBuf>,
-    /// The timeline, if several clusters have written to that place or it is another cluster's
+    /// The history, as quorlite backups names it, if there are rivals or it is another cluster's
     #[arg(long, value_name = "NAME")]
     timeline: Option<String>,
 }
@@ -87,8 +91,11 @@ impl Origin {
     }
 
     fn open_all(&self, session: &Session) -> Result<Choice, Failure> {
-        let (locations, timeline) = (self.locations(session)?, self.timeline.as_deref());
-        Ok(Choice::open(&locations, timeline, &Stop::default(), &mut warn)?)
+        Ok(Choice::open(&self.locations(session)?, self.wish(), &Stop::default(), &mut warn)?)
+    }
+
+    fn wish(&self) -> Wish {
+        Wish { timeline: self.timeline.clone(), command: command_line(), takes_any: false }
     }
 
     /// Opens the timeline that the live cluster writes, if it is at this place.
@@ -146,11 +153,31 @@ impl Origin {
         let was_idle = |entry, time| witness::was_idle(&archive, entry, time, &mut session.client);
         let (point, is_end) = archive.locate_asking(moment, was_idle)?;
         let is_named = self.timeline.is_some();
-        if moment == Moment::Latest && !is_named && archive.is_among_several() {
-            backup::check_latest(&self.locations(session)?, &archive, point)?;
-        }
         Ok((State { archive, point, terminal, is_named, unarchived: None }, is_end))
     }
+}
+
+fn file_of(from: Option<&Path>) -> Option<PathBuf> {
+    from.map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
+}
+
+/// The command that is running, as a shell takes it. It leaves out passwords.
+fn command_line() -> String {
+    let mut words = vec!["quorlite".to_owned()];
+    for word in std::env::args_os().skip(1) {
+        let mut word = word.to_string_lossy().replace("--at=latest", "--at latest");
+        let is_user = |word: &str| {
+            word.starts_with("--user")
+                || word.starts_with('-') && !word.starts_with("--") && word.contains('u')
+        };
+        if is_user(&word) || words.last().is_some_and(|last| is_user(last)) {
+            word.truncate(word.find(':').unwrap_or(word.len()));
+        }
+        let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=@,+".contains(letter);
+        let is_plain = word == "--at latest" || !word.is_empty() && word.chars().all(is_plain);
+        words.push(if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) });
+    }
+    words.join(" ")
 }
 
 /// Reads the targets in the file of `--from`, each with its other fields.
@@ -158,8 +185,7 @@ pub(super) fn targets(
     from: Option<&Path>,
     session: &Session,
 ) -> Result<Vec<(Location, Fields)>, Failure> {
-    let file = from.map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
-    let file = file.ok_or_else(|| {
+    let file = file_of(from).ok_or_else(|| {
         Failure::usage(format!("name the file of -auto-backup with --from, or in {VARIABLE}"))
     })?;
     Ok(Location::read(&file, session.identities()?)?)
@@ -184,14 +210,14 @@ impl Past {
         &self,
         output: Option<&Path>,
         session: &Session,
-    ) -> Result<(PathBuf, String, Unfinished), Failure> {
+    ) -> Result<(PathBuf, Fetched, Unfinished), Failure> {
         let locations = self.origin.locations(session)?;
         let folder = output.map(folder_of_new).transpose()?.unwrap_or_else(inspect::scratch_folder);
         let (path, scratch) = scratch_in(&folder)?;
         let file = path.join("copy.db");
         show_logged_warnings();
-        let place = backup::fetch_newest(&locations, &file)?;
-        session.terminal.remark(format_args!("the newest sound copy is {place}"));
+        let fetched = Copies::of(&locations, self.origin.wish(), &Stop::default())?.fetch(&file)?;
+        session.terminal.remark(format_args!("the newest sound copy is {}", fetched.place));
         let failed =
             |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
         copies::make_private(&file).map_err(failed)?;
@@ -199,7 +225,26 @@ impl Past {
             .map(|output| copies::rename_new(&file, &std::path::absolute(output)?))
             .transpose()
             .map_err(failed)?;
-        Ok((file, place, scratch))
+        Ok((file, fetched, scratch))
+    }
+
+    /// What a database descends from that is restored from `state`.
+    pub(super) fn origin(&self, state: &State, session: &Session) -> Result<Lineage, Failure> {
+        let (locations, timeline) = (self.origin.locations(session)?, state.archive.timeline());
+        show_logged_warnings();
+        Ok(past::origin(&locations, timeline, state.is_named, &Stop::default()))
+    }
+
+    /// Adds to a refusal where the user can see what there is.
+    pub(super) fn pointing(&self, failure: Failure) -> Failure {
+        let is_refusal =
+            [Status::Usage, Status::BadFile, Status::Refused].contains(&failure.status);
+        match file_of(self.origin.from.as_deref()).filter(|_| is_refusal) {
+            Some(file) => {
+                Failure::new(failure.status, format!("{failure}\n{}", past::pointer(&file)))
+            }
+            None => failure,
+        }
     }
 
     /// Finds the moment; `None` if the options ask for none.
@@ -276,8 +321,19 @@ impl State {
 
     /// Writes the database to a new file.
     pub(super) fn write(&self, file: &Path) -> Result<(), Failure> {
-        let (built, _scratch) = self.build(&folder_of_new(file)?)?;
+        let folder = folder_of_new(file)?;
         let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
+        let (built, _scratch) = if copies::only_streams(&folder) {
+            let (local, _scratch) = self.build(&inspect::scratch_folder())?;
+            let (path, scratch) = scratch_in(&folder)?;
+            let sent = path.join("state.db");
+            fs::File::create_new(&sent)
+                .and_then(|mut it| io::copy(&mut fs::File::open(local)?, &mut it))
+                .map_err(failed)?;
+            (sent, scratch)
+        } else {
+            self.build(&folder)?
+        };
         copies::rename_new(&built, &std::path::absolute(file).map_err(failed)?).map_err(failed)
     }
 
@@ -340,6 +396,12 @@ fn make_room(folder: &Path) -> io::Result<()> {
     let mut files: Vec<PathBuf> = files.map(|found| found.path()).collect();
     files.sort_by_cached_key(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
     files.iter().rev().skip(CACHED_MAX - 1).try_for_each(|file| copies::remove(file))
+}
+
+impl From<FetchError> for Failure {
+    fn from(error: FetchError) -> Self {
+        ArchiveError::from(error).into()
+    }
 }
 
 impl From<ArchiveError> for Failure {

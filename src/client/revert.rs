@@ -18,12 +18,12 @@ use super::restore::{question, source::Source, upload};
 use super::results::Received;
 use super::session::Session;
 use super::{diff, inspect};
-use crate::archive::requests::{NodeLog, Requests, after_load};
-use crate::archive::{Archive, Moment};
 use crate::db::diff::DiffError;
 use crate::db::rehearse;
 use crate::db::revert::{Merging, Plan, RevertError};
 use crate::os;
+use crate::past::requests::{NodeLog, Requests, after_load};
+use crate::past::{Archive, Moment};
 
 /// How long the archive may take to get an entry. It is six times the usual interval of `log`.
 const WAIT_MAX: Duration = Duration::from_mins(1);

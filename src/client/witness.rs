@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::connection::{Client, Effect};
 use super::failure::Failure;
-use crate::archive::{Archive, Choice};
 use crate::command::history::is_between;
+use crate::past::{Archive, Choice};
 
 /// Fetches the leader's changes from `entry` backwards. 0 stands for the newest entry.
 pub(super) fn page(entry: u64, client: &mut Client) -> Result<Value, Failure> {

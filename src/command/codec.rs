@@ -67,7 +67,8 @@ pub enum BadEntry {
 
 impl Command {
     /// Encodes the entry. For a batch, `payload` is the JSON array as received (see
-    /// [`super::parse_statements`]). For a read it is only informational. Other kinds ignore it.
+    /// [`super::parse_statements`]). For a read it is only informational. For a load it is the
+    /// text of its origin. Other kinds ignore it.
     ///
     /// # Panics
     /// For pages, which are encoded by [`super::PagesEntry`].
@@ -92,6 +93,11 @@ impl Command {
         bytes.reserve_exact(payload.len());
         match &self.work {
             Work::Batch(_) | Work::Read => bytes.extend_from_slice(payload),
+            Work::Load { sha256, .. } if !payload.is_empty() => {
+                let origin = String::from_utf8_lossy(payload);
+                bytes
+                    .extend(json!({ "origin": origin, "sha256": sha256 }).to_string().into_bytes());
+            }
             Work::Load { sha256, .. } | Work::Script { sha256 } => {
                 bytes.extend(json!({ "sha256": sha256 }).to_string().into_bytes());
             }
@@ -143,6 +149,13 @@ impl Command {
             },
             _ => Ok(None),
         }
+    }
+
+    /// What the sender of a load has said of the file's ancestors. Empty if nothing.
+    pub(crate) fn origin(bytes: &[u8]) -> String {
+        let fields = serde_json::from_slice(bytes.get(HEAD_LENGTH..).unwrap_or_default());
+        let fields: serde_json::Value = fields.unwrap_or_default();
+        fields["origin"].as_str().unwrap_or_default().to_owned()
     }
 
     /// The requests recorded in a page entry; empty for other entries.

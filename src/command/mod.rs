@@ -17,7 +17,8 @@
 //! | 32     | -    | payload, JSON (all integers above are little-endian)           |
 //!
 //! Kinds 1 and 2 carry the array of statements as the client sent it. Kinds 3 and 4 carry
-//! `{"sha256":"..."}`. Kind 5 carries an array of SQL texts, for information only.
+//! `{"sha256":"..."}`, and kind 3 may add `origin`. Kind 5 carries an array of SQL texts, for
+//! information only.
 
 mod body;
 mod codec;

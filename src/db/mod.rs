@@ -71,6 +71,7 @@ pub use check::{archive, inventory, load, rehearse, scrub, upload};
 pub(crate) use copies::pipe;
 pub use copies::{compress, copy, delta, dump, pages, previous, snapshot, start, vacuum};
 pub(crate) use files::healing::Source;
+pub(crate) use files::lineage;
 pub(crate) use files::seal::PageId;
 pub use files::{checkpoint, mark, recovery, replace, wal};
 pub use query::readers;

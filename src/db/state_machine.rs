@@ -130,8 +130,19 @@ impl StateMachine {
         stamp: Stamp,
         file: &Path,
     ) -> Result<Result<(), String>, Fault> {
+        self.replace_next(self.standing_after(id, stamp), stamp, file)
+    }
+
+    /// Like `replace`, with the position `after` the next entry.
+    pub(crate) fn replace_next(
+        &mut self,
+        after: Standing,
+        stamp: Stamp,
+        file: &Path,
+    ) -> Result<Result<(), String>, Fault> {
+        let id = after.applied;
         self.expect(id, 1);
-        let replaced = self.replace_as(self.standing_after(id, stamp), file)?;
+        let replaced = self.replace_as(after, file)?;
         if replaced.is_err() {
             self.advance(id, Some(stamp), false);
         }
@@ -157,8 +168,7 @@ impl StateMachine {
 
     /// The position after an entry that changes data.
     pub(crate) fn standing_after(&self, id: EntryId, stamp: Stamp) -> Standing {
-        let (changed_seed, clock) = (stamp.seed, stamp.unix_milliseconds);
-        Standing { applied: id, changed: id, changed_seed, clock, ..self.standing.clone() }
+        self.standing.clone().after_change(id, stamp)
     }
 
     /// Installs a copy of another node's database and deletes the outdated local one.
@@ -194,8 +204,9 @@ impl StateMachine {
     }
 
     /// Sets the membership as of the next entry.
+    #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn set_membership(&mut self, membership: String) {
-        self.standing.membership = membership;
+        self.standing.set_membership(&membership);
     }
 
     /// Records that the log has reached the database's position, so it needs no reset.
@@ -314,8 +325,7 @@ impl StateMachine {
     pub(super) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
         self.standing.applied = id;
         if changes {
-            self.standing.changed = id;
-            self.standing.changed_seed = stamp.map_or(0, |stamp| stamp.seed);
+            self.standing.note_change(id, stamp.map_or(0, |stamp| stamp.seed));
         }
         if let Some(stamp) = stamp {
             // Follow the leader's clock, which may be set back.

@@ -1,8 +1,8 @@
 //! The manual, which is compiled into both programs.
 //!
 //! Each page is a Markdown file, printed unrendered. Its file name is the topic for `quorlite help
-//! TOPIC` and `quorlited help TOPIC`. No page may be named like a `quorlite` command, because
-//! `help` also explains commands.
+//! TOPIC` and `quorlited help TOPIC`. `help` also explains commands. A page hides a command of
+//! its name, whose options `--help` still shows.
 
 use std::fmt::Write as _;
 
@@ -37,6 +37,7 @@ pub static PAGES: &[Page] = &[
     page!("backups", "Backup and restore, manual and scheduled"),
     page!("archive", "Going back in time: history, restore to any moment"),
     page!("compare", "Query and compare backups, get a table back, undo a restore"),
+    page!("histories", "What a target holds, and which state is the newest"),
     page!("offsite", "Encrypted backups, several targets, append-only buckets"),
     page!("deltas", "Slow links: transfer only what changed, resume a download"),
     page!("cdc", "Change data capture: send every changed row to an endpoint"),

@@ -3,6 +3,7 @@
 //! This happens before anything is proposed, on the caller's thread and in bounded memory, while
 //! writes continue. A file that fails validation changes nothing.
 
+use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,13 +12,19 @@ use std::time::Duration;
 use super::bodies::Claims;
 use super::requests::{Accept, LoadError, ProposeError};
 use crate::command::Work;
+use crate::db::lineage::Forebear;
 use crate::db::load::{self, LoadError as FileError};
+use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
 use crate::db::upload::{Kind, Room, Upload};
 use crate::os;
 use crate::storage::bodies::{Body, Staging};
+use sha2::{Digest as _, Sha256};
 
 /// Disk space kept free for the log while an upload is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
+
+/// The bytes of a SHA-256 that name a loaded file among the copies of a target.
+const NAME_BYTES: usize = 8;
 
 const COPY_BYTES: usize = 256 << 10;
 
@@ -69,6 +76,22 @@ impl Staged {
 
     pub(super) fn sha256(&self) -> &str {
         &self.body.sha256
+    }
+
+    /// Names a database by the start of the SHA-256 that a scheduled backup of these bytes has.
+    pub(super) fn as_forebear(&self) -> io::Result<Forebear> {
+        let (mut file, mut head, mut hash) =
+            (File::open(self.path())?, [0; JOURNAL_BYTES_AT + ROLLBACK_BYTES.len()], Sha256::new());
+        file.read_exact(&mut head)?;
+        // A body is in WAL mode, and a scheduled backup is not.
+        head[JOURNAL_BYTES_AT..].copy_from_slice(&ROLLBACK_BYTES);
+        hash.update(head);
+        let mut buffer = vec![0; COPY_BYTES];
+        while let count @ 1.. = file.read(&mut buffer)? {
+            hash.update(&buffer[..count]);
+        }
+        let now = i64::try_from(os::wall_clock().as_millis()).unwrap_or(0);
+        Ok(Forebear::File(crate::hex::encode(&hash.finalize()[..NAME_BYTES]), now))
     }
 
     /// Returns the work for this upload's log entry.

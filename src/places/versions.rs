@@ -88,7 +88,7 @@ impl Versioned {
     }
 }
 
-fn folder(place: &dyn Place) -> String {
+pub(crate) fn folder(place: &dyn Place) -> String {
     format!("{}{VERSIONS}/", place.name())
 }
 

@@ -11,7 +11,7 @@ use signal_hook::iterator::Signals;
 use super::{ServerError, sentence};
 use crate::backup::{Installing, Restore, Stop};
 use crate::config::Config;
-use crate::os;
+use crate::{os, past};
 
 /// Interval between checks for signals.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -41,7 +41,12 @@ pub(super) fn begin(
         match outcome.recv_timeout(LOOK_EVERY) {
             Ok(outcome) => {
                 thread.join().map_err(|_| failed("its thread panicked"))?;
-                return outcome.map_err(failed);
+                return outcome.map_err(|why| {
+                    match why.points_to_backups().then_some(&config.auto_restore) {
+                        Some(Some(file)) => failed(format!("{why}\n{}", past::pointer(file))),
+                        _ => failed(why),
+                    }
+                });
             }
             Err(RecvTimeoutError::Disconnected) => {
                 return Err(failed("its thread ended"));

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, renameat_with};
@@ -17,6 +17,9 @@ use super::durable::{self, at};
 /// The warning for a backup directory that cannot be synced.
 pub const NOT_SYNCED: &str = "its file system cannot sync folders: after a power cut the newest \
      copy may be missing there, and a deleted one may reappear";
+
+/// The type that `statfs` gives for a file system in user space.
+const FUSE: rustix::fs::FsWord = 0x6573_5546;
 
 /// Lets the group read a new, private file or folder, if `folder` is set up for that.
 ///
@@ -77,6 +80,20 @@ pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     };
     renamed.map_err(|error| at(to, &error))?;
     sync_folder_of(to)
+}
+
+/// Whether files in the folder can be written only from start to end, and read only afterwards. A
+/// mounted bucket without a cache is like that. A database must be built elsewhere then.
+pub(crate) fn only_streams(folder: &Path) -> bool {
+    if !rustix::fs::statfs(folder).is_ok_and(|found| found.f_type == FUSE) {
+        return false;
+    }
+    let path = folder.join(format!(".quorlite-{}", crate::os::random_name()));
+    let Ok(file) = File::create_new(&path) else { return false };
+    let written = file.write_all_at(b" ", 0).and_then(|()| file.write_all_at(b" ", 0));
+    drop(file);
+    fs::remove_file(path).ok();
+    written.is_err_and(|error| error.kind() != io::ErrorKind::StorageFull)
 }
 
 /// Like [`durable::remove`], but tolerates a directory that cannot be synced.

@@ -100,6 +100,36 @@ fn a_catalogue_that_may_not_be_read_for_a_moment_is_not_begun_anew() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
+fn a_leader_that_begins_while_reads_are_refused_keeps_the_catalogue() {
+    let bucket = Bucket::start();
+    let first = server(&bucket.sub("db.gz"), &json!({ "timestamp": true, "keep": 9 }));
+    first.execute(&["CREATE TABLE t(a)"]);
+    await_backup(&first);
+    let (config, join) = (first.scratch().join("backup.json"), first.raft().to_string());
+    let flags =
+        ["-node-id", "2", "-join", &join, "-auto-backup", config.to_str().expect("it is text")];
+    let second = Options::default().flags(&flags).start();
+    let has_read = || fs::read_to_string(second.directory().join("backup-places.json")).ok();
+    eventually("the follower reads", WAIT_MAX, || has_read()?.contains("readable").then_some(()));
+    let before = fs::read(bucket.file("db.gz.catalogue.json")).expect("it is there");
+    bucket.door.spoil(
+        &["GET", "catalogue.json"],
+        u32::MAX,
+        Fault::Answer(403, error("AccessDenied", "x")),
+    );
+    eventually("the new leader is refused", WAIT_MAX, || {
+        if first.get("/status").json()["store"]["raft"]["state"] == "Leader" {
+            first.post_bytes("/leader?wait", b"");
+        }
+        status(&second)["last_error"].as_str()?.contains("AccessDenied").then_some(())
+    });
+    second.execute(&["INSERT INTO t VALUES(1)"]);
+    assert!(second.post_bytes("/backups", b"").text().contains("AccessDenied"));
+    assert_eq!(fs::read(bucket.file("db.gz.catalogue.json")).expect("it is there"), before);
+}
+
+#[test]
+#[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_new_cluster_keeps_the_object_of_the_one_before() {
     let bucket = Bucket::start();
     let sub = bucket.sub("a b/db.gz");

@@ -1,10 +1,12 @@
-//! Backups on a small disk, on a box that is off at night, and from a stale catalogue.
+//! Backups on a small or simple disk, on a box that is off at night, and from a stale catalogue.
 
 use std::fs;
+use std::process::Command;
 
 use serde_json::json;
 
 use crate::backups::shelf::{Shelf, WAIT_MAX, await_backup, counter, server, status};
+use crate::client::backup::crashes::has_strace;
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::faults::{Fault, Faults};
@@ -77,4 +79,36 @@ fn neither_a_stale_catalogue_nor_a_verified_copy_hides_a_later_one() {
     assert_eq!(newest_rows(&shelf, &config), rows);
     fs::write(&catalogue, stale).unwrap();
     assert_eq!(newest_rows(&shelf, &config), rows);
+}
+
+#[test]
+fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
+    if !has_strace() {
+        return;
+    }
+    let shelf = Shelf::new();
+    let config = shelf.config(&json!({ "timestamp": true, "log": "50ms" }));
+    let server = server(&config);
+    await_backup(&server);
+    // exFAT through FUSE, a share and `rclone mount` each refuse some of these calls.
+    let refusals = [
+        "/^f?chmod(at)?$:error=EPERM",
+        "/^link(at)?$:error=EPERM",
+        "/^f?setxattr$:error=EOPNOTSUPP",
+    ];
+    let careful = cfg!(target_arch = "x86_64").then_some("renameat2:error=EINVAL");
+    for (file, words) in [
+        ("cron.db", &["backup"][..]),
+        ("cron.db", &["backup"]),
+        ("past.db", &["restore", "--from", &config, "--at", "latest"]),
+        ("copy.db", &["restore", "--from", &config, "--newest-copy"]),
+    ] {
+        let mut command = Command::new("strace");
+        command.args(["-f", "-qq", "-o", "/dev/null"]).current_dir(shelf.beside(""));
+        command.args(refusals.into_iter().chain(careful).map(|it| format!("--inject={it}")));
+        command.args([env!("CARGO_BIN_EXE_quorlite"), "-H", &server.http().to_string()]);
+        let ran = command.args(words).args(["-o", file]).output().unwrap();
+        assert!(ran.status.success(), "{words:?}: {ran:?}");
+        database::assert_sound(&shelf.beside(file));
+    }
 }

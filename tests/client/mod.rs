@@ -1,6 +1,6 @@
 //! Black-box tests that run the `quorlite` program against real servers.
 
-mod backup;
+pub(crate) mod backup;
 mod connection;
 mod fake;
 mod hashing;

@@ -129,6 +129,8 @@ fn the_page_of_a_replica_names_each_trouble() {
         browser.visit(&format!("http://{}/console/#backup", replica.http()));
         browser.sees("Target nas");
         browser.sees("_app.db");
+        browser.sees("What can be restored");
+        browser.sees("Every moment from");
         browser.view("Status");
         browser.sees("The cluster survives no failure");
         browser.sees("0 entries");

@@ -31,15 +31,22 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "archive",
         &[
-            "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "places",
-            "raft", "stats", "stop", "storage", "text",
+            "command", "db", "duration", "encrypt", "fields", "memory", "node", "os", "past",
+            "places", "stop", "storage",
+        ],
+    ),
+    (
+        "past",
+        &[
+            "command", "db", "encrypt", "fields", "node", "os", "places", "raft", "stats", "stop",
+            "storage", "text",
         ],
     ),
     (
         "backup",
         &[
             "archive", "db", "duration", "encrypt", "fields", "memory", "node", "os", "outbound",
-            "places", "proxy", "tls", "stats", "stop", "storage", "text",
+            "past", "places", "proxy", "tls", "stats", "stop", "storage", "text",
         ],
     ),
     ("http", &["os", "tls"]),
@@ -66,7 +73,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     (
         "api",
         &[
-            "archive", "auth", "backup", "command", "db", "duration", "encrypt", "http", "memory",
+            "auth", "backup", "command", "db", "duration", "encrypt", "http", "memory", "past",
             "node", "stats", "stop", "os", "outbound", "text", "tls",
         ],
     ),
@@ -75,7 +82,6 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
         "client",
         &[
             "api",
-            "archive",
             "auth",
             "backup",
             "command",
@@ -88,6 +94,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
             "memory",
             "os",
             "outbound",
+            "past",
             "proxy",
             "size",
             "stop",

@@ -3,24 +3,32 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::family::Key;
 use super::site::version_in;
 use super::target::{Record, Target};
 use super::world::World;
 use super::{DAY, MINUTE};
 use crate::backup::board::TargetBoard;
-use crate::backup::restore::fetch::fetch;
-use crate::backup::restore::source::Candidates;
+use crate::db::lineage::Lineage;
 use crate::os;
+use crate::past::{Copies, Wish};
 use crate::stop::Stop;
 
 /// Number of fault-free days after which a new backup must exist.
 const CALM_DAYS: u32 = 3;
 
 impl World {
-    /// The newest backup of the present cluster.
+    /// The newest backup that the present database descends from.
     fn own<'t>(&self, target: &'t Target) -> Option<&'t Record> {
         let site = os::lock(&self.site);
-        target.records().iter().rfind(|record| record.cluster == site.cluster)
+        let (family, now) = (os::lock(&site.family), site.key());
+        let is_own = |it: &&Record| {
+            it.cluster == now.0 && family.descends(&now, &(it.cluster.clone(), it.version))
+        };
+        // After the data was put back, a later copy may have taken the name of an ancestor.
+        let last = target.records().iter().rfind(|it| it.cluster == now.0);
+        let is_there = |it: &&Record| target.lists(it);
+        last.filter(is_own).or_else(|| target.records().iter().filter(is_own).rfind(is_there))
     }
 
     /// Returns for how long the newest backup has lacked a write.
@@ -41,7 +49,11 @@ impl World {
     pub(super) fn check_punctual(&self, target: &Target, board: &TargetBoard) {
         assert_eq!(board.gauges().failures, 0, "a backup fails without a fault");
         let lag = self.lag(target).unwrap_or(0);
-        assert!(lag <= target.period + MINUTE, "a write has had no copy for {lag} ms");
+        assert!(
+            lag <= target.period + MINUTE,
+            "a write has had no copy for {lag} ms: {}",
+            target.plan
+        );
     }
 
     /// Asserts that a recent backup exists after `CALM_DAYS` without faults.
@@ -58,58 +70,121 @@ impl World {
         *most = (entries as u64).max(*most);
     }
 
-    /// Restores as an empty machine would.
-    pub(super) fn restore(&self, from: &[Target], keys: &Path) -> Result<PathBuf, String> {
+    /// Restores as an empty machine would. Returns the file, and what it descends from.
+    pub(super) fn restore(
+        &self,
+        from: &[Target],
+        keys: &Path,
+        timeline: Option<String>,
+    ) -> Result<(PathBuf, Lineage), String> {
         self.tell_time();
-        let (stop, path) = (Stop::default(), self.targets[0].disks.data("restored"));
-        let open = |target: &Target| Candidates::new(target.location(keys), Duration::MAX, &stop);
-        let sources = from.iter().map(|target| open(target).expect("the configuration is good"));
-        fetch(sources.collect(), &path, &stop).map(|_| path).map_err(|error| error.to_string())
-    }
-
-    fn restored_version(&self, from: &[Target]) -> u64 {
-        let restored = self.restore(from, &self.owner.all());
-        version_in(&restored.unwrap_or_else(|why| panic!("a sound copy is not restored: {why}")))
-    }
-
-    /// The last position of a version in the history.
-    fn place(&self, version: u64) -> Option<usize> {
-        os::lock(&self.history).iter().rposition(|(held, _)| *held == version)
+        let path = self.targets[0].disks.data("restored");
+        let locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
+        let copies = Copies::of(&locations, Wish { timeline, ..Wish::default() }, &Stop::default());
+        let fetched = copies.expect("the configuration is good").fetch(&path);
+        fetched.map(|it| (path, it.origin)).map_err(|error| error.to_string())
     }
 
     pub(super) fn check_restores(&mut self) {
-        let each = (0..self.targets.len()).filter_map(|at| self.check_restore(at));
-        let mut each: Vec<u64> = each.collect();
-        each.sort_by_key(|version| self.place(*version));
-        let (Some(newer), 2) = (each.last(), self.targets.len()) else {
-            return;
-        };
-        let found = self.restored_version(&self.targets);
-        self.count("restores from both");
-        if self.place(found) >= self.place(*newer) {
-            return;
+        let count = self.targets.len();
+        for range in (0..count).map(|at| at..at + 1).chain((count > 1).then_some(0..count)) {
+            let from = &self.targets[range];
+            let mut events = vec![self.judge(from)];
+            events.extend((from.len() > 1).then_some("restores from both"));
+            if self.random.chance(200) {
+                events.push(from[0].with_stale_list(self.random.below(12), || self.judge(from)));
+                events.push("stale mirror");
+            }
+            if events[0] == "restores refused" && self.random.chance(200) {
+                self.judge_names(from);
+                events.push("restores by name");
+            }
+            let recipient = from[0].sound().and_then(|it| it.recipient.as_ref());
+            if let Some(recipient) =
+                recipient.filter(|_| events[0] == "restores exact" && from.len() == 1)
+                && self.random.chance(200)
+            {
+                let newest = self.version_of(from, &self.owner.all(), None);
+                match self.version_of(from, &self.owner.before(recipient), None) {
+                    Err(why) if why.contains("key") => events.push("wrong key refused"),
+                    found => assert_eq!(found, newest, "a wrong key must not give an older copy"),
+                }
+            }
+            events.into_iter().for_each(|event| self.count(event));
         }
-        // Log entries do not order the copies on the two sides of a break, and clocks may not.
-        let first = os::lock(&self.history).iter().position(|(held, _)| *held == found);
-        let between = first.unwrap_or(0) + 1..=self.place(*newer).unwrap_or(0);
-        let excuse = self.breaks.iter().rfind(|(at, _)| between.contains(at));
-        let (_, name) = *excuse.unwrap_or_else(|| panic!("{found} is restored, not {newer}"));
-        self.count(name);
     }
 
-    /// Restores from one target. Returns the version of its newest sound backup.
-    fn check_restore(&mut self, at: usize) -> Option<u64> {
-        let (from, sound) = (&self.targets[at..=at], self.targets[at].sound()?);
-        let (found, expected) = (self.restored_version(from), sound.version);
-        // A crash may have left a newer complete backup that was never recorded.
-        assert!(self.place(found) >= self.place(expected), "{found} is restored, not {expected}");
-        if let Some(recipient) = sound.recipient.as_ref().filter(|_| self.random.chance(200)) {
-            let restored = self.restore(from, &self.owner.before(recipient));
-            let why = restored.expect_err("a wrong key must not give an older copy");
-            assert!(why.contains("key"), "{why}");
-            self.count("wrong key refused");
-        }
-        self.count("restores");
-        Some(expected)
+    fn version_of(
+        &self,
+        from: &[Target],
+        keys: &Path,
+        name: Option<String>,
+    ) -> Result<u64, String> {
+        self.restore(from, keys, name).map(|(file, _)| version_in(&file))
     }
+
+    /// Restores, and compares the outcome with the model. Returns its name.
+    fn judge(&self, from: &[Target]) -> &'static str {
+        let (all, sound) = states(from);
+        let found = self.version_of(from, &self.owner.all(), None);
+        let site = os::lock(&self.site);
+        let family = os::lock(&site.family);
+        let has_rivals = family.heads(&all).len() > 1 || family.heads(&sound).len() > 1;
+        match found {
+            Ok(version) => {
+                // A damaged heir has given up one of two rivals, and cannot tell which.
+                let has_heir = |one: &Key, other: &Key| {
+                    all.iter()
+                        .any(|heir| family.descends(heir, one) && family.descends(heir, other))
+                };
+                let is_right = |got: &Key| {
+                    sound.iter().all(|it| {
+                        family.descends(got, it) || !family.descends(it, got) && has_heir(got, it)
+                    })
+                };
+                let is_right = sound.iter().any(|got| got.1 == version && is_right(got));
+                assert!(
+                    is_right,
+                    "{version} is restored; the sound heads are {:?}",
+                    family.heads(&sound)
+                );
+                "restores exact"
+            }
+            Err(why) if names_in(&why).is_empty() => {
+                assert!(sound.is_empty(), "a sound copy is not restored: {why}");
+                "nothing to restore"
+            }
+            Err(_) if has_rivals => "restores refused",
+            Err(why) => {
+                assert!(!family.is_one_history(&all), "there is one history: {why}");
+                // A lineage has a limit, so a heap of rivals can push one out of it.
+                "restores refused for a rival that was given up"
+            }
+        }
+    }
+
+    /// Follows each line of the question. Together they must give every sound rival.
+    fn judge_names(&self, from: &[Target]) {
+        let keys = self.owner.all();
+        let names = names_in(&self.version_of(from, &keys, None).expect_err("it has refused"));
+        let restore = |name| self.version_of(from, &keys, Some(name)).ok();
+        let found: Vec<u64> = names.into_iter().filter_map(restore).collect();
+        let ((all, sound), site) = (states(from), os::lock(&self.site));
+        for head in os::lock(&site.family).heads(&all).iter().filter(|it| sound.contains(it)) {
+            assert!(found.contains(&head.1), "no name gives {head:?}, only {found:?}");
+        }
+    }
+}
+
+/// The states of all copies, and of the sound ones.
+fn states(from: &[Target]) -> (Vec<Key>, Vec<Key>) {
+    let all: Vec<_> = from.iter().flat_map(Target::states).collect();
+    let sound = all.iter().filter(|it| it.1).map(|it| it.0.clone()).collect();
+    (all.into_iter().map(|it| it.0).collect(), sound)
+}
+
+/// The histories that a question offers.
+pub(super) fn names_in(question: &str) -> Vec<String> {
+    let names = question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline="));
+    names.map(str::to_owned).collect()
 }

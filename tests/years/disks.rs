@@ -18,6 +18,8 @@ pub(super) enum Mood {
     Good,
     /// Nothing can be written.
     ReadOnly,
+    /// Files can be written and listed, but not read.
+    Capped,
     /// The disk is full after this many bytes of a backup.
     Full(u64),
 }
@@ -44,6 +46,13 @@ pub(super) struct Moody {
 }
 
 impl Moody {
+    fn read_step(&self) -> Result<(), PlaceError> {
+        if os::lock(&self.shared).mood == Mood::Capped {
+            return Err(PlaceError::Denied("the cap on downloads is used up".to_owned()));
+        }
+        self.step(false)
+    }
+
     fn step(&self, writes: bool) -> Result<(), PlaceError> {
         let mut shared = os::lock(&self.shared);
         if let Some(left) = &mut shared.power {
@@ -113,12 +122,12 @@ impl Place for Moody {
     }
 
     fn get(&self, name: &str) -> Result<Reader, PlaceError> {
-        self.step(false)?;
+        self.read_step()?;
         self.place.get(name)
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, PlaceError> {
-        self.step(false)?;
+        self.read_step()?;
         self.place.read(name)
     }
 

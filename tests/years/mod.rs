@@ -1,5 +1,6 @@
 //! Simulates years of backups with power cuts, clock jumps, swapped, full or missing disks, leader
-//! changes during uploads, lost and recreated clusters, and manually altered files.
+//! changes during uploads, lost and recreated clusters, images that are put back, takeovers, stale
+//! mirrors, refused reads and manually altered files.
 //!
 //! The real backup and restore code runs on real files. Time, nodes and application writes are
 //! simulated in one thread. After each day:
@@ -7,15 +8,19 @@
 //! * the newest valid backup of every cluster is still on each disk that had it,
 //! * no backup is reported as newer than it is,
 //! * a target without a fault is never late, even while the other one is gone for a week,
-//! * an empty machine restores the newest valid backup of a target, and of two,
+//! * a backup goes only when `keep` of its descendants are there,
+//! * an empty machine restores the state that descends from all others at a target, and at two,
+//! * it refuses only if there is none, and each name in its question then gives that history,
 //! * with encryption, nothing new is stored in clear, and a wrong key gives no older backup,
 //! * a node that starts without `encrypt` stores nothing,
 //! * the node changes and removes no file of an append-only target, and forgets removed copies.
 //!
-//! The seed decides on encryption, a second target, and who removes old files.
+//! The seed decides on encryption, a second target, and who removes old files. `SIMULATE_TELL=1`
+//! prints each event.
 
 mod checks;
 mod disks;
+mod family;
 mod keys;
 mod rivals;
 mod site;
@@ -53,7 +58,7 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn no_copy_is_lost_in_some_months() {
-    run(12, TEST_DAYS, &["disk swapped", "power cut", "leadership moves", "restores"]);
+    run(12, TEST_DAYS, &["disk swapped", "power cut", "leadership moves", "restores exact"]);
 }
 
 #[test]
@@ -61,6 +66,14 @@ fn no_copy_is_lost_at_two_encrypted_targets_of_which_one_is_pruned() {
     let keys = ["keys changed", "started without encrypt", "wrong key refused"];
     let targets = ["target gone for a week", "restores from both", "pruned", "prune interrupted"];
     run(7, TEST_DAYS, &[&keys[..], &targets].concat());
+}
+
+#[test]
+fn a_restore_is_exact_or_asks() {
+    let causes =
+        ["data put back from a copy", "founded anew", "restored and founded anew", "takeover"];
+    let lists = ["stale mirror", "reads refused", "late upload of the old side"];
+    run(2, TEST_DAYS, &[&causes[..], &lists, &["restores refused", "restores by name"]].concat());
 }
 
 #[test]

@@ -8,13 +8,14 @@ use serde_json::json;
 
 use crate::archive::NotLeading;
 use crate::backup::board::TargetBoard;
-use crate::backup::catalogue::{Catalogue, Entry};
 use crate::backup::config;
 use crate::backup::error::BackupError;
 use crate::backup::origin::Origin;
 use crate::backup::run::Runner;
+use crate::db::lineage::Lineage;
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
+use crate::past::catalogue::{Catalogue, Entry};
 use crate::raft::EntryId;
 
 /// A leader that loses each name to another cluster while it records its upload as begun.
@@ -28,7 +29,12 @@ impl Origin for Overtaken {
     fn confirm_lead(&self) -> Result<u64, NotLeading> {
         for path in files(&self.0).filter(|path| path.to_string_lossy().contains(".upload-")) {
             let catalogue = Catalogue::parse(&fs::read(path).unwrap()).unwrap_or_default();
-            for entry in catalogue.of_cluster("we").entries.iter().filter(|entry| !entry.is_taken) {
+            for entry in catalogue
+                .of_history(&self.position())
+                .entries
+                .iter()
+                .filter(|entry| !entry.is_taken)
+            {
                 fs::write(self.0.join(&entry.name), "theirs").unwrap();
             }
         }
@@ -41,6 +47,10 @@ impl Origin for Overtaken {
 
     fn content_tag(&self) -> String {
         "we-1-1".to_owned()
+    }
+
+    fn lineage(&self) -> Lineage {
+        Lineage::default()
     }
 
     fn is_empty(&self) -> Result<bool, BackupError> {

@@ -7,9 +7,13 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::family::{Family, Key};
 use crate::archive::NotLeading;
 use crate::backup::error::BackupError;
 use crate::backup::origin::Origin;
+use crate::chance::Random;
+use crate::db::lineage::Lineage;
+use crate::db::mark::Standing;
 use crate::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
 use crate::os;
@@ -18,68 +22,103 @@ use crate::raft::EntryId;
 /// The state shared by all nodes of the cluster.
 pub(super) struct Site {
     pub(super) cluster: String,
+    /// The names that takeovers have replaced.
+    pub(super) replaced: Vec<String>,
     /// The database file.
     pub(super) path: PathBuf,
     pub(super) leader: usize,
     pub(super) term: u64,
-    index: u64,
-    seed: u64,
+    standing: Standing,
+    random: Random,
     /// The unique number that the application wrote last.
     pub(super) version: u64,
+    pub(super) family: Arc<Mutex<Family>>,
 }
 
 /// A saved copy of the data directory.
 pub(super) struct Saved {
-    cluster: String,
+    pub(super) cluster: String,
     bytes: Vec<u8>,
-    at: (u64, u64, u64, u64),
+    at: (u64, Standing, u64),
 }
 
 impl Site {
-    /// Creates a cluster with one empty table.
-    pub(super) fn found(cluster: String, path: PathBuf, seed: u64) -> Self {
-        fs::remove_file(&path).ok();
-        let mut site = Self { cluster, path, leader: 0, term: 2, index: 3, seed, version: 0 };
+    /// Creates a cluster. It has one empty table, or is restored from a file with that origin.
+    pub(super) fn found(
+        (cluster, path, seed): (String, PathBuf, u64),
+        family: Arc<Mutex<Family>>,
+        restored: Option<(&Path, &Lineage, Vec<Key>)>,
+    ) -> Self {
+        let (mut standing, random) = (Standing::default(), Random::new(seed));
+        standing.set_membership(r#"{"members":[]}"#);
+        let replaced = Vec::new();
+        let mut site = Self {
+            cluster,
+            replaced,
+            path,
+            leader: 0,
+            term: 2,
+            standing,
+            random,
+            version: 0,
+            family,
+        };
         site.run("CREATE TABLE t(version, filler)");
+        let mut parents = Vec::new();
+        if let Some((file, origin, stored)) = restored {
+            fs::copy(file, &site.path).expect("it can be copied");
+            site.standing.note_load(&origin.to_string());
+            (site.version, parents) = (version_in(file), stored);
+        }
+        os::lock(&site.family).add(site.key(), &parents);
         site
     }
 
+    pub(super) fn key(&self) -> Key {
+        (self.cluster.clone(), self.version)
+    }
+
     pub(super) fn write(&mut self, version: u64, bytes: u64) {
+        let parent = self.key();
         self.version = version;
         self.run(&format!("DELETE FROM t; INSERT INTO t VALUES({version}, randomblob({bytes}))"));
+        os::lock(&self.family).add(self.key(), &[parent]);
     }
 
     fn run(&mut self, sql: &str) {
-        self.index += 1;
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.standing.applied = EntryId { term: self.term, index: self.standing.applied.index + 1 };
+        self.standing.note_change(self.standing.applied, self.random.next());
         let connection = Connection::open(&self.path).expect("the database opens");
         connection.execute_batch(&format!("BEGIN; {sql}; COMMIT")).expect("it runs");
     }
 
     pub(super) fn save(&self) -> Saved {
         let bytes = fs::read(&self.path).expect("it is there");
-        let at = (self.term, self.index, self.seed, self.version);
+        let at = (self.term, self.standing.clone(), self.version);
         Saved { cluster: self.cluster.clone(), bytes, at }
     }
 
-    /// Rolls the data directory back to a copy. Later entries reuse indexes but get new seeds.
-    pub(super) fn put_back(&mut self, saved: &Saved, seed: u64) {
+    /// Rolls the data directory back to a copy. Later entries reuse terms and indexes.
+    pub(super) fn put_back(&mut self, saved: &Saved) {
         fs::write(&self.path, &saved.bytes).expect("it can be written");
-        saved.cluster.clone_into(&mut self.cluster);
-        (self.term, self.index, self.seed, self.version) = saved.at;
-        // Later entries use the seeds of a newly started process.
-        self.run("SELECT 1");
-        self.seed = seed;
-        self.index -= 1;
+        (self.term, self.standing, self.version) = saved.at.clone();
     }
 
-    pub(super) fn adopt(&mut self, file: &Path) {
-        fs::copy(file, &self.path).expect("it can be copied");
-        self.version = version_in(&self.path);
+    /// Makes this node a cluster of its own. Returns the other side, whose database is `path`.
+    pub(super) fn take_over(&mut self, name: String, path: PathBuf) -> Self {
+        fs::copy(&self.path, &path).expect("it can be copied");
+        let (cluster, parent) = (self.cluster.clone(), self.key());
+        let (replaced, standing) = (self.replaced.clone(), self.standing.clone());
+        let (random, family) = (Random::new(self.random.next()), Arc::clone(&self.family));
+        self.replaced.push(std::mem::replace(&mut self.cluster, name));
+        os::lock(&family).add(self.key(), &[parent]);
+        os::lock(&family).replace(&cluster, &self.cluster);
+        Self { cluster, replaced, path, standing, random, family, ..*self }
     }
 
     fn tag(&self) -> String {
-        format!("{}-{}-{}.{:016x}", self.cluster, self.term, self.index, self.seed)
+        let Standing { changed: EntryId { term, index }, changed_seed, .. } = self.standing;
+        format!("{}-{term}-{index}.{changed_seed:016x}", self.cluster)
     }
 }
 
@@ -121,6 +160,14 @@ impl Origin for Machine {
         self.with(Site::tag)
     }
 
+    fn replaced(&self) -> Vec<String> {
+        self.with(|site| site.replaced.clone())
+    }
+
+    fn lineage(&self) -> Lineage {
+        self.with(|site| site.standing.lineage())
+    }
+
     fn is_empty(&self) -> Result<bool, BackupError> {
         Ok(false)
     }
@@ -133,11 +180,11 @@ impl Origin for Machine {
         let never = Duration::MAX;
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 };
         self.with(|site| {
-            let at = EntryId { term: site.term, index: site.index };
+            let at = site.standing.applied;
             let pinned =
                 snapshot::connect(&site.path).and_then(|open| open.pin(at, &Pins::new(limits)));
             let snapshot = pinned.map_err(|fault| BackupError::Node(fault.to_string()))?;
-            Ok(Content { snapshot, tag: site.tag() })
+            Ok(Content { snapshot: snapshot.standing_at(site.standing.clone()), tag: site.tag() })
         })
     }
 }

@@ -9,14 +9,16 @@ use std::sync::{Arc, Mutex};
 use serde_json::{Value, json};
 
 use super::disks::{Disks, Shared};
+use super::family::{Family, Key};
 use super::keys::Owner;
-use super::site::version_in;
+use super::site::{Site, version_in};
 use super::{DAY, HOUR};
-use crate::archive::Location;
 use crate::backup::{Pruning, prune};
 use crate::chance::Random;
 use crate::encrypt::is_encrypted;
 use crate::fields::Fields;
+use crate::os;
+use crate::past::Location;
 
 /// The configured backup name.
 const NAME: &str = "app.db";
@@ -63,8 +65,27 @@ pub(super) struct Target {
     records: Vec<Vec<Record>>,
     /// All files, each with the time of its arrival.
     files: BTreeMap<PathBuf, (Stamp, u64)>,
+    /// The state in each file that is a copy, and whether the test has left it sound.
+    states: BTreeMap<Stamp, (Key, bool)>,
+    /// Earlier catalogues of each disk.
+    old_lists: Vec<Vec<Vec<u8>>>,
     /// When others than the node removed a file.
     removed: BTreeMap<PathBuf, u64>,
+}
+
+impl Drop for Target {
+    /// Shows the catalogue and the files that a failed check has seen.
+    fn drop(&mut self) {
+        let Some(disk) = self.disk().filter(|_| std::thread::panicking()) else { return };
+        let folder = self.disks.folder(disk);
+        println!("{}, {} copies: {:?}", self.plan, self.states().len(), self.states());
+        for copy in self.entries(disk) {
+            let is_there = folder.join(copy["name"].as_str().unwrap_or_default()).exists();
+            let fields = ["sequence", "state", "name", "tag", "left", "lineage"]
+                .map(|it| copy[it].to_string());
+            println!("{is_there} {}", fields.join(" "));
+        }
+    }
 }
 
 impl Target {
@@ -94,6 +115,8 @@ impl Target {
             calm: 0,
             records: (0..count).map(|_| Vec::new()).collect(),
             files: BTreeMap::new(),
+            states: BTreeMap::new(),
+            old_lists: vec![Vec::new(); count],
             removed: BTreeMap::new(),
         }
     }
@@ -112,6 +135,13 @@ impl Target {
     pub(super) fn sound(&self) -> Option<&Record> {
         let disk = self.disk()?;
         self.records().iter().rfind(|it| !it.is_spoiled && self.file_of(disk, it).is_some())
+    }
+
+    /// Whether the mounted disk has a backup, and its catalogue names that file.
+    pub(super) fn lists(&self, record: &Record) -> bool {
+        let Some(disk) = self.disk() else { return false };
+        let file = self.file_of(disk, record);
+        self.listed(disk).iter().any(|copy| Some(self.path_of(disk, copy)) == file)
     }
 
     /// The target as another machine names it.
@@ -165,8 +195,9 @@ impl Target {
     }
 
     /// Checks what the node has done to the files. Returns whether it has changed any.
-    pub(super) fn note_files(&mut self, now: u64, is_encrypting: bool) -> bool {
-        let mut found = BTreeMap::new();
+    pub(super) fn note_files(&mut self, now: u64, owner: &Owner, site: &Site) -> bool {
+        let (mut found, is_encrypting) = (BTreeMap::new(), owner.field().is_some());
+        let before: Vec<_> = (0..self.disks.count).map(|disk| self.states_on(disk)).collect();
         (0..self.disks.count).for_each(|disk| walk(&self.disks.folder(disk), &mut found));
         let lost = self.files.iter().find(|(path, (stamp, _))| found.get(*path) != Some(stamp));
         assert!(lost.is_none() || self.remover == Remover::Node, "the node has touched {lost:?}");
@@ -179,15 +210,68 @@ impl Target {
             if arrival.is_none() && is_encrypting {
                 check_secret(&path);
             }
+            let name = path.file_name().expect("it has one").to_string_lossy();
+            if arrival.is_none() && name.ends_with(NAME) && !name.starts_with('.') {
+                let database = owner.unpack(&fs::read(&path).expect("it is there"));
+                let looked_at = self.disks.data("looked-at");
+                fs::write(&looked_at, database.expect("it is whole")).expect("it can be written");
+                self.states.insert(stamp, ((site.cluster.clone(), version_in(&looked_at)), true));
+            }
             self.files.insert(path, (stamp, arrival.unwrap_or(now)));
         }
+        for (disk, before) in before.iter().enumerate() {
+            self.check_kept(disk, before, &os::lock(&site.family));
+        }
         has_changed
+    }
+
+    fn states_on(&self, disk: usize) -> Vec<(Key, bool)> {
+        let own = self.files.iter().filter(|(path, _)| path.starts_with(self.disks.folder(disk)));
+        own.filter_map(|(_, (stamp, _))| self.states.get(stamp).cloned()).collect()
+    }
+
+    /// The states of the copies that a restore can see, and whether each is sound.
+    pub(super) fn states(&self) -> Vec<(Key, bool)> {
+        self.disk().map(|disk| self.states_on(disk)).unwrap_or_default()
+    }
+
+    /// Asserts that a sound copy has gone only for enough of its descendants.
+    fn check_kept(&self, disk: usize, before: &[(Key, bool)], family: &Family) {
+        let (now, needed) =
+            (self.states_on(disk), if self.plan["keep"].is_null() { 1 } else { KEEP });
+        for (lost, _) in before.iter().filter(|state| state.1 && !now.contains(state)) {
+            // `prune` sees only the length of a file.
+            let counts = |(key, is_sound): &&(Key, bool)| {
+                key.0 == lost.0
+                    && family.descends(key, lost)
+                    && (*is_sound || self.remover == Remover::Prune)
+            };
+            assert!(now.iter().filter(counts).count() >= needed, "{lost:?} has gone for {now:?}");
+        }
+    }
+
+    /// Runs `work` while the mounted disk shows an earlier catalogue, or none, as a mirror may.
+    pub(super) fn with_stale_list<T>(&self, choice: u64, work: impl FnOnce() -> T) -> T {
+        let Some(disk) = self.disk() else { return work() };
+        let (folder, old) = (self.disks.folder(disk), &self.old_lists[disk]);
+        let list =
+            self.versions(disk).pop().unwrap_or(folder.join(format!("{NAME}.catalogue.json")));
+        if fs::rename(&list, folder.join("aside")).is_err() {
+            return work();
+        }
+        let back = usize::try_from(choice).expect("it is small");
+        old.iter().nth_back(back).inspect(|old| fs::write(&list, old).expect("it can be written"));
+        let result = work();
+        fs::rename(folder.join("aside"), &list).expect("it is there");
+        result
     }
 
     /// Records the newest backup on the mounted disk. Returns whether it is new.
     pub(super) fn note_copy(&mut self, owner: &Owner) -> bool {
         let Some(disk) = self.disk() else { return false };
         let Some(newest) = self.listed(disk).pop() else { return false };
+        let list = json!({ "version": 1, "copies": self.entries(disk) });
+        self.old_lists[disk].push(list.to_string().into_bytes());
         let Ok(stored) = fs::read(self.path_of(disk, &newest)) else { return false };
         let cluster = cluster_of(&newest).to_owned();
         let is_it = |record: &Record| record.stored == stored && record.cluster == cluster;
@@ -243,14 +327,17 @@ impl Target {
             bytes[middle] ^= 1;
         }
         fs::write(&path, bytes).expect("it can be written");
-        self.files.get_mut(&path).expect("it is known").0 = stamp(&path);
+        let old =
+            std::mem::replace(&mut self.files.get_mut(&path).expect("it is known").0, stamp(&path));
+        self.states.insert(stamp(&path), (self.states[&old].0.clone(), false));
         self.records[disk].last_mut().expect("it is there").is_spoiled = true;
         true
     }
 
     /// Runs `prune`, or makes only its first `steps` removals. Returns false if it refuses.
-    pub(super) fn prune(&mut self, steps: Option<usize>, now: u64) -> bool {
+    pub(super) fn prune(&mut self, steps: Option<usize>, now: u64, family: &Family) -> bool {
         let Some(disk) = self.disk() else { return false };
+        let before = self.states_on(disk);
         let fields = Fields::new("in the file", self.plan.clone()).expect("it is an object");
         let how = Pruning { delay: None, is_dry_run: steps.is_some() };
         let copies = match prune(&self.location(&self.disks.data("no.key")), fields, how) {
@@ -269,6 +356,7 @@ impl Target {
             assert_eq!(fs::remove_file(&path).is_ok(), steps.is_some(), "{}", path.display());
             self.forget(path, now);
         }
+        self.check_kept(disk, &before, family);
         if steps.is_none() {
             let mut left = BTreeMap::<String, usize>::new();
             for copy in self.listed(disk) {
@@ -276,7 +364,14 @@ impl Target {
                 let count = left.entry(cluster_of(&copy).to_owned()).or_default();
                 *count += usize::from(bytes == copy["stored_bytes"].as_u64());
             }
-            assert!(left.values().all(|count| *count <= KEEP), "prune leaves {left:?}");
+            for (cluster, count) in left {
+                let own = before.iter().map(|it| it.0.clone()).filter(|key| key.0 == cluster);
+                // An image that was put back and not changed yet is a history too.
+                let is_left = |copy: &Value| cluster_of(copy) == cluster && copy["left"] == true;
+                let histories = family.heads(&own.collect::<Vec<_>>()).len()
+                    + usize::from(self.listed(disk).iter().any(is_left));
+                assert!(count <= KEEP * histories, "prune leaves {count} of {cluster}");
+            }
         }
         true
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use super::checks::names_in;
 use super::disks::{MEANWHILE, Mood, Moody, Shared};
 use super::keys::Owner;
 use super::site::{Machine, Saved, Site};
@@ -53,10 +54,7 @@ pub(super) struct World {
     versions: u64,
     /// Each database version with its start time. A restore can bring back an earlier version.
     pub(super) history: Arc<Mutex<Vec<(u64, u64)>>>,
-    /// The positions in the history at which the data was lost or put back, each with the name
-    /// under which a restore that it misleads is counted.
-    pub(super) breaks: Vec<(usize, &'static str)>,
-    saved: Option<(u64, Saved)>,
+    saved: Option<Saved>,
     pub(super) counts: Counts,
 }
 
@@ -74,7 +72,11 @@ impl World {
         let targets: Vec<Target> = removers.map(|it| Target::new(it, &mut random)).collect();
         let data = targets[0].disks.data("data-1");
         fs::create_dir(&data).expect("a folder can be made");
-        let site = Site::found("cluster-1".to_owned(), data.join("db"), random.next());
+        let site = Site::found(
+            ("cluster-1".to_owned(), data.join("db"), random.next()),
+            Arc::default(),
+            None,
+        );
         let mut owner = Owner::new(targets[0].disks.data(""));
         if encrypts && random.chance(500) {
             owner.change(1);
@@ -93,13 +95,15 @@ impl World {
             founded: 1,
             versions: 0,
             history: Arc::new(Mutex::new(vec![(0, BEGIN)])),
-            breaks: Vec::new(),
             saved: None,
             counts: Counts::new(),
         }
     }
 
     pub(super) fn count(&mut self, what: &'static str) {
+        if std::env::var_os("SIMULATE_TELL").is_some() {
+            println!("day {}: {what}", (self.now - BEGIN) / DAY);
+        }
         *self.counts.entry(what).or_default() += 1;
     }
 
@@ -117,7 +121,7 @@ impl World {
     }
 
     /// Creates the initial state of this node's backup threads.
-    fn start(&self, node: usize) -> Threads {
+    fn start(&self, node: usize, site: &Arc<Mutex<Site>>) -> Threads {
         let mut plans: Vec<Value> = self.targets.iter().map(|it| it.plan.clone()).collect();
         if let Some(field) = self.owner.field().filter(|_| !self.is_careless) {
             for plan in &mut plans {
@@ -130,7 +134,7 @@ impl World {
             target.place = Box::new(Moody { place: target.place, shared: Arc::clone(shared) });
             let board = TargetBoard::new(target.describe(), &plan);
             drop(target.place.probe());
-            let origin = Box::new(Machine { number: node, site: Arc::clone(&self.site) });
+            let origin = Box::new(Machine { number: node, site: Arc::clone(site) });
             (Timed::new(Runner::new(plan, target, origin, board.clone())), board)
         })
         .collect()
@@ -141,12 +145,14 @@ impl World {
         let is_idle =
             IDLE.contains(&begin) && self.targets.iter().any(|it| it.remover == Remover::Lifecycle);
         self.begin_day(is_idle);
+        // Each start begins a term.
+        os::lock(&self.site).term += 1;
         let hours = self.random.between(2, 16);
         let corrected_at = begin + self.random.below(3 * HOUR);
         let is_clock_right = self.offset == 0;
         let is_corrected = is_clock_right || self.random.chance(800);
         self.tell_time();
-        let mut threads = self.start(0);
+        let mut threads = self.start(0, &self.site);
         while self.now < begin + hours * HOUR {
             if is_corrected && self.now >= corrected_at {
                 self.offset = 0;
@@ -188,7 +194,7 @@ impl World {
 
     /// Looks at what the node has done at a target.
     fn note(&mut self, at: usize) {
-        let has_changed = self.targets[at].note_files(self.now, self.owner.field().is_some());
+        let has_changed = self.targets[at].note_files(self.now, &self.owner, &os::lock(&self.site));
         let must_rest = self.is_careless && !self.has_leftovers;
         assert!(!(has_changed && must_rest), "a node without encrypt has stored something");
         if self.targets[at].note_copy(&self.owner) {
@@ -219,7 +225,8 @@ impl World {
         } else if target.remover == Remover::Prune && self.random.chance(200) {
             let steps = usize::try_from(self.random.below(20)).ok();
             let steps = steps.filter(|_| self.random.chance(400));
-            if target.prune(steps, self.now) {
+            let family = Arc::clone(&os::lock(&self.site).family);
+            if target.prune(steps, self.now, &os::lock(&family)) {
                 self.count(if steps.is_some() { "prune interrupted" } else { "pruned" });
             }
         }
@@ -240,15 +247,17 @@ impl World {
             self.lose_data();
         } else if !is_idle && self.random.chance(30) {
             let saved = self.saved.take();
-            if let Some((founded, saved)) = saved.filter(|(founded, _)| *founded == self.founded) {
-                os::lock(&self.site).put_back(&saved, self.random.next());
-                self.note_break("older of both restored: data put back");
-                self.saved = Some((founded, saved));
-                self.count("data put back from a copy");
+            if let Some(saved) = saved.filter(|it| it.cluster == os::lock(&self.site).cluster) {
+                os::lock(&self.site).put_back(&saved);
+                self.note_break();
+                self.saved = Some(saved);
+                self.disturb("data put back from a copy");
             }
+        } else if !is_idle && self.random.chance(15) {
+            self.take_over();
         }
         if self.random.chance(100) {
-            self.saved = Some((self.founded, os::lock(&self.site).save()));
+            self.saved = Some(os::lock(&self.site).save());
         }
         if self.encrypts && self.random.chance(50) {
             self.count(if self.owner.field().is_some() { "keys changed" } else { "encryption on" });
@@ -294,6 +303,10 @@ impl World {
             os::lock(&target.shared).mood = if random.chance(500) { Mood::ReadOnly } else { full };
             faults.push("disk full or read-only");
         }
+        if random.chance(20) {
+            os::lock(&target.shared).mood = Mood::Capped;
+            faults.push("reads refused");
+        }
         if random.chance(30) && target.spoil(random) {
             faults.push("copy changed by hand");
         }
@@ -311,35 +324,61 @@ impl World {
         os::lock(&self.history).push((self.versions, self.now));
     }
 
-    fn note_break(&mut self, name: &'static str) {
-        let mut history = os::lock(&self.history);
-        self.breaks.push((history.len(), name));
-        history.push((os::lock(&self.site).version, self.now));
+    fn note_break(&mut self) {
+        os::lock(&self.history).push((os::lock(&self.site).version, self.now));
     }
 
-    /// Loses the data directory. The next cluster starts from a backup or with an empty table.
+    /// Loses the data directory. The next cluster starts from a backup or with an empty table. If
+    /// the restore asks, the owner names any history.
     fn lose_data(&mut self) {
-        let restores = self.random.chance(500);
-        let restored = restores.then(|| self.restore(&self.targets, &self.owner.all()).ok());
-        let restored = restored.flatten();
+        let (keys, choice) = (self.owner.all(), self.random.next());
+        let restored = self.random.chance(700).then(|| {
+            self.restore(&self.targets, &keys, None).or_else(|why| {
+                let name = Random::new(choice).pick(&names_in(&why)).cloned().ok_or(why)?;
+                self.restore(&self.targets, &keys, Some(name))
+            })
+        });
+        let restored = restored.and_then(Result::ok);
         self.founded += 1;
         let data = self.data();
         fs::create_dir(&data).expect("a folder can be made");
-        let name = format!("cluster-{}", self.founded);
-        let mut site = Site::found(name, data.join("db"), self.random.next());
-        if let Some(file) = &restored {
-            site.adopt(file);
-        }
+        let cluster = (format!("cluster-{}", self.founded), data.join("db"), self.random.next());
+        // One history descends from all these, or the owner has given up the others.
+        let stored = self.targets.iter().flat_map(Target::states).map(|it| it.0).collect();
+        let from = restored.as_ref().map(|(file, origin)| (file.as_path(), origin, stored));
+        let site = Site::found(cluster, Arc::clone(&os::lock(&self.site).family), from);
         self.disturb(if restored.is_some() { "restored and founded anew" } else { "founded anew" });
         *os::lock(&self.site) = site;
-        self.note_break("older of both restored: new cluster");
+        self.note_break();
+    }
+
+    /// Makes the node go on alone. The other side still writes, and stores a copy.
+    fn take_over(&mut self) {
+        let name = format!("takeover-{}", self.now);
+        let path = self.data().join("old side");
+        let old = Arc::new(Mutex::new(os::lock(&self.site).take_over(name, path)));
+        self.disturb("takeover");
+        self.versions += 1;
+        os::lock(&old).write(self.versions, 100);
+        // Its clock is ahead, so that a backup is due and its copy seems to be the newest.
+        self.offset = i64::try_from(2 * DAY).expect("it is small");
+        self.is_careless = false;
+        self.tell_time();
+        tick_all(&mut self.start(0, &old));
+        self.offset = 0;
+        for at in 0..self.targets.len() {
+            self.targets[at].note_files(self.now, &self.owner, &os::lock(&old));
+            if self.targets[at].note_copy(&self.owner) {
+                self.count("late upload of the old side");
+            }
+        }
     }
 
     /// Makes another node take over, write and back up during the next upload.
     fn move_leadership(&mut self) {
         self.write();
         self.tell_time();
-        let mut other = self.start(1);
+        let mut other = self.start(1, &self.site);
         let (site, comes_back) = (Arc::clone(&self.site), self.random.chance(500));
         let version = self.versions + 1;
         self.versions = version;

@@ -22,7 +22,6 @@ use crate::api::remote::{Carried, Task};
 use crate::api::scratch::{self, State, Turn};
 use crate::api::sql::statements;
 use crate::api::{Api, body};
-use crate::archive::{ArchiveError, Moment, Step};
 use crate::backup::Board;
 use crate::command::history;
 use crate::db::readers::{Gone, QueryOptions, Readers};
@@ -31,6 +30,7 @@ use crate::db::upload::Room;
 use crate::http::{Reply, Request};
 use crate::memory::Job;
 use crate::node::{Accept, Reading};
+use crate::past::{ArchiveError, Moment, Step};
 use crate::stop::Stop;
 
 const NO_ARCHIVE: &str = "the leader keeps no archive: add \"log\": \"10s\" to the file of \

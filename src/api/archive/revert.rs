@@ -15,14 +15,14 @@ use crate::api::encode::errors::Failure;
 use crate::api::params::{Flag, Params};
 use crate::api::remote::{Carried, Task};
 use crate::api::scratch::{self, Turn};
-use crate::archive::requests::{NodeLog, after_load};
-use crate::archive::{Archive, Moment};
 use crate::db::diff::{Change, Difference};
 use crate::db::outcome::StatementResult;
 use crate::db::revert::{Plan, RevertError};
 use crate::db::upload::Room;
 use crate::http::{Reply, Request};
 use crate::node::{Accept, Format};
+use crate::past::requests::{NodeLog, after_load};
+use crate::past::{Archive, Moment};
 use crate::stop::Stop;
 
 const NO_ENTRY: &str = "name the entry: index=ENTRY";

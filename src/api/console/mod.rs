@@ -51,6 +51,7 @@ static FILES: &[(&str, &str)] = files![
     "format.js",
     "health.js",
     "main.js",
+    "restorable.js",
     "results.js",
     "revert.js",
     "scheduled.js",

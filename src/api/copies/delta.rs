@@ -86,7 +86,12 @@ pub(in crate::api) fn patch(api: &Api, request: &mut Request<'_>, params: &Param
             return reply::text(400, &text);
         }
     };
-    match api.node.load(&mut new, Accept::File, api.settings.apply_timeout) {
+    match api.node.load_from(
+        &mut new,
+        Accept::File,
+        api.settings.apply_timeout,
+        load::origin(api, params),
+    ) {
         Ok(answer) => load::loaded(api, &answer, started, params),
         Err(LoadError::Upload(why)) if new.is_misfit() => {
             let text = format!(

@@ -13,6 +13,7 @@ use crate::api::encode::results::{self, Endpoint, Envelope};
 use crate::api::params::Params;
 use crate::api::remote::{Carried, Task};
 use crate::api::sql::statements::form;
+use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::db::scan::disallowed_pragma;
 use crate::db::splitter::Splitter;
@@ -49,7 +50,7 @@ pub(in crate::api) fn load(api: &Api, request: &mut Request<'_>, params: &Params
     let answer = if start.is_empty() {
         Ok(Answer { index: 0, outcomes: Vec::new() })
     } else {
-        take(api, request, &start, Accept::FileOrText)
+        take(api, request, params, &start, Accept::FileOrText)
     };
     match answer {
         Ok(answer) => loaded(api, &answer, started, params),
@@ -92,7 +93,7 @@ pub(in crate::api) fn boot(api: &Api, request: &mut Request<'_>, params: &Params
     if !may_be_file(&start) && !is_encrypted(&start) {
         return reply::text(400, "invalid SQLite data");
     }
-    match take(api, request, &start, Accept::File) {
+    match take(api, request, params, &start, Accept::File) {
         Ok(_) => {
             stats::add(Stat::NumBoots, 1);
             reply::empty(200)
@@ -107,13 +108,15 @@ pub(in crate::api) fn boot(api: &Api, request: &mut Request<'_>, params: &Params
 fn take(
     api: &Api,
     request: &mut Request<'_>,
+    params: &Params,
     start: &[u8],
     accept: Accept,
 ) -> Result<Answer, LoadError> {
     let announced = request.body.length();
     let mut rest = Counted { source: &mut request.body, bytes: 0 };
     let mut upload = start.chain(&mut rest);
-    let answer = api.node.load(&mut upload, accept, api.settings.apply_timeout);
+    let answer =
+        api.node.load_from(&mut upload, accept, api.settings.apply_timeout, origin(api, params));
     if !matches!(answer, Err(LoadError::NoSpace(_))) {
         return answer;
     }
@@ -126,6 +129,11 @@ fn take(
         Some(error) => Err(LoadError::BadFile(error.to_string())),
         None => answer,
     }
+}
+
+/// What a loaded file descends from. Only scheduled backups need to know.
+pub(super) fn origin<'p>(api: &Api, params: &'p Params) -> Option<&'p Lineage> {
+    (api.settings.backups.is_some() || !params.ancestors.is_empty()).then_some(&params.ancestors)
 }
 
 /// A reader that counts bytes.

@@ -7,4 +7,5 @@ pub(super) mod digest;
 pub(super) mod inspect;
 pub(super) mod load;
 pub(super) mod range;
+pub(super) mod scheduled;
 pub(super) mod undo;

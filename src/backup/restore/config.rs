@@ -5,12 +5,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::source::Candidates;
-use crate::archive::{Location, Moment, Store, TimeError};
 use crate::backup::config::{self, FileError};
 use crate::encrypt::Keys;
 use crate::fields::expand::Lookup;
 use crate::fields::{ConfigError, Fields};
+use crate::past::{Location, Moment, Shelf, Store, TimeError};
 use crate::stop::Stop;
 
 /// Default idle timeout of a source.
@@ -19,6 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The restore settings.
 pub(in crate::backup) struct Plan {
     pub(super) wanted: Wanted,
+    /// The history, if the user has named one.
+    pub(super) timeline: Option<String>,
     /// Whether the node starts empty if no copy can be fetched.
     pub(super) continues_on_failure: bool,
 }
@@ -26,10 +27,10 @@ pub(in crate::backup) struct Plan {
 /// The database to restore.
 pub(super) enum Wanted {
     /// The newest good copy.
-    Copy(Vec<Candidates>),
-    /// A moment of an archive, on the named timeline. A time that seems to be in the future must
+    Copy(Vec<Shelf>),
+    /// A moment of an archive. A time that seems to be in the future must
     /// not keep a node with data from starting, so its error waits until the moment is needed.
-    Moment(Vec<Location>, Option<String>, Result<Moment, TimeError>),
+    Moment(Vec<Location>, Result<Moment, TimeError>),
 }
 
 /// Reads the file and expands variables from the process environment.
@@ -49,7 +50,7 @@ pub(in crate::backup) fn parse(
     moments.dedup();
     let wanted = match &moments[..] {
         [] => {
-            let open = |target: Target| Candidates::new(target.location, target.timeout, stop);
+            let open = |target: Target| Shelf::new(target.location, target.timeout, stop);
             Wanted::Copy(targets.into_iter().map(open).collect::<Result<_, _>>()?)
         }
         [moment] => {
@@ -57,11 +58,11 @@ pub(in crate::backup) fn parse(
                 Asked::At(time) => Moment::read(time),
                 Asked::Before(entry) => Ok(Moment::Before(*entry)),
             };
-            Wanted::Moment(targets.into_iter().map(|it| it.location).collect(), timeline, moment)
+            Wanted::Moment(targets.into_iter().map(|it| it.location).collect(), moment)
         }
         _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
     };
-    Ok(Plan { wanted, continues_on_failure })
+    Ok(Plan { wanted, timeline, continues_on_failure })
 }
 
 /// One object of the file.
@@ -91,7 +92,7 @@ impl Target {
             }
             (at, before) => at.map(Asked::At).or(before.map(Asked::Before)),
         };
-        let timeline = if moment.is_some() { fields.text("timeline")? } else { None };
+        let timeline = fields.text("timeline")?;
         if fields.take("encrypt").is_some() {
             return Err(ConfigError::rule(
                 "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",

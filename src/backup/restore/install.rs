@@ -124,7 +124,7 @@ fn attempt(restore: &Restore, node: &Handle) -> Attempt {
         Ok(copy) => copy,
         Err(error) => return Attempt::Failed(format!("cannot read {}: {error}", path.display())),
     };
-    match node.restore(&mut copy, WAIT_MAX) {
+    match node.restore_from(&mut copy, WAIT_MAX, &restore.origin()) {
         Ok(outcome) => Attempt::Done(outcome),
         // The current leader takes over. If our entry is applied after all, the data shows it.
         Err(LoadError::Propose(

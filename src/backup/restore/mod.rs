@@ -15,20 +15,13 @@
 //! | file | purpose |
 //! |---|---|
 //! | `config` | the configuration file |
-//! | `fetch` | downloading and checking a copy |
-//! | `choice`, `source` | choosing among several copies; opening them |
-//! | `newest` | the same for the client |
 //! | `error` | why a restore fails |
 //! | `storing` | refusing a command that would overwrite the copy |
 //! | `install` | the thread that waits until the copy can be loaded, or is not needed |
 
-mod choice;
 pub(super) mod config;
 mod error;
-pub(super) mod fetch;
 mod install;
-pub(super) mod newest;
-pub(super) mod source;
 mod storing;
 
 use std::fs;
@@ -36,11 +29,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use self::config::Wanted;
-pub(super) use self::error::RestoreError;
-use self::error::as_fields;
-use self::source::Candidates;
-use crate::archive::{Choice, Location, Moment, Step};
+use self::error::{RestoreError, as_fields};
+use crate::db::lineage::Lineage;
 use crate::node::Handle;
+use crate::past::{self, Choice, Copies, FetchError, Location, Moment, Step, Wish};
 use crate::stats::{self, Stat};
 use crate::stop::Stop;
 use crate::storage::lock::DirectoryLock;
@@ -54,8 +46,17 @@ const FOLDER: &str = "restore";
 /// The name of that folder during its removal.
 const DONE: &str = "restore.done";
 
+/// The name of the copy until its origin is stored.
+const FETCHED: &str = "fetched";
+
 /// File name of the completely fetched copy.
 const COPY: &str = "copy";
+
+/// A file with the lineage that the copy descends from. It is written before the copy.
+const ORIGIN: &str = "origin";
+
+/// How the lines of a question begin.
+const ADVICE: &str = "add to the file of -auto-restore, for this one restore,";
 
 /// A file that shows that the copy is adopted. It describes the state of its origin.
 const ADOPTED: &str = "adopted";
@@ -151,14 +152,24 @@ impl Restore {
         joins: bool,
         stop: &Stop,
     ) -> Result<Option<Self>, RestoreError> {
-        let may_wait =
-            joins && matches!(plan.wanted, Wanted::Moment(..)) && !plan.continues_on_failure;
-        let fetched = match plan.wanted {
-            Wanted::Copy(sources) => self.fetch_copy(sources, stop),
-            Wanted::Moment(locations, timeline, moment) => moment
-                .map_err(RestoreError::from)
-                .and_then(|moment| self.rebuild(&locations, timeline.as_deref(), moment, stop)),
+        let is_moment = matches!(plan.wanted, Wanted::Moment(..));
+        let way = if is_moment { "--at latest" } else { "--newest-copy" };
+        let wish = Wish {
+            timeline: plan.timeline,
+            command: format!("{ADVICE} with {way}:"),
+            takes_any: false,
         };
+        let fetched = match plan.wanted {
+            Wanted::Copy(shelves) => self.fetch_copy(Copies::new(shelves, wish, stop)),
+            Wanted::Moment(locations, moment) => moment
+                .map_err(RestoreError::from)
+                .and_then(|moment| self.rebuild(&locations, wish, moment, stop)),
+        };
+        let why = if let Err(RestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
+        let needs_user = why.is_some_and(FetchError::needs_user);
+        // Rival histories must not keep a member with a new disk from its cluster.
+        let is_open = matches!(why, Some(FetchError::Rivals(_) | FetchError::NoHistory(_)));
+        let may_wait = joins && (is_moment && !plan.continues_on_failure || is_open);
         match fetched {
             Ok(()) => {
                 stats::add(Stat::DownloadsOk, 1);
@@ -174,7 +185,7 @@ impl Restore {
             Err(why) => {
                 stats::add(Stat::DownloadsFailed, 1);
                 remove(&self.folder)?;
-                if !plan.continues_on_failure || why.is_about_key() || stop.is_set() {
+                if !plan.continues_on_failure || needs_user || stop.is_set() {
                     return Err(why);
                 }
                 log::error!("auto-restore: {why}; the node starts empty (continue_on_failure)");
@@ -183,27 +194,45 @@ impl Restore {
         }
     }
 
-    fn fetch_copy(&self, sources: Vec<Candidates>, stop: &Stop) -> Result<(), RestoreError> {
-        sources.iter().for_each(|it| log::info!("auto-restore: fetching {}", it.describe()));
-        let (bytes, place) = fetch::fetch(sources, &self.copy(), stop)?;
-        log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
-        Ok(())
+    fn fetch_copy(&self, copies: Copies) -> Result<(), RestoreError> {
+        log::info!("auto-restore: fetching {}", copies.describe());
+        let staged = self.folder.join(FETCHED);
+        let fetched = copies.fetch(&staged)?;
+        log::info!(
+            "auto-restore: a database of {} bytes was fetched from {}",
+            fetched.bytes,
+            fetched.place
+        );
+        Ok(self.keep(&staged, &fetched.origin)?)
+    }
+
+    /// Makes a file the copy that is to be loaded.
+    fn keep(&self, file: &Path, origin: &Lineage) -> io::Result<()> {
+        durable::replace(&self.folder.join(ORIGIN), origin.to_string().as_bytes())?;
+        durable::rename(file, &self.copy())
+    }
+
+    /// What the copy descends from. An adopted one has no known origin.
+    fn origin(&self) -> Lineage {
+        Lineage::parse(&fs::read_to_string(self.folder.join(ORIGIN)).unwrap_or_default())
     }
 
     fn rebuild(
         &self,
         locations: &[Location],
-        timeline: Option<&str>,
+        wish: Wish,
         moment: Moment,
         stop: &Stop,
     ) -> Result<(), RestoreError> {
-        locations.iter().try_for_each(|location| location.identities().map(drop))?;
+        locations
+            .iter()
+            .try_for_each(|location| location.identities().map(drop))
+            .map_err(FetchError::from)?;
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
-        let archive = Choice::open(locations, timeline, stop, warn)?.pick(moment, warn)?;
+        let is_named = wish.timeline.is_some();
+        let archive = Choice::open(locations, wish, stop, warn)?.pick(moment, warn)?;
+        let origin = past::origin(locations, archive.timeline(), is_named, stop);
         let (point, _) = archive.locate(moment)?;
-        if moment == Moment::Latest && timeline.is_none() {
-            newest::check_latest(locations, &archive, point)?;
-        }
         archive.others().into_iter().for_each(&mut *warn);
         log::info!(
             "auto-restore: building the state after {point} from the archive{}",
@@ -216,7 +245,7 @@ impl Restore {
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         };
         let built = archive.rebuild_anywhere(point, &scratch, tell, warn)?;
-        durable::rename(&built, &self.copy())?;
+        self.keep(&built, &origin)?;
         Ok(sweep(&scratch)?)
     }
 

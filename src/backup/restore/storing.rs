@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::{Restore, USED};
-use crate::archive::Location;
 use crate::encrypt::Identities;
 use crate::fields::Fields;
+use crate::past::Location;
 use crate::places::command;
 
 /// Words that give away a command that stores: it gets these variables, or saves its input.

@@ -44,3 +44,4 @@ mod tag;
 mod target;
 
 pub(super) use options::{Backup, Dump, to_file};
+pub(super) use tag::cluster_in;

@@ -45,7 +45,7 @@ impl Part {
     /// Durably renames the backup and its sidecar into place. If a step fails after the backup was
     /// replaced, the error says so. Returns the new path of the old file if it was preserved.
     pub(super) fn publish(
-        self,
+        mut self,
         place: &Place,
         _folder: &Folder,
         old: &Old,
@@ -54,6 +54,12 @@ impl Part {
     ) -> Result<Option<PathBuf>, Failure> {
         let failed =
             |what: &str, error: &io::Error| Failure::local(format!("cannot {what}"), error);
+        if let Some(mut remote) = self.remote.take() {
+            let sent =
+                File::open(self.path()).and_then(|mut it| io::copy(&mut it, &mut remote.file));
+            sent.map_err(|error| failed(&format!("write {}", remote.path().display()), &error))?;
+            self = *remote;
+        }
         let found = fs::symlink_metadata(target).ok();
         if found.as_ref().is_some_and(|found| !found.is_file()) {
             let text = format!("{} is no regular file", target.display());

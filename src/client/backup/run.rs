@@ -276,6 +276,8 @@ impl Request<'_> {
         let scratch;
         let found = if let Some(clear) = part.sealer.as_ref().and_then(Sealer::clear_path) {
             self.check_privately(clear, order)
+        } else if part.remote.is_some() {
+            inspect::check_leaving(part.path(), &inspect::scratch_folder(), 0, self.terminal)
         } else {
             scratch = order.place.make_scratch()?;
             inspect::check_leaving(part.path(), scratch.path(), order.free_min, self.terminal)

@@ -4,7 +4,7 @@
 //! dashes, and the index may have a suffix after a dot.
 
 /// Returns the cluster id, or `None` if the tag is not from quorlited.
-pub(super) fn cluster_in(tag: &str) -> Option<&str> {
+pub(in crate::client) fn cluster_in(tag: &str) -> Option<&str> {
     // The tag of a compressed backup or of a delta is weak.
     let tag = tag.strip_prefix("W/").unwrap_or(tag);
     let bare = tag.strip_prefix('"')?.strip_suffix('"')?;

@@ -24,6 +24,7 @@ use crate::client::inspect;
 use crate::client::interrupt::Unfinished;
 use crate::client::sidecar;
 use crate::os;
+use crate::storage::copies;
 
 /// Suffix of the scratch folder for verification.
 const SCRATCH: &str = ".check";
@@ -53,6 +54,8 @@ pub(super) struct Part {
     pub(super) file: File,
     /// Writes `file`, if the backup is encrypted.
     pub(super) sealer: Option<Sealer>,
+    /// If the target's folder only streams, this is the file there, and `file` is in `TMPDIR`.
+    pub(super) remote: Option<Box<Part>>,
 }
 
 /// A folder lock that serialises publishing and pruning. The temporary file's lock excludes no
@@ -192,7 +195,12 @@ impl Place {
             };
             if claim::keep(&file, unfinished.path()).map_err(|error| failed(&error))? {
                 self.unfinished(SCRATCH).clear();
-                return Ok(Part { unfinished, file, sealer: None });
+                let part = Part { unfinished, file, sealer: None, remote: None };
+                if !copies::only_streams(&self.folder) {
+                    return Ok(part);
+                }
+                let (file, unfinished) = inspect::make_scratch(&inspect::scratch_folder())?;
+                return Ok(Part { unfinished, file, sealer: None, remote: Some(Box::new(part)) });
             }
             // The other run removes the file.
             unfinished.forget();

@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use super::source::Source;
 use super::upload::{self, Sent};
+use crate::client::ancestry;
 use crate::client::connection::{Body, Call, Client, Effect, Patience};
 use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::Unfinished;
 use crate::client::terminal::Terminal;
 use crate::db::delta::{self, Checksums};
+use crate::db::lineage::Lineage;
 use crate::db::upload::{GZIP, may_be_file};
 
 /// A second delta gets past a single write. Steady writes would spoil further ones too.
@@ -38,24 +40,29 @@ enum Stop {
     Failed(Failure),
 }
 
-/// Loads `source` by a delta, or else uploads all of it to `target`. Fails on an error status.
+/// Loads `source` by a delta, or else uploads all of it. Fails on an error status.
 pub(super) fn send(
     client: &mut Client,
-    target: &'static str,
+    origin: &Lineage,
     source: &Source,
     terminal: Terminal,
 ) -> Result<Sent, Failure> {
-    match patch(client, source, terminal) {
+    match patch(client, &ancestry::target("db/patch", origin), source, terminal) {
         Ok(sent) => upload::accepted(sent, source),
         Err(Stop::Whole(why)) => {
             terminal.remark(format_args!("{why}, so the whole file is sent"));
-            upload::send(client, target, source, terminal)
+            upload::send(client, &ancestry::target("db/load", origin), source, terminal)
         }
         Err(Stop::Failed(failure)) => Err(failure),
     }
 }
 
-fn patch(client: &mut Client, source: &Source, terminal: Terminal) -> Result<Sent, Stop> {
+fn patch(
+    client: &mut Client,
+    target: &str,
+    source: &Source,
+    terminal: Terminal,
+) -> Result<Sent, Stop> {
     let name = source.name();
     if matches!(source, Source::Stream(_)) {
         return Err(Stop::Whole(format!("{name} can be read only once")));
@@ -72,7 +79,7 @@ fn patch(client: &mut Client, source: &Source, terminal: Terminal) -> Result<Sen
         };
         drop(waiting);
         let delta = Source::at(spooled.path()).map_err(unmade)?;
-        let sent = upload::transfer(client, "db/patch", &delta, b"", terminal);
+        let sent = upload::transfer(client, target, &delta, b"", terminal);
         let sent = sent.map_err(Stop::Failed)?;
         if sent.answer.lacks_route() {
             return Err(Stop::Whole(NO_DELTAS.to_owned()));

@@ -32,6 +32,7 @@ use serde_json::{Value, json};
 
 use self::describe::Description;
 use self::upload::Sent;
+use super::ancestry;
 use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::inspect::{self, Found};
@@ -42,7 +43,9 @@ use super::reindex::{self, Broken};
 use super::results::{Outcome, Received};
 use super::session::Session;
 use super::sidecar::Sidecar;
+use crate::db::lineage::Lineage;
 use crate::db::upload::Kind;
+use crate::past::{Fetched, Point};
 
 pub(super) use source::Source;
 pub(super) use undo::Undo;
@@ -77,7 +80,7 @@ pub(super) struct Restore {
     #[command(flatten)]
     past: Past,
     /// The newest sound scheduled backup at the targets of --from, without any log
-    #[arg(long, conflicts_with_all = ["file", "at", "before", "timeline"])]
+    #[arg(long, conflicts_with_all = ["file", "at", "before"])]
     newest_copy: bool,
     /// Write the archived state to this new file, and leave the cluster alone
     #[arg(short, long, value_name = "FILE")]
@@ -155,43 +158,40 @@ struct Done {
 
 impl Restore {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        if let Some(file) = &self.file {
+            return self.restore(file, file.display().to_string(), &ancestry::of(file), session);
+        }
+        let pointing = |failure| self.past.pointing(failure);
         if self.newest_copy {
-            let (file, place, _scratch) = self.past.newest_copy(self.output.as_deref(), session)?;
+            let copy = self.past.newest_copy(self.output.as_deref(), session).map_err(pointing)?;
+            let (file, Fetched { place, origin, .. }, _scratch) = copy;
             return match &self.output {
-                Some(output) => self.written(output, json!({ "copy": place }), session),
-                None => self.restore(&file, place, session),
+                Some(output) => self.written(output, json!({ "copy": place }), &origin, session),
+                None => self.restore(&file, place, &origin, session),
             };
         }
-        let Some(state) = self.past.locate(session)? else {
-            let file = self.file.as_ref().expect("it is required without a moment");
-            return self.restore(file, file.display().to_string(), session);
-        };
-        let state = state.with(self.broken());
+        let state = self.past.locate(session).map_err(pointing)?;
+        let state = state.expect("a file is required without a moment").with(self.broken());
+        let (Point { entry, time }, origin) = (state.point, self.past.origin(&state, session)?);
         let Some(output) = &self.output else {
             if !self.offline {
-                state.require_cluster(session)?;
+                state.require_cluster(session).map_err(pointing)?;
             }
-            let (file, _scratch) = state.build(&inspect::scratch_folder())?;
-            return self.restore(
-                &file,
-                format!("the state after entry {}", state.point.entry),
-                session,
-            );
+            let (file, _scratch) = state.build(&inspect::scratch_folder()).map_err(pointing)?;
+            return self.restore(&file, format!("the state after entry {entry}"), &origin, session);
         };
-        state.write(output)?;
-        self.written(
-            output,
-            json!({ "entry": state.point.entry, "unix_ms": state.point.time }),
-            session,
-        )
+        state.write(output).map_err(pointing)?;
+        self.written(output, json!({ "entry": entry, "unix_ms": time }), &origin, session)
     }
 
     fn written(
         &self,
         output: &Path,
         mut object: Value,
+        origin: &Lineage,
         session: &mut Session,
     ) -> Result<(), Failure> {
+        ancestry::note(output, origin);
         if self.common.json {
             object["file"] = json!(output.to_string_lossy());
             writeln!(session.output, "{object}")?;
@@ -204,7 +204,13 @@ impl Restore {
         if self.reindex { Broken::Reindex } else { Broken::Refuse }
     }
 
-    fn restore(&self, file: &Path, name: String, session: &mut Session) -> Result<(), Failure> {
+    fn restore(
+        &self,
+        file: &Path,
+        name: String,
+        origin: &Lineage,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         if !self.tables.is_empty() {
             let Common { yes, json, .. } = self.common;
             let tables = table::Tables {
@@ -236,8 +242,12 @@ impl Restore {
         let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
         let way = Way { target: "db/load", verb: "restored" };
-        let send = if self.delta { delta::send } else { upload::send };
-        let sent = send(&mut session.client, way.target, &source, session.terminal)?;
+        let (client, terminal) = (&mut session.client, session.terminal);
+        let sent = if self.delta {
+            delta::send(client, origin, &source, terminal)?
+        } else {
+            upload::send(client, &ancestry::target(way.target, origin), &source, terminal)?
+        };
         let bytes = sent.bytes;
         let written = written(sent, &source, kind)?;
         let done = Done { way, bytes, written, kind, started };
@@ -303,8 +313,9 @@ impl Boot {
         let kind = self.common.confirm(&source, is_stdin, found, session)?;
         let started = Instant::now();
         let way = Way { target: "boot", verb: "booted from" };
+        let target = ancestry::target(way.target, &ancestry::of(&self.file));
         let Sent { answer, bytes } =
-            upload::send(&mut session.client, way.target, &source, session.terminal)?;
+            upload::send(&mut session.client, &target, &source, session.terminal)?;
         let said = answer.bytes()?;
         if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
             return Err(Failure::refused(

@@ -28,7 +28,7 @@ pub(in crate::client) struct Sent {
 /// Uploads `source` to `target` and fails on an error status.
 pub(in crate::client) fn send(
     client: &mut Client,
-    target: &'static str,
+    target: &str,
     source: &Source,
     terminal: Terminal,
 ) -> Result<Sent, Failure> {
@@ -49,7 +49,7 @@ pub(super) fn accepted(sent: Sent, source: &Source) -> Result<Sent, Failure> {
 /// Uploads `source` followed by `tail`. The caller must check the response status.
 pub(in crate::client) fn transfer(
     client: &mut Client,
-    target: &'static str,
+    target: &str,
     source: &Source,
     tail: &[u8],
     terminal: Terminal,

@@ -200,6 +200,13 @@ impl Snapshot {
         self
     }
 
+    /// Gives the snapshot of a simulated node its position in the log.
+    #[cfg(test)]
+    pub(crate) fn standing_at(mut self, standing: Standing) -> Self {
+        self.standing = standing;
+        self
+    }
+
     /// Whether the main file has the page as the snapshot sees it, and it has a checksum.
     fn witness_of(&self, page: u32) -> Option<&Witness> {
         let is_used = page != LOCK_BYTE / self.page_bytes + 1;

@@ -59,7 +59,7 @@ pub struct Standing {
     pub changed_seed: u64,
     /// The last applied timestamp, in Unix milliseconds. It is the lower bound for new stamps.
     pub clock: i64,
-    /// The membership as of `applied`. Opaque to this module.
+    /// The membership as of `applied`, as a JSON object. The lineage is one of its keys.
     pub membership: String,
     /// The settings as of `applied`.
     pub settings: Settings,

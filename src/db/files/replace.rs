@@ -7,6 +7,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::{Checkpoint, Marked};
@@ -118,7 +119,16 @@ fn bring(file: &Path, path: &Path) -> io::Result<()> {
     let is_wal = journal_bytes(file)? == WAL_BYTES;
     // Changing the header needs a copy, because writing through a link would modify `file`.
     if !is_wal || fs::hard_link(file, path).is_err() {
-        let copied = fs::copy(file, path).map_err(|error| durable::at(path, &error))?;
+        // `fs::copy` would set the mode, which a share may refuse.
+        let copy = || {
+            let mut from = File::open(file)?;
+            let mode = from.metadata()?.mode();
+            io::copy(
+                &mut from,
+                &mut File::options().write(true).create_new(true).mode(mode).open(path)?,
+            )
+        };
+        let copied = copy().map_err(|error| durable::at(path, &error))?;
         stats::add(Stat::WrittenBodies, copied);
     }
     if !is_wal {

@@ -1,12 +1,13 @@
 //! What the writer thread publishes: how far it has saved and applied, and the state of its disk.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::changes::Changes;
 use super::elapsed::elapsed;
 use crate::db::fault::Fault;
+use crate::db::mark::Standing;
 use crate::node::sessions::errand::Sender;
 use crate::node::status::DiskStatus;
 use crate::os::{self, lock};
@@ -24,10 +25,22 @@ pub(in crate::node) struct DiskView {
     pub(in crate::node) changed: EntryId,
     /// The random seed of the `changed` entry.
     pub(in crate::node) changed_seed: u64,
+    /// The text of [`Standing::membership`], which has the lineage.
+    pub(in crate::node) membership: Arc<str>,
     pub(in crate::node) checkpoint: EntryId,
     pub(in crate::node) log_start: EntryId,
     pub(in crate::node) log_bytes: u64,
     pub(in crate::node) foreign_keys: bool,
+}
+
+impl DiskView {
+    /// Takes what identifies the data.
+    pub(in crate::node) fn follow(&mut self, standing: &Standing) {
+        (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
+        if *self.membership != standing.membership {
+            self.membership = standing.membership.as_str().into();
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

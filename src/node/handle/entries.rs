@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::Handle;
 use crate::command::history;
+use crate::db::lineage::Lineage;
 use crate::node::cluster::membership::Fork;
 use crate::node::requests::Content;
 use crate::raft::{EntryKind, Index};
@@ -77,6 +78,12 @@ impl Handle {
     /// The histories that takeovers have replaced by that of [`Self::cluster_name`].
     pub(crate) fn replaced_histories(&self) -> Vec<String> {
         self.inner.board.consensus.with_raft(|view| view.membership.replaced().to_vec())
+    }
+
+    /// The last applied entry, and the lineage of the database after it.
+    pub(crate) fn lineage(&self) -> (Index, Lineage) {
+        let disk = self.inner.board.writer.disk();
+        (disk.applied.index, Lineage::split(&disk.membership).0.up_to(disk.changed))
     }
 
     /// Where the last takeover began this history, if there was one.

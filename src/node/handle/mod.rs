@@ -40,6 +40,7 @@ use super::sessions::table::Sessions;
 use super::status::{Cluster, DiskStatus, PeerStatus, Status};
 use crate::command::{Batch, Command, Stamp, Statement, Work};
 use crate::db::connection::Pragmas;
+use crate::db::lineage::Lineage;
 use crate::db::outcome::{Rows, StatementResult};
 use crate::db::pages::Journal;
 use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
@@ -297,7 +298,7 @@ impl Handle {
         accept: Accept,
         wait_max: Duration,
     ) -> Result<Answer, LoadError> {
-        self.load_over(upload, accept, wait_max, Replaces::Anything)
+        self.load_from(upload, accept, wait_max, None)
     }
 
     pub(super) fn load_over(
@@ -305,7 +306,7 @@ impl Handle {
         upload: &mut dyn Read,
         accept: Accept,
         wait_max: Duration,
-        replaces: Replaces,
+        (replaces, origin): (Replaces, Option<&Lineage>),
     ) -> Result<Answer, LoadError> {
         let _pass = self.inner.board.turnstile.enter();
         if !self.inner.board.consensus.is_leading() {
@@ -324,7 +325,12 @@ impl Handle {
         }
         let staged = Arc::new(staged);
         let terms = (Allowance::Usual, Some(&staged), None);
-        let answer = self.propose_with(work, &[], wait_max, terms);
+        let mut origin = origin.filter(|_| matches!(work, Work::Load { .. })).cloned();
+        if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
+            unknown.forebears.extend(staged.as_forebear().ok());
+        }
+        let origin = origin.unwrap_or_default().to_string();
+        let answer = self.propose_with(work, origin.as_bytes(), wait_max, terms);
         answer.map_err(LoadError::Propose)
     }
 

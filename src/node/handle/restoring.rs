@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use super::Handle;
 use crate::command::{Statement, Value};
+use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
 use crate::node::loads::Replaces;
-use crate::node::requests::{Accept, LoadError, ProposeError};
+use crate::node::requests::{Accept, Answer, LoadError, ProposeError};
 
 /// The same emptiness test that the write connection uses.
 const IS_EMPTY: &str = "SELECT NOT EXISTS(SELECT 1 FROM sqlite_schema)";
@@ -25,9 +26,32 @@ pub enum Restored {
 }
 
 impl Handle {
+    /// Like [`Self::load`], for a file that descends from `origin`. If that is empty, the file's
+    /// checksum stands for it. That costs a pass over the file, which `None` saves.
+    pub(crate) fn load_from(
+        &self,
+        upload: &mut dyn Read,
+        accept: Accept,
+        wait_max: Duration,
+        origin: Option<&Lineage>,
+    ) -> Result<Answer, LoadError> {
+        self.load_over(upload, accept, wait_max, (Replaces::Anything, origin))
+    }
+
     /// Loads `copy` if this node leads and the database is empty. Safe to retry after any error.
     pub fn restore(&self, copy: &mut dyn Read, wait_max: Duration) -> Result<Restored, LoadError> {
-        let answer = self.load_over(copy, Accept::File, wait_max, Replaces::Nothing)?;
+        self.restore_from(copy, wait_max, &Lineage::default())
+    }
+
+    /// Like [`Self::restore`], for a copy that descends from `origin`.
+    pub(crate) fn restore_from(
+        &self,
+        copy: &mut dyn Read,
+        wait_max: Duration,
+        origin: &Lineage,
+    ) -> Result<Restored, LoadError> {
+        let answer =
+            self.load_over(copy, Accept::File, wait_max, (Replaces::Nothing, Some(origin)))?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
             None => Ok(Restored::Loaded),
             Some(_) if !self.is_empty().unwrap_or(true) => Ok(Restored::NotEmpty),

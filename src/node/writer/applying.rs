@@ -279,7 +279,7 @@ impl Writer {
                 vec![failed(NOT_EMPTY.to_owned())]
             }
             Work::Load { sha256, only_if_empty, .. } => {
-                let failures = self.load(id, stamp, sha256)?;
+                let failures = self.load(new, stamp, sha256)?;
                 stats::add(Stat::NumRestores, u64::from(*only_if_empty && failures.is_empty()));
                 failures
             }
@@ -301,10 +301,12 @@ impl Writer {
     }
 
     /// Replaces the database with a detached body. An empty result means success.
-    fn load(&mut self, id: EntryId, stamp: Stamp, sha256: &str) -> Result<Vec<Outcome>, Fault> {
+    fn load(&mut self, new: &NewEntry, stamp: Stamp, sha256: &str) -> Result<Vec<Outcome>, Fault> {
+        let (id, mut after) = (new.entry.id, self.machine.standing_after(new.entry.id, stamp));
+        after.note_load(&Command::origin(&new.entry.body));
         self.save_outbox()?;
         let file = self.saver().bodies.use_up(sha256, id.index)?;
-        let replaced = self.machine.replace(id, stamp, file.path());
+        let replaced = self.machine.replace_next(after, stamp, file.path());
         self.saver().bodies.end_use(sha256, &file, matches!(replaced, Ok(Ok(()))));
         if let Err(unusable) = replaced? {
             return Ok(vec![failed(unusable)]);
@@ -324,8 +326,7 @@ impl Writer {
         self.board.writer.update_disk(|disk| {
             disk.applied = applied;
             disk.foreign_keys = standing.settings.foreign_keys;
-            disk.changed = standing.changed;
-            disk.changed_seed = standing.changed_seed;
+            disk.follow(standing);
             if let Some(stamp) = stamp {
                 disk.applied_unix_milliseconds = stamp.unix_milliseconds;
             }

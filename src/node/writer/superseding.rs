@@ -16,10 +16,12 @@ impl Writer {
     pub(super) fn load_over_damage(&mut self) -> Result<bool, Fault> {
         let Some((entry, stamp, sha256)) = self.committed_load() else { return Ok(false) };
         let (id, applied) = (entry.id, self.machine.applied().index);
-        let mut after = self.machine.standing_after(id, stamp);
+        let mut after = self.machine.standing().clone();
         for index in applied + 1..id.index {
             carry_over(&self.entry_at(index), &mut after);
         }
+        let mut after = after.after_change(id, stamp);
+        after.note_load(&Command::origin(&entry.body));
         self.save_outbox()?;
         let file = self.saver().bodies.use_up(&sha256, id.index)?;
         let replaced = self.machine.replace_as(after, file.path());
@@ -63,11 +65,15 @@ impl Writer {
 /// Records what an entry sets apart from the data, because a load keeps that.
 fn carry_over(entry: &Entry, standing: &mut Standing) {
     if entry.kind == EntryKind::Membership {
-        standing.membership = String::from_utf8_lossy(&entry.body).into_owned();
-    } else if let Ok(Command { work: Work::Pages(pages), .. }) = Command::decode(&entry.body)
+        standing.set_membership(&String::from_utf8_lossy(&entry.body));
+    } else if let Ok(Command { work: Work::Pages(pages), stamp }) = Command::decode(&entry.body)
         && standing.chain == Some(pages.from)
     {
         standing.chain = Some(pages.to);
         standing.settings.foreign_keys = pages.foreign_keys;
+        // The lineage must be the same as on the nodes that apply the entry.
+        if pages.has_changes {
+            standing.note_change(entry.id, stamp.seed);
+        }
     }
 }

@@ -241,8 +241,7 @@ impl Writer {
         };
         self.board.writer.update_disk(|disk| {
             disk.applied = applied;
-            disk.changed = standing.changed;
-            disk.changed_seed = standing.changed_seed;
+            disk.follow(&standing);
             disk.applied_unix_milliseconds = disk.applied_unix_milliseconds.max(standing.clock);
             disk.checkpoint = self.checkpoints.last;
             disk.log_start = log_start;

@@ -196,6 +196,14 @@ impl Place for Commands {
         write_to(store, &variables, &mut Guarded { source, may_replace })
     }
 
+    /// Stores the file once more. Commands that ignore the name would overwrite it while it is read.
+    fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), PlaceError> {
+        match (&self.command, optional(self.get(kept_as))?) {
+            (Some(store), None) => write_to(store, &[self.variable(kept_as)], &mut self.get(name)?),
+            _ => Err(PlaceError::Final("the commands ignore $QUORLITE_BACKUP_NAME".to_owned())),
+        }
+    }
+
     /// A plain `rm` fails for a missing file. The archive looks for the file first. A copy is
     /// large, so it is looked for only after a failure.
     fn remove(&self, name: &str) -> Result<(), PlaceError> {

@@ -18,7 +18,11 @@ mod offsite;
 mod outages;
 mod revert;
 #[cfg(test)]
+mod rivals;
+#[cfg(test)]
 mod setbacks;
+#[cfg(test)]
+mod stale;
 mod stops;
 #[cfg(test)]
 mod truth;

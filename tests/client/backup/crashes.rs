@@ -154,7 +154,7 @@ fn traced(scene: &Scene, inject: &str) -> (Option<i32>, String) {
     (child.wait().expect("it can be waited for").code(), said)
 }
 
-pub(super) fn has_strace() -> bool {
+pub(crate) fn has_strace() -> bool {
     let mut probe = Command::new("strace");
     probe.args(["-f", "-D", "true"]).stdin(Stdio::null()).stderr(Stdio::null());
     let has = probe.status().is_ok_and(|status| status.success());

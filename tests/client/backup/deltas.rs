@@ -160,7 +160,7 @@ fn a_restore_sends_the_whole_file_only_if_the_delta_did_nothing() {
         ("200 OK", "502 Bad Gateway", "restore --dry-run", 0),
     ] {
         let sums = sized(of_sums, &sums);
-        let fake = Fake::start(move |head| match head.split(' ').nth(1) {
+        let fake = Fake::start(move |head| match head.split([' ', '?']).nth(1) {
             Some("/db/checksums") => sums.clone(),
             Some("/db/patch") => sized(of_patch, b""),
             _ => sized("507 Insufficient Storage", b""),

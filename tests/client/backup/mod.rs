@@ -1,7 +1,7 @@
 //! Tests of the client: backup and dump.
 
 mod clusters;
-mod crashes;
+pub(crate) mod crashes;
 mod deltas;
 mod encrypted;
 mod lies;

@@ -27,7 +27,7 @@ pub(super) const PERMISSIONS: [&str; 14] = [
 const BY_STATEMENT: &str = "query or execute";
 
 /// Every route with all the permissions it requires. An unlisted route fails the test.
-pub(super) const NEEDS: [(&str, &str, &[&str]); 61] = [
+pub(super) const NEEDS: [(&str, &str, &[&str]); 63] = [
     ("POST", "/db/execute", &["execute"]),
     ("GET", "/db/query", &["query"]),
     ("POST", "/db/query", &["query"]),
@@ -47,6 +47,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 61] = [
     ("POST", "/db/archive/restore", &["backup", "load"]),
     ("POST", "/db/archive/preview", &["backup"]),
     ("POST", "/db/archive/revert", &["backup", "load"]),
+    ("GET", "/backups", &["backup"]),
+    ("POST", "/backups", &["backup"]),
     ("POST", "/db/inspect", &["load"]),
     ("POST", "/db/load", &["load"]),
     ("GET", "/db/undo", &["load"]),

@@ -6,6 +6,7 @@ import { address, attempt, call, Failure, may } from "../api.js";
 import { readSchema } from "../catalog.js";
 import { button, card, checkbox, el, heading, notice, row, stack } from "../dom.js";
 import { bytes } from "../format.js";
+import { restorable } from "../restorable.js";
 import { scheduledBackups } from "../scheduled.js";
 
 const FORMATS = [
@@ -101,9 +102,15 @@ export function backupView() {
   );
   const element = stack(heading("Backup"), form, outcome);
   if (!may("status")) return { element };
-  const list = stack();
-  const reload = () =>
+  const [list, found] = [stack(), stack()];
+  const reload = () => {
     attempt(list, { doing: "Asking the leader", failed: "The list is unknown" }, scheduledBackups);
-  element.append(row(el("h2", "grow", "Scheduled backups"), button("Refresh", reload)), list);
+    attempt(found, { doing: "Reading the targets", failed: "The targets are unknown" }, restorable);
+  };
+  element.append(
+    row(el("h2", "grow", "Scheduled backups"), button("Refresh", reload)),
+    list,
+    found,
+  );
   return { element, onShow: reload };
 }

@@ -95,7 +95,7 @@ impl Archive {
     }
 
     /// Checks that the copy `old` and the log give the pages of the copy `new`.
-    pub(super) fn prove(&self, [old, new]: &[Base; 2], scratch: &Path) -> Result<(), ArchiveError> {
+    pub(crate) fn prove(&self, [old, new]: &[Base; 2], scratch: &Path) -> Result<(), ArchiveError> {
         let mut replay = self.begin(old, scratch)?.map_err(Flaw::fatal)?;
         self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
         let connection = snapshot::connect(&replay.machine().readers().path()).map_err(local)?;

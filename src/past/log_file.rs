@@ -25,17 +25,17 @@ const VERSION: u32 = 1;
 const VERSION_ENCRYPTED: u32 = 2;
 
 /// Limit on a file, packed or not. The largest request is less than half of it.
-pub(super) const BYTES_MAX: u64 = 1 << 30;
+pub(crate) const BYTES_MAX: u64 = 1 << 30;
 
 /// The quickest level, because the leader packs beside its writes.
-pub(super) const ZSTD_LEVEL: i32 = 1;
+pub(crate) const ZSTD_LEVEL: i32 = 1;
 
 /// The position in this list is the kind's number in a file.
 const KINDS: [EntryKind; 3] = [EntryKind::Noop, EntryKind::Command, EntryKind::Membership];
 
 /// What is wrong with a file. The words follow its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Defect {
+pub(crate) enum Defect {
     #[error("is missing")]
     Missing,
     #[error("is damaged or cut short")]
@@ -50,21 +50,21 @@ pub(super) enum Defect {
 
 /// What a leader must know of a log file, also without a key. It tells nothing of the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Summary {
-    pub(super) first: u64,
-    pub(super) last: u64,
+pub(crate) struct Summary {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
     /// The [`fingerprint`] of the last entry.
-    pub(super) fingerprint: u32,
+    pub(crate) fingerprint: u32,
     /// The entries that have a detached body.
-    pub(super) bodies: Vec<u64>,
+    pub(crate) bodies: Vec<u64>,
     /// The last time that an entry has. Older releases leave it out.
     #[serde(rename = "unix_ms", default, skip_serializing_if = "Option::is_none")]
-    pub(super) time: Option<i64>,
+    pub(crate) time: Option<i64>,
 }
 
 impl Summary {
     /// Adds the next entry.
-    pub(super) fn push(&mut self, entry: &Entry) {
+    pub(crate) fn push(&mut self, entry: &Entry) {
         if self.first == 0 {
             self.first = entry.id.index;
         }
@@ -75,20 +75,20 @@ impl Summary {
 }
 
 /// Tells an entry from another one of the same index, by its term, time and random seed.
-pub(super) fn fingerprint(entry: &Entry) -> u32 {
+pub(crate) fn fingerprint(entry: &Entry) -> u32 {
     let head = entry.body.get(..HEAD_LENGTH).unwrap_or(&entry.body);
     crc32c::crc32c_append(crc32c::crc32c(&entry.id.term.to_le_bytes()), head)
 }
 
 /// What an envelope holds.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Sealed<'b> {
+pub(crate) enum Sealed<'b> {
     Clear(&'b [u8]),
     Encrypted(Summary, &'b [u8]),
 }
 
 /// Puts content into an envelope.
-pub(super) fn seal(name: &str, content: &Sealed<'_>) -> Vec<u8> {
+pub(crate) fn seal(name: &str, content: &Sealed<'_>) -> Vec<u8> {
     let (head, content) = match content {
         Sealed::Clear(content) => (format!("{MAGIC} {VERSION} {name}\n"), content),
         Sealed::Encrypted(summary, content) => {
@@ -102,7 +102,7 @@ pub(super) fn seal(name: &str, content: &Sealed<'_>) -> Vec<u8> {
 }
 
 /// Checks an envelope and returns its content.
-pub(super) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<Sealed<'b>, Defect> {
+pub(crate) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<Sealed<'b>, Defect> {
     let (sealed, end) = bytes.split_at(bytes.len().saturating_sub(trailer(&[]).len()));
     let line_end = memchr::memchr(b'\n', sealed).filter(|_| end == trailer(sealed).as_bytes());
     let line_end = line_end.ok_or(Defect::Checksum)?;
@@ -127,7 +127,7 @@ fn trailer(bytes: &[u8]) -> String {
 }
 
 /// Appends an entry to the unpacked content of a log file.
-pub(super) fn push(content: &mut Vec<u8>, entry: &Entry) {
+pub(crate) fn push(content: &mut Vec<u8>, entry: &Entry) {
     let kind = KINDS.iter().zip(0..).find(|(kind, _)| **kind == entry.kind);
     content.extend(entry.id.index.to_le_bytes());
     content.extend(entry.id.term.to_le_bytes());
@@ -137,7 +137,7 @@ pub(super) fn push(content: &mut Vec<u8>, entry: &Entry) {
 }
 
 /// Decodes the packed content of a log file: at least one entry, and all consecutive.
-pub(super) fn entries(packed: impl Read) -> Option<Vec<Entry>> {
+pub(crate) fn entries(packed: impl Read) -> Option<Vec<Entry>> {
     let mut content = Vec::new();
     zstd::Decoder::new(packed).ok()?.take(BYTES_MAX).read_to_end(&mut content).ok()?;
     let (mut rest, mut entries) = (content.as_slice(), Vec::<Entry>::new());
@@ -159,21 +159,21 @@ fn number(rest: &mut &[u8]) -> Option<u64> {
 }
 
 /// The encoded command of an entry. Elections and changes of members have none.
-pub(super) fn command_of(entry: &Entry) -> Option<&[u8]> {
+pub(crate) fn command_of(entry: &Entry) -> Option<&[u8]> {
     (entry.kind == EntryKind::Command).then_some(&entry.body)
 }
 
 /// The leader's time of an entry, in milliseconds since 1970.
-pub(super) fn time_of(entry: &Entry) -> Option<i64> {
+pub(crate) fn time_of(entry: &Entry) -> Option<i64> {
     Some(Command::outline(command_of(entry)?).ok()?.stamp.unix_milliseconds)
 }
 
-pub(super) fn is_load(entry: &Entry) -> bool {
+pub(crate) fn is_load(entry: &Entry) -> bool {
     command_of(entry).is_some_and(|body| Command::outline(body).is_ok_and(|it| it.kind == "load"))
 }
 
 /// The SHA-256 of an entry's detached body. A load has none here, because a copy stands for it.
-pub(super) fn body_of(entry: &Entry) -> Option<String> {
+pub(crate) fn body_of(entry: &Entry) -> Option<String> {
     Command::body_named_by(command_of(entry)?).ok()?.filter(|_| !is_load(entry))
 }
 

@@ -4,18 +4,21 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::catalogue::Catalogue;
 use super::index::{Index, is_name};
 use super::log_file::{self, BYTES_MAX, Defect, Sealed, Summary};
+use super::unindexed::Listing;
 use crate::encrypt::{Keys, OpenError};
 use crate::fields::ConfigError;
 use crate::places::{
-    self, Address, Content, LOG, Place, PlaceError, Purpose, Put, Reader, versions,
+    self, Address, CATALOGUE, Content, LOG, Place, PlaceError, PlaceKind, Purpose, Put, Reader,
+    versions,
 };
 use crate::stop::Stop;
 use crate::storage::Entry;
 
 /// The file that lists the timelines. It is plain text, so that an operator can mend it.
-pub(super) const TIMELINES: &str = "timelines";
+pub(crate) const TIMELINES: &str = "timelines";
 
 /// A run ends where this many files in a row are missing. So a lost file is not taken for the end.
 const MISSING_MAX: u32 = 3;
@@ -42,7 +45,7 @@ pub enum ArchiveError {
 
 /// Why the archive lacks something, although the target answers. Other files may make up for it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Flaw {
+pub(crate) enum Flaw {
     #[error("{0} {1}")]
     File(String, Defect),
     #[error("the copy {0} is missing")]
@@ -59,14 +62,14 @@ pub(super) enum Flaw {
     Load,
 }
 
-pub(super) type Found<T> = Result<T, Flaw>;
+pub(crate) type Found<T> = Result<T, Flaw>;
 
 /// The archive's folder at a target.
 #[derive(Clone)]
 pub(crate) struct Store {
     place: Arc<dyn Place>,
-    pub(super) keys: Keys,
-    pub(super) is_append_only: bool,
+    pub(crate) keys: Keys,
+    pub(crate) is_append_only: bool,
     /// Otherwise a removal is only counted.
     removes: bool,
     removals: Arc<AtomicUsize>,
@@ -83,7 +86,7 @@ impl Store {
         Self { removes: false, ..self }
     }
 
-    pub(super) const fn removes(&self) -> bool {
+    pub(crate) const fn removes(&self) -> bool {
         self.removes
     }
 
@@ -92,28 +95,28 @@ impl Store {
         self.removals.load(Ordering::Relaxed)
     }
 
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         self.place.describe()
     }
 
     /// Whether the target is or was append-only, so that files may expire by its own rules.
-    pub(super) fn has_versions(&self) -> bool {
+    pub(crate) fn has_versions(&self) -> bool {
         versions::has_versions(&*self.place)
     }
 
-    pub(super) fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         format!("{}{LOG}/{name}", self.place.name())
     }
 
-    pub(super) fn body_path(&self, timeline: &str, entry: u64) -> String {
+    pub(crate) fn body_path(&self, timeline: &str, entry: u64) -> String {
         self.path(&format!("{timeline}.{entry}"))
     }
 
-    pub(super) fn open(&self, path: &str) -> Result<Option<Reader>, ArchiveError> {
+    pub(crate) fn open(&self, path: &str) -> Result<Option<Reader>, ArchiveError> {
         Ok(places::optional(self.place.get(path))?)
     }
 
-    pub(super) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
+    pub(crate) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
         Ok(self.open(path)?.is_some())
     }
 
@@ -138,14 +141,14 @@ impl Store {
     }
 
     /// Lists the timelines, the oldest first.
-    pub(super) fn timelines(&self) -> Result<Vec<String>, ArchiveError> {
+    pub(crate) fn timelines(&self) -> Result<Vec<String>, ArchiveError> {
         let bytes = self.read(TIMELINES)?.unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         Ok(text.lines().filter(|line| is_name(line)).map(str::to_owned).collect())
     }
 
     /// Reads an index as it is stored.
-    pub(super) fn stored_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    pub(crate) fn stored_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
         self.parse(&index_name(timeline), |content| match content {
             Sealed::Clear(bytes) => Index::parse(timeline, bytes),
             Sealed::Encrypted(..) => None,
@@ -153,7 +156,52 @@ impl Store {
     }
 
     /// Reads an index, and adds the files that were written after it.
-    pub(super) fn index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+    pub(crate) fn index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
+        self.index_among(timeline, &self.listing()?)
+    }
+
+    pub(super) fn index_among(
+        &self,
+        timeline: &str,
+        files: &Listing,
+    ) -> Result<Found<Index>, ArchiveError> {
+        let mut index = self.probed_index(timeline)?;
+        index.iter_mut().try_for_each(|index| files.extend(index, self))?;
+        Ok(index)
+    }
+
+    /// Lists the archive's files, if the target allows that.
+    pub(crate) fn listing(&self) -> Result<Listing, ArchiveError> {
+        let mut names = Vec::new();
+        for folder in [self.path(""), versions::folder(&*self.place)] {
+            let files = match self.place.list(&folder) {
+                Err(error @ PlaceError::Temporary(_)) => return Err(error.into()),
+                files => files.ok().flatten().unwrap_or_default(),
+            };
+            names.extend(
+                files.iter().filter_map(|it| it.name.strip_prefix(&folder)).map(str::to_owned),
+            );
+        }
+        Ok(Listing::of(names.into_iter()))
+    }
+
+    /// Whether the target shows for sure that the archive has no index. A bare mount point has no
+    /// folder of an archive, and a command without `list` may hide its errors.
+    pub(crate) fn is_emptied(&self) -> Result<bool, ArchiveError> {
+        let folder = self.path("");
+        let is_mounted = || self.place.stat(folder.trim_end_matches('/')).is_ok();
+        Ok(matches!(self.place.list(&folder), Ok(Some(_)))
+            && (self.place.kind() != PlaceKind::Folder || is_mounted())
+            && self.listing()?.timelines.is_empty())
+    }
+
+    /// The catalogue, if it is at the target and can be read.
+    pub(super) fn catalogue(&self) -> Option<Catalogue> {
+        Catalogue::parse(&self.place.read(&format!("{}{CATALOGUE}", self.place.name())).ok()?).ok()
+    }
+
+    /// Finds the newest pieces by trying their names. That works at every target.
+    fn probed_index(&self, timeline: &str) -> Result<Found<Index>, ArchiveError> {
         let mut index = self.stored_index(timeline)?;
         for _ in 0..INDEX_ATTEMPTS {
             let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) else {
@@ -180,13 +228,13 @@ impl Store {
     }
 
     /// Whether the target has exactly this index.
-    pub(super) fn has_index(&self, index: &Index) -> Result<bool, ArchiveError> {
+    pub(crate) fn has_index(&self, index: &Index) -> Result<bool, ArchiveError> {
         Ok(self.stored_index(&index.timeline)?.as_ref() == Ok(index))
     }
 
     /// Reads the log file at this position. It has at least one entry. For a piece that has been
     /// merged since the index was read, it returns the entries around it too.
-    pub(super) fn entries(
+    pub(crate) fn entries(
         &self,
         index: &Index,
         position: usize,
@@ -222,7 +270,7 @@ impl Store {
     }
 
     /// Describes the log file at this position. That needs no key.
-    pub(super) fn summary(
+    pub(crate) fn summary(
         &self,
         index: &Index,
         position: usize,
@@ -239,7 +287,7 @@ impl Store {
     }
 
     /// Stores a log file, encrypted if there are recipients.
-    pub(super) fn put_entries(
+    pub(crate) fn put_entries(
         &self,
         name: &str,
         packed: &[u8],
@@ -254,7 +302,7 @@ impl Store {
     }
 
     /// Stores a detached body, encrypted if there are recipients.
-    pub(super) fn put_body(&self, path: &str, mut packed: impl Read) -> Result<(), ArchiveError> {
+    pub(crate) fn put_body(&self, path: &str, mut packed: impl Read) -> Result<(), ArchiveError> {
         match &self.keys.recipients {
             Some(recipients) => self.upload(path, &mut recipients.encrypt(packed).map_err(local)?),
             None => self.upload(path, &mut packed),
@@ -267,7 +315,7 @@ impl Store {
 
     /// `has_new_copy` also renews the list of timelines at an append-only target, or a rule that
     /// removes old files would remove it.
-    pub(super) fn put_index(&self, index: &Index, has_new_copy: bool) -> Result<(), ArchiveError> {
+    pub(crate) fn put_index(&self, index: &Index, has_new_copy: bool) -> Result<(), ArchiveError> {
         let text = index.to_json().to_string();
         self.put(&index_name(&index.timeline), &Sealed::Clear(text.as_bytes()))?;
         // Checked every time, because another cluster may have replaced the list.
@@ -319,8 +367,14 @@ impl From<PlaceError> for ArchiveError {
 }
 
 impl Flaw {
+    /// Whether a proof has failed because this copy is damaged. An index stores only the sentence.
+    pub(crate) fn blames(sentence: &str, copy: &str) -> bool {
+        sentence
+            .starts_with(&Self::BadCopy { name: copy.to_owned(), why: String::new() }.to_string())
+    }
+
     /// The error for a caller that cannot do without the missing part.
-    pub(super) fn fatal(self) -> ArchiveError {
+    pub(crate) fn fatal(self) -> ArchiveError {
         ArchiveError::Damaged(self.to_string())
     }
 }

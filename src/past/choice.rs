@@ -6,11 +6,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use super::error::FetchError;
 use super::location::Location;
-use super::moment::{Moment, Point};
+use super::moment::{Moment, Point, local_time};
+use super::plan::History;
 use super::reader::Archive;
 use super::rebuild::{Step, empty};
+use super::shelf::Shelf;
 use super::store::ArchiveError;
+use super::survey::{Survey, Wish, timelines};
 use super::takeover;
 use crate::encrypt::Identities;
 use crate::stop::Stop;
@@ -18,34 +22,42 @@ use crate::stop::Stop;
 /// Takes a sentence about a target that is passed over or chosen.
 pub(crate) type Tell<'a> = &'a mut dyn FnMut(String);
 
-/// The timelines of each target that answers. There is at least one.
+/// The timelines of each target. There is at least one.
 pub(crate) struct Choice {
+    locations: Vec<Location>,
+    /// For each location. A target that does not answer has none.
     targets: Vec<Vec<Archive>>,
-    is_list: bool,
+    wish: Wish,
+    /// Whether the user or the live cluster has named the timelines.
+    is_named: bool,
+    stop: Stop,
 }
 
 impl Choice {
     /// Opens the named timeline, or all that have a copy. Fails only if no target has one.
     pub(crate) fn open(
         locations: &[Location],
-        timeline: Option<&str>,
+        wish: Wish,
         stop: &Stop,
         warn: Tell<'_>,
     ) -> Result<Self, ArchiveError> {
         let (mut targets, mut failures) = (Vec::new(), Vec::new());
         let has_log = locations.iter().any(|location| !location.lacks_log);
-        for location in locations.iter().filter(|location| !(has_log && location.lacks_log)) {
-            match location.store(stop).and_then(|store| Archive::all(&store, timeline, stop)) {
-                Ok(all) => targets.push(all),
-                Err(why) => failures.push((&location.label, why)),
-            }
+        for location in locations {
+            let is_wanted = !(has_log && location.lacks_log);
+            let all = is_wanted.then(|| timelines(location, wish.timeline.as_deref(), stop));
+            let all =
+                all.and_then(|all| all.map_err(|why| failures.push((&location.label, why))).ok());
+            targets.push(all.unwrap_or_default());
         }
-        let last = failures.pop_if(|_| targets.is_empty());
+        let (last, is_named) =
+            (failures.pop_if(|_| targets.iter().all(Vec::is_empty)), wish.timeline.is_some());
         // A timeline is at one target only.
-        for (label, why) in failures.iter().filter(|_| timeline.is_none() || last.is_some()) {
+        for (label, why) in failures.iter().filter(|_| !is_named || last.is_some()) {
             warn(format!("target {label} is left out, and may have a later state: {why}"));
         }
-        last.map_or(Ok(Self { targets, is_list: locations.len() > 1 }), |(_, why)| Err(why))
+        let (locations, stop) = (locations.to_vec(), stop.clone());
+        last.map_or(Ok(Self { locations, targets, wish, is_named, stop }), |(_, why)| Err(why))
     }
 
     pub(crate) fn timelines(&self) -> impl Iterator<Item = &Archive> {
@@ -56,27 +68,78 @@ impl Choice {
     pub(crate) fn prefer(&mut self, is_wanted: impl Fn(&Archive) -> bool) -> bool {
         let has_one = self.timelines().any(&is_wanted);
         self.targets.iter_mut().for_each(|all| all.retain(|it| !has_one || is_wanted(it)));
-        self.targets.retain(|all| !all.is_empty());
+        self.is_named |= has_one;
         has_one
     }
 
+    /// Leaves at each target the last timeline of the newest history, or of the named one.
+    fn keep_newest(&mut self) -> Result<(), FetchError> {
+        let open = |(location, all): (&Location, &Vec<Archive>)| {
+            Some((Shelf::of(location, &self.stop).ok()?, all.clone()))
+        };
+        let (mut shelves, opened): (Vec<_>, _) =
+            self.locations.iter().zip(&self.targets).filter_map(open).unzip();
+        let survey = match self.wish.timeline {
+            Some(_) => Survey::with_logs(&mut shelves, &self.stop),
+            None => Survey::read(&mut shelves, opened, &self.stop),
+        };
+        // An earlier timeline of a history is meant as it is.
+        let is_meant = |it: &History<'_>| self.wish.timeline.iter().all(|name| *name == it.name());
+        let Some(history) = survey.choose(&self.wish)?.filter(is_meant) else { return Ok(()) };
+        let (head, own) = (history.head(), history.logs().next());
+        if let Some(end) = own.or(survey.states.iter().rfind(|state| state.is_log))
+            && own
+                .is_none_or(|end| end.position.changed < head.position.changed && !head.is_missing)
+            && !self.wish.takes_any
+        {
+            let (place, timeline) =
+                (shelves[head.target].place.locate(&head.copy.name), &end.copy.name);
+            let end = Point { entry: end.copy.index, time: end.copy.taken_at };
+            return Err(FetchError::Archive(ArchiveError::Usage(format!(
+                "the archive ends at {end}, but {place} of {} is later. Get that with restore \
+                 --newest-copy, or the end of the archive with --timeline={timeline} --before {}",
+                local_time(head.copy.taken_at),
+                end.entry + 1
+            ))));
+        }
+        if self.is_named {
+            return Ok(());
+        }
+        let mut targets = BTreeSet::new();
+        let last: Vec<_> = history.logs().filter(|end| targets.insert(end.target)).collect();
+        self.targets.clone_from(&survey.archives);
+        self.prefer(|archive| last.iter().any(|end| end.copy.name == archive.timeline()));
+        Ok(())
+    }
+
     /// Takes the timeline that has the best state for `moment`.
-    pub(crate) fn pick(mut self, moment: Moment, warn: Tell<'_>) -> Result<Archive, ArchiveError> {
+    pub(crate) fn pick(mut self, moment: Moment, warn: Tell<'_>) -> Result<Archive, FetchError> {
+        if moment == Moment::Latest && (!self.is_named || self.wish.timeline.is_some()) {
+            self.keep_newest()?;
+        }
         // A replaced cluster may still write to a target that its successor has not reached.
         let in_force = takeover::in_force(&self.timelines().collect::<Vec<_>>(), moment)?;
         self.prefer(|archive| in_force.contains(archive.timeline()));
-        let picked = self.targets.into_iter().map(|all| Archive::pick(all, moment));
-        let mut picked = picked.collect::<Result<Vec<_>, _>>()?;
+        let all = self.targets.into_iter().filter(|all| !all.is_empty());
+        let mut picked =
+            all.map(|all| Archive::pick(all, moment)).collect::<Result<Vec<_>, _>>()?;
         if picked.len() == 1 {
-            return Ok(Archive { has_rivals: self.is_list, ..picked.remove(0) });
+            return Ok(Archive { has_rivals: self.locations.len() > 1, ..picked.remove(0) });
         }
-        let is_one_cluster = picked.iter().all(|archive| archive.cluster() == picked[0].cluster());
-        if matches!(moment, Moment::Before(_)) && !is_one_cluster {
+        let ends: Vec<_> = picked.iter().enumerate().map(|(at, archive)| archive.end(at)).collect();
+        let is_one_history = moment == Moment::Latest || History::all(&ends).len() == 1;
+        if matches!(moment, Moment::Before(_)) && !is_one_history {
             return Err(Archive::ask_to_choose(&picked, "each with entry numbers of its own")?);
+        }
+        let reached = |archive: &Archive| Some(archive.search(moment).ok().filter(|it| !it.1)?.0);
+        let states: Vec<_> =
+            picked.iter().filter(|_| !is_one_history).filter_map(reached).collect();
+        if states.iter().any(|state| *state != states[0]) {
+            return Err(Archive::ask_to_choose(&picked, "and not one after the other")?);
         }
         // A target that ends before a step back of the clock seems to be the newest, and certain.
         let mut setbacks = BTreeSet::new();
-        for archive in picked.iter().filter(|_| is_one_cluster) {
+        for archive in picked.iter().filter(|_| is_one_history) {
             archive.start_for(moment)?;
             setbacks.extend(archive.index.setbacks.iter().copied());
         }
@@ -120,16 +183,13 @@ impl Archive {
         let locations: Vec<_> =
             Location::read(file, &Identities::default())?.into_iter().map(|it| it.0).collect();
         let warn = &mut |text| log::warn!("{text}");
-        Choice::open(&locations, timeline, &Stop::default(), warn)?.pick(moment, warn)
+        let wish = Wish { timeline: timeline.map(str::to_owned), ..Wish::default() };
+        Ok(Choice::open(&locations, wish, &Stop::default(), warn)?.pick(moment, warn)?)
     }
 
     /// How messages name its target.
     pub(crate) fn place(&self) -> String {
         self.store.describe()
-    }
-
-    pub(crate) const fn is_among_several(&self) -> bool {
-        self.has_rivals
     }
 
     /// Says which of several targets this is from. Empty if there is only one.

@@ -6,13 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use super::index::{Takeover, is_name};
+use super::index::is_name;
 use super::moment::Moment;
 use super::reader::Archive;
-use super::store::{ArchiveError, Store};
-use crate::node::{Fork, Handle};
+use super::store::ArchiveError;
 use crate::raft::EntryId;
-use crate::stop::Stop;
 
 /// The timeline for which an earlier one stands in.
 #[derive(Clone)]
@@ -20,14 +18,6 @@ pub(super) struct Heir {
     timeline: String,
     /// The last entry that is known to be the same in both.
     shared: u64,
-}
-
-/// Describes the last takeover of this node's cluster, if there was one.
-pub(super) fn of(node: &Handle, store: &Store) -> Result<Option<Takeover>, ArchiveError> {
-    let Some(Fork { history, last, unix_ms }) = node.fork() else { return Ok(None) };
-    let prefix = format!("{history}-");
-    let parent = store.timelines()?.into_iter().rfind(|name| name.starts_with(&prefix));
-    Ok(Some(Takeover { unix_ms, replaces: node.replaced_histories(), parent, last }))
 }
 
 /// The names of the timelines that have begun at `moment`, and are not replaced by then.
@@ -47,14 +37,6 @@ pub(super) fn in_force(all: &[&Archive], moment: Moment) -> Result<BTreeSet<Stri
 }
 
 impl Archive {
-    /// Opens the last timeline that no takeover has replaced.
-    pub(crate) fn newest(store: &Store, stop: &Stop) -> Result<Self, ArchiveError> {
-        let mut all = Self::all(store, None, stop)?;
-        let counts = |one: &Self| !all.iter().any(|other| other.replaces(one));
-        let at = all.iter().rposition(counts).unwrap_or(0);
-        Ok(all.swap_remove(at))
-    }
-
     fn replaces(&self, other: &Self) -> bool {
         let mut replaced = self.index.takeover.iter().flat_map(|takeover| &takeover.replaces);
         replaced.any(|cluster| other.cluster() == Some(cluster))

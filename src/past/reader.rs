@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use serde_json::Value;
 
+use super::catalogue;
+use super::error::FetchError;
 use super::index::{Base, Index, Setback, is_name};
 use super::log_file::{Defect, command_of, time_of};
 use super::moment::{Moment, Point, local_time};
@@ -37,7 +39,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    pub(super) fn new(store: &Store, index: Index, stop: &Stop) -> Self {
+    pub(crate) fn new(store: &Store, index: Index, stop: &Stop) -> Self {
         let (store, stop, spares) = (store.clone(), stop.clone(), Vec::new());
         let (reserve, heir) = (None, None);
         Self { store, index, stop, reserve, reindexes: false, has_rivals: false, spares, heir }
@@ -54,11 +56,28 @@ impl Archive {
             Some(name) => return Err(ArchiveError::Usage(format!("{name} is no timeline's name"))),
             None => store.timelines()?,
         };
-        let mut all = Vec::new();
-        for name in &names {
-            match store.index(name)? {
-                Ok(index) if index.bases.is_empty() => {}
-                Ok(index) => all.push(Self::new(store, index, stop)),
+        let (files, copies) = (store.listing()?, store.catalogue().unwrap_or_default());
+        // The list of timelines may be stale too.
+        let unlisted =
+            files.timelines.iter().filter(|it| timeline.is_none() && !names.contains(it));
+        let mut all: Vec<Self> = Vec::new();
+        for name in names.iter().chain(unlisted) {
+            match store.index_among(name, &files)? {
+                Ok(mut index) => {
+                    add_later_copies(&mut index, copies.taken(), store)?;
+                    let Some(first) = index.bases.first().map(|base| base.time) else { continue };
+                    let later =
+                        all.iter().position(|it| !names.contains(name) && it.first().time > first);
+                    all.insert(later.unwrap_or(all.len()), Self::new(store, index, stop));
+                }
+                Err(_) if !names.contains(name) => {}
+                Err(Flaw::File(_, Defect::Missing))
+                    if timeline.is_some()
+                        && store.timelines().is_ok_and(|it| !it.contains(name)) =>
+                {
+                    let text = format!("{} has no timeline {name}", store.describe());
+                    return Err(ArchiveError::Usage(text));
+                }
                 // A rule of the target has removed the files of an earlier cluster.
                 Err(Flaw::File(_, Defect::Missing))
                     if names.last() != Some(name) && store.has_versions() => {}
@@ -85,7 +104,7 @@ impl Archive {
 
     /// Takes the timeline of the moment from those of [`Self::all`]. Fails if only the user
     /// can tell which one is meant.
-    pub(super) fn pick(mut all: Vec<Self>, moment: Moment) -> Result<Self, ArchiveError> {
+    pub(crate) fn pick(mut all: Vec<Self>, moment: Moment) -> Result<Self, FetchError> {
         if all.len() > 1 && matches!(moment, Moment::Before(_)) {
             return Err(Self::ask_to_choose(&all, "each with entry numbers of its own")?);
         }
@@ -100,13 +119,13 @@ impl Archive {
     }
 
     /// Lists the timelines, and says `why` the user must choose one.
-    pub(super) fn ask_to_choose(all: &[Self], why: &str) -> Result<ArchiveError, ArchiveError> {
+    pub(super) fn ask_to_choose(all: &[Self], why: &str) -> Result<FetchError, ArchiveError> {
         let mut lines = String::new();
         for one in all {
             let (from, to) = (local_time(one.first().time), local_time(one.last_time()?));
             lines += &format!("\n  {}  from {from} to {to}", one.timeline());
         }
-        Ok(ArchiveError::Usage(format!(
+        Ok(FetchError::Rivals(format!(
             "several clusters have written here, {why}. Choose one with --timeline:{lines}"
         )))
     }
@@ -361,6 +380,23 @@ impl Archive {
         }
         Ok(copied)
     }
+}
+
+/// Adds the copies that an index lacks because it is older than they are.
+pub(super) fn add_later_copies<'c>(
+    index: &mut Index,
+    copies: impl Iterator<Item = &'c catalogue::Entry>,
+    store: &Store,
+) -> Result<(), ArchiveError> {
+    let mut bases: Vec<_> = copies.filter_map(catalogue::Entry::base).collect();
+    bases.sort_by_key(|(_, base)| base.entry());
+    for (timeline, base) in bases {
+        let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
+        if timeline == index.timeline && is_later && store.has(&base.name)? {
+            index.bases.push(base);
+        }
+    }
+    Ok(())
 }
 
 /// The entry behind a state.

@@ -25,7 +25,14 @@ pub(crate) struct Location {
     /// They are read only when needed, so that a key can leave the machine after a restore.
     identity_files: Vec<PathBuf>,
     /// If there are any, they replace those files.
-    given: Identities,
+    pub(crate) given: Identities,
+}
+
+impl std::fmt::Debug for Location {
+    /// Its settings may hold secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.label)
+    }
 }
 
 /// Parses a configuration, which is one target or a list of them. `parse` gets the position too.

@@ -77,7 +77,9 @@ fn clusters_leave_each_other_s_copies_alone() {
     place.finish(copy("a-b", 1, "a1"));
     place.finish(copy("c", 2, "same"));
     let seen_by = |cluster: &str, place: &Catalogue| {
-        Catalogue::parse(&place.to_bytes()).unwrap().of_cluster(cluster)
+        Catalogue::parse(&place.to_bytes())
+            .unwrap()
+            .of_history(&Position::of(&format!("{cluster}-2-99"), &Lineage::default()).unwrap())
     };
     let mut first = seen_by("a-b", &place);
     assert_eq!(
@@ -113,9 +115,9 @@ fn a_file_that_may_have_been_replaced_has_no_known_digest() {
             {"name": "a", "sequence": 1, "state": "taken", "verified": true, "stored_sha256": "1"},
             {"name": "b", "sequence": 2, "state": "taken", "verified": true, "stored_sha256": "2"},
             {"name": "b", "sequence": 3, "state": "begun"}]}"#;
-    let found = Catalogue::candidates(text).unwrap();
-    let digests: Vec<_> = found.iter().map(|copy| copy.sha256.as_deref()).collect();
-    assert_eq!(digests, [None, Some("1")]);
+    let found = Catalogue::parse(text).unwrap().files();
+    let digests: Vec<_> = found.iter().map(|copy| copy.stored_sha256.as_deref()).collect();
+    assert_eq!(digests, [Some("1"), None]);
 }
 
 #[test]
@@ -125,34 +127,23 @@ fn a_begun_replacement_does_not_make_the_old_file_look_newer() {
         Entry { name, sequence: index, index, is_taken, ..Entry::default() }
     };
     let catalogue = Catalogue::of(9, vec![entry(5, true), entry(9, false)]);
-    assert_eq!(Catalogue::candidates(&catalogue.to_bytes()).unwrap()[0].entry, (0, 5));
+    assert_eq!(catalogue.files()[0].index, 5);
 }
 
 #[test]
-fn a_takeover_outranks_even_the_later_copies_of_what_it_has_replaced() {
-    let mut catalogue = Catalogue::default();
-    let copies: [(&str, &[&str]); 6] = [
-        ("stranger", &[]),
-        ("old", &[]),
-        ("mistake", &["old"]),
-        ("new", &["old", "mistake"]),
-        ("mistake", &["old"]),
-        ("old", &[]),
-    ];
-    for (sequence, (cluster, replaces)) in (1..).zip(copies) {
-        catalogue.finish(Entry {
-            name: sequence.to_string(),
-            sequence,
-            is_taken: true,
-            taken_at: sequence.cast_signed(),
-            tag: format!("{cluster}-1-{sequence}"),
-            replaces: replaces.iter().map(ToString::to_string).collect(),
-            ..Entry::default()
-        });
-    }
-    let found = Catalogue::candidates(&catalogue.to_bytes()).unwrap();
-    let names: Vec<&str> = found.iter().map(|copy| copy.name.as_str()).collect();
-    assert_eq!(names, ["4", "5", "3", "6", "2", "1"]);
-    assert!(found[0].beats(&found[3]) && !found[3].beats(&found[0]), "also across targets");
-    assert!(catalogue.successor_of("mistake").is_some() && catalogue.successor_of("new").is_none());
+fn a_copy_that_was_left_behind_stays_so_when_the_lineage_has_forgotten_it() {
+    let copy = Entry { tag: "c-2-9".into(), lineage: Lineage::parse("2:a:9"), ..Entry::default() };
+    let seen_from = |tag, lineage, catalogue: &Catalogue| {
+        let own = Position::of(tag, &Lineage::parse(lineage)).unwrap();
+        Catalogue::parse(&catalogue.to_bytes()).unwrap().of_history(&own)
+    };
+    let stored = Catalogue::of(1, vec![copy]);
+    assert_eq!(seen_from("c-70-900", "70:f:900", &stored).entries.len(), 1);
+    let set_back = seen_from("c-3-20", "2:a:5,3:b:20", &stored);
+    assert_eq!(seen_from("c-70-900", "70:f:900", &set_back).others.len(), 1);
+    assert_eq!(
+        seen_from("c-3-20", "2:a:9,3:c:20", &set_back).entries.len(),
+        1,
+        "it is taken up again"
+    );
 }

@@ -11,70 +11,74 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::db::lineage::Lineage;
 use crate::db::start::Start;
 use crate::fields::lenient;
 
 /// Pieces are merged once there are this many. A reader of the newest state fetches each of them.
-pub(super) const PIECES_MAX: u32 = 64;
+pub(crate) const PIECES_MAX: u32 = 64;
 
 /// Appended to the name of a run of pieces to form that of its merged files.
-const MERGED: &str = "-m";
+pub(super) const MERGED: &str = "-m";
 
 /// The file is written with its keys sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Index {
+pub(crate) struct Index {
     #[serde(skip)]
-    pub(super) timeline: String,
+    pub(crate) timeline: String,
     /// Sorted by entry.
     #[serde(rename = "copies")]
-    pub(super) bases: Vec<Base>,
-    pub(super) runs: Vec<Run>,
-    pub(super) breaks: Vec<Break>,
+    pub(crate) bases: Vec<Base>,
+    pub(crate) runs: Vec<Run>,
+    pub(crate) breaks: Vec<Break>,
     /// Sorted by entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) setbacks: Vec<Setback>,
+    pub(crate) setbacks: Vec<Setback>,
     /// Retention has given up the entries up to this one.
-    pub(super) expired: u64,
+    pub(crate) expired: u64,
     /// Whether the last leader encrypted the log.
     #[serde(rename = "encrypted", default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_encrypted: bool,
+    pub(crate) is_encrypted: bool,
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
-    pub(super) takeover: Option<Takeover>,
+    pub(crate) takeover: Option<Takeover>,
+    /// That of a state which the log has reached. It is renewed for each stretch and each load.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub(crate) lineage: Lineage,
 }
 
 /// The takeover with which the history of a timeline began.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Takeover {
+pub(crate) struct Takeover {
     /// In milliseconds since 1970.
-    pub(super) unix_ms: i64,
+    pub(crate) unix_ms: i64,
     /// The clusters whose timelines end with it, whatever they have written since.
-    pub(super) replaces: Vec<String>,
+    pub(crate) replaces: Vec<String>,
     /// The timeline of the history that the node had, if that is at this target.
-    pub(super) parent: Option<String>,
+    pub(crate) parent: Option<String>,
     /// The term and index of the last entry that the node had of that history.
-    pub(super) last: (u64, u64),
+    pub(crate) last: (u64, u64),
 }
 
 /// A copy that entries can be applied to.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Base {
-    pub(super) name: String,
+    pub(crate) name: String,
     /// When the database reached this state, in milliseconds since 1970.
     #[serde(rename = "unix_ms")]
-    pub(super) time: i64,
+    pub(crate) time: i64,
     /// SHA-256 of the stored file.
     #[serde(default, deserialize_with = "lenient")]
-    pub(super) sha256: Option<String>,
+    pub(crate) sha256: Option<String>,
     #[serde(with = "stored_start")]
-    pub(super) start: Start,
+    pub(crate) start: Start,
     #[serde(flatten)]
-    pub(super) proof: Proof,
+    pub(crate) proof: Proof,
 }
 
 /// Whether the copy before this one and the log gave the same pages.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "StoredProof", into = "StoredProof")]
-pub(super) enum Proof {
+pub(crate) enum Proof {
     Untried,
     Passed,
     Failed(String),
@@ -90,31 +94,31 @@ struct StoredProof {
 
 /// The log files of one leader.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Run {
-    pub(super) name: String,
+pub(crate) struct Run {
+    pub(crate) name: String,
     #[serde(with = "pair")]
-    pub(super) files: Range<u32>,
+    pub(crate) files: Range<u32>,
 }
 
 /// Entries that cannot be replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Break {
-    pub(super) first: u64,
-    pub(super) last: u64,
+pub(crate) struct Break {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
     /// Otherwise the node dropped the entries before they were archived.
     #[serde(rename = "load")]
-    pub(super) is_load: bool,
+    pub(crate) is_load: bool,
 }
 
 /// A step back of the leader's clock. The times in between occur twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub(super) struct Setback {
+pub(crate) struct Setback {
     /// The first entry after the step.
-    pub(super) entry: u64,
+    pub(crate) entry: u64,
     /// The time before that entry, in milliseconds since 1970.
-    pub(super) from: i64,
+    pub(crate) from: i64,
     /// The time of that entry.
-    pub(super) to: i64,
+    pub(crate) to: i64,
 }
 
 impl Base {
@@ -124,7 +128,7 @@ impl Base {
         Self { name, time, sha256, start, proof: Proof::Untried }
     }
 
-    pub(super) fn entry(&self) -> u64 {
+    pub(crate) fn entry(&self) -> u64 {
         self.start.standing.applied.index
     }
 }
@@ -146,17 +150,17 @@ impl From<Proof> for StoredProof {
 }
 
 impl Run {
-    pub(super) fn file(&self, number: u32) -> String {
+    pub(crate) fn file(&self, number: u32) -> String {
         format!("{}-{number:08}", self.name)
     }
 
     /// The file into which this piece is merged.
-    pub(super) fn merged_file(&self, piece: u32) -> String {
+    pub(crate) fn merged_file(&self, piece: u32) -> String {
         format!("{}{MERGED}-{:08}", self.name, piece / PIECES_MAX)
     }
 
     /// The pieces that this file may have been merged from; `None` unless it is a merged one.
-    pub(super) fn pieces_of(&self, number: u32) -> Option<Self> {
+    pub(crate) fn pieces_of(&self, number: u32) -> Option<Self> {
         let first = number.checked_mul(PIECES_MAX)?;
         let name = self.name.strip_suffix(MERGED)?.to_owned();
         Some(Self { name, files: first..first.saturating_add(PIECES_MAX) })
@@ -164,18 +168,35 @@ impl Run {
 }
 
 impl Index {
+    /// Begins a run at this entry. Its name has the last part of the timeline's, so that it is
+    /// found again if the index is lost.
+    pub(crate) fn begin_run(&mut self, first: u64, random: u64) {
+        let name = format!("{first:020}-{}{:08x}", self.suffix(), random >> 32);
+        self.runs.retain(|run| !run.files.is_empty());
+        self.runs.push(Run { name, files: 0..0 });
+    }
+
+    /// Whether [`Self::begin_run`] has made this name.
+    pub(super) fn has_named(&self, run: &str) -> bool {
+        run.split_once('-').is_some_and(|(_, id)| id.starts_with(self.suffix()))
+    }
+
+    fn suffix(&self) -> &str {
+        self.timeline.rsplit('-').next().unwrap_or_default()
+    }
+
     /// The number of log files in all runs.
-    pub(super) fn file_count(&self) -> usize {
+    pub(crate) fn file_count(&self) -> usize {
         self.runs.iter().map(|run| run.files.len()).sum()
     }
 
     /// The name of a log file, by its position among all of them.
-    pub(super) fn file(&self, position: usize) -> Option<String> {
+    pub(crate) fn file(&self, position: usize) -> Option<String> {
         self.find(position).map(|(run, number)| run.file(number))
     }
 
     /// The run and the number of a log file.
-    pub(super) fn find(&self, mut position: usize) -> Option<(&Run, u32)> {
+    pub(crate) fn find(&self, mut position: usize) -> Option<(&Run, u32)> {
         for run in &self.runs {
             match run.files.clone().nth(position) {
                 Some(number) => return Some((run, number)),
@@ -186,7 +207,7 @@ impl Index {
     }
 
     /// Replaces the pieces of the last run by their merged file.
-    pub(super) fn merge_pieces(&mut self) {
+    pub(crate) fn merge_pieces(&mut self) {
         let Some(Run { name, files }) = self.runs.pop() else { return };
         let (merged, number) = (format!("{name}{MERGED}"), files.start / PIECES_MAX);
         match self.runs.last_mut().filter(|run| run.name == merged) {
@@ -198,7 +219,7 @@ impl Index {
     }
 
     /// Forgets the oldest log file. The last run stays, because its leader may still write.
-    pub(super) fn forget_first_file(&mut self) {
+    pub(crate) fn forget_first_file(&mut self) {
         self.runs.iter_mut().find_map(|run| run.files.next());
         while self.runs.len() > 1 && self.runs[0].files.is_empty() {
             self.runs.remove(0);
@@ -207,7 +228,7 @@ impl Index {
 
     /// Forgets a removed copy. If retention has `retired` it, the log before the next copy expires
     /// too. If it was lost, that log must stand in for it.
-    pub(super) fn forget_base(&mut self, name: &str, retired: u64) {
+    pub(crate) fn forget_base(&mut self, name: &str, retired: u64) {
         let Some(place) = self.bases.iter().position(|base| base.name == name) else { return };
         if self.bases.remove(place).entry() > retired {
             return;
@@ -219,12 +240,12 @@ impl Index {
     }
 
     /// The first break behind entry `from`, up to entry `to`.
-    pub(super) fn break_between(&self, from: u64, to: u64) -> Option<&Break> {
+    pub(crate) fn break_between(&self, from: u64, to: u64) -> Option<&Break> {
         self.breaks.iter().find(|found| from < to && found.last > from && found.first <= to)
     }
 
     /// The copies to which the log leads from the copy before, each with that one. Newest first.
-    pub(super) fn provable(&self, archived: u64) -> impl Iterator<Item = &[Base; 2]> {
+    pub(crate) fn provable(&self, archived: u64) -> impl Iterator<Item = &[Base; 2]> {
         self.bases.array_windows().rev().filter(move |[old, new]| {
             old.entry() >= self.expired
                 && new.entry() <= archived
@@ -233,15 +254,15 @@ impl Index {
     }
 
     /// The newest copy that waits for its proof, and the copy before it.
-    pub(super) fn unproven(&self, archived: u64) -> Option<&[Base; 2]> {
+    pub(crate) fn unproven(&self, archived: u64) -> Option<&[Base; 2]> {
         self.provable(archived).find(|[_, new]| new.proof == Proof::Untried)
     }
 
-    pub(super) fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         json!(self)
     }
 
-    pub(super) fn parse(timeline: &str, bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(timeline: &str, bytes: &[u8]) -> Option<Self> {
         // A `Value` allows a key twice, which a struct would refuse.
         let value = serde_json::from_slice(bytes).ok()?;
         let index = Self { timeline: timeline.to_owned(), ..serde_json::from_value(value).ok()? };
@@ -255,11 +276,11 @@ mod pair {
 
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(range: &Range<u32>, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(range: &Range<u32>, to: S) -> Result<S::Ok, S::Error> {
         [range.start, range.end].serialize(to)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Range<u32>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Range<u32>, D::Error> {
         <[u32; 2]>::deserialize(field).map(|[start, end]| start..end)
     }
 }
@@ -282,7 +303,7 @@ pub(crate) mod stored_start {
 }
 
 /// Whether text from the target may become part of a file name.
-pub(super) fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 

@@ -1,0 +1,79 @@
+//! Takes the scheduled backups on a user's order.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+use serde_json::{Value, json};
+
+use super::board::TargetBoard;
+use super::run::Outcome;
+
+/// How often the waiting thread looks whether it should go on.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+
+const ENDED: &str = "the node leads no longer, so the backup may not be stored. Try again";
+
+const EMPTY: &str = "the database is empty, and the target cannot show whether it holds the last \
+    copy of a lost one. The first write will replace that: restore it first, or add \"timestamp\"";
+
+/// The result of a backup, or why it failed.
+pub(super) type Report = Result<Outcome, String>;
+
+impl super::Board {
+    /// Takes a backup at each target and sends the log, while `waits` says yes. Each target has
+    /// `label`, `place`, `result`, `copy` and `error`.
+    pub(crate) fn take_now(&self, waits: &dyn Fn() -> bool) -> Value {
+        let order = |target: &TargetBoard| {
+            // The archive must first learn of a load, which needs a copy.
+            send_log(target, waits).ok();
+            let (reply, report) = bounded(1);
+            target.watch().order.send(reply).ok();
+            report
+        };
+        let reports: Vec<_> = self.targets().iter().map(order).collect();
+        let targets = self.targets().iter().zip(reports).map(|(target, report)| {
+            let copied = wait(&report, waits);
+            let result = match copied {
+                Ok(Outcome::Taken) => "taken",
+                Ok(Outcome::Unchanged) => "unchanged",
+                Ok(Outcome::Empty) | Err(_) => "failed",
+            };
+            let copy = target.newest().filter(|_| result != "failed").map(|copy| copy.name);
+            let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
+            let (label, place) = (target.label(), target.status()["upload_destination"].take());
+            json!({ "label": label, "place": place, "result": result, "copy": copy, "error": error })
+        });
+        json!({ "targets": targets.collect::<Vec<_>>() })
+    }
+}
+
+fn wait(report: &Receiver<Report>, waits: &dyn Fn() -> bool) -> Report {
+    loop {
+        match report.recv_timeout(POLL_EVERY) {
+            Ok(report) => return report,
+            Err(RecvTimeoutError::Timeout) if waits() => {}
+            Err(_) => return Err(ENDED.to_owned()),
+        }
+    }
+}
+
+/// Sends the log, and fails unless the target now protects all writes.
+fn check(outcome: Outcome, target: &TargetBoard, waits: &dyn Fn() -> bool) -> Result<(), String> {
+    if outcome == Outcome::Empty {
+        return Err(EMPTY.to_owned());
+    }
+    send_log(target, waits)?;
+    target.flaw().map_or(Ok(()), Err)
+}
+
+fn send_log(target: &TargetBoard, waits: &dyn Fn() -> bool) -> Result<(), String> {
+    target.archive(|log| log.is_awaited = true);
+    while target.archive(|log| log.is_awaited) {
+        if !waits() {
+            return Err(ENDED.to_owned());
+        }
+        sleep(POLL_EVERY);
+    }
+    Ok(())
+}

@@ -1,0 +1,274 @@
+//! The lineage of a database: which earlier states it descends from.
+//!
+//! Terms and indexes repeat after a data directory is put back from an image. But that always
+//! begins a term, and the first change of a term has a random seed. The changes of one term are a
+//! *stretch*, and that seed is its id. A load adds the *forebears* that its file was made from.
+//!
+//! The text of a lineage is a list of words with commas between them:
+//!
+//! | word | meaning |
+//! |---|---|
+//! | `born` | the lineage has been kept since the cluster's first change |
+//! | `TERM:ID:LAST` | a stretch of this cluster, with its last index |
+//! | `CLUSTER:TERM:ID:LAST` | a stretch that a load has brought in |
+//! | `NAME:TIME` | a file was loaded then; NAME is its cluster, or the start of its SHA-256 |
+//!
+//! The text is a key in the JSON of [`Standing::membership`]. Every release stores that string and
+//! sends it along with a database, and ignores a key that it does not know.
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::mark::Standing;
+use crate::command::Stamp;
+use crate::raft::EntryId;
+
+/// More than half a year of daily restarts. A stretch takes about 18 bytes in each mark, and in each
+/// copy's entry of a catalogue.
+const STRETCHES_MAX: usize = 200;
+
+/// Their text fits the extended attribute of a file. Older ones are found through the newer ones.
+const FOREBEARS_MAX: usize = 80;
+
+const KEY: &str = "{\"lineage\":\"";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lineage {
+    /// Otherwise an older release has begun the cluster, and may have restored it from another.
+    pub(crate) is_born: bool,
+    /// The oldest comes first. That of term 0 stands for the empty database.
+    pub(crate) stretches: Vec<Stretch>,
+    /// The newest comes first.
+    pub(crate) forebears: Vec<Forebear>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    pub(crate) term: u64,
+    /// 0 if it is not known.
+    pub(crate) id: u32,
+    pub(crate) last: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Forebear {
+    /// A stretch of this cluster.
+    Stretch(String, Stretch),
+    /// A file with this name was loaded at this time, in milliseconds since 1970.
+    File(String, i64),
+}
+
+impl Lineage {
+    /// Leaves out the words that it does not understand.
+    pub(crate) fn parse(text: &str) -> Self {
+        let mut lineage = Self::default();
+        let stretch = |term: &str, id, last: &str| {
+            let (term, last) = (term.parse().ok()?, last.parse().ok()?);
+            Some(Stretch { term, id: u32::from_str_radix(id, 16).ok()?, last })
+        };
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b":-".contains(&byte);
+        for word in text.split(',').filter(|word| word.bytes().all(is_plain)) {
+            let forebear = match word.split(':').collect::<Vec<_>>()[..] {
+                [name, time] => time.parse().ok().map(|time| Forebear::File(name.into(), time)),
+                [cluster, term, id, last] => {
+                    stretch(term, id, last).map(|it| Forebear::Stretch(cluster.into(), it))
+                }
+                [term, id, last] => {
+                    lineage.stretches.extend(stretch(term, id, last));
+                    None
+                }
+                _ => None,
+            };
+            lineage.is_born |= word == "born";
+            lineage.forebears.extend(forebear);
+        }
+        lineage
+    }
+
+    /// The lineage as it was when `changed` was the last change. It has no stretches if an older
+    /// release has applied that entry.
+    pub(crate) fn up_to(mut self, changed: EntryId) -> Self {
+        self.stretches.retain(|stretch| stretch.term <= changed.term);
+        match self.stretches.last_mut() {
+            Some(last) if last.term == changed.term => last.last = changed.index,
+            _ => self.stretches.clear(),
+        }
+        self
+    }
+
+    /// The lineage in a [`Standing::membership`], and the rest of that.
+    pub(crate) fn split(membership: &str) -> (Self, &str) {
+        let own = membership.strip_prefix(KEY).and_then(|rest| rest.split_once("\","));
+        let (text, rest) = own.unwrap_or(("", membership.strip_prefix('{').unwrap_or_default()));
+        (Self::parse(text), rest)
+    }
+
+    /// Notes that the change `id` follows the change `before`.
+    pub(crate) fn change(&mut self, before: EntryId, id: EntryId, seed: u64) {
+        if id.term == before.term {
+            return;
+        }
+        *self = std::mem::take(self).up_to(before);
+        if before.index == 0 {
+            (self.is_born, self.stretches) = (true, Vec::new());
+        }
+        if self.stretches.is_empty() {
+            self.stretches.push(Stretch { term: before.term, id: 0, last: before.index });
+        }
+        let random = u32::try_from(seed >> 40).unwrap_or_default();
+        self.stretches.push(Stretch { term: id.term, id: random, last: id.index });
+        self.stretches.drain(..self.stretches.len().saturating_sub(STRETCHES_MAX));
+    }
+
+    /// Puts `forebears` before those that it has. Each stands once.
+    pub(crate) fn adopt(&mut self, forebears: Vec<Forebear>) {
+        let is_own = |it: &Stretch| self.stretches.iter().any(|own| own.has(it));
+        let mut all = Vec::new();
+        for forebear in forebears.into_iter().chain(std::mem::take(&mut self.forebears)) {
+            let is_own = matches!(&forebear, Forebear::Stretch(_, it) if it.id != 0 && is_own(it));
+            if !is_own && !all.contains(&forebear) && all.len() < FOREBEARS_MAX {
+                all.push(forebear);
+            }
+        }
+        self.forebears = all;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Stretch {
+    /// Whether it has all changes of `other`, as far as their ids tell.
+    pub(crate) fn has(&self, other: &Self) -> bool {
+        let is_same = self.id == other.id || self.id == 0 || other.id == 0;
+        self.term == other.term && is_same && other.last <= self.last
+    }
+}
+
+impl Standing {
+    pub(crate) fn lineage(&self) -> Lineage {
+        Lineage::split(&self.membership).0.up_to(self.changed)
+    }
+
+    fn edit_lineage(&mut self, membership: Option<&str>, edit: impl FnOnce(&mut Lineage)) {
+        let (mut lineage, rest) = Lineage::split(&self.membership);
+        edit(&mut lineage);
+        let rest = membership.map_or(rest, |text| Lineage::split(text).1);
+        if rest.starts_with('"') && !lineage.is_empty() {
+            self.membership = format!("{KEY}{lineage}\",{rest}");
+        } else if let Some(text) = membership {
+            text.clone_into(&mut self.membership);
+        }
+    }
+
+    /// Takes the body of a membership entry.
+    pub(crate) fn set_membership(&mut self, membership: &str) {
+        self.edit_lineage(Some(membership), |_| ());
+    }
+
+    /// Makes `id` the last entry that changed data.
+    pub(crate) fn note_change(&mut self, id: EntryId, seed: u64) {
+        let before = self.changed;
+        if id.term != before.term {
+            self.edit_lineage(None, |lineage| lineage.change(before, id, seed));
+        }
+        (self.changed, self.changed_seed) = (id, seed);
+    }
+
+    /// The position after an entry that changes data.
+    pub(crate) fn after_change(mut self, id: EntryId, stamp: Stamp) -> Self {
+        self.note_change(id, stamp.seed);
+        Self { applied: id, clock: stamp.unix_milliseconds, ..self }
+    }
+
+    /// Notes what the file of a load descends from.
+    pub(crate) fn note_load(&mut self, origin: &str) {
+        let (told, changed) = (Lineage::parse(origin).forebears, self.changed);
+        let (files, stretches): (Vec<_>, _) =
+            told.into_iter().partition(|it| matches!(it, Forebear::File(..)));
+        self.edit_lineage(None, |lineage| {
+            *lineage = std::mem::take(lineage).up_to(changed);
+            // They come last, so that frequent loads do not push out what a restore has said.
+            lineage.forebears.extend(files);
+            lineage.adopt(stretches);
+        });
+    }
+}
+
+impl fmt::Display for Stretch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{:x}:{}", self.term, self.id, self.last)
+    }
+}
+
+impl fmt::Display for Lineage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let forebears = self.forebears.iter().map(|forebear| match forebear {
+            Forebear::Stretch(cluster, stretch) => format!("{cluster}:{stretch}"),
+            Forebear::File(name, time) => format!("{name}:{time}"),
+        });
+        let words = self.is_born.then(|| "born".to_owned()).into_iter();
+        let words = words.chain(self.stretches.iter().map(Stretch::to_string)).chain(forebears);
+        f.write_str(&words.collect::<Vec<_>>().join(","))
+    }
+}
+
+impl Serialize for Lineage {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Lineage {
+    fn deserialize<D: Deserializer<'de>>(field: D) -> Result<Self, D::Error> {
+        let value = serde_json::Value::deserialize(field)?;
+        Ok(Self::parse(value.as_str().unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changed(changes: &[(u64, u64)]) -> Standing {
+        let mut standing = Standing::default();
+        standing.set_membership(r#"{"cluster":"c"}"#);
+        for (term, index) in changes {
+            standing.note_change(EntryId { term: *term, index: *index }, (index + 160) << 40);
+        }
+        standing
+    }
+
+    #[test]
+    fn each_term_with_a_change_is_a_stretch() {
+        let mut standing = changed(&[(2, 3), (2, 5), (4, 9), (4, 10)]);
+        standing.set_membership(r#"{"cluster":"d"}"#);
+        assert_eq!(standing.lineage().to_string(), "born,0:0:0,2:a3:5,4:a9:10");
+        let members: serde_json::Value = serde_json::from_str(&standing.membership).unwrap();
+        assert_eq!(members["cluster"], "d");
+        let many: Vec<_> = (1..300).map(|term| (term, term)).collect();
+        assert_eq!(changed(&many).lineage().stretches.len(), STRETCHES_MAX);
+    }
+
+    #[test]
+    fn what_an_older_release_has_applied_ends_the_stretches() {
+        let mut standing = changed(&[(2, 3)]);
+        standing.changed = EntryId { term: 3, index: 7 };
+        assert_eq!(standing.lineage().stretches, []);
+        standing.note_change(EntryId { term: 5, index: 9 }, 1 << 40);
+        assert_eq!(standing.lineage().to_string(), "born,3:0:7,5:1:9");
+    }
+
+    #[test]
+    fn a_load_adds_only_what_is_new_and_harmless() {
+        let mut standing = changed(&[(2, 3), (2, 4)]);
+        standing.note_load("born,9:9:9,c:2:a3:3,old:2:bb:70,\"x:1,old:2:bb:70");
+        (0..100).for_each(|time| standing.note_load(&format!("0123456789abcdef:{time}")));
+        let text = standing.lineage().to_string();
+        assert!(text.starts_with("born,0:0:0,2:a3:4,old:2:bb:70,0123456789abcdef:0,"), "{text}");
+        assert_eq!(Lineage::parse(&text), standing.lineage());
+        assert_eq!(standing.lineage().forebears.len(), FOREBEARS_MAX);
+    }
+}

@@ -1,0 +1,70 @@
+//! Reads what `backup` and `archive` have stored, and decides which state a user gets.
+//!
+//! ```text
+//! 20261218100000_NAME        a copy
+//! NAME.catalogue.json        the list of the copies
+//! NAME.log/timelines         the timelines at this place, one a line
+//! NAME.log/TIMELINE.index    its copies, runs and breaks
+//! NAME.log/RUN-00000000      a piece: the entries of one interval
+//! NAME.log/RUN-m-00000000    the entries of up to 64 pieces, which are then removed
+//! NAME.log/TIMELINE.12345    the detached body of entry 12345
+//! ```
+//!
+//! A *timeline* is one sequence of entries. A cluster has one, until a takeover or until its data
+//! is set back by hand. A *run* is the series of files that one leader writes. No other node writes
+//! to it, so a leader that was deposed without knowing it cannot overwrite its successor's entries.
+//! A *break* is a load or a gap: the log cannot be replayed across it, so it makes a copy due.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `catalogue`, `label`, `index`, `log_file` | the formats |
+//! | `location`, `store` | the targets of a configuration; the files of an archive |
+//! | `shelf`, `unindexed` | the copies and the log files at a target, whatever the lists say |
+//! | `extent`, `survey` | what a timeline holds; what all targets hold |
+//! | `plan` | which state is the newest; pure |
+//! | `fetch`, `download` | getting the newest sound copy; unpacking one |
+//! | `moment`, `choice` | times as people write them; the timeline of a moment |
+//! | `takeover` | which timeline counts before and after a takeover |
+//! | `reader`, `rebuild` | finding entries; making the database of a moment |
+//! | `requests` | what a revert must know of the log |
+//! | `inventory`, `verify` | listing and checking a target |
+//! | `error` | why no state is fetched |
+
+pub(crate) mod catalogue;
+mod choice;
+mod download;
+mod error;
+mod extent;
+mod fetch;
+pub(crate) mod index;
+mod inventory;
+pub(crate) mod label;
+mod location;
+pub(crate) mod log_file;
+mod moment;
+mod plan;
+mod reader;
+mod rebuild;
+pub(crate) mod requests;
+mod shelf;
+pub(crate) mod store;
+mod survey;
+mod takeover;
+mod unindexed;
+mod verify;
+
+pub(crate) use choice::Choice;
+pub(crate) use error::FetchError;
+pub(crate) use fetch::{Copies, Fetched};
+pub(crate) use inventory::{inventory, pointer};
+pub(crate) use location::{Location, parse_targets};
+pub(crate) use moment::TimeError;
+pub use moment::{Moment, Point, local_time, parse_time};
+pub(crate) use plan::Position;
+pub use reader::Archive;
+pub use rebuild::Step;
+pub(crate) use shelf::Shelf;
+pub use store::ArchiveError;
+pub(crate) use store::Store;
+pub(crate) use survey::{Wish, may_outrun, origin};
+pub(crate) use verify::{Verified, verify};

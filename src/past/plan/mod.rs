@@ -1,0 +1,266 @@
+//! Decides which stored state is the newest. It is pure.
+//!
+//! There is one rule: a state outranks only the states that it descends from. A *history* is a
+//! series of states of one cluster, each of which descends from those before. Histories of which
+//! none descends from all others are *rivals*, and only the user can choose among them.
+
+use std::cmp::Reverse;
+
+use super::catalogue::Entry;
+use crate::db::lineage::{Forebear, Lineage, Stretch};
+use crate::raft::EntryId;
+
+/// Identifies the data of a state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// Empty for a file that says nothing of itself.
+    pub(crate) cluster: String,
+    /// The last entry that changed the data.
+    pub(crate) changed: EntryId,
+    pub(crate) lineage: Lineage,
+}
+
+/// A state that a target holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Stored {
+    /// The number of its target.
+    pub(crate) target: usize,
+    pub(crate) position: Position,
+    /// Its `sequence` is 0 unless a catalogue lists it.
+    pub(crate) copy: Entry,
+    /// It is the end of the timeline that `copy` names.
+    pub(crate) is_log: bool,
+    /// A list names it, but the target does not show its file.
+    pub(crate) is_missing: bool,
+    /// A restore has tried it in vain.
+    pub(crate) is_spent: bool,
+}
+
+/// States of one cluster, the newest first.
+#[derive(Clone, Debug)]
+pub(crate) struct History<'s>(pub(crate) Vec<&'s Stored>);
+
+impl Position {
+    /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.
+    pub(crate) fn of(tag: &str, lineage: &Lineage) -> Option<Self> {
+        let mut parts = tag.rsplitn(3, '-');
+        let index = parts.next()?.split('.').next()?.parse().ok()?;
+        let changed = EntryId { term: parts.next()?.parse().ok()?, index };
+        Some(Self::at(parts.next()?, changed, lineage))
+    }
+
+    pub(crate) fn at(cluster: &str, changed: EntryId, lineage: &Lineage) -> Self {
+        Self { cluster: cluster.to_owned(), changed, lineage: lineage.clone().up_to(changed) }
+    }
+
+    fn stretch(&self) -> Stretch {
+        let unnamed = Stretch { term: self.changed.term, id: 0, last: self.changed.index };
+        self.lineage.stretches.last().copied().unwrap_or(unnamed)
+    }
+
+    /// Its own stretches, the newest first.
+    fn stretches(&self) -> impl Iterator<Item = Stretch> {
+        [self.stretch()].into_iter().chain(self.lineage.stretches.iter().rev().skip(1).copied())
+    }
+
+    /// Whether `old` is an earlier state of the same history, or has the same data. If no ids tell,
+    /// the numbers of the entries do, unless something else speaks against them: `is_doubted`.
+    pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
+        self.cluster == old.cluster
+            && old.is_within(&self.stretches().collect::<Vec<_>>(), is_doubted)
+    }
+
+    fn is_within(&self, known: &[Stretch], is_doubted: bool) -> bool {
+        let own = self.stretch();
+        let is_sure = |it: &Stretch| it.id != 0 && own.id != 0 || it.last == own.last;
+        if known.iter().any(|it| it.term <= own.term) {
+            return known.iter().any(|it| it.has(&own) && (is_sure(it) || !is_doubted));
+        }
+        !is_doubted && known.iter().any(|it| own.last <= it.last)
+    }
+}
+
+impl Stored {
+    pub(crate) fn of(target: usize, copy: Entry) -> Self {
+        Self {
+            target,
+            position: copy.position(),
+            copy,
+            is_log: false,
+            is_missing: false,
+            is_spent: false,
+        }
+    }
+
+    /// The timeline whose log it ends, or whose log continues it.
+    pub(crate) fn timeline(&self) -> Option<&str> {
+        let own = self.is_log.then_some(&self.copy.name);
+        own.or(self.copy.log.as_ref().map(|log| &log.timeline)).map(String::as_str)
+    }
+
+    /// What a database that is restored from it descends from. The last stretch comes first.
+    pub(crate) fn bequest(&self) -> Vec<Forebear> {
+        let Position { cluster, lineage, .. } = &self.position;
+        let stretches = self.position.stretches();
+        let own = stretches.map(|stretch| Forebear::Stretch(cluster.clone(), stretch));
+        let replaced = self.copy.replaces.iter().map(|it| Forebear::File(it.clone(), i64::MAX));
+        let own = own.filter(|_| !cluster.is_empty());
+        own.chain(replaced).chain(lineage.forebears.iter().cloned()).collect()
+    }
+
+    /// A catalogue knows the order without a clock.
+    fn is_stored_after(&self, other: &Self) -> bool {
+        let numbers = [self.copy.sequence, other.copy.sequence];
+        if self.target == other.target && !numbers.contains(&0) {
+            return numbers[0] > numbers[1];
+        }
+        // A log has the times of its entries, and a copy is taken some time after its last one.
+        let time = |it: &Self| {
+            let clock = it.copy.log.as_ref().map(|log| log.start.standing.clock);
+            clock
+                .filter(|clock| *clock > 0 && (self.is_log || other.is_log))
+                .unwrap_or(it.copy.taken_at)
+        };
+        time(self) > time(other)
+    }
+
+    fn continues(&self, old: &Self) -> bool {
+        let is_one_log = self.target == old.target
+            && self.timeline().is_some_and(|it| old.timeline() == Some(it));
+        let is_doubted = old.copy.is_left && !self.copy.is_left || old.is_stored_after(self);
+        self.position.continues(&old.position, is_doubted) || is_one_log
+    }
+
+    /// Whether a takeover or a restore has put it in the place of the history `old`.
+    fn succeeds(&self, old: &History<'_>) -> bool {
+        let (head, mut known) = (old.head(), Vec::new());
+        let is_foreign = head.position.cluster != self.position.cluster;
+        for forebear in &self.position.lineage.forebears {
+            match forebear {
+                Forebear::Stretch(cluster, stretch) => {
+                    known.extend((*cluster == head.position.cluster).then_some(*stretch));
+                }
+                Forebear::File(name, time) => {
+                    let is_it =
+                        |it: &&&Stored| it.copy.sha256.iter().any(|it| it.starts_with(name));
+                    let file = old.0.iter().find(is_it);
+                    // A cluster that writes after the load still lives.
+                    let has_ended = is_foreign && head.copy.taken_at <= *time;
+                    if file.is_some_and(|it| has_ended || it.continues(head))
+                        || has_ended && *name == head.position.cluster
+                    {
+                        return true;
+                    }
+                }
+            }
+        }
+        self.copy.replaces.contains(&head.position.cluster)
+            || head.position.is_within(&known, head.copy.is_left || head.is_stored_after(self))
+    }
+}
+
+impl<'s> History<'s> {
+    /// Groups states into histories.
+    pub(crate) fn all(states: impl IntoIterator<Item = &'s Stored>) -> Vec<Self> {
+        let mut states: Vec<&Stored> = states.into_iter().collect();
+        states.sort_by_key(
+            |Stored { position: Position { changed, .. }, copy, target, .. }| {
+                Reverse((*changed, copy.index, Reverse(*target), copy.sequence))
+            },
+        );
+        let mut all: Vec<Self> = Vec::new();
+        for state in states {
+            match all.iter_mut().find(|history| history.leads_back_to(state)) {
+                Some(history) => history.0.push(state),
+                None => all.push(Self(vec![state])),
+            }
+        }
+        all.sort_by_key(|history| Reverse(history.head().copy.taken_at));
+        all
+    }
+
+    /// A lineage is short, so the state that is closest to `old` knows best.
+    fn leads_back_to(&self, old: &Stored) -> bool {
+        let is_later = |it: &&&Stored| it.position.changed >= old.position.changed;
+        self.0.iter().rfind(is_later).is_some_and(|closest| closest.continues(old))
+    }
+
+    pub(crate) fn head(&self) -> &'s Stored {
+        self.0[0]
+    }
+
+    pub(crate) fn copies(&self) -> impl DoubleEndedIterator<Item = &'s Stored> {
+        self.0.iter().copied().filter(|state| !state.is_log)
+    }
+
+    /// The ends of its timelines, the latest first.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = &'s Stored> {
+        self.0.iter().copied().filter(|state| state.is_log)
+    }
+
+    /// What the user gives to `--timeline`.
+    pub(crate) fn name(&self) -> String {
+        let log = self.logs().next().and_then(Stored::timeline);
+        log.map_or_else(|| short_name(self.head()), str::to_owned)
+    }
+
+    /// The states of the history with this name, among them those that it shares with its rivals.
+    pub(crate) fn named(name: &str, states: &'s [Stored]) -> Option<Self> {
+        let all = Self::all(states);
+        let had_name = |it: &&Stored| it.timeline() == Some(name) || short_name(it) == name;
+        let exact = all.iter().find(|history| history.name() == name);
+        let found = exact.or_else(|| all.iter().find(|history| history.0.iter().any(had_name)))?;
+        let own = states.iter().filter(|it| found.0.contains(it) || found.leads_back_to(it));
+        Self::all(own).into_iter().find(|history| history.head() == found.head())
+    }
+
+    /// Whether all that `old` holds is part of it, or was given up for it.
+    pub(crate) fn outranks(&self, old: &Self) -> bool {
+        let (head, own) = (old.head(), self.head());
+        // A cluster that has never changed its data holds nothing.
+        let rank =
+            |it: &Stored| (it.position.changed.index > 0, it.copy.taken_at, it.copy.sequence);
+        if [head, own].iter().any(|it| it.position.cluster.is_empty() || !rank(it).0) {
+            return rank(own) > rank(head);
+        }
+        self.0.iter().any(|state| state.succeeds(old)) || self.may_be_restored_from(old)
+    }
+
+    /// Releases up to 0.3.0 did not record a restore. Their cluster counts as restored from an
+    /// earlier one, unless its oldest copy shows that it began without that data.
+    pub(crate) fn may_be_restored_from(&self, old: &Self) -> bool {
+        let Some(first) = self.copies().next_back() else { return false };
+        let (bytes, clusters) =
+            (first.copy.bytes, [first, old.head()].map(|it| &it.position.cluster));
+        let before = old.copies().next().map_or(0, |last| last.copy.bytes);
+        self.0.iter().chain(&old.0).all(|state| !state.position.lineage.is_born)
+            && clusters[0] != clusters[1]
+            && !clusters[1].is_empty()
+            && !old.0.iter().any(|it| it.copy.replaces.contains(&first.position.cluster))
+            && first.is_stored_after(old.head())
+            && first.copy.rows() != Some(0)
+            && (bytes == 0 || bytes >= before / 2)
+    }
+}
+
+fn short_name(state: &Stored) -> String {
+    let Stretch { id, last, .. } = state.position.stretch();
+    format!("{}-{:06x}", state.position.cluster, if id == 0 { last } else { id.into() })
+}
+
+/// The histories that no other outranks, the one that was stored last first. Several are rivals.
+pub(crate) fn unbeaten<'s>(states: &'s [Stored]) -> Vec<History<'s>> {
+    let best = |all: Vec<History<'s>>| {
+        let is_beaten =
+            |old: &History<'_>| all.iter().any(|new| !std::ptr::eq(new, old) && new.outranks(old));
+        let best: Vec<_> = all.iter().filter(|old| !is_beaten(old)).cloned().collect();
+        if best.is_empty() { all } else { best }
+    };
+    let listed = best(History::all(states));
+    // Whoever removes the copies of a rival has chosen.
+    let present = || best(History::all(states.iter().filter(|state| !state.is_missing)));
+    (listed.len() > 1).then(present).filter(|present| !present.is_empty()).unwrap_or(listed)
+}
+
+#[cfg(test)]
+mod tests;

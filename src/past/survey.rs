@@ -1,0 +1,198 @@
+//! Reads what the targets hold, for the plan, and words its question to the user.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use super::catalogue::Catalogue;
+use super::error::FetchError;
+use super::location::Location;
+use super::moment::local_time;
+use super::plan::{self, History, Position, Stored};
+use super::reader::{Archive, add_later_copies};
+use super::shelf::Shelf;
+use super::store::ArchiveError;
+use crate::db::lineage::Lineage;
+use crate::stop::Stop;
+
+/// The histories that a restored database names as given up. Each has named those before it.
+const HEADS_MAX: usize = 32;
+
+/// How the caller wants rival histories to be handled.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Wish {
+    /// The history that the user has named.
+    pub(crate) timeline: Option<String>,
+    /// The user's command, for the lines of a question.
+    pub(crate) command: String,
+    /// Takes the rival that was stored last. For callers that restore nothing.
+    pub(crate) takes_any: bool,
+}
+
+/// The states at some targets.
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub(crate) states: Vec<Stored>,
+    /// The timelines of each target.
+    pub(super) archives: Vec<Vec<Archive>>,
+    /// The targets whose catalogue cannot be read. Their copies are left out.
+    pub(super) failures: Vec<(usize, FetchError)>,
+}
+
+impl Survey {
+    /// `opened` has the timelines of each shelf, if the caller has opened them.
+    pub(super) fn read(shelves: &mut [Shelf], mut opened: Vec<Vec<Archive>>, stop: &Stop) -> Self {
+        let (mut survey, has_others) = (Self::default(), shelves.len() > 1);
+        opened.resize_with(shelves.len(), Vec::new);
+        for (target, (shelf, mut archives)) in shelves.iter_mut().zip(opened).enumerate() {
+            let catalogue = shelf.catalogue();
+            let listed = catalogue.as_ref().map_or(&[][..], |it| &it.entries);
+            let has_lost_catalogue = shelf.is_single && !shelf.location.lacks_log;
+            if archives.is_empty()
+                && (has_lost_catalogue || listed.iter().any(|it| it.log.is_some()))
+            {
+                archives = timelines(&shelf.location, None, stop).unwrap_or_default();
+            }
+            let catalogue = catalogue.unwrap_or_else(|why| {
+                survey.failures.push((target, why));
+                Catalogue::default()
+            });
+            let has_failed = survey.failures.last().is_some_and(|(at, _)| *at == target);
+            let mut copies = Vec::new();
+            if !has_failed {
+                copies = shelf.copies(target, (&catalogue, &archives), has_others);
+            }
+            for archive in &mut archives {
+                // Without these, the log leads to the same states or refuses.
+                add_later_copies(
+                    &mut archive.index,
+                    copies.iter().map(|it| &it.copy),
+                    &archive.store,
+                )
+                .ok();
+                let mut own = copies.iter().filter(|it| it.timeline() == Some(archive.timeline()));
+                let mut end = archive.end(target);
+                end.copy.is_left = own.clone().any(|it| it.copy.is_left);
+                end.is_missing = !has_failed && own.all(|it| it.is_missing);
+                survey.states.push(end);
+            }
+            survey.states.extend(copies);
+            survey.archives.push(archives);
+        }
+        survey
+    }
+
+    /// Reads the targets with all their timelines.
+    pub(super) fn with_logs(shelves: &mut [Shelf], stop: &Stop) -> Self {
+        let open = |shelf: &Shelf| {
+            let all = (!shelf.location.lacks_log).then(|| timelines(&shelf.location, None, stop));
+            all.and_then(Result::ok).unwrap_or_default()
+        };
+        let opened = shelves.iter().map(open).collect();
+        Self::read(shelves, opened, stop)
+    }
+
+    /// The history that the user means; `None` if there is no state.
+    pub(super) fn choose(&self, wish: &Wish) -> Result<Option<History<'_>>, FetchError> {
+        if let Some(name) = &wish.timeline {
+            return Ok(History::named(name, &self.states));
+        }
+        let best = plan::unbeaten(&self.states);
+        if best.len() > 1 && !wish.takes_any {
+            return Err(question(&best, wish));
+        }
+        Ok(best.into_iter().next())
+    }
+
+    /// What a database descends from that is restored from the history with this name. Whoever
+    /// names a history gives up its rivals, so nobody is asked about them again.
+    pub(super) fn origin(&self, name: &str, is_named: bool) -> Lineage {
+        let (own, mut origin) = (History::named(name, &self.states), Lineage::default());
+        let is_newest = matches!(&plan::unbeaten(&self.states)[..], [only] if only.name() == name);
+        let others = if is_named || is_newest { History::all(&self.states) } else { Vec::new() };
+        if let Some(later) = own
+            .as_ref()
+            .and_then(|own| others.iter().find(|it| it.head() != own.head() && it.outranks(own)))
+        {
+            log::warn!(
+                "the history {} has taken the place of {name}, and its writes are left out. To get \
+                 them, give that name as the timeline",
+                later.name()
+            );
+        }
+        // A restore may later read one target alone.
+        let by_target = others.iter().flat_map(|history| {
+            let mut seen = BTreeSet::new();
+            history.0.iter().filter(move |state| seen.insert(state.target)).copied()
+        });
+        let heads = own.iter().map(History::head).chain(by_target);
+        let bequests: Vec<_> = heads.map(Stored::bequest).collect();
+        // The last stretch of a history stands for all of it, as long as a target has that state.
+        let heads = bequests.iter().filter_map(|all| all.first()).take(HEADS_MAX);
+        origin.adopt(heads.chain(bequests.iter().flatten()).cloned().collect());
+        origin
+    }
+}
+
+/// What a database descends from that is restored from this timeline. See [`Survey::origin`].
+pub(crate) fn origin(
+    locations: &[Location],
+    timeline: &str,
+    is_named: bool,
+    stop: &Stop,
+) -> Lineage {
+    let shelves = locations.iter().filter_map(|location| Shelf::of(location, stop).ok());
+    Survey::with_logs(&mut shelves.collect::<Vec<_>>(), stop).origin(timeline, is_named)
+}
+
+/// Whether the timeline may have a change that the state `own` lacks.
+pub(crate) fn may_outrun(location: &Location, timeline: &str, own: &Position, stop: &Stop) -> bool {
+    let outruns = |archive: &Archive| {
+        let (end, files) = (archive.end(0), archive.index.file_count());
+        // Without the key, only the beginnings of terms are known.
+        let is_hidden = files > 0 && archive.store.entries(&archive.index, files - 1).is_err();
+        is_hidden || !own.continues(&end.position, true)
+    };
+    match timelines(location, Some(timeline), stop) {
+        Ok(all) => all.iter().any(outruns),
+        Err(why) => matches!(why, ArchiveError::Target(_)),
+    }
+}
+
+pub(super) fn timelines(
+    location: &Location,
+    timeline: Option<&str>,
+    stop: &Stop,
+) -> Result<Vec<Archive>, ArchiveError> {
+    Archive::all(&location.store(stop)?, timeline, stop)
+}
+
+fn question(rivals: &[History<'_>], wish: &Wish) -> FetchError {
+    let mut text =
+        "several clusters have written here, or one was set back, and none descends from \
+        the others. Nothing was changed. Choose a history with --timeline:"
+            .to_owned();
+    for history in rivals {
+        let (name, last) = (history.name(), local_time(history.head().copy.taken_at));
+        let first = history.0.iter().map(|it| it.copy.taken_at).filter(|it| *it > 0).min();
+        let mut command = wish.command.clone();
+        if history.logs().next().is_none() {
+            command = command.replace("--at latest", "--newest-copy");
+        }
+        let (from, size) = (local_time(first.unwrap_or(0)), size_of(history));
+        write!(text, "\n  {name}  from {from} to {last}{size}\n    {command} --timeline={name}")
+            .ok();
+    }
+    FetchError::Rivals(text)
+}
+
+/// What helps a user to know a history again.
+fn size_of(history: &History<'_>) -> String {
+    let changed = history.head().position.changed;
+    let rows = history.copies().next().and_then(|last| {
+        let since = if last.position.changed == changed { "" } else { " before the log" };
+        Some(format!(", {} rows{since}", last.copy.rows()?))
+    });
+    let bytes = history.0.iter().map(|it| it.copy.bytes).find(|bytes| *bytes > 0);
+    let bytes = bytes.map(|bytes| format!(", a database of {bytes} bytes")).unwrap_or_default();
+    format!("{bytes}{}, last change in entry {}", rows.unwrap_or_default(), changed.index)
+}

@@ -1,0 +1,316 @@
+//! Histories that compete at a target: the user chooses, and a restored cluster needs no question.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{
+    archiving, assert_refused, await_archived, client, commands, contents, fields, restored,
+};
+use crate::backups::restore::flags;
+use crate::backups::shelf::Shelf;
+use crate::support::server::{Options, Server, run};
+
+const LATEST: [&str; 2] = ["--at", "latest"];
+
+fn on(server: &Server, shelf: &Shelf, words: &[&str]) -> String {
+    let (status, output, said) =
+        client(shelf, &[&["-H", &server.http().to_string()], words].concat());
+    assert_eq!(status, 0, "{words:?}: {said}");
+    output
+}
+
+/// Adds a row, stores everything, and returns the contents.
+fn write(server: &Server, shelf: &Shelf) -> Vec<String> {
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    on(server, shelf, &["backups", "now"]);
+    contents(server)
+}
+
+fn listed(shelf: &Shelf) -> Value {
+    serde_json::from_str(&client(shelf, &["backups", "--json"]).1).unwrap()
+}
+
+/// The names in a question, the history that was stored last first.
+fn names(question: &str) -> Vec<&str> {
+    question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline=")).collect()
+}
+
+/// Archives a cluster, loses it, and returns its contents and a new cluster with an empty table.
+fn after_empty_restart(shelf: &Shelf) -> (Vec<String>, Server) {
+    let config = shelf.config(&fields());
+    let old = archiving(&config);
+    old.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    await_archived(&old);
+    let lost = contents(&old);
+    drop(old);
+    (lost, archiving(&config))
+}
+
+fn restore_file(shelf: &Shelf, more: &Value) -> [String; 2] {
+    let mut config = json!({ "type": "file", "sub": { "dir": shelf.folder(), "name": "b.gz" } });
+    config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    flags(&shelf.beside(""), &config)
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    fs::remove_dir_all(to).ok();
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+#[test]
+fn after_an_empty_restart_the_printed_command_brings_the_rows_back_and_ends_the_question() {
+    let shelf = Shelf::new();
+    let (lost, new) = after_empty_restart(&shelf);
+    assert_refused(restored(&shelf, &["--newest-copy"]), 2, &["--timeline=", "quorlite backups"]);
+    let (status, _, said) = client(&shelf, &["verify"]);
+    assert!(status == 0 && said.contains("a restore would ask"), "{said}");
+    assert_eq!(listed(&shelf)["has_rivals"], true);
+    let host = new.http().to_string();
+    let (status, _, question) =
+        client(&shelf, &["-H", &host, "restore", "--at", "latest", "--yes"]);
+    let command = question.lines().rfind(|line| line.contains("--timeline=")).unwrap();
+    assert!(status == 2 && names(&question).len() == 2, "{question}");
+    let words: Vec<&str> = command.split_whitespace().collect();
+    assert_eq!((words[0], client(&shelf, &words[1..]).0), ("quorlite", 0));
+    assert_eq!(contents(&new), lost);
+    let now = write(&new, &shelf);
+    assert_eq!(restored(&shelf, &LATEST), Ok(now.clone()));
+    assert_eq!(restored(&shelf, &["--newest-copy"]), Ok(now));
+    let histories = listed(&shelf)["targets"][0]["histories"].take();
+    assert_eq!([&histories[0]["rank"], &histories[1]["rank"]], ["newest", "earlier"]);
+}
+
+#[test]
+fn a_question_shows_no_password() {
+    let shelf = Shelf::new();
+    drop(after_empty_restart(&shelf));
+    for login in [&["-u", "ann:s3cret"][..], &["--user=ann:s3cret"], &["-quann:s3cret"]] {
+        let (_, said) = restored(&shelf, &[login, &LATEST].concat()).unwrap_err();
+        assert!(said.contains("--timeline=") && !said.contains("s3cret"), "{said}");
+    }
+}
+
+#[test]
+fn auto_restore_stops_at_rivals_but_a_member_with_a_new_disk_joins() {
+    let shelf = Shelf::new();
+    let (lost, new) = after_empty_restart(&shelf);
+    let mut question = String::new();
+    for more in [json!({ "continue_on_failure": true }), json!({ "at": "latest" })] {
+        let ([flag, file], folder) = (restore_file(&shelf, &more), shelf.beside("node"));
+        let addresses = ["-http-addr", "127.0.0.1:0", "-raft-addr", "localhost:0"];
+        let (status, _, said) =
+            run(&[&addresses[..], &[&flag, &file, folder.to_str().unwrap()]].concat());
+        assert!(status == Some(1) && said.contains("quorlite backups --from"), "{said}");
+        question = said;
+    }
+    let ([flag, file], join) = (restore_file(&shelf, &json!({})), new.raft().to_string());
+    let joining = ["-node-id", "2", "-bootstrap-expect", "2", "-join", &join, &flag, &file];
+    drop(Options::default().flags(&joining).start());
+    drop(new);
+    let name = question.rsplit_once("\"timeline\": \"").unwrap().1.split('"').next().unwrap();
+    let [flag, file] = restore_file(&shelf, &json!({ "at": "latest", "timeline": name }));
+    let third =
+        Options::default().flags(&[&flag, &file, "-auto-backup", &shelf.config(&fields())]).start();
+    assert_eq!(contents(&third), lost);
+    let now = write(&third, &shelf);
+    assert_eq!(restored(&shelf, &LATEST), Ok(now));
+}
+
+#[test]
+fn each_way_of_restoring_makes_a_descendant_and_an_unknown_file_does_not() {
+    let shelf = Shelf::new();
+    let config = shelf.config(&fields());
+    let (written, saved) = (shelf.beside("written.db"), shelf.beside("saved.db"));
+    let (written, saved) = (written.to_str().unwrap(), saved.to_str().unwrap());
+    let mut server = archiving(&config);
+    write(&server, &shelf);
+    for way in ["auto", "auto latest", "latest", "newest copy", "copy", "client's backup", "-o"] {
+        on(&server, &shelf, &["backup", "-o", saved]);
+        drop(server);
+        let [flag, file] = restore_file(
+            &shelf,
+            &if way == "auto" { json!({}) } else { json!({ "at": "latest" }) },
+        );
+        let all = ["-auto-backup", &config, &flag, &file];
+        server =
+            Options::default().flags(&all[..if way.starts_with("auto") { 4 } else { 2 }]).start();
+        let newest = listed(&shelf)["targets"][0]["histories"][0]["copies"][0]["name"].take();
+        let newest = shelf.folder().join(newest.as_str().unwrap());
+        match way {
+            "latest" => on(&server, &shelf, &["restore", "--at", "latest"]),
+            "newest copy" => on(&server, &shelf, &["restore", "--newest-copy", "--delta"]),
+            "copy" => server.post_bytes("/db/load", &fs::read(newest).unwrap()).text(),
+            "client's backup" => on(&server, &shelf, &["boot", saved]),
+            "-o" => {
+                on(&server, &shelf, &["restore", "--at", "latest", "-o", written]);
+                if rustix::fs::setxattr(saved, "user.test", b"", rustix::fs::XattrFlags::empty())
+                    .is_err()
+                {
+                    eprintln!("this file system has no extended attributes");
+                    return;
+                }
+                on(&server, &shelf, &["restore", written])
+            }
+            _ => String::new(),
+        };
+        let now = write(&server, &shelf);
+        assert_eq!(restored(&shelf, &LATEST), Ok(now), "{way}");
+    }
+    drop(server);
+    let server = Options::default().flags(&["-auto-backup", &config]).start();
+    server.post_bytes("/db/load", &crate::backups::restore::database(&shelf.beside("")));
+    write(&server, &shelf);
+    assert_refused(restored(&shelf, &LATEST), 2, &["--timeline="]);
+}
+
+#[test]
+fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
+    for more in [
+        json!({ "interval": "1000h" }),
+        json!({ "interval": "1000h", "timestamp": true, "keep": 1 }),
+        fields(),
+    ] {
+        let (shelf, moment) =
+            (Shelf::new(), if more["log"].is_null() { &["--newest-copy"][..] } else { &LATEST });
+        let mut server = Options::default().flags(&["-auto-backup", &shelf.config(&more)]).start();
+        server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
+        write(&server, &shelf);
+        server.terminate(Signal::TERM);
+        copy_folder(server.directory(), &shelf.beside("image"));
+        server.start();
+        let last_night = write(&server, &shelf);
+        server.kill9();
+        copy_folder(&shelf.beside("image"), server.directory());
+        server.start();
+        on(&server, &shelf, &["backups", "now"]);
+        assert_eq!(restored(&shelf, moment), Ok(last_night.clone()), "{more}");
+        // The numbers of its entries pass those of the history that was left.
+        (0..4).for_each(|_| drop(write(&server, &shelf)));
+        let now = write(&server, &shelf);
+        let (_, question) = restored(&shelf, moment).unwrap_err();
+        let by_name = |name| restored(&shelf, &[moment, &["--timeline", name]].concat()).unwrap();
+        assert_eq!(
+            names(&question).into_iter().map(by_name).collect::<Vec<_>>(),
+            [now, last_night]
+        );
+        assert!(server.get("/status").text().contains("the data was set back"), "{more}");
+    }
+}
+
+#[test]
+fn backups_now_tells_how_each_target_has_fared_and_the_list_is_the_same_without_a_node() {
+    let shelf = Shelf::new();
+    let target = |label, folder: &Path| {
+        json!({
+            "label": label, "type": "file", "schedule": "15 3 29 2 *", "timestamp": true, "log": "1h",
+            "min_free": 0, "sub": { "dir": folder, "name": "b.gz" },
+        })
+    };
+    let (away, config) = (shelf.beside("away"), shelf.beside("backup.json"));
+    fs::write(&config, json!([target("usb", &shelf.folder()), target("nas", &away)]).to_string())
+        .unwrap();
+    let server = archiving(config.to_str().unwrap());
+    let follower = Options::default()
+        .flags(&["-node-id", "2", "-raft-non-voter", "-join", &server.raft().to_string()])
+        .start();
+    server.execute(&["INSERT INTO t VALUES(1, 1), (2, 2)"]);
+    assert_eq!(on(&follower, &shelf, &["backups", "now"]).matches(": taken, 2").count(), 2);
+    assert_eq!(on(&server, &shelf, &["backups", "now"]).matches(": unchanged, 2").count(), 2);
+    let found = listed(&shelf);
+    assert_eq!(found, follower.get("/backups").json());
+    let history = &found["targets"][1]["histories"][0];
+    assert_eq!(
+        [&history["copies"][0]["rows"], &history["copies"][0]["health"]],
+        [&json!(2), &json!("verified")]
+    );
+    assert_eq!(history["log"][0]["last_entry"], super::applied(&server));
+    let newest = away.join(history["copies"][0]["name"].as_str().unwrap());
+    fs::write(&newest, "cut").unwrap();
+    assert!(client(&shelf, &["backups"]).1.contains(" broken "));
+    fs::remove_file(&newest).unwrap();
+    assert!(client(&shelf, &["backups"]).1.contains(" missing "));
+    fs::rename(&away, shelf.beside("gone")).unwrap();
+    let (status, output, said) =
+        client(&shelf, &["-H", &server.http().to_string(), "backups", "now"]);
+    assert!(
+        status == 1 && output.starts_with("target usb") && said.contains("target nas: the folder"),
+        "{said}"
+    );
+}
+
+#[test]
+fn keep_leaves_the_copy_that_the_log_of_a_rival_begins_with() {
+    let shelf = Shelf::new();
+    let more = json!({ "interval": "1000h", "timestamp": true, "keep": 2, "log": "50ms" });
+    let mut server = archiving(&shelf.config(&more));
+    write(&server, &shelf);
+    server.terminate(Signal::TERM);
+    copy_folder(server.directory(), &shelf.beside("image"));
+    server.start();
+    server.execute(&["INSERT INTO t DEFAULT VALUES"]);
+    await_archived(&server);
+    let lost = contents(&server);
+    server.kill9();
+    copy_folder(&shelf.beside("image"), server.directory());
+    server.start();
+    (0..4).for_each(|_| drop(write(&server, &shelf)));
+    let (_, question) = restored(&shelf, &LATEST).unwrap_err();
+    assert_eq!(restored(&shelf, &["--at", "latest", "--timeline", names(&question)[1]]), Ok(lost));
+}
+
+#[test]
+fn a_command_with_fetch_keeps_the_file_of_a_lost_cluster() {
+    for pack in ["gzip", "zstd"] {
+        let shelf = Shelf::new();
+        let more = json!({ "interval": "1000h", "compress": pack });
+        let config = shelf.exec_config(&commands(&shelf), &more);
+        let mut old = Options::default().flags(&["-auto-backup", &config]).start();
+        old.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
+        write(&old, &shelf);
+        old.restart();
+        write(&old, &shelf);
+        let [name] = &shelf.copies()[..] else { panic!("{:?}", shelf.copies()) };
+        let only = fs::read(shelf.folder().join(name)).unwrap();
+        drop(old);
+        let new = Options::default().flags(&["-auto-backup", &config]).start();
+        new.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY)"]);
+        write(&new, &shelf);
+        write(&new, &shelf);
+        let [kept, _] = &shelf.copies()[..] else { panic!("{:?}", shelf.copies()) };
+        assert!(fs::read(shelf.folder().join(kept)).unwrap() == only, "{pack}");
+    }
+}
+
+#[test]
+fn the_name_of_a_history_gives_no_log_that_ends_before_its_last_copy() {
+    let shelf = Shelf::new();
+    let target = |label: &str, mut more: Value| {
+        (more["type"], more["label"]) = (json!("file"), json!(label));
+        (more["interval"], more["timestamp"]) = (json!("1000h"), json!(true));
+        more["sub"] = json!({ "dir": shelf.beside(label), "name": "b.gz" });
+        more
+    };
+    let (usb, nas) = (target("usb", json!({ "log": "50ms" })), target("nas", json!({})));
+    let path = shelf.beside("backup.json");
+    let configure = |targets: Value| fs::write(&path, targets.to_string()).unwrap();
+    configure(json!([usb, nas]));
+    let mut server = Options::default().flags(&["-auto-backup", path.to_str().unwrap()]).start();
+    server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY)"]);
+    write(&server, &shelf);
+    configure(json!([nas]));
+    server.restart();
+    let last = write(&server, &shelf);
+    configure(json!([usb, nas]));
+    let name = |at: usize| listed(&shelf)["targets"][at]["histories"][0]["name"].take();
+    let latest = ["--at", "latest", "--timeline", name(0).as_str().unwrap()].map(str::to_owned);
+    let latest: Vec<&str> = latest.iter().map(String::as_str).collect();
+    assert_refused(restored(&shelf, &latest), 2, &["is later", "--newest-copy"]);
+    let own = name(1);
+    fs::remove_dir_all(shelf.beside("usb")).unwrap();
+    assert_eq!(client(&shelf, &["backups"]).0, 3);
+    assert_eq!(restored(&shelf, &["--newest-copy", "--timeline", own.as_str().unwrap()]), Ok(last));
+}

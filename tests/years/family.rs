@@ -1,0 +1,55 @@
+//! The model: every state that a database has had, and its ancestors. It shares no code with the
+//! planner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The cluster, and the number that the application wrote last.
+pub(super) type Key = (String, u64);
+
+#[derive(Default)]
+pub(super) struct Family {
+    /// Each state counts among its own ancestors.
+    ancestors: BTreeMap<Key, BTreeSet<Key>>,
+    /// The same without the rivals that an owner has given up by naming a history.
+    blood: BTreeMap<Key, BTreeSet<Key>>,
+    /// The clusters that a takeover has given up, with all that they write later.
+    replaced: BTreeMap<String, String>,
+}
+
+impl Family {
+    pub(super) fn add(&mut self, child: Key, parents: &[Key]) {
+        let mut all = BTreeSet::from([child.clone()]);
+        parents.iter().for_each(|parent| all.extend(self.ancestors[parent].iter().cloned()));
+        let mut blood = BTreeSet::from([child.clone()]);
+        let sources = parents.iter().filter(|it| parents.len() == 1 || it.1 == child.1);
+        sources.for_each(|source| blood.extend(self.blood[source].iter().cloned()));
+        self.blood.insert(child.clone(), blood);
+        self.ancestors.insert(child, all);
+    }
+
+    /// Whether these states have never had a rival among them.
+    pub(super) fn is_one_history(&self, all: &[Key]) -> bool {
+        let has = |new: &Key, old: &Key| {
+            self.blood[new].contains(old) || self.has_replaced(&self.blood[new], old)
+        };
+        all.iter().any(|new| all.iter().all(|old| has(new, old)))
+    }
+
+    fn has_replaced(&self, ancestors: &BTreeSet<Key>, old: &Key) -> bool {
+        self.replaced.get(&old.0).is_some_and(|heir| ancestors.iter().any(|it| it.0 == *heir))
+    }
+
+    pub(super) fn replace(&mut self, old: &str, new: &str) {
+        self.replaced.insert(old.to_owned(), new.to_owned());
+    }
+
+    pub(super) fn descends(&self, new: &Key, old: &Key) -> bool {
+        self.ancestors[new].contains(old) || self.has_replaced(&self.ancestors[new], old)
+    }
+
+    /// The states that no other one among `all` descends from.
+    pub(super) fn heads(&self, all: &[Key]) -> BTreeSet<Key> {
+        let is_head = |old: &&Key| all.iter().all(|new| new == *old || !self.descends(new, old));
+        all.iter().filter(is_head).cloned().collect()
+    }
+}
