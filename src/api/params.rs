@@ -68,6 +68,7 @@ enum Key {
     BackupMaxAge,
     BackupTarget,
     Before,
+    Request,
     At,
     Grep,
     Watch,
@@ -148,6 +149,8 @@ pub(super) struct Params {
     pub(super) backup_target: Option<String>,
     /// The entry before which a past state ends.
     pub(super) before: Option<u64>,
+    /// The request of the entry `index` that is reverted.
+    pub(super) request: Option<usize>,
     /// The time of a past state.
     pub(super) at: Option<String>,
     /// Text that the listed statements hold.
@@ -199,6 +202,7 @@ impl Default for Params {
             backup_max_age: None,
             backup_target: None,
             before: None,
+            request: None,
             at: None,
             grep: String::new(),
             watch: None,
@@ -276,6 +280,10 @@ impl Params {
             Key::Before => {
                 self.before = Some(read_integer("before", &value)?.try_into().unwrap_or_default());
             }
+            Key::Request => {
+                self.request =
+                    Some(read_integer("request", &value)?.try_into().unwrap_or_default());
+            }
             Key::At => self.at = Some(value.into_owned()),
             Key::Grep => self.grep = value.into_owned(),
             Key::Watch if value.is_empty() => self.watch = Some(TIMEOUT_DEFAULT),
@@ -344,6 +352,7 @@ fn lookup(name: &str) -> Option<Name> {
         "retries" => Name::Key(Key::Retries),
         "trailing_logs" => Name::Key(Key::TrailingLogs),
         "before" => Name::Key(Key::Before),
+        "request" => Name::Key(Key::Request),
         "at" => Name::Key(Key::At),
         "origin" => Name::Key(Key::Origin),
         "grep" => Name::Key(Key::Grep),

@@ -17,6 +17,12 @@ impl Runner {
         })
     }
 
+    /// Fails if this node would store in clear where copies were encrypted.
+    pub(super) fn check_keys(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
+        let newest = catalogue.newest().or(catalogue.others.last());
+        Ok(self.plan.keys.may_follow(newest.is_some_and(|copy| !copy.encrypted_to.is_empty()))?)
+    }
+
     /// Whether the newest copy is current, still stored, and verified if the plan requires it.
     pub(super) fn is_unchanged(
         &mut self,

@@ -86,7 +86,10 @@ impl Runner {
         self.target.place.check()?;
         let mut catalogue = self.read()?;
         // Without the mark, later writes could make the numbers of its entries look like a descent.
-        if self.known.is_none() && catalogue.others.iter().any(|copy| copy.is_left) {
+        if self.known.is_none()
+            && catalogue.others.iter().any(|copy| copy.is_left)
+            && self.check_keys(&catalogue).and(self.check_not_replaced(&catalogue)).is_ok()
+        {
             self.update(&mut catalogue, |_| ())?;
         }
         let place = self.target.describe();

@@ -112,8 +112,7 @@ impl Runner {
     }
 
     fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<Outcome, BackupError> {
-        let newest = catalogue.newest().or(catalogue.others.last());
-        self.plan.keys.may_follow(newest.is_some_and(|copy| !copy.encrypted_to.is_empty()))?;
+        self.check_keys(catalogue)?;
         let has_foreign_copies = self.has_foreign_copies(catalogue)?;
         if has_foreign_copies != Some(false) && self.origin.is_empty()? {
             return if has_foreign_copies.is_some() {

@@ -10,8 +10,7 @@ use super::local::Local;
 use super::past::Origin;
 use super::screen;
 use super::session::Session;
-use super::terminal::Terminal;
-use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number, Purpose, Tally};
+use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Number, Tally};
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -50,7 +49,10 @@ impl Diff {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let old = Local::named(&self.old, &self.origin, session)?;
         let new = Local::named(&self.new, &self.origin, session)?;
-        let comparison = compare([&old, &new], &self.tables, Purpose::Exact, session.terminal)?;
+        let waiting = session.terminal.waiting("comparing");
+        let comparison = Comparison::exact([&old.path, &new.path], &self.tables)
+            .map_err(|error| failure(error, &format!("{} or {}", old.name, new.name)))?;
+        drop(waiting);
         if self.sql {
             comparison.write_sql(&mut session.output)?;
         } else if self.json {
@@ -74,33 +76,12 @@ impl From<DiffError> for Failure {
     }
 }
 
-pub(super) fn compare(
-    files: [&Local; 2],
-    tables: &[String],
-    purpose: Purpose,
-    terminal: Terminal,
-) -> Result<Comparison, Failure> {
-    compare_trusting(files, tables, purpose, &[], terminal)
-}
-
-pub(super) fn compare_trusting(
-    [old, new]: [&Local; 2],
-    tables: &[String],
-    purpose: Purpose,
-    trusted: &[String],
-    terminal: Terminal,
-) -> Result<Comparison, Failure> {
-    let _waiting = terminal.waiting("comparing");
-    Comparison::trusting([&old.path, &new.path], tables, purpose, trusted).map_err(|error| {
-        let DiffError::NoTable(_) = error else { return error.into() };
-        let place = match purpose {
-            Purpose::Exact => format!("{} or {}", old.name, new.name),
-            Purpose::Restore | Purpose::Missing => new.name.clone(),
-        };
-        Failure::refused(format!(
-            "{error} in {place}; \"quorlite restore --dry-run FILE\" lists the tables of a file"
-        ))
-    })
+/// `place` names the files that must have the selected tables.
+pub(super) fn failure(error: DiffError, place: &str) -> Failure {
+    let DiffError::NoTable(_) = error else { return error.into() };
+    Failure::refused(format!(
+        "{error} in {place}; \"quorlite restore --dry-run FILE\" lists the tables of a file"
+    ))
 }
 
 /// Prints the differences for a reader.

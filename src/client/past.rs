@@ -241,7 +241,9 @@ impl Past {
             [Status::Usage, Status::BadFile, Status::Refused].contains(&failure.status);
         match file_of(self.origin.from.as_deref()).filter(|_| is_refusal) {
             Some(file) => {
-                Failure::new(failure.status, format!("{failure}\n{}", past::pointer(&file)))
+                // A log of cron shows one line for one failure.
+                let gap = if failure.text.contains('\n') { "\n" } else { ". " };
+                Failure::new(failure.status, format!("{failure}{gap}{}", past::pointer(&file)))
             }
             None => failure,
         }

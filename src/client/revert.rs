@@ -1,10 +1,11 @@
-//! `revert`: takes back one entry and keeps everything that was written since.
+//! `revert`: takes back one entry or request and keeps everything that was written since.
 //!
 //! The client builds the states around the entry from the archive, and rehearses the way back on a
 //! copy of the live database. It then sends that script to `/db/load`, which runs it in one
-//! transaction. The script holds its own checks; see `db::revert`.
+//! transaction. The script holds its own checks; see `db::mend`.
 
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,18 +13,19 @@ use serde_json::{Value, json};
 use super::connection::Effect;
 use super::failure::{Failure, Status};
 use super::interrupt::Unfinished;
-use super::local::{self, Local};
+use super::local::Local;
 use super::past::Origin;
-use super::restore::{question, source::Source, upload};
+use super::restore::{Vouching, question, source::Source, upload};
 use super::results::Received;
 use super::session::Session;
 use super::{diff, inspect};
 use crate::db::diff::DiffError;
+use crate::db::mend::{Choices, MendError};
 use crate::db::rehearse;
-use crate::db::revert::{Merging, Plan, RevertError};
 use crate::os;
-use crate::past::requests::{NodeLog, Requests, after_load};
-use crate::past::{Archive, Moment};
+use crate::past::requests::Page;
+use crate::past::revert::{self, Refusal};
+use crate::past::{Archive, ArchiveError, Moment};
 
 /// How long the archive may take to get an entry. It is six times the usual interval of `log`.
 const WAIT_MAX: Duration = Duration::from_mins(1);
@@ -40,7 +42,7 @@ permissions backup and load.
   quorlite history --grep delete
   quorlite revert 48213 --from backup.json
 
-More: quorlite help archive";
+More: quorlite help rescue";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = DETAILS)]
@@ -50,18 +52,14 @@ pub(super) struct Revert {
     entry: u64,
     #[command(flatten)]
     origin: Origin,
+    /// Take back only this request of the entry, if it has several
+    #[arg(long, value_name = "NUMBER", conflicts_with = "whole_entry")]
+    request: Option<usize>,
     /// Take back all requests of the entry, if it has several
     #[arg(long)]
     whole_entry: bool,
-    /// Vouch that changed parent rows are the same ones, and not new ones with reused keys
-    #[arg(long)]
-    same_parents: bool,
-    /// Vouch that tables and columns with the same names are the same ones after a migration
-    #[arg(long)]
-    same_columns: bool,
-    /// Vouch that rows that were changed again are the same ones, and not new ones with reused keys
-    #[arg(long)]
-    same_rows: bool,
+    #[command(flatten)]
+    vouching: Vouching,
     /// Keep the present value of a column that the entry changed and a later write changed again
     #[arg(long)]
     keep_columns: bool,
@@ -82,7 +80,7 @@ pub(super) struct Revert {
 impl Revert {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let mut report = json!({ "entry": self.entry, "reverted": false, "conflicts": [] });
-        let done = self.revert(session, &mut report);
+        let done = self.revert(session, &mut report).map_err(|why| self.failure(why, &mut report));
         if self.json {
             report["error"] = json!(done.as_ref().err().map(|failure| &failure.text));
             if done.as_ref().is_err_and(|failure| failure.status == Status::Unknown) {
@@ -94,163 +92,181 @@ impl Revert {
         done
     }
 
-    fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Failure> {
+    fn revert(&self, session: &mut Session, report: &mut Value) -> Result<(), Why> {
         let (entry, terminal) = (self.entry, session.terminal);
         let asks = !self.dry_run && !self.yes && question::has_listener()?;
+        let Self { request, keep_columns, skip_rows, .. } = *self;
+        let choices = Choices { keep_columns, skip_rows, ..self.vouching.choices() };
+        let revert = revert::Revert { entry, request, choices };
         // After a takeover, this must be the timeline that has the entry itself.
         let mut archive = self.origin.open(Moment::Before(entry + 1), session)?;
-        let checked = self.await_archive(&mut archive, 0, session)?;
-        let (state, _) = self.origin.find(Moment::Before(entry), session)?;
-        state.require_cluster(session)?;
-        let (after, _) = self.origin.find(Moment::Before(entry + 1), session)?;
-        let requests = archive.requests(entry)?;
-        let before = Local::past(&state)?;
-        let after = Local::past(&after)?;
-        let waiting = terminal.waiting("comparing");
-        let mut plan =
-            Plan::of(entry, &before.path, &after.path).map_err(|it| self.refusal(it, report))?;
-        plan.trusts_parents = self.same_parents;
-        plan.trusts_columns = self.same_columns;
-        archive.visit_since(entry, |last| history_page(last, session), |it| plan.note_later(it))?;
-        let Self { same_rows, keep_columns, skip_rows, .. } = *self;
-        plan.merging = Merging { same_rows, keep_columns, skip_rows };
-        drop(waiting);
-        self.preview(&plan, &requests.changing(plan.may_hide_changes()), session, report)?;
-        let script = self.rehearse(&plan, session, report)?;
+        let checked = await_archive(&revert, &mut archive, 0, session)?;
+        let mut site =
+            Site { origin: &self.origin, session, files: Vec::new(), scratch: Vec::new() };
+        let mut planned = revert.plan(&archive, &mut site)?;
+        let (preview, lines) = (&planned.plan.preview, planned.requests.lines());
+        (report["requests"], report["changes"]) = (planned.requests.to_json(), diff::json(preview));
+        if planned.requests.is_shared() && !self.whole_entry {
+            return Err(Why::Shared(lines));
+        }
+        let output = &mut site.session.output;
+        if !self.json {
+            write!(output, "entry {entry}:\n{lines}reverting it:\n")
+                .and_then(|()| diff::write(preview, output))
+                .and_then(|()| output.flush())
+                .map_err(Failure::from)?;
+        }
+        let script = revert.rehearse(&mut planned, &archive, &mut site)?.map_err(Refusal::Mend)?;
         if self.dry_run {
             terminal.remark(format_args!("entry {entry} can be reverted; nothing was changed"));
             return Ok(());
         }
+        let Site { session, scratch: _scratch, .. } = site;
         let node = session.client.node().to_owned();
         if asks {
             question::ask(&format!("This reverts entry {entry} on {node}, as shown above."))?;
         }
         // The rehearsal and the question may have taken long.
-        self.await_archive(&mut archive, checked, session)?;
-        let source = Source::of(script.path())?;
-        let sent =
-            upload::send(&mut session.client, "db/load", &source, terminal).map_err(|it| {
+        await_archive(&revert, &mut archive, checked, session)?;
+        revert.confirm(&mut planned, &archive, |last| history_page(last, session))?;
+        let sent = upload::send(&mut session.client, "db/load", &Source::of(&script)?, terminal)
+            .map_err(|it| {
                 let own = format!("quorlite revert {entry} --dry-run");
                 Failure::new(it.status, it.text.replace("quorlite restore --dry-run", &own))
             })?;
         let received = Received::of_success(sent.answer, Effect::Some)?;
         if let Some((_, why)) = received.results()?.failure() {
-            return Err(self.refusal(RevertError::of_script(why), report));
+            return Err(Refusal::Mend(MendError::since_preview(why)).into());
         }
         report["reverted"] = json!(true);
-        terminal.remark(format_args!("reverted entry {entry} on {node}"));
+        let part = request.map(|number| format!("request {number} of ")).unwrap_or_default();
+        terminal.remark(format_args!("reverted {part}entry {entry} on {node}"));
         Ok(())
     }
 
-    /// Waits until the archive has the entry, and all that the node's log lacks. Fails if the
-    /// database was loaded since. No load is left to find up to entry `checked`, and the result is
-    /// the next such entry.
-    fn await_archive(
-        &self,
-        archive: &mut Archive,
-        checked: u64,
-        session: &mut Session,
-    ) -> Result<u64, Failure> {
-        let (deadline, mut end) = (os::now() + WAIT_MAX, archive.catch_up()?);
-        let NodeLog { newest, forgotten, load } =
-            NodeLog::read(self.entry, end.max(checked), |last| history_page(last, session))?;
-        if let Some(load) = load {
-            return Err(self.refused(&after_load(self.entry, load)));
-        }
-        if forgotten == 0 && end.max(newest) < self.entry {
-            return Err(Failure::usage(format!(
-                "there is no entry {} that changed data; quorlite history lists the entries",
-                self.entry
-            )));
-        }
-        let wanted = self.entry.max(forgotten);
-        if wanted > archive.last_shared() {
-            return Err(self.refused(&format!(
-                "it is from before a takeover, and the node's log no longer shows all that was \
-                 written since; quorlite restore --before {} --table NAME gets a table back",
-                self.entry
-            )));
-        }
-        let _waiting = session.terminal.waiting("waiting for the archive");
-        while end < wanted {
-            if os::now() > deadline {
-                return Err(Failure::new(
-                    Status::NotReady,
-                    format!(
-                        "the archive still ends at entry {end}, and entry {wanted} is needed; nothing \
-                     was changed. See quorlite status auto_backups.log on the leader, and try again"
-                    ),
-                ));
-            }
-            std::thread::sleep(ASK_EVERY);
-            end = archive.catch_up()?;
-        }
-        match archive.load_since(self.entry) {
-            Some(load) => Err(self.refused(&after_load(self.entry, load))),
-            None => Ok(end.max(newest)),
-        }
-    }
-
-    fn preview(
-        &self,
-        plan: &Plan,
-        requests: &Requests,
-        session: &mut Session,
-        report: &mut Value,
-    ) -> Result<(), Failure> {
-        report["requests"] = requests.to_json();
-        report["changes"] = diff::json(&plan.preview);
-        if requests.is_shared() && !self.whole_entry {
-            return Err(self.refused(&format!(
-                "several requests share it:\n{}--whole-entry takes back all of them. You can then \
-                 repeat those that were right",
-                requests.lines()
-            )));
-        }
-        if !self.json {
-            write!(session.output, "entry {}:\n{}reverting it:\n", self.entry, requests.lines())?;
-            diff::write(&plan.preview, &mut session.output)?;
-        }
-        Ok(session.output.flush()?)
-    }
-
-    /// Returns the file of a script that has worked on a copy of the live database.
-    fn rehearse(
-        &self,
-        plan: &Plan,
-        session: &mut Session,
-        report: &mut Value,
-    ) -> Result<Unfinished, Failure> {
-        let live = Local::live(session)?;
-        let [_, companions @ ..] = rehearse::files(&live.path);
-        let _companions = companions.map(|path| Unfinished::new(&path));
-        let (_, script) = inspect::make_scratch(&inspect::scratch_folder())?;
-        let _waiting = session.terminal.waiting("rehearsing");
-        match plan.rehearse(&live.path, script.path()) {
-            Ok(()) => Ok(script),
-            Err(RevertError::File(DiffError::Output(why))) => Err(local::unwritable(&script, &why)),
-            Err(error) => Err(self.refusal(error, report)),
-        }
-    }
-
-    fn refusal(&self, error: RevertError, report: &mut Value) -> Failure {
-        if let RevertError::Conflicts { count, first, .. } = &error {
+    fn failure(&self, why: Why, report: &mut Value) -> Failure {
+        if let Why::Refused(Refusal::Mend(MendError::Conflicts { count, first, .. })) = &why {
             let listed =
                 first.iter().map(|it| json!({ "name": it.name, "row": it.row, "why": it.why }));
             (report["conflicts"], report["conflict_count"]) = (listed.collect(), json!(count));
         }
-        match error {
-            RevertError::File(error) => error.into(),
-            error => self.refused(&error.to_string()),
-        }
-    }
-
-    fn refused(&self, why: &str) -> Failure {
-        Failure::refused(format!("nothing was changed; cannot revert entry {}: {why}", self.entry))
+        let text = match why {
+            Why::Failed(failure) => return failure,
+            Why::Refused(Refusal::Mend(MendError::File(error))) => return unusable(error),
+            Why::Refused(why @ (Refusal::NoEntry(_) | Refusal::NoRequest(_))) => {
+                return Failure::usage(why.to_string());
+            }
+            Why::Refused(why @ Refusal::Behind { .. }) => {
+                let way = "See quorlite status auto_backups.log on the leader, and try again";
+                return Failure::new(
+                    Status::NotReady,
+                    format!("{why}; nothing was changed. {way}"),
+                );
+            }
+            Why::Refused(why) => why.to_string(),
+            Why::Shared(lines) => format!(
+                "several requests share it:\n{lines}--request NUMBER takes back one of them, and \
+                 --whole-entry all"
+            ),
+        };
+        Failure::refused(format!("nothing was changed; cannot revert entry {}: {text}", self.entry))
     }
 }
 
-fn history_page(last: u64, session: &mut Session) -> Result<(Vec<Value>, u64, bool), Failure> {
+/// Why a revert has ended early.
+enum Why {
+    Failed(Failure),
+    Refused(Refusal),
+    /// These requests share the entry.
+    Shared(String),
+}
+
+impl From<Failure> for Why {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<ArchiveError> for Why {
+    fn from(error: ArchiveError) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<Refusal> for Why {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// Gets the files of a revert on this machine, and removes them when it is dropped.
+struct Site<'s> {
+    origin: &'s Origin,
+    session: &'s mut Session,
+    files: Vec<Local>,
+    scratch: Vec<Unfinished>,
+}
+
+impl Site<'_> {
+    fn keep(&mut self, file: Local) -> PathBuf {
+        self.files.push_mut(file).path.clone()
+    }
+}
+
+impl revert::Site for Site<'_> {
+    type Error = Why;
+
+    fn page(&mut self, last: u64) -> Result<Page, Why> {
+        history_page(last, self.session)
+    }
+
+    fn state(&mut self, entry: u64) -> Result<PathBuf, Why> {
+        let (state, _) = self.origin.find(Moment::Before(entry + 1), self.session)?;
+        if self.files.is_empty() {
+            state.require_cluster(self.session)?;
+        }
+        Ok(self.keep(Local::past(&state)?))
+    }
+
+    fn live(&mut self) -> Result<PathBuf, Why> {
+        let live = Local::live(self.session)?;
+        self.scratch.extend(rehearse::files(&live.path)[1..].iter().map(|it| Unfinished::new(it)));
+        Ok(self.keep(live))
+    }
+
+    fn scratch(&mut self) -> Result<PathBuf, Why> {
+        let (_, file) = inspect::make_scratch(&inspect::scratch_folder())?;
+        Ok(self.scratch.push_mut(file).path().to_owned())
+    }
+}
+
+/// The failure for a file that the script cannot be made of, or written to.
+pub(super) fn unusable(error: DiffError) -> Failure {
+    let DiffError::Output(why) = error else { return error.into() };
+    let folder = inspect::scratch_folder();
+    let text =
+        format!("cannot write in {}: {why}; set TMPDIR to a folder with room", folder.display());
+    Failure::new(Status::LocalFile, text)
+}
+
+/// Like [`revert::Revert::reach`], but waits for an archive that is behind.
+fn await_archive(
+    revert: &revert::Revert,
+    archive: &mut Archive,
+    checked: u64,
+    session: &mut Session,
+) -> Result<u64, Why> {
+    let (deadline, _waiting) =
+        (os::now() + WAIT_MAX, session.terminal.waiting("waiting for the archive"));
+    loop {
+        match revert.reach(archive, checked, |last| history_page(last, session))? {
+            Err(Refusal::Behind { .. }) if os::now() < deadline => std::thread::sleep(ASK_EVERY),
+            reached => return Ok(reached?),
+        }
+    }
+}
+
+fn history_page(last: u64, session: &mut Session) -> Result<Page, Why> {
     let index = if last == u64::MAX { 0 } else { last };
     let answer = session.client.get(&format!("db/history?index={index}"))?.successful()?;
     let mut page: Value = serde_json::from_slice(&answer.bytes()?).unwrap_or_default();

@@ -29,6 +29,12 @@ pub(crate) fn is_partial(sql: &str) -> bool {
     sql.ends_with(CUT) || sql == SCRIPT || SCRIPT_CUT_LENGTHS.contains(&sql.len())
 }
 
+/// Whether a change is one statement that has only read, or has counted no row.
+pub(crate) fn is_idle(change: &Value) -> bool {
+    let sql = change["sql"].as_str().unwrap_or_default().trim().to_ascii_lowercase();
+    !sql.trim_end_matches(';').contains(';') && (change["rows"] == 0 || sql.starts_with("select"))
+}
+
 /// Whether a change was made after `entry`, and not later than `time`.
 pub(crate) fn is_between(change: &Value, entry: u64, time: i64) -> bool {
     change["entry"].as_u64() > Some(entry) && change["unix_ms"].as_i64() <= Some(time)

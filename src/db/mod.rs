@@ -28,8 +28,9 @@
 //! | `query/` | the pool of read connections |
 //! | `files/` | mark, WAL, page checksums, healing, checkpoints, recovery |
 //! | `copies/` | snapshots and backup formats |
+//! | `schema/` | the tables, keys and triggers of a file |
 //! | `diff/` | the differences between two files, and their SQL |
-//! | `revert/` | the SQL that takes back one entry |
+//! | `mend/` | the SQL that takes back one entry, or restores tables |
 //! | `check/` | the check of uploads and backups; the scrub |
 //! | `legacy/` | log entries that hold SQL, as release 0.1.0 wrote them |
 //!
@@ -57,9 +58,10 @@ mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod legacy;
+pub(crate) mod mend;
 mod query;
-pub(crate) mod revert;
 mod run;
+mod schema;
 pub(crate) mod session;
 mod sizes;
 mod sql;

@@ -34,6 +34,7 @@ pub static PAGES: &[Page] = &[
     page!("transactions", "Applications: connect, transactions, what to retry"),
     page!("client", "The command quorlite: jobs for scripts and cron, the shell"),
     page!("console", "The page in the browser: queries, backups, the timeline"),
+    page!("rescue", "Something went wrong: from what happened to the one command"),
     page!("backups", "Backup and restore, manual and scheduled"),
     page!("archive", "Going back in time: history, restore to any moment"),
     page!("compare", "Query and compare backups, get a table back, undo a restore"),

@@ -27,6 +27,7 @@
 //! | `takeover` | which timeline counts before and after a takeover |
 //! | `reader`, `rebuild` | finding entries; making the database of a moment |
 //! | `requests` | what a revert must know of the log |
+//! | `revert` | the steps of a revert |
 //! | `inventory`, `verify` | listing and checking a target |
 //! | `error` | why no state is fetched |
 
@@ -46,6 +47,7 @@ mod plan;
 mod reader;
 mod rebuild;
 pub(crate) mod requests;
+pub(crate) mod revert;
 mod shelf;
 pub(crate) mod store;
 mod survey;

@@ -2,19 +2,23 @@
 
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::log_file::{command_of, is_load};
 use super::reader::Archive;
 use super::store::{ArchiveError, Flaw};
-use crate::command::history;
+use crate::command::{Command, Work, history};
+use crate::db::mend::Shared;
 
 /// Requests that a refusal names, and characters of each. They fit on a screen.
 const NAMED_MAX: usize = 20;
 const CHARACTERS_MAX: usize = 100;
 
 /// The requests of one entry, each with its statements as the history lists them.
-pub(crate) struct Requests(Vec<Vec<Value>>);
+pub(crate) struct Requests(pub(super) Shared);
+
+/// A node's history from an entry backwards, the entry before that, and whether the log has it.
+pub(crate) type Page = (Vec<Value>, u64, bool);
 
 /// What a node's log says of the entries that the archive does not have yet.
 #[derive(Default)]
@@ -50,11 +54,11 @@ impl Archive {
     }
 
     /// Visits the statements after `entry`, the newest first. They come from the node's log as far
-    /// as it reaches; see [`NodeLog::read`] for `page`.
+    /// as it reaches. A part that cannot be read looks like a request that is cut.
     pub(crate) fn visit_since<E: From<ArchiveError>>(
         &self,
         entry: u64,
-        mut page: impl FnMut(u64) -> Result<(Vec<Value>, u64, bool), E>,
+        mut page: impl FnMut(u64) -> Result<Page, E>,
         mut visit: impl FnMut(&Value),
     ) -> Result<(), E> {
         let is_later = |change: &Value| change["entry"].as_u64().is_some_and(|at| at > entry);
@@ -63,7 +67,10 @@ impl Archive {
         })?;
         if log.forgotten > 0 {
             self.history_from(Some(log.forgotten), &mut |change| {
-                let Ok(change) = change else { return true };
+                let Ok(change) = change else {
+                    visit(&json!({ "sql": history::CUT }));
+                    return true;
+                };
                 is_later(&change).then(|| visit(&change)).is_some()
             })?;
         }
@@ -78,7 +85,12 @@ impl Archive {
             ArchiveError::Damaged(format!("the archive lacks entry {entry}: {why}"))
         })?;
         let body = entries.first().filter(|found| !is_load(found)).and_then(command_of);
-        Ok(Requests(body.map(|body| history::by_request(entry, body)).unwrap_or_default()))
+        let Some((body, Ok(command))) = body.map(|body| (body, Command::decode(body))) else {
+            return Ok(Requests(Shared::default()));
+        };
+        let foreign_keys = matches!(command.work, Work::Pages(pages) if pages.foreign_keys);
+        let (requests, stamp) = (history::by_request(entry, body), command.stamp);
+        Ok(Requests(Shared { requests, stamp, foreign_keys }))
     }
 }
 
@@ -96,22 +108,27 @@ impl Requests {
             statement["rolled_back"] == true
                 || (is_single && (counts_none || sql.starts_with("select")))
         };
-        self.0.retain(|statements| !statements.iter().all(is_idle));
+        self.0.requests.retain(|statements| !statements.iter().all(is_idle));
         self
     }
 
     pub(crate) fn is_shared(&self) -> bool {
-        self.0.len() > 1
+        self.0.requests.len() > 1
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        self.0.iter().cloned().map(Value::Array).collect()
+        self.0.requests.iter().cloned().map(Value::Array).collect()
+    }
+
+    /// The numbers of those that [`Self::lines`] shows. A request that is alone has none.
+    pub(crate) fn numbers(&self) -> Value {
+        self.0.requests.iter().take(NAMED_MAX).map(|all| all[0]["request"].clone()).collect()
     }
 
     /// One indented line for each request.
     pub(crate) fn lines(&self) -> String {
         let mut lines = String::new();
-        for statements in self.0.iter().take(NAMED_MAX) {
+        for statements in self.0.requests.iter().take(NAMED_MAX) {
             let texts = statements.iter().map(|one| match &one["parameters"] {
                 Value::Array(none) if none.is_empty() => text_of(&one["sql"]).to_owned(),
                 parameters => format!("{} {parameters}", text_of(&one["sql"])),
@@ -123,9 +140,11 @@ impl Requests {
             }
             let user = statements.first().and_then(|first| first["user"].as_str());
             let user = user.map(|user| format!(" (by {user})")).unwrap_or_default();
-            writeln!(lines, "  {text}{user}").expect("a String takes everything");
+            let number = statements.first().and_then(|first| first["request"].as_u64());
+            let number = number.map(|number| format!("request {number}: ")).unwrap_or_default();
+            writeln!(lines, "  {number}{text}{user}").expect("a String takes everything");
         }
-        if let Some(more @ 1..) = self.0.len().checked_sub(NAMED_MAX) {
+        if let Some(more @ 1..) = self.0.requests.len().checked_sub(NAMED_MAX) {
             writeln!(lines, "  and {more} more").expect("a String takes everything");
         }
         lines
@@ -133,12 +152,11 @@ impl Requests {
 }
 
 impl NodeLog {
-    /// Reads the log back to entry `known`, and looks for a load from `entry` on. `page` returns
-    /// the history from an entry backwards, the entry before it, and whether the log has that.
+    /// Reads the log back to entry `known`, and looks for a load from `entry` on.
     pub(crate) fn read<E>(
         entry: u64,
         known: u64,
-        mut page: impl FnMut(u64) -> Result<(Vec<Value>, u64, bool), E>,
+        mut page: impl FnMut(u64) -> Result<Page, E>,
     ) -> Result<Self, E> {
         let (mut log, mut last) = (Self::default(), u64::MAX);
         loop {
@@ -161,35 +179,21 @@ impl NodeLog {
     }
 }
 
-/// Says why an entry cannot be taken back after a load.
-pub(crate) fn after_load(entry: u64, load: u64) -> String {
-    if entry == load {
-        return format!(
-            "it replaced the whole database; quorlite undo, or quorlite restore --before {entry}, \
-             brings back the previous one"
-        );
-    }
-    format!(
-        "entry {load} has replaced the whole database since; quorlite restore --before {entry} \
-         --table NAME gets a table back"
-    )
-}
-
 fn text_of(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn only_requests_that_may_have_changed_data_share_an_entry() {
         let shares = |other: Value, may_hide_changes| {
             let mistake = json!({ "sql": "DELETE FROM t", "rows": 9 });
-            Requests(vec![vec![mistake], vec![other]]).changing(may_hide_changes).is_shared()
+            Requests(Shared { requests: vec![vec![mistake], vec![other]], ..Shared::default() })
+                .changing(may_hide_changes)
+                .is_shared()
         };
         assert!(shares(json!({ "sql": "INSERT INTO u VALUES(1)", "rows": 1 }), false));
         assert!(shares(json!({ "sql": "DROP TABLE u", "rows": null }), false));

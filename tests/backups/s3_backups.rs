@@ -119,7 +119,7 @@ fn a_leader_that_begins_while_reads_are_refused_keeps_the_catalogue() {
     );
     eventually("the new leader is refused", WAIT_MAX, || {
         if first.get("/status").json()["store"]["raft"]["state"] == "Leader" {
-            first.post_bytes("/leader?wait", b"");
+            first.post("/leader", &json!({ "id": "2" }));
         }
         status(&second)["last_error"].as_str()?.contains("AccessDenied").then_some(())
     });

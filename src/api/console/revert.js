@@ -8,7 +8,8 @@ import { number, sentence } from "./format.js";
  * @typedef {{ added: number, removed: number, changed: number }} Rows
  * @typedef {{ type: string, name: string, change: string, rows: Rows | null }} Change
  * @typedef {{ shared: boolean, requests: string[], changes: Change[], pragmas: string[] }} Effect
- * @typedef {Effect & { entry: number, tag: string, refusal: string | null }} Preview
+ * @typedef {{ request: number | null, numbers: (number | null)[] }} Part
+ * @typedef {Effect & Part & { entry: number, tag: string, refusal: string | null }} Preview
  */
 
 const KINDS = /** @type {const} */ (["added", "removed", "changed"]);
@@ -22,36 +23,45 @@ function line({ type, name, change, rows }) {
 }
 
 /** @type {(preview: Preview, onChange: () => void) => HTMLElement} */
-function control({ entry, tag, shared }, onChange) {
+function control({ entry, tag, shared, request }, onChange) {
+  const part = request ? `request ${request} of ` : "";
   const [element, outcome] = [stack(), stack()];
   const send = async () => {
     const options = { method: "POST", headers: { "If-Match": `"${tag}"` }, writes: true };
-    await json(`db/archive/revert?index=${entry}${shared ? "&force" : ""}`, options);
-    fill(element, notice("good", `Entry ${entry} is reverted`, "All later writes are kept."));
+    const which = shared ? "&force" : request ? `&request=${request}` : "";
+    await json(`db/archive/revert?index=${entry}${which}`, options);
+    const what = request ? `Request ${request} of entry ${entry}` : `Entry ${entry}`;
+    fill(element, notice("good", `${what} is reverted`, "All later writes are kept."));
     onChange();
     return [];
   };
   const revert = async () => {
-    const question = `This takes back ${shared ? "all requests of " : ""}entry ${entry} on every
+    const question = `This takes back ${shared ? "all requests of " : part}entry ${entry} on every
       node. Later writes stay. The revert becomes an entry of its own, which you can revert too.`;
-    if (!(await ask(`Revert entry ${entry}?`, question, "Take it back"))) return;
+    if (!(await ask(`Revert ${part}entry ${entry}?`, question, "Take it back"))) return;
     await attempt(outcome, { doing: "Reverting the entry", failed: "Cannot revert" }, send);
   };
-  const label = shared ? "Revert the whole entry" : "Revert this entry";
+  const label = shared ? "Revert the whole entry" : `Revert this ${request ? "request" : "entry"}`;
   fill(element, row(button(label, revert, "danger")), outcome);
   return element;
 }
 
-/** @type {(preview: Preview, onChange: () => void) => HTMLElement} */
-export function revertView(preview, onChange) {
-  const { shared, requests, changes, pragmas, refusal } = preview;
+/**
+ * `choose` shows the preview for one request of a shared entry.
+ * @type {(preview: Preview, onChange: () => void, choose: (request: number) => void) => HTMLElement}
+ */
+export function revertView(preview, onChange, choose) {
+  /** @param {number | null | undefined} request */
+  const only = (request) =>
+    shared && request ? row(button(`Only request ${request}`, () => choose(request))) : null;
+  const { shared, numbers, requests, changes, pragmas, refusal } = preview;
   const heads = [
     el("th", {}, "What the revert changes"),
     ...KINDS.map((kind) => el("th", "number", `Rows ${kind}`)),
   ];
   return card(
-    shared && notice("warn", "Several requests share this entry", "A revert takes back all."),
-    ...requests.map((text) => el("pre", {}, text)),
+    shared && notice("warn", "Several requests share this entry", "Take back one, or all."),
+    ...requests.flatMap((text, at) => [el("pre", {}, text), only(numbers[at])]),
     changes.length > 0 && table("Changes", heads, el("tbody", {}, ...changes.map(line))),
     ...pragmas.map((name) => el("p", {}, `${name} gets its earlier value.`)),
     refusal

@@ -48,6 +48,7 @@ use crate::db::upload::Kind;
 use crate::past::{Fetched, Point};
 
 pub(super) use source::Source;
+pub(super) use table::Vouching;
 pub(super) use undo::Undo;
 pub(super) use upload::transfer;
 
@@ -72,6 +73,7 @@ goes on.";
 /// Loads a database or SQL text from a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = RESTORE_HELP)]
+#[command(group = clap::ArgGroup::new("vouched").args(Vouching::IDS).multiple(true).requires("tables"))]
 pub(super) struct Restore {
     /// The file; `-` is standard input, which only the server checks unless it is encrypted
     #[arg(value_name = "FILE", required_unless_present_any = ["from", "at", "before", "newest_copy"])]
@@ -104,12 +106,8 @@ pub(super) struct Restore {
     /// With --table: only add the rows that are gone, and keep newer rows and changes
     #[arg(long, requires = "tables")]
     only_missing: bool,
-    /// With --table: no key of this table was reused, so a row that differs is the same row
-    #[arg(long, value_name = "NAME", requires = "tables")]
-    trust_keys: Vec<String>,
-    /// With --table: tables and columns with the same names are the same ones
-    #[arg(long, requires = "tables")]
-    same_columns: bool,
+    #[command(flatten)]
+    vouching: Vouching,
     #[command(flatten)]
     common: Common,
 }
@@ -132,7 +130,7 @@ struct Common {
     #[arg(long)]
     no_verify: bool,
     /// Do not ask for confirmation
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
     /// Print the result as JSON
     #[arg(long)]
@@ -217,8 +215,7 @@ impl Restore {
                 names: &self.tables,
                 dry_run: self.dry_run,
                 only_missing: self.only_missing,
-                trusted: &self.trust_keys,
-                same_columns: self.same_columns,
+                choices: self.vouching.choices(),
                 yes,
                 json,
             };

@@ -26,7 +26,7 @@ pub(in crate::client) struct Undo {
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Do not ask for confirmation
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
     /// Print the size and time of the previous database as JSON
     #[arg(long)]

@@ -56,13 +56,25 @@ pub fn rehearse_within(
     bytes_max: Option<u64>,
     interrupter: Interrupter,
 ) -> Result<(), RehearsalError> {
-    let settings = WriterSettings::default();
+    run(open_with(path, WriterSettings::default(), interrupter)?, source, bytes_max)
+}
+
+/// Opens a scratch database that is a single file again after each commit.
+pub(in crate::db) fn open_scratch(path: &Path, foreign_keys: bool) -> Result<Applier, Fault> {
+    open_with(path, WriterSettings { foreign_keys }, Interrupter::default())
+}
+
+fn open_with(
+    path: &Path,
+    settings: WriterSettings,
+    interrupter: Interrupter,
+) -> Result<Applier, Fault> {
     let mut applier = Applier::open(path, settings, interrupter)?;
-    // All pages are new, so the journal stays tiny. A WAL would write everything twice.
+    // Few old pages change, so the journal stays tiny. A WAL would write everything twice.
     applier
         .unguarded(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))
         .map_err(|error| Fault::of(&error))?;
-    run(applier, source, bytes_max)
+    Ok(applier)
 }
 
 /// Runs a script in a scratch copy of a database. Discard all its [`files`] afterwards.

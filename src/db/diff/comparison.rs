@@ -1,28 +1,43 @@
 //! Finds the differences between two files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::error::DiffError;
-use super::restore::Plan;
 use super::rows::{self, Counts};
-use super::schema::{Element, Schema};
+use crate::db::check::load;
+use crate::db::copies::dump::Rows;
+use crate::db::schema::{Element, Partners, Schema, Table};
 
 /// The header fields that applications set.
 const PRAGMAS: [&str; 2] = ["user_version", "application_id"];
 
 /// Two open files and their differences.
 pub struct Comparison {
-    pub(super) old: Schema,
-    pub(super) new: Schema,
-    pub(super) purpose: Purpose,
-    pub(super) plan: Plan,
+    pub(in crate::db) old: Schema,
+    pub(in crate::db) new: Schema,
+    pub(in crate::db) purpose: Purpose,
+    pub(in crate::db) pairing: Pairing,
     /// The elements that differ, sorted by their table and with the table first.
     pub differences: Vec<Difference>,
     /// The header fields that differ. It is empty if tables were selected.
     pub pragmas: Vec<(&'static str, Number)>,
     /// Rows that differ under the same key, and that [`Purpose::Missing`] leaves as they are.
     pub spared_rows: u64,
+}
+
+/// What a restore has decided of its tables. All names are in lower case.
+#[derive(Default)]
+pub(in crate::db) struct Pairing {
+    pub(in crate::db) partners: BTreeMap<String, Partners>,
+    /// The tables whose rows must get the file's row ids, because an index from the file has them.
+    pub(in crate::db) by_rowid: BTreeSet<String>,
+    /// The indexes that come whole from the file.
+    pub(in crate::db) copied: BTreeSet<String>,
+    /// The tables and indexes that triggers keep right during the restore.
+    pub(in crate::db) followed: BTreeSet<String>,
+    /// Why the restore must not run.
+    pub(in crate::db) obstacle: Option<String>,
 }
 
 /// What the SQL of a comparison is for.
@@ -78,54 +93,35 @@ pub struct Number {
 }
 
 impl Comparison {
-    /// Compares `tables` with their indexes and triggers, or everything if none is named. The
-    /// files must not change while the comparison exists.
-    pub fn of(files: [&Path; 2], tables: &[String], purpose: Purpose) -> Result<Self, DiffError> {
-        Self::trusting(files, tables, purpose, &[])
-    }
-
-    /// Like [`Self::of`]. In the `trusted` tables, a restore takes rows with equal keys for the
-    /// same row.
-    pub(crate) fn trusting(
+    /// Opens two files, which must not change while the comparison exists. It finds only the
+    /// differences of the header so far.
+    pub(in crate::db) fn open(
         files: [&Path; 2],
         tables: &[String],
         purpose: Purpose,
-        trusted: &[String],
     ) -> Result<Self, DiffError> {
-        let (old, new) = (Schema::open(files[0])?, Schema::open(files[1])?);
+        let (old, new) = (open(files[0])?, open(files[1])?);
         let exists = |name: &str| {
             new.find("table", name).is_some()
                 || (purpose == Purpose::Exact && old.find("table", name).is_some())
         };
-        let not_live = trusted.iter().filter(|name| old.find("table", name).is_none());
-        if let Some(name) = tables.iter().chain(not_live).find(|name| !exists(name)) {
+        if let Some(name) = tables.iter().find(|name| !exists(name)) {
             return Err(DiffError::NoTable(name.clone()));
         }
-        let mut all = Self {
-            old,
-            new,
-            purpose,
-            plan: Plan::default(),
-            differences: Vec::new(),
-            pragmas: Vec::new(),
-            spared_rows: 0,
-        };
-        if purpose == Purpose::Exact {
-            all.differences = all.compare_elements(tables)?;
-        } else {
-            all.plan.tables = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
-            all.plan.trusted = trusted.iter().map(|name| name.to_ascii_lowercase()).collect();
-            if tables.is_empty() {
-                let both = all.old.elements.iter().chain(&all.new.elements);
-                all.plan.tables = both.map(|element| element.owner.clone()).collect();
-            }
-            all.plan_restore()?;
-        }
+        let mut pragmas = Vec::new();
         for pragma in PRAGMAS.into_iter().filter(|_| tables.is_empty()) {
             let sql = format!("PRAGMA {pragma}");
-            let (old, new) = (all.old.number(&sql)?, all.new.number(&sql)?);
-            all.pragmas.extend((old != new).then_some((pragma, Number { old, new })));
+            let (old, new) = (old.number(&sql)?, new.number(&sql)?);
+            pragmas.extend((old != new).then_some((pragma, Number { old, new })));
         }
+        let (pairing, differences) = (Pairing::default(), Vec::new());
+        Ok(Self { old, new, purpose, pairing, differences, pragmas, spared_rows: 0 })
+    }
+
+    /// Compares `tables` with their indexes and triggers, or everything if none is named.
+    pub(crate) fn exact(files: [&Path; 2], tables: &[String]) -> Result<Self, DiffError> {
+        let mut all = Self::open(files, tables, Purpose::Exact)?;
+        all.differences = all.compare_elements(tables)?;
         Ok(all)
     }
 
@@ -134,7 +130,10 @@ impl Comparison {
         self.differences.is_empty() && self.pragmas.is_empty()
     }
 
-    pub(super) fn compare_elements(&self, tables: &[String]) -> Result<Vec<Difference>, DiffError> {
+    pub(in crate::db) fn compare_elements(
+        &self,
+        tables: &[String],
+    ) -> Result<Vec<Difference>, DiffError> {
         let is_selected = |element: &&Element| {
             tables.is_empty() || tables.iter().any(|name| name.eq_ignore_ascii_case(&element.owner))
         };
@@ -176,7 +175,7 @@ impl Comparison {
         Ok(differs.then_some(Difference { kind, name, old_sql, new_sql, rows, counter }))
     }
 
-    pub(super) fn count(
+    pub(in crate::db) fn count(
         &self,
         old: Option<&Element>,
         new: Option<&Element>,
@@ -188,7 +187,7 @@ impl Comparison {
     }
 
     /// A full-text index without content can be compared only as it is stored.
-    fn shadows_differ(&self, index: &Element) -> Result<bool, DiffError> {
+    pub(in crate::db) fn shadows_differ(&self, index: &Element) -> Result<bool, DiffError> {
         for shadow in index.shadows() {
             if self.count(Some(&shadow), Some(&shadow))? != Some(Counts::default()) {
                 return Ok(true);
@@ -197,22 +196,73 @@ impl Comparison {
         Ok(false)
     }
 
+    /// Whether this index can be compared and copied only as it is stored.
+    pub(in crate::db) fn is_opaque(&self, index: &Element) -> bool {
+        match index.rows() {
+            Rows::Unreadable => true,
+            Rows::Rebuilt(_) => self.pairing.copied.contains(&index.owner),
+            Rows::Own | Rows::None | Rows::Unknown => false,
+        }
+    }
+
+    /// Reads both sides of a table, set up to be paired.
+    pub(in crate::db) fn read_pair(
+        &self,
+        old: Option<&Element>,
+        new: Option<&Element>,
+    ) -> Result<(Option<Table<'_>>, Option<Table<'_>>), DiffError> {
+        let read = |schema, side: Option<&Element>, is_second| -> Result<_, DiffError> {
+            let Some(side) = side.filter(|side| side.rows() == Rows::Own) else { return Ok(None) };
+            let mut table = Table::read(schema, side)?;
+            table.partners = self.pairing.partners.get(&side.owner).map(|all| (all, is_second));
+            if table.rowid.is_some() && self.pairing.by_rowid.contains(&side.owner) {
+                table.key.clear();
+            }
+            Ok(Some(table))
+        };
+        Ok((read(&self.old, old, false)?, read(&self.new, new, true)?))
+    }
+
+    /// Like [`Self::read_pair`], for the table with this name.
+    pub(in crate::db) fn pair(
+        &self,
+        name: &str,
+    ) -> Result<(Option<Table<'_>>, Option<Table<'_>>), DiffError> {
+        self.read_pair(self.old.find("table", name), self.new.find("table", name))
+    }
+
     /// The tables that differ.
-    pub(super) fn tables(&self) -> impl Iterator<Item = &Difference> {
+    pub(in crate::db) fn tables(&self) -> impl Iterator<Item = &Difference> {
         self.differences.iter().filter(|difference| difference.kind == "table")
     }
 
     /// Whether a difference is in `table`, or in one of its indexes or triggers.
-    pub(super) fn owns(&self, table: &str, difference: &Difference) -> bool {
+    pub(in crate::db) fn owns(&self, table: &str, difference: &Difference) -> bool {
         let sides =
             [&self.old, &self.new].map(|side| side.find(&difference.kind, &difference.name));
         sides.into_iter().flatten().any(|element| element.owner == table)
     }
 
-    pub(super) fn change_of(&self, kind: &str, name: &str) -> Option<Change> {
+    pub(in crate::db) fn find(&self, kind: &str, name: &str) -> Option<&Difference> {
         let is_it = |one: &&Difference| one.kind == kind && one.name.eq_ignore_ascii_case(name);
-        self.differences.iter().find(is_it).map(Difference::change)
+        self.differences.iter().find(is_it)
     }
+
+    /// Whether this element is added, removed or redefined.
+    pub(in crate::db) fn replaces(&self, kind: &str, name: &str) -> bool {
+        self.find(kind, name).is_some_and(|one| one.change() != Change::Changed)
+    }
+
+    /// How the rows of a table differ.
+    pub(in crate::db) fn counts(&self, table: &str) -> Counts {
+        self.find("table", table).and_then(|one| one.rows.clone()).unwrap_or_default()
+    }
+}
+
+/// Opens a file that must not change meanwhile.
+pub(in crate::db) fn open(path: &Path) -> Result<Schema, DiffError> {
+    let opened = load::open_untrusted(path);
+    Ok(Schema::read(opened.map_err(|error| DiffError::Unreadable(error.to_string()))?)?)
 }
 
 impl Difference {

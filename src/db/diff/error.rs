@@ -18,7 +18,7 @@ pub enum DiffError {
 
 impl DiffError {
     /// Names the table that could not be read.
-    pub(super) fn at(self, table: &str) -> Self {
+    pub(in crate::db) fn at(self, table: &str) -> Self {
         let Self::Unreadable(why) = self else { return self };
         Self::Unreadable(format!("table {table}: {why}; name the other tables with --table"))
     }

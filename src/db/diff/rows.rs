@@ -4,14 +4,13 @@
 //! insertions. A row whose unique value changes is deleted and inserted, so rows can swap values.
 
 use std::io::Write;
-use std::ops::Range;
 
 use rusqlite::Row;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::error::DiffError;
-use super::table::{KeyPart, Table};
-use crate::db::copies::dump::literal::push_value;
+use crate::db::copies::dump::literal::literal_of;
+use crate::db::schema::{KeyPart, Table};
 
 /// Keys kept as examples of each kind of difference. They fit on a line or two.
 const KEYS_MAX: usize = 5;
@@ -40,19 +39,20 @@ pub struct Tally {
 }
 
 /// A pass over one table. Its rows hold the key, then `columns`, then the row id or NULL, then
-/// `extra`. A pair holds `theirs` in place of `extra`.
+/// `extra`.
 struct Scan<'t> {
     table: &'t Table<'t>,
     other: Option<&'t Table<'t>>,
     key: Vec<KeyPart>,
     columns: Vec<&'t String>,
     extra: &'t [String],
-    /// The columns that only the other table has.
-    theirs: Vec<String>,
 }
 
 /// Counts the differences. A missing table has no rows.
-pub(super) fn count(old: Option<&Table<'_>>, new: Option<&Table<'_>>) -> Result<Counts, DiffError> {
+pub(in crate::db) fn count(
+    old: Option<&Table<'_>>,
+    new: Option<&Table<'_>>,
+) -> Result<Counts, DiffError> {
     let mut counts = Counts::default();
     if let Some(scan) = old.map(|old| Scan::new(old, new)) {
         scan.run(|row, pair| {
@@ -77,32 +77,13 @@ pub(super) fn count(old: Option<&Table<'_>>, new: Option<&Table<'_>>) -> Result<
     Ok(counts)
 }
 
-/// Writes the statements that turn `old` into `new`. Columns that only `old` has keep their values.
-pub(super) fn write(
+/// Writes the statements that turn `old` into `new`.
+pub(in crate::db) fn write(
     old: Option<&Table<'_>>,
     new: &Table<'_>,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
-    write_changes(old, new, false, out)
-}
-
-/// Like [`write()`], but the script fails if a row that it overwrites is no longer as in `old`.
-pub(super) fn write_guarded(
-    old: Option<&Table<'_>>,
-    new: &Table<'_>,
-    out: &mut dyn Write,
-) -> Result<(), DiffError> {
-    write_changes(old, new, true, out)
-}
-
-fn write_changes(
-    old: Option<&Table<'_>>,
-    new: &Table<'_>,
-    is_guarded: bool,
-    out: &mut dyn Write,
-) -> Result<(), DiffError> {
-    let gained = old.map(|old| Scan::new(new, Some(old)).theirs).unwrap_or_default();
-    if let Some(scan) = old.map(|old| Scan { extra: &gained, ..Scan::new(old, Some(new)) }) {
+    if let Some(scan) = old.map(|old| Scan::new(old, Some(new))) {
         scan.run(|row, pair| {
             let statement = match pair.filter(|pair| scan.can_update(row, pair)) {
                 None => format!("DELETE FROM {}", new.name),
@@ -114,56 +95,36 @@ fn write_changes(
                 }
             };
             let filter = filter(&scan.key, |at| literal(row, at));
-            if is_guarded && !filter.is_empty() {
-                let columns: Vec<_> =
-                    scan.columns.iter().copied().chain(&gained).cloned().collect();
-                let mut values = literals(row, scan.key.len()..scan.rest() - 1);
-                values.extend(literals(row, scan.rest()..scan.rest() + gained.len()));
-                let same = has_values(&columns, &values);
-                let is_gone = format!("NOT EXISTS(SELECT 1 FROM {}{filter} AND {same})", new.name);
-                write_outdated(&format!("a row of {}", new.name), &is_gone, out)?;
-            }
             Ok(writeln!(out, "{statement}{filter};")?)
         })?;
     }
     let scan = Scan::new(new, old);
     scan.run(|row, pair| match pair {
         Some(pair) if scan.can_update(row, pair) => Ok(()),
-        Some(_) | None => Ok(writeln!(out, "{};", scan.insert(row, pair))?),
+        Some(_) | None => Ok(writeln!(out, "{};", scan.insert(row))?),
     })
 }
 
-/// Writes the statements that add the rows of `new` whose keys `old` lacks.
-pub(super) fn write_missing(
-    old: Option<&Table<'_>>,
-    new: &Table<'_>,
-    out: &mut dyn Write,
+/// Visits the rows of `table` that `other` lacks or has with other values. The visitor gets the
+/// values of the expressions `list`, and the row of `other`, which begins with its key.
+pub(in crate::db) fn visit(
+    table: &Table<'_>,
+    other: Option<&Table<'_>>,
+    list: &[String],
+    mut visit: impl FnMut(Vec<ValueRef<'_>>, Option<&Row<'_>>) -> Result<(), DiffError>,
 ) -> Result<(), DiffError> {
-    let scan = Scan::new(new, old);
+    let scan = Scan { extra: list, ..Scan::new(table, other) };
+    let places = scan.key.len() + scan.columns.len() + 1..;
     scan.run(|row, pair| match pair {
-        Some(_) => Ok(()),
-        None => Ok(writeln!(out, "{};", scan.insert(row, None))?),
-    })
-}
-
-/// Visits the rows that only `new` has, and those that differ if `with_changed`. The visitor gets
-/// the place in the row at which the values of `columns` begin.
-pub(super) fn visit_returning(
-    old: Option<&Table<'_>>,
-    new: &Table<'_>,
-    columns: &[String],
-    with_changed: bool,
-    mut visit: impl FnMut(&Row<'_>, usize) -> Result<(), DiffError>,
-) -> Result<(), DiffError> {
-    let scan = Scan { extra: columns, ..Scan::new(new, old) };
-    scan.run(|row, pair| match pair {
-        Some(pair) if !with_changed || scan.changes(row, pair).next().is_none() => Ok(()),
-        Some(_) | None => visit(row, scan.rest()),
+        Some(pair) if scan.changes(row, pair).next().is_none() => Ok(()),
+        _ => {
+            visit(places.clone().take(list.len()).map(|at| row.get_ref_unwrap(at)).collect(), pair)
+        }
     })
 }
 
 /// The key of the first changed row that no unchanged row follows.
-pub(super) fn first_of_last_changes(
+pub(in crate::db) fn first_of_last_changes(
     old: &Table<'_>,
     new: &Table<'_>,
 ) -> Result<Option<String>, DiffError> {
@@ -184,13 +145,7 @@ impl<'t> Scan<'t> {
         let other = other.filter(|other| !table.key_towards(other).is_empty());
         let towards = other.unwrap_or(table);
         let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
-        let theirs = towards.columns.iter().filter(|column| !table.has(column)).cloned().collect();
-        Self { table, other, key: table.key_towards(towards), columns, extra: &[], theirs }
-    }
-
-    /// The place in a row after the row id.
-    fn rest(&self) -> usize {
-        self.key.len() + self.columns.len() + 1
+        Self { table, other, key: table.key_towards(towards), columns, extra: &[] }
     }
 
     /// Visits each row, with its pair in the other table.
@@ -200,7 +155,7 @@ impl<'t> Scan<'t> {
     ) -> Result<(), DiffError> {
         let lookup = self.other.map(|other| {
             let key = other.key_towards(self.table);
-            let select = self.select(other, &key, &self.theirs);
+            let select = self.select(other, &key, &[]);
             other.connection.prepare(&(select + &filter(&key, |_| "?".into())))
         });
         let mut lookup = lookup.transpose()?;
@@ -245,21 +200,16 @@ impl<'t> Scan<'t> {
         self.changes(row, pair).all(|(_, column)| !tables().any(|one| one.unique.contains(column)))
     }
 
-    fn insert(&self, row: &Row<'_>, pair: Option<&Row<'_>>) -> String {
+    fn insert(&self, row: &Row<'_>) -> String {
         let Table { name, rowid, resolves_conflicts, .. } = self.table;
         let end = self.key.len() + self.columns.len();
         let mut columns: Vec<&str> = self.columns.iter().map(|column| column.as_str()).collect();
         let mut values: Vec<String> = (self.key.len()..end).map(|at| literal(row, at)).collect();
-        if let Some(pair) = pair {
-            columns.extend(self.theirs.iter().map(String::as_str));
-            values.extend(literals(pair, self.rest()..self.rest() + self.theirs.len()));
-        }
         // The other definition may have no row id, or hold its key in it.
         if let Some(rowid) = rowid.filter(|_| self.other.is_none_or(|other| other.rowid == *rowid))
         {
             let id = literal(row, end);
-            let is_free = self.other.is_none()
-                || (self.key[0].column == rowid && self.table.partners.is_none());
+            let is_free = self.other.is_none() || self.key[0].column == rowid;
             columns.push(rowid);
             // Other tables may refer to the row id, so the row keeps it unless it is taken.
             values.push(if is_free {
@@ -302,31 +252,6 @@ fn is_same(row: &Row<'_>, pair: &Row<'_>, at: usize) -> bool {
     }
 }
 
-/// The condition that columns hold these values, whatever their collations are.
-pub(super) fn has_values(columns: &[String], values: &[String]) -> String {
-    format!("({} COLLATE BINARY) IS ({})", columns.join(" COLLATE BINARY,"), values.join(","))
-}
-
-pub(super) fn literals(row: &Row<'_>, places: Range<usize>) -> Vec<String> {
-    places.map(|at| literal(row, at)).collect()
-}
-
-pub(super) fn literal(row: &Row<'_>, at: usize) -> String {
+fn literal(row: &Row<'_>, at: usize) -> String {
     literal_of(row.get_ref_unwrap(at))
-}
-
-pub(in crate::db) fn literal_of<'v>(value: impl Into<ValueRef<'v>>) -> String {
-    let mut text = Vec::new();
-    push_value(&mut text, value.into());
-    String::from_utf8(text).expect("other bytes are written in hexadecimal")
-}
-
-/// Writes a statement that fails if `condition` shows that `what` is not as in the preview.
-pub(super) fn write_outdated(
-    what: &str,
-    condition: &str,
-    out: &mut dyn Write,
-) -> Result<(), DiffError> {
-    let why = literal_of(format!("{what} has changed since the preview; try again").as_str());
-    Ok(writeln!(out, "INSERT INTO quorlite_refusals SELECT {why} WHERE {condition};")?)
 }

@@ -5,46 +5,33 @@
 //!
 //! The second file already holds the effects of triggers and cascades, so neither may run. The
 //! script switches foreign keys off, and it drops a table's triggers while it changes the rows.
-//! Only the parts of triggers that `feeds` has chosen run.
 
 use std::io::Write;
 
-use super::comparison::{Change, Comparison, Difference, Purpose};
+use super::comparison::{Change, Comparison, Difference};
 use super::error::DiffError;
-use super::rows::{self, literal_of};
-use super::schema::Element;
-use super::table::Table;
+use super::rows;
 use crate::db::copies::dump::Rows;
-use crate::db::copies::dump::literal::quote_name;
+use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::schema::Element;
 
 impl Comparison {
     /// Writes the SQL that turns the first file into the second. After an error, the output has
     /// no COMMIT.
-    pub fn write_sql(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        if let Some(obstacle) = self.obstacle() {
-            return Err(DiffError::Unreadable(obstacle.to_string()));
-        }
+    pub(in crate::db) fn write_exact(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
-        if self.purpose != Purpose::Exact {
-            self.write_guards_before(out)?;
-        }
         for kind in ["trigger", "view", "index", "table"] {
             let elements = self.old.elements.iter().filter(|element| element.kind == kind);
-            for element in elements.filter(|element| self.replaces(element, Change::Removed)) {
+            for element in elements.filter(|element| self.renews(element, Change::Removed)) {
                 writeln!(out, "DROP {} {};", kind.to_uppercase(), quote_name(&element.name))?;
             }
         }
         for table in self.tables() {
-            let owner = table.name.to_ascii_lowercase();
-            self.followers(&owner).try_for_each(|(_, sql)| writeln!(out, "{sql};"))?;
             self.write_table(table, out).map_err(|error| error.at(&table.name))?;
-            for (trigger, _) in self.followers(&owner) {
-                writeln!(out, "DROP TRIGGER {};", quote_name(&trigger.name))?;
-            }
         }
         for kind in ["index", "view", "trigger"] {
             let elements = self.new.elements.iter().filter(|element| element.kind == kind);
-            for element in elements.filter(|element| self.replaces(element, Change::Added)) {
+            for element in elements.filter(|element| self.renews(element, Change::Added)) {
                 writeln!(out, "{};", element.sql)?;
             }
         }
@@ -54,27 +41,25 @@ impl Comparison {
         for (pragma, number) in &self.pragmas {
             writeln!(out, "PRAGMA {pragma}={};", number.new)?;
         }
-        if self.purpose != Purpose::Exact {
-            self.write_guards_after(out)?;
-        }
         Ok(writeln!(out, "COMMIT;")?)
     }
 
     /// Whether the script drops an old element (`Removed`) or creates a new one (`Added`).
-    fn replaces(&self, element: &Element, way: Change) -> bool {
+    fn renews(&self, element: &Element, way: Change) -> bool {
         let is_replaced = |kind: &str, name: &str| {
-            self.change_of(kind, name).is_some_and(|one| one == way || one == Change::Redefined)
+            self.find(kind, name)
+                .is_some_and(|one| [way, Change::Redefined].contains(&one.change()))
         };
         is_replaced(&element.kind, &element.name)
             || is_replaced("table", &element.owner)
             || is_replaced("view", &element.owner)
-            || (element.kind == "trigger" && self.change_of("table", &element.owner).is_some())
+            || (element.kind == "trigger" && self.find("table", &element.owner).is_some())
     }
 
     /// The elements that exist after the script.
-    pub(super) fn resulting(&self) -> impl Iterator<Item = &Element> {
-        let kept = self.old.elements.iter().filter(|one| !self.replaces(one, Change::Removed));
-        kept.chain(self.new.elements.iter().filter(|one| self.replaces(one, Change::Added)))
+    fn resulting(&self) -> impl Iterator<Item = &Element> {
+        let kept = self.old.elements.iter().filter(|one| !self.renews(one, Change::Removed));
+        kept.chain(self.new.elements.iter().filter(|one| self.renews(one, Change::Added)))
     }
 
     fn write_table(&self, table: &Difference, out: &mut dyn Write) -> Result<(), DiffError> {
@@ -86,17 +71,9 @@ impl Comparison {
         let has_rows = format!("SELECT EXISTS(SELECT 1 FROM {})", quote_name(&new.name));
         match new.rows() {
             Rows::Own => {
-                let write = match self.purpose {
-                    Purpose::Exact => rows::write,
-                    Purpose::Restore => rows::write_guarded,
-                    Purpose::Missing => rows::write_missing,
-                };
                 if let (old, Some(new)) = self.read_pair(kept, Some(new))? {
-                    write(old.as_ref(), &new, out)?;
+                    rows::write(old.as_ref(), &new, out)?;
                 }
-            }
-            _ if self.purpose != Purpose::Exact && self.is_opaque(new) => {
-                self.write_shadows(new, out)?;
             }
             Rows::Unreadable if kept.is_some() || self.new.number(&has_rows)? != 0 => {
                 let why = "it is an index without content, so its rows cannot be written as SQL";
@@ -110,12 +87,7 @@ impl Comparison {
         if new.has_word("autoincrement") {
             let (name, counter) = (literal_of(new.name.as_str()), table.counter.new);
             let rows = format!("FROM sqlite_sequence WHERE name={name}");
-            match self.purpose {
-                Purpose::Exact => writeln!(out, "DELETE {rows};")?,
-                Purpose::Restore | Purpose::Missing => {
-                    writeln!(out, "DELETE {rows} AND seq<{counter};")?;
-                }
-            }
+            writeln!(out, "DELETE {rows};")?;
             let insert = format!("INSERT INTO sqlite_sequence SELECT {name},{counter}");
             if counter != 0 {
                 writeln!(out, "{insert} WHERE NOT EXISTS(SELECT 1 {rows});")?;
@@ -124,26 +96,10 @@ impl Comparison {
         Ok(())
     }
 
-    /// Copies an index without content as it is stored.
-    fn write_shadows(&self, index: &Element, out: &mut dyn Write) -> Result<(), DiffError> {
-        // A write to a table that feeds the index would be lost from it.
-        if self.change_of("table", &index.name) == Some(Change::Changed) {
-            self.guard_index(index, out)?;
-        }
-        for shadow in index.shadows() {
-            writeln!(out, "DELETE FROM {};", quote_name(&shadow.name))?;
-            rows::write(None, &Table::read(&self.new, &shadow)?, out)?;
-        }
-        Ok(())
-    }
-
     /// Whether this is a full-text index of content that the script may change.
     fn is_outdated(&self, index: &Element) -> bool {
         let Rows::Rebuilt(content) = index.rows() else { return false };
-        if self.plan.followed.contains(&index.owner) || self.is_opaque(index) {
-            return false;
-        }
-        let is_touched = |table: &str| self.change_of("table", table).is_some();
+        let is_touched = |table: &str| self.find("table", table).is_some();
         let mut named = self.resulting().filter(|one| one.name.eq_ignore_ascii_case(&content));
         named.any(|source| match source.kind.as_str() {
             "table" => is_touched(&content) || is_touched(&index.name),

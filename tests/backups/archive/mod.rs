@@ -11,6 +11,8 @@ mod healing;
 mod histories;
 mod indexes;
 mod lives;
+#[cfg(test)]
+mod mistakes;
 mod moments;
 #[cfg(test)]
 mod offsite;
@@ -21,6 +23,8 @@ mod revert;
 mod rivals;
 #[cfg(test)]
 mod setbacks;
+#[cfg(test)]
+mod shops;
 #[cfg(test)]
 mod stale;
 mod stops;
@@ -94,7 +98,11 @@ fn contents(server: &Server) -> Vec<String> {
 
 /// Runs the client on the shelf's archive. Returns its status, standard output and standard error.
 fn client(shelf: &Shelf, words: &[&str]) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorlite"));
+    run_client(env!("CARGO_BIN_EXE_quorlite"), shelf, words)
+}
+
+fn run_client(program: &str, shelf: &Shelf, words: &[&str]) -> (i32, String, String) {
+    let mut command = Command::new(program);
     command.args(words).env("QUORLITE_ARCHIVE", shelf.beside("backup.json")).stdin(Stdio::null());
     // Some moments make the client ask the cluster. Without `-H`, nobody answers.
     command.env("QUORLITE_HOST", format!("127.0.0.1:{}", ports::free_port()));

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 
 use super::{applied, archiving, await_archived, client, contents, fields};
-use crate::backups::shelf::Shelf;
+use crate::backups::shelf::{Shelf, WAIT_MAX};
+use crate::support::eventually;
 use crate::support::server::Server;
 
 /// Clients that write during the revert, and the most rows that each of them writes.
@@ -125,4 +126,31 @@ fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
     assert!(status == 1 && said.contains("customers, row 3"), "{said}");
     assert_eq!(revert(&shelf, &server, &[&entry, "--same-parents"]).0, 0);
     assert_eq!(count(&server, "orders"), 2);
+}
+
+#[test]
+fn one_request_of_a_shared_entry_is_taken_back() {
+    let shelf = Shelf::new();
+    let server = archiving(&shelf.config(&fields()));
+    let mut written = 0;
+    let shared = eventually("two requests share an entry", WAIT_MAX, || {
+        std::thread::scope(|scope| {
+            for _ in 0..6 {
+                written += 1;
+                let (server, sql) = (&server, format!("INSERT INTO t VALUES({written}, 'v')"));
+                scope.spawn(move || server.execute(&[&sql]));
+            }
+        });
+        let changes = server.get("/db/history").json()["changes"].take();
+        changes.as_array()?.iter().find(|change| change["request"] == 2).cloned()
+    });
+    let (entry, sql) = (shared["entry"].to_string(), shared["sql"].as_str().unwrap());
+    let (status, _, said) = revert(&shelf, &server, &[&entry]);
+    assert!(status == 1 && said.contains(&format!("request 2: {sql}\n")), "{said}");
+    assert_eq!(revert(&shelf, &server, &[&entry, "--request", "99"]).0, 2);
+    let (status, _, said) = revert(&shelf, &server, &[&entry, "--request", "2", "-y"]);
+    assert!(status == 0 && count(&server, "t") == written - 1, "{said}");
+    server.execute(&[sql]);
+    let reverted = server.post_bytes(&format!("/db/archive/revert?index={entry}&request=1"), b"");
+    assert_eq!((reverted.status(), count(&server, "t")), (200, (written - 1).into()));
 }

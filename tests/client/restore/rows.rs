@@ -71,7 +71,7 @@ fn a_reused_key_gets_no_children_of_another_row() {
     day.refuses(both, "row 2 of customers differs");
     day.write("INSERT INTO orders VALUES(9, 2, 'z')");
     for options in ["--table orders --only-missing", "--table orders", "--table customers"] {
-        day.refuses(options, "wrong parent, because row 2 of customers");
+        day.refuses(options, "customers, row 2: a row of orders may get the wrong parent");
     }
     day.write(
         "BEGIN; PRAGMA defer_foreign_keys=ON; UPDATE customers SET id = 1000 WHERE id = 2;
@@ -93,7 +93,7 @@ fn an_updated_parent_matters_only_if_its_children_differ() {
     day.write("UPDATE customers SET name = 'fi' WHERE id = 1; DELETE FROM orders WHERE id = 2");
     day.restores("--table customers --table orders --only-missing");
     day.write("DELETE FROM orders");
-    day.refuses("--table orders", "add --trust-keys customers");
+    day.refuses("--table orders", "give --same-rows");
     day.restores("--table orders --trust-keys customers");
     assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fi:f");
 }
@@ -118,8 +118,8 @@ fn rows_without_a_key_come_back_once() {
         assert_eq!(day.0.value(all), expected, "twice after {since}");
     }
     day.begin(saved, "DELETE FROM t WHERE v > 'c'; INSERT INTO t(v) VALUES('f')");
-    day.refuses(missing, "if they are new, add --trust-keys t");
-    day.restores("--table t --only-missing --trust-keys t");
+    day.refuses(missing, "if no old row has changed, add --same-rows");
+    day.restores("--table t --only-missing --same-rows -y");
     assert_eq!(day.0.value(all), "abbcdef");
 
     day.begin(saved, "DELETE FROM t WHERE rowid < 3; INSERT INTO t(v) VALUES('f'), ('g')");
@@ -289,4 +289,59 @@ fn an_index_that_triggers_cannot_mend_is_named() {
     day.refuses("--table a", "drop it and its triggers");
     day.write("DROP TRIGGER put; DROP TRIGGER take; DROP TABLE words");
     day.restores("--table a");
+}
+
+#[test]
+fn an_index_that_the_application_fills_gets_no_other_rows() {
+    let day = Day::new();
+    let saved = "CREATE TABLE a(id INTEGER PRIMARY KEY, body);
+        CREATE VIRTUAL TABLE words USING fts5(body, content=a, content_rowid=id);
+        INSERT INTO a VALUES(1, 'fog'), (2, 'fog in a draft'); INSERT INTO words(rowid, body) VALUES(1, 'fog')";
+    day.begin(saved, "DELETE FROM a WHERE id = 2");
+    day.restores("--table a --only-missing");
+    assert_eq!(day.0.value(FOUND), "1");
+    day.write("DELETE FROM a; INSERT INTO words(words) VALUES('delete-all')");
+    day.refuses("--table a", "restore --table it with its table");
+    day.restores("--table a --table words");
+    assert_eq!(day.0.value(FOUND), "1");
+}
+
+#[test]
+fn a_healed_orphan_does_not_hide_a_new_one_without_row_ids() {
+    let day = Day::new();
+    let saved = "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO u VALUES(1);
+        CREATE TABLE m(u REFERENCES u PRIMARY KEY) WITHOUT ROWID; INSERT INTO m VALUES(1)";
+    day.begin(saved, "DELETE FROM u; INSERT INTO u VALUES(2); INSERT INTO m VALUES(2)");
+    day.refuses("--table u", "m, row 2: it would have no parent 2 in u");
+}
+
+#[test]
+fn a_balance_follows_the_rows_that_come_back_or_its_trigger_is_named() {
+    let day = Day::new();
+    let saved = "CREATE TABLE a(id INTEGER PRIMARY KEY, sum); INSERT INTO a VALUES(1, 0), (2, 0);
+        CREATE TABLE m(id INTEGER PRIMARY KEY AUTOINCREMENT, a REFERENCES a ON DELETE CASCADE, n);
+        CREATE TRIGGER paid AFTER INSERT ON m BEGIN UPDATE a SET sum = sum + new.n WHERE id = new.a; END;
+        CREATE TRIGGER back AFTER DELETE ON m BEGIN UPDATE a SET sum = sum - old.n WHERE id = old.a; END;
+        INSERT INTO m(a, n) VALUES(1, 600), (2, 400)";
+    let sums = || day.0.value("SELECT group_concat(sum) FROM a");
+    let since = "DELETE FROM m; INSERT INTO m(a, n) VALUES(1, 5)";
+    for (options, expected) in [("--table m --only-missing", "605,400"), ("--table m", "600,400")] {
+        day.begin(saved, since);
+        day.restores(&format!("{options} --same-rows"));
+        assert_eq!(sums(), expected);
+    }
+    day.begin(saved, &format!("{since}; DELETE FROM a WHERE id = 2"));
+    day.refuses("--table a --only-missing --same-rows", "the trigger paid keeps a.sum");
+    day.restores("--table a --table m --only-missing --same-rows");
+    assert_eq!(sums(), "605,400");
+}
+
+#[test]
+fn a_file_in_another_encoding_gives_its_rows() {
+    let day = Day::new();
+    day.begin(SHOP, "DELETE FROM orders; DELETE FROM customers WHERE id = 2");
+    std::fs::remove_file(day.0.scratch().join("file")).unwrap();
+    put_database(&day.0, "file", &format!("PRAGMA encoding='UTF-16le'; {SHOP}"));
+    day.restores("--table customers --table orders --only-missing");
+    assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fiona:f");
 }

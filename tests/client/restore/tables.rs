@@ -13,6 +13,7 @@ const SHOP: &str = "
     CREATE VIRTUAL TABLE search USING fts5(name, content=users);
     CREATE TRIGGER noted AFTER INSERT ON users BEGIN INSERT INTO log VALUES(new.name); END;
     INSERT INTO users(name) VALUES('ann'), ('bob'), ('cy');
+    INSERT INTO search(search) VALUES('rebuild');
     INSERT INTO orders VALUES(1), (2), (99);";
 
 const NAMES: &str = "SELECT group_concat(id || name ORDER BY id) FROM users";
@@ -65,7 +66,10 @@ fn no_row_becomes_an_orphan() {
     for (table, way) in [("users", "--yes"), ("orders", "--yes"), ("users", "--dry-run")] {
         let ran = restore(&server, &["--table", table, way, "file"]);
         assert_eq!(ran.status, Some(1), "{ran:?}");
-        assert!(ran.stderr.contains("a row of orders would have no parent in Users"), "{ran:?}");
+        assert!(
+            ran.stderr.contains("orders, row with ") && ran.stderr.contains("no parent"),
+            "{ran:?}"
+        );
     }
     assert_eq!(digest(&server), before);
     restore(&server, &["--table", "users", "--table", "orders", "file"]).expect();
@@ -81,7 +85,7 @@ fn writes_after_the_preview_stay_or_stop_the_restore() {
     let (rename, update) =
         ("ALTER TABLE users RENAME id TO Id", "UPDATE users SET name = 'cyd' WHERE id = 3");
     let insert = "INSERT INTO users(name) VALUES('di')";
-    let (changed, in_the_way) = ("has changed since the preview", "is in the way");
+    let (changed, in_the_way) = ("has changed since the preview", "has taken its key");
     for (damage, meanwhile, typed, status, words, names) in [
         (delete, insert, "y\n", 0, "restored users", "1ann,2bob,3cy,4di"),
         (delete, insert, "n\n", 9, "nothing was changed", "1ann,2bob,4di"),

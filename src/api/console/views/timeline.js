@@ -244,8 +244,12 @@ function detailView(overview, onChange) {
     const reverts = query.startsWith("index=");
     const path = `db/archive/${reverts ? "preview" : "state"}?${query}`;
     const failed = reverts ? "Cannot revert this entry" : "Cannot show this point";
+    /** @param {number} request */
+    const choose = (request) => open(`${query}&request=${request}`, title, sql);
     const shown = await readPast(path, stopper.signal, sign)
-      .then((past) => (reverts ? [revertView(past, onChange)] : stateView(past, sql, onChange)))
+      .then((past) =>
+        reverts ? [revertView(past, onChange, choose)] : stateView(past, sql, onChange),
+      )
       .catch((error) => unavailable(error, failed, () => open(query, title, sql), open));
     fill(content, ...shown);
   };

@@ -1,46 +1,41 @@
-//! Finds the views and triggers that a restore breaks.
+//! Finds the views and triggers that the script breaks.
 //!
 //! SQLite checks their names only when it compiles a statement that uses them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::comparison::Comparison;
-use super::error::DiffError;
-use super::obstacle::Obstacle;
-use super::schema::Element;
-use super::trigger::Trigger;
+use super::error::MendError;
+use super::script::Script;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::run::{extensions, fault};
+use crate::db::schema::{Element, Trigger};
 
 /// A table or view in lower case, and the kind of statement.
 type Use = (String, &'static str);
 
-/// What must compile after a restore, with the names of the views and triggers that it runs.
-pub(crate) struct Uses(BTreeMap<Use, Vec<String>>);
+/// What must compile afterwards, with the names of the views and triggers that it runs.
+pub(super) struct Uses(BTreeMap<Use, Vec<String>>);
 
-impl Comparison {
+impl Script<'_> {
     /// Lists the uses of views and triggers, without those that fail already.
-    pub(crate) fn uses(&self) -> Result<Uses, DiffError> {
-        let mut all = Uses::of(self.resulting());
-        for (schema, is_file) in [(&self.old, false), (&self.new, true)] {
-            let connection = &schema.connection;
-            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
-            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
-            let failing: BTreeSet<Use> = Uses::of(schema.elements.iter())
-                .0
-                .into_keys()
-                .filter(|used| !is_file || self.plan.tables.contains(&used.0))
-                .filter(|used| compile(connection, used).is_err())
-                .collect();
-            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
-            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, false)?;
-            all.0.retain(|used, _| !failing.contains(used));
+    pub(super) fn uses(&self) -> Uses {
+        let mut all = Uses::of(self.result().map(|(_, element)| element));
+        let is_back = |owner: &str| {
+            self.entry.is_some()
+                || self.preview.differences.iter().any(|it| self.preview.owns(owner, it))
+        };
+        for (schema, is_live) in [(self.live, true), (self.wanted, false)] {
+            for used in Uses::of(schema.elements.iter()).0.into_keys() {
+                if (is_live || is_back(&used.0)) && compile(&schema.connection, &used).is_err() {
+                    all.0.remove(&used);
+                }
+            }
         }
-        Ok(all)
+        all
     }
 }
 
@@ -59,14 +54,15 @@ impl Uses {
         Self(uses)
     }
 
-    /// Compiles each use in the scratch copy on which the restore has run.
-    pub(crate) fn find_broken(&self, copy: &Path) -> Result<Option<Obstacle>, DiffError> {
+    /// Compiles each use in the scratch copy on which the script has run.
+    pub(super) fn check(&self, copy: &Path) -> Result<(), MendError> {
         let connection = Connection::open(copy)?;
         extensions::add_to(&connection)?;
-        Ok(self.0.iter().find_map(|(used, names)| {
-            let why = fault::message(&compile(&connection, used).err()?);
-            Some(Obstacle::Broken { what: names.join(" or "), why })
-        }))
+        self.0.iter().try_for_each(|(used, names)| {
+            let failed =
+                |why| format!("{} would fail: {}", names.join(" or "), fault::message(&why));
+            compile(&connection, used).map_err(|why| MendError::Failed(failed(why)))
+        })
     }
 }
 

@@ -1,18 +1,20 @@
-//! Writes the statements that take back an entry's changes to one table.
+//! Writes the statements that change one table from the seen state to the wanted one.
 //!
-//! The rows that the entry made are compared with the live ones and deleted. The rows that it
-//! removed are then inserted. A changed row goes both ways, so rows can swap unique values. In the
+//! The rows that were made since the wanted state are compared with the live ones and deleted. Those
+//! that are gone are then inserted. A changed row goes both ways, so rows can swap unique values. In the
 //! SQL, `s` is a row of a stage and `l` is a live row.
 
 use std::io::{self, Write};
 
-use super::error::RevertError;
-use super::plan::Script;
+use rusqlite::types::ValueRef;
+
+use super::script::{Script, refuse};
 use super::stage::{Shape, Stage, Taken, same, staged};
+use crate::db::check::inventory::count_sql;
 use crate::db::copies::dump::Rows;
-use crate::db::copies::dump::literal::quote_name;
-use crate::db::diff::rows::literal_of;
-use crate::db::diff::schema::{Element, Schema};
+use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::diff::{DiffError, Purpose, rows};
+use crate::db::schema::{Element, Schema, Table};
 
 const CHANGED: &str = "it has been changed";
 
@@ -27,10 +29,13 @@ pub(super) struct Work<'w> {
 
 impl Work<'_> {
     /// Takes back changes of rows. The table keeps its live definition.
-    pub(super) fn in_place(&mut self) -> Result<(), RevertError> {
-        let Script { plan, live } = self.script;
+    pub(super) fn in_place(&mut self) -> Result<(), DiffError> {
+        if self.script.entry.is_none() {
+            return self.restore();
+        }
+        let Script { wanted, seen, live, .. } = *self.script;
         let (Some(before), Some(after), Some(now)) =
-            (self.shape(&plan.before)?, self.shape(&plan.after)?, self.shape(live)?)
+            (self.shape(wanted)?, self.shape(seen)?, self.shape(live)?)
         else {
             return Ok(());
         };
@@ -41,8 +46,8 @@ impl Work<'_> {
             shape.key.clear();
         }
         let (made, gone) = (self.stage("made", &shape)?, self.stage("gone", &shape)?);
-        made.fill(&plan.after, Taken::Own, self.out)?;
-        gone.fill(&plan.before, Taken::Own, self.out)?;
+        made.fill(seen, Taken::Own, self.out)?;
+        gone.fill(wanted, Taken::Own, self.out)?;
         let has_values = self.has_values_outside(&shape)?;
         if shape.key.is_empty() {
             self.count_equal(
@@ -60,33 +65,154 @@ impl Work<'_> {
         Ok(self.insert(&gone)?)
     }
 
-    /// Takes back the creation, removal or redefinition of the table, which changed every row.
-    pub(super) fn anew(&mut self) -> Result<(), RevertError> {
-        let Script { plan, live } = self.script;
-        let before = self.shape(&plan.before)?;
-        let mut later = None;
-        if let Some(after) = self.shape(&plan.after)? {
-            let made = self.stage("made", &after)?;
-            made.fill(&plan.after, Taken::All, self.out)?;
-            if after.key.is_empty() {
-                self.remove_by_value(&made, "0")?;
-            } else {
-                self.remove_by_key(&made, "0", None)?;
+    /// Gives the table the rows of the file, or only those that it lacks. The seen state is recent,
+    /// so a row without a key is known by its row id.
+    fn restore(&mut self) -> Result<(), DiffError> {
+        let preview = self.script.preview;
+        let (Some(old), Some(new)) = preview.pair(self.table)? else { return self.copy_index() };
+        let (key, is_whole) = (old.key_towards(&new), preview.purpose != Purpose::Missing);
+        let Some(first) = key.first() else {
+            self.guard_answer(&count_sql(self.table))?;
+            writeln!(self.out, "DELETE FROM main.{};", old.name)?;
+            return rows::write(None, &new, self.out);
+        };
+        let by_id = old.rowid.filter(|id| *id == first.column);
+        let shape = |columns: &[String]| Shape {
+            name: old.name.clone(),
+            columns: by_id.map(str::to_owned).into_iter().chain(columns.iter().cloned()).collect(),
+            key: key.clone(),
+            rowid: old.rowid.filter(|_| by_id.is_none()),
+        };
+        let (now, shared) = (shape(&old.columns), new.shared_with(&old));
+        let (made, gone) = (self.stage("made", &now)?, self.stage("gone", &shape(&shared))?);
+        let list = [vec![new.rowid.unwrap_or("NULL").to_owned()], shared.clone()].concat();
+        let back = self.stage(
+            "back",
+            &Shape { columns: shared, key: Vec::new(), rowid: old.rowid, ..now.clone() },
+        )?;
+        let mut batches = [made.batch(), gone.batch(), back.batch()];
+        if is_whole {
+            rows::visit(&old, Some(&new), &now.columns, |values, _| {
+                Ok(batches[0].push_row(ValueRef::Null, &values, self.out)?)
+            })?;
+        }
+        rows::visit(&new, Some(&old), &list, |values, pair| {
+            let (id, mut own) = (values[0], usize::from(by_id.is_none()));
+            let batch = match pair {
+                Some(_) if !is_whole => return Ok(()),
+                None if old.partners.is_some() => {
+                    own = 1;
+                    &mut batches[2]
+                }
+                _ => &mut batches[1],
+            };
+            let mut values: Vec<ValueRef<'_>> = values;
+            if let Some(pair) = pair.filter(|_| by_id.is_some()) {
+                values[0] = pair.get_ref(0)?;
             }
-            later = self.carry(&after, before.as_ref())?;
+            Ok(batch.push_row(id, &values[own..], self.out)?)
+        })?;
+        batches.into_iter().try_for_each(|batch| batch.finish(self.out))?;
+        self.guard_copies(&back, &old)?;
+        if is_whole {
+            let kept = self.keep(&gone, &now)?;
+            self.remove_by_key(&made, "0", None)?;
+            self.insert(&kept)?;
+        }
+        self.insert(&gone)?;
+        Ok(old.partners.map_or(Ok(()), |_| self.insert(&back))?)
+    }
+
+    /// Without a key, nothing else stops a row that somebody has put back from coming twice.
+    fn guard_copies(&mut self, back: &Stage, table: &Table<'_>) -> Result<(), DiffError> {
+        let Some((partners, _)) = table.partners else { return Ok(()) };
+        let (name, columns) = (&back.name, staged("", back.shape.columns.len()).join(","));
+        writeln!(self.out, "CREATE INDEX temp.{name}_values ON {name}({columns});")?;
+        let test = format!(
+            "(SELECT count(*) FROM main.{} l WHERE EXISTS(SELECT 1 FROM {name} s WHERE {}))>{}",
+            table.name,
+            is_same(back),
+            partners.copies_of_missing()?
+        );
+        Ok(refuse(self.table, "a row is back already", &test, self.out)?)
+    }
+
+    /// The query must give the answer that it gives in the seen state.
+    fn guard_answer(&mut self, sql: &str) -> Result<(), DiffError> {
+        let seen =
+            self.script.seen.connection.query_row(sql, [], |row| row.get_ref(0).map(literal_of))?;
+        Ok(refuse(self.table, CHANGED, &format!("({sql}) IS NOT {seen}"), self.out)?)
+    }
+
+    /// Copies an index without content as it is stored.
+    fn copy_index(&mut self) -> Result<(), DiffError> {
+        let Script { preview, wanted, .. } = *self.script;
+        let Some(index) = wanted.find("table", self.table) else { return Ok(()) };
+        if index.rows() == Rows::Unknown {
+            return Err(DiffError::Unreadable("its module is not built in".to_owned()));
+        }
+        if !preview.is_opaque(index) {
+            return Ok(());
+        }
+        // Each write changes the structure record in FTS5, and the directory in FTS4.
+        let [data, directory] =
+            ["data", "segdir"].map(|it| quote_name(&format!("{}_{it}", index.name)));
+        match () {
+            () if preview.replaces("table", self.table) => {}
+            () if index.is_of_module("fts5") => {
+                self.guard_answer(&format!("SELECT block FROM {data} WHERE id=10"))?;
+            }
+            () => self.guard_answer(&format!(
+                "SELECT group_concat(hex(root) ORDER BY level, idx) FROM {directory}"
+            ))?,
+        }
+        for shadow in index.shadows() {
+            writeln!(self.out, "DELETE FROM {};", quote_name(&shadow.name))?;
+            rows::write(None, &Table::read(wanted, &shadow)?, self.out)?;
+        }
+        Ok(())
+    }
+
+    /// Creates, drops or redefines the table, which changes every row.
+    pub(super) fn anew(&mut self) -> Result<(), DiffError> {
+        let Script { wanted, seen, live, entry, .. } = *self.script;
+        let (before, mut stages) = (self.shape(wanted)?, Vec::new());
+        match self.shape(seen)? {
+            Some(after) if entry.is_some() => {
+                let made = self.stage("made", &after)?;
+                made.fill(seen, Taken::All, self.out)?;
+                if let Some(before) = &before {
+                    let gone = self.stage("gone", before)?;
+                    gone.fill(wanted, Taken::All, self.out)?;
+                    let names =
+                        |it: &Shape| Vec::from_iter(it.key.iter().map(|it| it.column.clone()));
+                    if !after.key.is_empty() && names(before) == names(&after) {
+                        self.merge(&made, &gone)?;
+                    }
+                    stages.push(gone);
+                }
+                if after.key.is_empty() {
+                    self.remove_by_value(&made, "0")?;
+                } else {
+                    self.remove_by_key(&made, "0", None)?;
+                }
+                stages.extend(self.carry(&after, before.as_ref())?);
+            }
+            // Dropping the table would take rows with it that the preview did not show.
+            Some(_) => self.guard_answer(&count_sql(self.table))?,
+            None => {}
         }
         if live.find("table", self.table).is_some() {
             writeln!(self.out, "DROP TABLE main.{};", quote_name(self.table))?;
         }
-        if let Some(element) = plan.before.find("table", self.table) {
+        if let Some(element) = wanted.find("table", self.table) {
             writeln!(self.out, "{};", element.sql)?;
         }
-        if let Some(before) = before {
-            let gone = self.stage("gone", &before)?;
-            gone.fill(&plan.before, Taken::All, self.out)?;
-            self.insert(&gone)?;
+        match wanted.table(self.table)? {
+            Some(table) if stages.is_empty() => rows::write(None, &table, self.out),
+            Some(_) => Ok(stages.iter().try_for_each(|stage| self.insert(stage))?),
+            None => self.copy_index(),
         }
-        Ok(later.iter().try_for_each(|later| self.insert(later))?)
     }
 
     /// `None` if the schema has no such table with rows of its own.
@@ -96,7 +222,7 @@ impl Work<'_> {
         element.map(|element| Shape::read(schema, element)).transpose()
     }
 
-    fn stage(&mut self, purpose: &str, shape: &Shape) -> io::Result<Stage> {
+    pub(super) fn stage(&mut self, purpose: &str, shape: &Shape) -> io::Result<Stage> {
         Stage::new(format!("{}_{purpose}", self.prefix), shape.clone(), self.out)
     }
 
@@ -177,9 +303,13 @@ impl Work<'_> {
     }
 
     /// Lists the live rows that equal a staged one, and refuses unless `expected` is their number.
-    fn count_equal(&mut self, stage: &Stage, expected: &str, why: &str) -> Result<(), RevertError> {
+    fn count_equal(&mut self, stage: &Stage, expected: &str, why: &str) -> Result<(), DiffError> {
         let Stage { name, shape } = stage;
-        let id = shape.rowid.ok_or_else(|| RevertError::Opaque(self.table.to_owned()))?;
+        let Some(id) = shape.rowid else {
+            return Err(DiffError::Unreadable(
+                "its columns hide every name of the row id".to_owned(),
+            ));
+        };
         let (columns, is_same) = (staged("", shape.columns.len()).join(","), is_same(stage));
         writeln!(
             self.out,
@@ -193,7 +323,7 @@ impl Work<'_> {
         Ok(self.refuse_staged(stage, why, &format!("s.n=1 AND s.{expected}<>{count}"))?)
     }
 
-    fn remove_by_value(&mut self, made: &Stage, has_values: &str) -> Result<(), RevertError> {
+    fn remove_by_value(&mut self, made: &Stage, has_values: &str) -> Result<(), DiffError> {
         self.count_equal(made, "own", "it has been changed, or equal rows have come or gone")?;
         let Stage { name, shape } = made;
         // Among equal rows, those with the entry's row ids go first.
@@ -211,7 +341,7 @@ impl Work<'_> {
     }
 
     /// Saves the rows that were added since, if the old definition can hold all their values.
-    fn carry(&mut self, now: &Shape, before: Option<&Shape>) -> Result<Option<Stage>, RevertError> {
+    fn carry(&mut self, now: &Shape, before: Option<&Shape>) -> Result<Option<Stage>, DiffError> {
         let (label, rows) = (now.label(&now.values("l")), format!("main.{} l", now.name));
         let mut shared = before.cloned();
         shared.iter_mut().for_each(|it| it.columns.retain(|column| now.place(column).is_some()));
@@ -252,10 +382,21 @@ impl Work<'_> {
         let (columns, values) = (columns.join(","), values.join(","));
         // Without a key or a row id, a skipped row could not be found.
         let is_findable = !shape.key.is_empty() || shape.rowid.is_some();
-        let verb = if is_findable { "IGNORE" } else { "ABORT" };
+        let mut verb = if is_findable { "OR IGNORE" } else { "OR ABORT" };
+        let mut rows = format!("{name} s");
+        // The statements of triggers take over this verb, and must not skip anything.
+        if self.script.followers.iter().any(|(it, _)| it.owner.eq_ignore_ascii_case(self.table)) {
+            let resolves = self
+                .script
+                .live
+                .find("table", self.table)
+                .is_some_and(|it| it.has_word("conflict"));
+            verb = if resolves { "OR ABORT" } else { "" };
+            rows += &format!(" WHERE NOT {}", exists(stage, "1"));
+        }
         writeln!(
             self.out,
-            "INSERT OR {verb} INTO main.{table}({columns}) SELECT {values} FROM {name} s;"
+            "INSERT {verb} INTO main.{table}({columns}) SELECT {values} FROM {rows};"
         )?;
         if !is_findable {
             return Ok(());

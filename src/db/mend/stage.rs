@@ -1,4 +1,4 @@
-//! Copies rows of an archived state into a temporary table of the script, a stage.
+//! Copies rows of a state into a temporary table of the script, a stage.
 //!
 //! A stage has the row id in `id` and the values in `c0`, `c1` and so on. Its columns have no type,
 //! so no value is converted.
@@ -7,12 +7,14 @@
 //! values, and equal rows are counted: `own` in this state, `other` in the other state. The stage
 //! holds the surplus, numbered from 1 in `n`.
 
-use std::io::Write;
+use std::io::{self, Write};
 
-use super::error::RevertError;
+use rusqlite::Row;
+use rusqlite::types::ValueRef;
+
 use crate::db::copies::dump::literal::push_value;
-use crate::db::diff::schema::{Element, Schema};
-use crate::db::diff::table::{KeyPart, Table};
+use crate::db::diff::DiffError;
+use crate::db::schema::{Element, KeyPart, Schema, Table};
 
 /// An INSERT ends after this many bytes. Long ones run faster, and short ones need less memory.
 const STATEMENT_BYTES: usize = 64 << 10;
@@ -43,6 +45,12 @@ pub(super) enum Taken {
 pub(super) struct Stage {
     pub(super) name: String,
     pub(super) shape: Shape,
+}
+
+/// Writes rows into a table, many in one statement.
+pub(super) struct Batch {
+    table: String,
+    text: Vec<u8>,
 }
 
 impl Shape {
@@ -130,7 +138,7 @@ impl Shape {
 
 impl Stage {
     /// Writes the creation of an empty stage.
-    pub(super) fn new(name: String, shape: Shape, out: &mut dyn Write) -> std::io::Result<Self> {
+    pub(super) fn new(name: String, shape: Shape, out: &mut dyn Write) -> io::Result<Self> {
         let columns = staged("", shape.columns.len()).join(",");
         writeln!(out, "CREATE TEMP TABLE {name}(id,n,own,other,{columns});")?;
         Ok(Self { name, shape })
@@ -141,8 +149,12 @@ impl Stage {
         schema: &Schema,
         taken: Taken,
         out: &mut dyn Write,
-    ) -> Result<(), RevertError> {
+    ) -> Result<(), DiffError> {
         copy_rows(schema, &self.shape.select(taken), &self.name, out)
+    }
+
+    pub(super) fn batch(&self) -> Batch {
+        Batch::new(&self.name)
     }
 
     /// The values of its row `s`.
@@ -157,24 +169,47 @@ pub(super) fn copy_rows(
     query: &str,
     table: &str,
     out: &mut dyn Write,
-) -> Result<(), RevertError> {
-    let mut statement = schema.connection.prepare(query)?;
-    let (width, mut text) = (statement.column_count(), Vec::new());
+) -> Result<(), DiffError> {
+    let (mut statement, mut batch) = (schema.connection.prepare(query)?, Batch::new(table));
     let mut rows = statement.query([])?;
-    loop {
-        let row = rows.next()?;
-        if !text.is_empty() && (row.is_none() || text.len() >= STATEMENT_BYTES) {
-            write!(out, "INSERT OR IGNORE INTO {table} VALUES")?;
-            out.write_all(&text[1..])?;
-            writeln!(out, ";")?;
-            text.clear();
+    while let Some(row) = rows.next()? {
+        batch.push(&values(row), out)?;
+    }
+    Ok(batch.finish(out)?)
+}
+
+impl Batch {
+    pub(super) fn new(table: &str) -> Self {
+        Self { table: table.to_owned(), text: Vec::new() }
+    }
+
+    pub(super) fn push(&mut self, values: &[ValueRef<'_>], out: &mut dyn Write) -> io::Result<()> {
+        for (at, value) in values.iter().enumerate() {
+            self.text.extend_from_slice(if at == 0 { b",(" } else { b"," });
+            push_value(&mut self.text, *value);
         }
-        let Some(row) = row else { return Ok(()) };
-        for at in 0..width {
-            text.extend_from_slice(if at == 0 { b",(" } else { b"," });
-            push_value(&mut text, row.get_ref(at)?);
+        self.text.push(b')');
+        if self.text.len() < STATEMENT_BYTES {
+            return Ok(());
         }
-        text.push(b')');
+        std::mem::replace(self, Self::new(&self.table)).finish(out)
+    }
+
+    /// Adds a row of a stage that has a key.
+    pub(super) fn push_row(
+        &mut self,
+        id: ValueRef<'_>,
+        values: &[ValueRef<'_>],
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
+        self.push(&[&[id], &[1, 1, 0].map(ValueRef::Integer)[..], values].concat(), out)
+    }
+
+    pub(super) fn finish(self, out: &mut dyn Write) -> io::Result<()> {
+        let Some(rows) = self.text.get(1..) else { return Ok(()) };
+        write!(out, "INSERT OR IGNORE INTO {} VALUES", self.table)?;
+        out.write_all(rows)?;
+        writeln!(out, ";")
     }
 }
 
@@ -200,4 +235,8 @@ fn exact(values: &[String], sign: &str) -> String {
 
 pub(super) fn staged(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|at| format!("{prefix}c{at}")).collect()
+}
+
+pub(super) fn values<'r>(row: &'r Row<'_>) -> Vec<ValueRef<'r>> {
+    (0..row.as_ref().column_count()).map(|at| row.get_ref_unwrap(at)).collect()
 }

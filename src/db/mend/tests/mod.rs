@@ -5,8 +5,11 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::{Merging, Plan, RevertError};
+use super::{Choices, MendError, Plan};
 use crate::db::check::rehearse::rehearse_on_copy;
+use serde_json::json;
+
+mod derived;
 
 const SHOP: &str = "
     CREATE TABLE c(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE ON CONFLICT REPLACE);
@@ -82,9 +85,9 @@ const REFUSED: &[(&str, &str, &str)] = &[
     (
         "INSERT INTO c(name) VALUES('di')",
         "INSERT INTO w VALUES(1, 1, 1, 4)",
-        "w, row (1,1): it would be without its parent 4 in c",
+        "w, row (1,1): it would have no parent 4 in c",
     ),
-    ("DELETE FROM o WHERE id = 2", "DELETE FROM c WHERE id = 2", "o, row 2: it would be without"),
+    ("DELETE FROM o WHERE id = 2", "DELETE FROM c WHERE id = 2", "o, row 2: it would have no"),
     (
         "INSERT INTO o VALUES(7, 1)",
         "ALTER TABLE o ADD n; UPDATE o SET n = 1",
@@ -172,17 +175,31 @@ impl Story {
         run(&self.file(to), &format!("PRAGMA synchronous=OFF; {sql}"));
     }
 
-    /// Reverts the mistake in the named file.
-    fn revert(&self, name: &str) -> Result<(), RevertError> {
-        self.revert_with(name, |_| {})
+    /// Reverts the mistake in the named file. The history shows nothing.
+    fn revert(&self, name: &str) -> Result<(), MendError> {
+        self.revert_with(name, Choices::default(), None)
     }
 
-    fn revert_with(&self, name: &str, set: impl FnOnce(&mut Plan)) -> Result<(), RevertError> {
-        let mut plan = Plan::of(7, &self.file("before"), &self.file("after"))?;
-        set(&mut plan);
-        let done = plan.rehearse(&self.file(name), &self.file("script"));
-        run(&self.file(name), "PRAGMA journal_mode=DELETE");
-        done
+    /// The history has the text `later`, if there is one.
+    fn revert_with(
+        &self,
+        name: &str,
+        choices: Choices,
+        later: Option<&str>,
+    ) -> Result<(), MendError> {
+        let mut plan =
+            Plan::of_entry((7, None), [&self.file("before"), &self.file("after")], choices)?;
+        if let Some(sql) = later {
+            plan.read_later(|note| -> Result<(), MendError> {
+                note(&json!({ "sql": sql }));
+                Ok(())
+            })?;
+        }
+        let copy = self.file("copy");
+        fs::copy(self.file(name), &copy).unwrap();
+        plan.rehearse(&copy, &self.file("script"))?;
+        run(&copy, "PRAGMA journal_mode=DELETE");
+        Ok(fs::rename(copy, self.file(name))?)
     }
 }
 
@@ -195,7 +212,7 @@ fn a_mistake_is_taken_back_once_and_later_writes_stay() {
         let expected = contents(&story.file("expected"));
         assert_eq!(contents(&story.file("live")), expected, "{mistake}");
         let again = story.revert("live");
-        assert!(matches!(again, Err(RevertError::Conflicts { .. })), "{mistake}: {again:?}");
+        assert!(matches!(again, Err(MendError::Conflicts { .. })), "{mistake}: {again:?}");
         assert_eq!(contents(&story.file("live")), expected, "{mistake}");
     }
 }
@@ -226,7 +243,7 @@ fn writes_after_the_rehearsal_are_checked_too() {
         story.branch("after", &number.to_string(), meanwhile);
         let mut script = File::open(story.file("script")).unwrap();
         let done = rehearse_on_copy(&mut script, &story.file(&number.to_string()));
-        let said = done.err().map(|error| RevertError::of_script(&error.to_string()).to_string());
+        let said = done.err().map(|error| MendError::since_preview(&error.to_string()).to_string());
         assert_eq!(said.is_some(), why.is_some(), "{meanwhile}: {said:?}");
         assert!(said.iter().zip(why).all(|(said, why)| said.contains(why)), "{said:?}");
     }
@@ -249,21 +266,25 @@ fn no_row_gets_another_parent_under_the_same_key() {
         INSERT INTO b VALUES(1, 2, NULL), (2, NULL, 'a')";
     let reuse = "REPLACE INTO a VALUES(2, 'new', 'b')";
     for (mistake, later, why) in [
-        ("DELETE FROM b", reuse.to_owned(), "a, row 2: it has changed"),
-        ("DELETE FROM b", "REPLACE INTO a VALUES(9, 'a', 'a')".to_owned(), "a, row 'a': it has ch"),
+        ("DELETE FROM b", reuse.to_owned(), "a, row 2: a row of b may get the wrong parent"),
+        (
+            "DELETE FROM b",
+            "REPLACE INTO a VALUES(9, 'a', 'a')".to_owned(),
+            "a, row 'a': a row of b",
+        ),
         ("DELETE FROM b", format!("{reuse}; ALTER TABLE a RENAME n TO m"), "cannot be compared"),
         ("DELETE FROM b", format!("{reuse}; ALTER TABLE a RENAME id TO k"), "cannot be compared"),
-        ("DELETE FROM b", format!("{reuse}; ALTER TABLE a RENAME TO z"), "z, row 2: it would get"),
+        ("DELETE FROM b", format!("{reuse}; ALTER TABLE a RENAME TO z"), "z, row 2: a row of b"),
         (
             "DELETE FROM b; DELETE FROM a WHERE id = 2",
             "PRAGMA foreign_keys=OFF; INSERT INTO b VALUES(7, 2, NULL)".to_owned(),
-            "a, row 2: in b, it would come back to newer rows",
+            "a, row 2: a row of b may get the wrong parent, because this one comes back",
         ),
     ] {
         let story = Story::of(start, mistake, &later);
         let said = story.revert("live").expect_err(&later).to_string();
         assert!(said.contains(why), "{later}: {said}");
-        story.revert_with("live", |plan| plan.trusts_parents = true).unwrap();
+        story.revert_with("live", Choices { same_rows: true, ..Choices::default() }, None).unwrap();
     }
     let orphans = "PRAGMA foreign_keys=OFF; DELETE FROM a";
     Story::of(start, orphans, "").revert("live").unwrap();
@@ -284,13 +305,14 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
         (back, true, None),
     ] {
         let story = Story::of(start, "DELETE FROM t WHERE id = 2", later);
-        let change = serde_json::json!({ "sql": if is_in_history { later } else { "" } });
-        let said = story.revert_with("live", |plan| plan.note_later(&change));
+        let said = story.revert_with("live", Choices::default(), is_in_history.then_some(later));
         let said = said.err().map(|error| error.to_string());
         assert_eq!(said.is_some(), why.is_some(), "{later}: {said:?}");
         if let Some((said, why)) = said.zip(why) {
             assert!(said.contains(why), "{later}: {said}");
-            story.revert_with("live", |plan| plan.trusts_columns = true).unwrap();
+            story
+                .revert_with("live", Choices { same_columns: true, ..Choices::default() }, None)
+                .unwrap();
         }
     }
 }
@@ -308,11 +330,9 @@ const ROWS: &str = "INSERT INTO d VALUES(1, 'a-1', 1), (2, 'a-2', 0), (3, 'a-3',
 const FOUND: &str = "SELECT group_concat(rowid) FROM f('a OR a1 OR a3')";
 
 /// The answer to a query after the revert, or the refusal.
-fn outcome([start, mistake, later]: [&str; 3], merging: Merging, query: &str) -> String {
+fn outcome([start, mistake, later]: [&str; 3], choices: &Choices, query: &str) -> String {
     let story = Story::of(start, mistake, later);
-    let mut plan = Plan::of(7, &story.file("before"), &story.file("after")).unwrap();
-    plan.merging = merging;
-    match plan.rehearse(&story.file("live"), &story.file("script")) {
+    match story.revert_with("live", choices.clone(), Some(later)) {
         Ok(()) => {
             let live = Connection::open(story.file("live")).unwrap();
             live.query_row(query, [], |row| row.get(0)).unwrap()
@@ -322,8 +342,8 @@ fn outcome([start, mistake, later]: [&str; 3], merging: Merging, query: &str) ->
 }
 
 #[track_caller]
-fn check(story: [&str; 3], merging: Merging, query: &str, expected: &str) {
-    let found = outcome(story, merging, query);
+fn check(story: [&str; 3], choices: &Choices, query: &str, expected: &str) {
+    let found = outcome(story, choices, query);
     let is_refusal = expected.contains(": ") && found.contains(expected);
     assert!(found == expected || is_refusal, "{story:?}: {found}");
 }
@@ -362,15 +382,17 @@ fn an_index_is_rebuilt_only_if_it_holds_every_row_as_it_is() {
         (&partial, "UPDATE d SET pub = 1", "f: the index does not hold"),
         (&partial, "DROP TABLE f", "f: the index did not hold"),
         (&some, "DELETE FROM p", "1,3"),
-        (&some, delete, "f: the index does not hold"),
+        (&some, delete, "1,3"),
+        (&some, &both, "f: the index does not hold"),
+        (&unfed("fts5", "d", "body FROM d"), delete, "1,2,3"),
         (&other, "UPDATE d SET pub = 7", "f: the index does not hold"),
         (&unfed("fts5", "dv", "body FROM d"), &both, "1,2,3"),
         (&unfed("fts4", "d", "body FROM d"), &both, "1,2,3"),
     ] {
         let query = "SELECT group_concat(rowid) FROM f WHERE f MATCH 'a OR a1 OR a3'";
-        check([start, mistake, ""], Merging::default(), query, expected);
+        check([start, mistake, ""], &Choices::default(), query, expected);
     }
-    check([&partial, delete, ""], Merging::default(), "SELECT ''||count(*) FROM log", "11");
+    check([&partial, delete, ""], &Choices::default(), "SELECT ''||count(*) FROM log", "11");
 }
 
 #[test]
@@ -391,20 +413,20 @@ fn an_index_misses_no_write_when_its_trigger_comes_back() {
         (&fed("", "$.body"), "DROP TRIGGER i", insert, "1,2,3,4"),
         (&fed("WHEN $.pub", "$.body"), "DROP TRIGGER i", insert, "f: the index would miss"),
     ] {
-        check([start, mistake, later], Merging::default(), FOUND, expected);
+        check([start, mistake, later], &Choices::default(), FOUND, expected);
     }
 }
 
 #[test]
 fn only_the_columns_of_the_entry_are_set_back() {
-    let (start, none) = (format!("{DOCS} {ROWS}"), Merging::default());
-    let same = Merging { same_rows: true, ..none };
-    let keep = Merging { keep_columns: true, ..none };
-    let skip = Merging { skip_rows: true, ..none };
+    let (start, none) = (format!("{DOCS} {ROWS}"), &Choices::default());
+    let same = &Choices { same_rows: true, ..Choices::default() };
+    let keep = &Choices { keep_columns: true, ..Choices::default() };
+    let skip = &Choices { skip_rows: true, ..Choices::default() };
     let reuse = "DELETE FROM d WHERE id = 3; INSERT INTO d(body, pub) VALUES('new', 7)";
     let twice = "UPDATE d SET pub = 8 WHERE id = 2";
     let (one, both) = ("UPDATE d SET pub = 7", "UPDATE d SET pub = 7, body = 'x'");
-    for (mistake, later, merging, expected) in [
+    for (mistake, later, choices, expected) in [
         (one, "UPDATE d SET body = 'b' WHERE id = 2", none, "a-1 1,b 0,a-3 1"),
         (one, "UPDATE d SET body = 'b'", same, "b 1,b 0,b 1"),
         (one, reuse, none, "d, row 3: it has been changed, or is a new row"),
@@ -417,12 +439,14 @@ fn only_the_columns_of_the_entry_are_set_back() {
         (one, "DELETE FROM d WHERE id = 2", skip, "a-1 1,a-3 1"),
     ] {
         let query = "SELECT group_concat(body || ' ' || pub) FROM d";
-        check([&start, mistake, later], merging, query, expected);
+        check([&start, mistake, later], choices, query, expected);
     }
     let story = ["", "UPDATE w SET v = 7 WHERE j = 1", "UPDATE w SET c = 2 WHERE k = 'a'"];
     let query = "SELECT group_concat(k || v || c) FROM w";
-    check(story, none, query, "w, row ('A',1): it has been changed, or");
-    check(story, same, query, "A22,a12");
+    check(story, none, query, "A22,a12");
+    let story = ["", story[1], "REPLACE INTO w VALUES('a', 1, 7, 2)"];
+    check(story, none, query, "w, row ('a',1): it has been changed, or");
+    check(story, same, query, "A21,a12");
 }
 
 #[test]
@@ -431,7 +455,7 @@ fn a_later_row_gets_the_types_of_the_old_definition() {
     let mistake = "DROP TABLE t; CREATE TABLE t(id INTEGER PRIMARY KEY, price INTEGER)";
     for (price, expected) in [("5", "5.0"), ("9007199254740993", "t, row 2: ")] {
         let story = [start, mistake, &format!("INSERT INTO t VALUES(2, {price})")];
-        check(story, Merging::default(), "SELECT quote(price) FROM t", expected);
+        check(story, &Choices::default(), "SELECT quote(price) FROM t", expected);
     }
 }
 
@@ -447,6 +471,6 @@ fn triggers_keep_their_order() {
         ("DROP TRIGGER c", &again, "b,c,a"),
         ("DROP TRIGGER a", "", "a,b,c"),
     ] {
-        check([&start, mistake, later], Merging::default(), query, expected);
+        check([&start, mistake, later], &Choices::default(), query, expected);
     }
 }

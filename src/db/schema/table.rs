@@ -1,9 +1,9 @@
-//! Reads what a comparison must know of a table: its columns, its key and its unique indexes.
+//! Reads what one must know of a table: its columns, its key and its unique indexes.
 
 use rusqlite::{Connection, Result};
 
 use super::partners::Partners;
-use super::schema::{Element, Schema};
+use super::{Element, Schema};
 use crate::db::copies::dump::literal::quote_name;
 
 /// Aliases for the row id. A column with the same name hides an alias.
@@ -24,9 +24,9 @@ pub(in crate::db) struct Table<'s> {
     /// Whether a constraint says ON CONFLICT, and so may drop a row silently.
     pub(in crate::db) resolves_conflicts: bool,
     /// Whether the key is the row id, which SQLite chooses for a new row.
-    pub(super) is_numbered: bool,
+    pub(in crate::db) is_numbered: bool,
     /// Set if row ids may have moved. The flag says whether this is the second file.
-    pub(super) partners: Option<(&'s Partners, bool)>,
+    pub(in crate::db) partners: Option<(&'s Partners, bool)>,
 }
 
 #[derive(Clone)]
@@ -125,7 +125,7 @@ impl<'s> Table<'s> {
     }
 
     /// The columns that `other` has too.
-    pub(super) fn shared_with(&self, other: &Table<'_>) -> Vec<String> {
+    pub(in crate::db) fn shared_with(&self, other: &Table<'_>) -> Vec<String> {
         self.columns.iter().filter(|column| other.has(column)).cloned().collect()
     }
 

@@ -1,12 +1,28 @@
-//! One side of a comparison: an open file and its schema.
+//! An open database file with its tables, indexes, views and triggers.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `table` | a table's columns and key |
+//! | `partners` | pairs rows without a key by their values and order |
+//! | `migration` | whether a name still means the same column |
+//! | `trigger` | the parts of a trigger |
+//! | `step` | what a statement writes |
+
+mod migration;
+mod partners;
+mod step;
+mod table;
+mod trigger;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
-use super::error::DiffError;
-use crate::db::check::load;
+pub(in crate::db) use self::migration::Migration;
+pub(in crate::db) use self::partners::Partners;
+pub(in crate::db) use self::step::{Formula, Step, name_of};
+pub(in crate::db) use self::table::{KeyPart, Table};
+pub(in crate::db) use self::trigger::Trigger;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::copies::dump::{Module, Rows, Shadows};
 use crate::db::sql::lexer::{Kind, Tokens};
@@ -33,10 +49,16 @@ pub(in crate::db) struct Element {
     pub(in crate::db) module: Option<Module>,
 }
 
+/// A foreign key. Columns are quoted.
+pub(in crate::db) struct Link {
+    pub(in crate::db) from: Vec<String>,
+    pub(in crate::db) parent: String,
+    /// Empty if it means the parent's primary key.
+    pub(in crate::db) to: Vec<String>,
+}
+
 impl Schema {
-    pub(in crate::db) fn open(path: &Path) -> Result<Self, DiffError> {
-        let connection =
-            load::open_untrusted(path).map_err(|error| DiffError::Unreadable(error.to_string()))?;
+    pub(in crate::db) fn read(connection: Connection) -> Result<Self> {
         // Without a transaction, every lookup would begin its own.
         connection.execute_batch("BEGIN")?;
         let sql = "SELECT lower(type), name, lower(tbl_name), sql FROM sqlite_schema
@@ -60,8 +82,49 @@ impl Schema {
         self.elements.get(*place)
     }
 
+    /// Whether it has the table with these quoted columns.
+    pub(in crate::db) fn has(&self, table: &str, columns: &[String]) -> bool {
+        let list: String = columns.iter().flat_map(|column| [",t.", column]).collect();
+        let sql = format!("SELECT 1{list} FROM main.{} t", quote_name(table));
+        self.find("table", table).is_some() && self.connection.prepare(&sql).is_ok()
+    }
+
+    /// The quoted names of the columns that pass a filter. Those of the key come last, in its order.
+    pub(in crate::db) fn columns(&self, table: &str, filter: &str) -> Result<Vec<String>> {
+        let sql =
+            format!("SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE {filter} ORDER BY pk");
+        let name = |row: &rusqlite::Row<'_>| Ok(quote_name(&row.get::<_, String>(0)?));
+        self.connection.prepare(&sql)?.query_map([table], name)?.collect()
+    }
+
+    pub(in crate::db) fn links(&self, child: &str) -> Result<Vec<Link>> {
+        let sql = "SELECT seq, \"table\", \"from\", \"to\"
+                   FROM pragma_foreign_key_list(?1, 'main') ORDER BY id, seq";
+        let mut links: Vec<Link> = Vec::new();
+        for part in self.connection.prepare(sql)?.query_map([child], |row| row.try_into())? {
+            let (place, parent, from, to): (i64, String, String, Option<String>) = part?;
+            links.extend((place == 0).then(|| Link { from: Vec::new(), parent, to: Vec::new() }));
+            if let Some(link) = links.last_mut() {
+                link.from.push(quote_name(&from));
+                link.to.extend(to.map(|to| quote_name(&to)));
+            }
+        }
+        Ok(links)
+    }
+
+    /// The columns that a link refers to, if this schema has them.
+    pub(in crate::db) fn key_of(&self, link: &Link) -> Result<Option<Vec<String>>> {
+        let named = Some(link.to.clone()).filter(|to| !to.is_empty());
+        let to = named.map_or_else(|| self.columns(&link.parent, "pk"), Ok)?;
+        Ok((to.len() == link.from.len() && self.has(&link.parent, &to)).then_some(to))
+    }
+
     /// Acts as if the file had `others` in place of the elements that `is_replaced` selects.
-    pub(super) fn replace(&mut self, is_replaced: impl Fn(&Element) -> bool, others: Vec<Element>) {
+    pub(in crate::db) fn replace(
+        &mut self,
+        is_replaced: impl Fn(&Element) -> bool,
+        others: Vec<Element>,
+    ) {
         self.elements.retain(|element| !is_replaced(element));
         self.elements.extend(others);
         let key = |element: &Element| (element.kind.clone(), element.name.to_ascii_lowercase());
@@ -76,6 +139,12 @@ impl Schema {
         let sql = "SELECT CAST(seq AS INTEGER) FROM sqlite_sequence WHERE name = ?1 COLLATE NOCASE";
         let counter = self.connection.query_row(sql, [table], |row| row.get(0)).optional()?;
         Ok(Option::flatten(counter).unwrap_or(0))
+    }
+
+    /// The table, if its rows are its own.
+    pub(in crate::db) fn table(&self, name: &str) -> Result<Option<Table<'_>>> {
+        let element = self.find("table", name).filter(|element| element.rows() == Rows::Own);
+        element.map(|element| Table::read(self, element)).transpose()
     }
 
     pub(in crate::db) fn number(&self, sql: &str) -> Result<i64> {
@@ -97,7 +166,7 @@ impl Element {
     }
 
     /// The tables in which a virtual table keeps its data.
-    pub(super) fn shadows(&self) -> impl Iterator<Item = Self> {
+    pub(in crate::db) fn shadows(&self) -> impl Iterator<Item = Self> {
         self.module.iter().flat_map(Module::shadow_suffixes).map(|suffix| Self {
             kind: self.kind.clone(),
             name: format!("{}_{suffix}", self.name),

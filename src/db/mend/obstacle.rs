@@ -4,13 +4,9 @@ use std::fmt;
 
 /// A reason to change nothing.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub(super) enum Obstacle {
     /// A row differs under a key that SQLite may have given out again.
     KeyReused { table: String, key: String },
-    /// A row would belong to a parent that differs under its key.
-    OtherParent { child: String, parent: String, key: String },
-    /// A row would belong to a parent that cannot be compared with the file's.
-    UnknownParent { child: String, parent: String },
     /// The name of a column may mean another column now.
     Moved { table: String, column: String },
     /// The file's table may be called `heir` now.
@@ -23,13 +19,13 @@ pub(crate) enum Obstacle {
     Renamed { table: String, old: String, new: String },
     /// The triggers of a table cannot keep an index right.
     Index { table: String, index: String, way: Way },
-    /// A view or trigger would fail.
-    Broken { what: String, why: String },
+    /// A trigger derives data from a table, and `table` must come from the file too.
+    Derived { complaint: String, table: String },
 }
 
 /// How an index can become right.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(super) enum Way {
     /// It comes from the file, with these tables.
     Name(Vec<String>),
     /// The same, but only whole.
@@ -42,27 +38,12 @@ pub(crate) enum Way {
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ways = |table: &str| {
-            format!(
-                "if it is the same row, add --trust-keys {table}; if a newer row has taken the \
-                 key, first move that row and its children to a key that neither side has"
-            )
-        };
         match self {
-            Self::KeyReused { table, key } => {
-                write!(f, "row {key} of {table} differs from the file's; {}", ways(table))
-            }
-            Self::OtherParent { child, parent, key } => write!(
+            Self::KeyReused { table, key } => write!(
                 f,
-                "a row of {child} may get the wrong parent, because row {key} of {parent} differs \
-                 from the file's; {}",
-                ways(parent)
-            ),
-            Self::UnknownParent { child, parent } => write!(
-                f,
-                "a row of {child} may get the wrong parent, because the rows of {parent} cannot \
-                 be compared with the file's; if that table or a column was renamed, rename it \
-                 back for the restore; if its keys mean the same rows, add --trust-keys {parent}"
+                "row {key} of {table} differs from the file's; if it is the same row, add \
+                 --same-rows; if a newer row has taken the key, first move that row and its \
+                 children to a key that neither side has"
             ),
             Self::Moved { table, column } => write!(
                 f,
@@ -80,8 +61,8 @@ impl fmt::Display for Obstacle {
             Self::NewOrChanged { table } => write!(
                 f,
                 "{table} has no primary key, and rows that the file lacks stand where old rows \
-                 are gone; if they are new, add --trust-keys {table}; if they are old rows that \
-                 have changed, first change them back or delete them"
+                 are gone; if no old row has changed, add --same-rows; if some have, \
+                 first change them back or delete them"
             ),
             Self::NoPairs { table } => write!(
                 f,
@@ -106,10 +87,10 @@ impl fmt::Display for Obstacle {
                     Way::Anew => write!(f, "drop {table} first to get the file's"),
                 }
             }
-            Self::Broken { what, why } => write!(
+            Self::Derived { complaint, table } => write!(
                 f,
-                "{what} would fail: {why}; bring back what it needs, with more --table options if \
-                 those are tables, or drop it first"
+                "{complaint}. Or restore --table {table} with it, or take back one statement \
+                 with quorlite revert"
             ),
         }
     }

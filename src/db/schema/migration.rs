@@ -6,8 +6,8 @@
 use rusqlite::Result;
 use rusqlite::types::ToSqlOutput;
 
-use super::schema::{Element, Schema};
 use super::table::Table;
+use super::{Element, Schema};
 use crate::db::copies::dump::literal::quote_name;
 
 /// Rows that must have changed in a column before it is doubted. One is an ordinary update.
@@ -36,7 +36,7 @@ impl<'s> Migration<'s> {
     }
 
     /// Whether columns were at most added.
-    pub(super) fn keeps_all(&self) -> bool {
+    pub(in crate::db) fn keeps_all(&self) -> bool {
         self.new.starts_with(&self.old)
     }
 
@@ -80,7 +80,7 @@ impl<'s> Migration<'s> {
 
     /// The last old column, if no row has kept its value there. A column that was dropped and
     /// added again looks like that.
-    pub(super) fn refilled(&self) -> Result<Option<String>> {
+    pub(in crate::db) fn refilled(&self) -> Result<Option<String>> {
         let last = self.old.iter().rfind(|it| self.now.has(&it.0));
         let Some((name, _)) = last.filter(|_| !self.then.key.is_empty()) else { return Ok(None) };
         let (mut kept, mut changed) = (false, 0);
@@ -88,7 +88,9 @@ impl<'s> Migration<'s> {
             kept |= is_own && !is_null;
             changed += u64::from(!is_own);
         })?;
-        Ok((!kept && changed >= CHANGED_MIN).then(|| name.clone()))
+        let sql = format!("SELECT 1 FROM {} WHERE {name} NOTNULL", self.then.name);
+        let has_values = self.then.connection.prepare(&sql)?.exists([])?;
+        Ok((has_values && !kept && changed >= CHANGED_MIN).then(|| name.clone()))
     }
 
     /// Tells for each row of both sides whether `column` holds its old value, and that of `rival`.

@@ -1,0 +1,246 @@
+//! Finds what an entry changed, and whether the live schema still fits that.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::error::{Conflict, LISTED_MAX, MendError};
+use super::later::{Entry, Later};
+use super::plan::Plan;
+use super::script::{Choices, Script};
+use super::stage::Shape;
+use crate::db::check::load::immutable_uri;
+use crate::db::copies::dump::Rows;
+use crate::db::diff::{Change, Comparison, Difference};
+use crate::db::schema::{Element, Formula, Migration, Schema};
+
+const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
+    is taken back already, quorlite query --before shows the old rows";
+
+const RESTORE: &str = "Name the tables that belong together with --table, or change what is in the \
+    way: a newer row that has taken a key can move with its children to a free one. quorlite query \
+    --in shows the rows of a file";
+
+const RENAME_BACK: &str = "If a table or a column was renamed since, rename it back, revert, and \
+    rename it again. If not, revert the later entries first";
+
+const RENAMED: &str = "If the entry renamed a table or a column, rename it back with ALTER TABLE, \
+    which keeps the later writes. If not, revert the later entries first";
+
+const PASSED: &str = "Move the newer table or column aside, rename the old one back, and revert. \
+    If the old values belong under these names as they are, give --same-columns to quorlite \
+    revert. Or else copy the rows with quorlite query --before";
+
+impl Plan {
+    /// Compares the states before and after an entry, or one of its requests. The files must not
+    /// change while the plan exists.
+    pub(crate) fn of_entry(
+        (number, request): (u64, Option<usize>),
+        [before, after]: [&Path; 2],
+        choices: Choices,
+    ) -> Result<Self, MendError> {
+        let preview = Comparison::exact([after, before], &[])?;
+        for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
+            schema.connection.execute("ATTACH ?1 AS other", [immutable_uri(other)])?;
+        }
+        let entry = Entry { number, request, later: Later::default(), sums: RefCell::default() };
+        let mut plan = Self { preview, choices, entry: Some(entry) };
+        for mut difference in std::mem::take(&mut plan.preview.differences) {
+            // An id that was handed out must never be used again.
+            difference.counter.new = difference.counter.new.max(difference.counter.old);
+            if plan.is_real(&difference)? {
+                plan.preview.differences.push(difference);
+            }
+        }
+        if plan.preview.is_empty() { Err(MendError::Nothing) } else { Ok(plan) }
+    }
+
+    /// Learns the statements since the entry. `read` must pass all of them, the newest first, as
+    /// the history lists them. It must run after the live database was copied. Returns whether a
+    /// script that is written already still holds.
+    pub(crate) fn read_later<E>(
+        &mut self,
+        read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let Some(Entry { number, later, sums, .. }) = &mut self.entry else { return Ok(true) };
+        *later = Later::default();
+        later.is_whole = true;
+        read(&mut |change| later.note(*number, change))?;
+        let is_sum = |all: BTreeSet<Formula>| all.iter().all(|it| *it == Formula::Sum);
+        Ok(sums
+            .borrow()
+            .iter()
+            .all(|[table, column]| later.formulas(table, column).is_some_and(is_sum)))
+    }
+
+    /// Whether the script adds to sums, which a later statement must not have set.
+    pub(crate) fn has_sums(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| !entry.sums.borrow().is_empty())
+    }
+
+    /// Whether a statement may have changed data although it failed or counted no row.
+    pub(crate) fn may_hide_changes(&self) -> bool {
+        let hides = |element: &Element| element.kind == "trigger" || element.has_word("fail");
+        self.preview.new.elements.iter().chain(&self.preview.old.elements).any(hides)
+    }
+
+    /// Whether more differs than row ids, which VACUUM moves. Fails if SQL cannot take it back.
+    fn is_real(&self, difference: &Difference) -> Result<bool, MendError> {
+        let Difference { kind, name, counter, .. } = difference;
+        let sides = [&self.preview.new, &self.preview.old].map(|schema| schema.find(kind, name));
+        let lower = name.to_ascii_lowercase();
+        // The shadow tables of an extension look like ordinary ones.
+        let is_shadow = |of: &Element| {
+            of.rows() == Rows::Unknown && lower.starts_with(&format!("{}_", of.owner))
+        };
+        if sides
+            .iter()
+            .flatten()
+            .any(|side| matches!(side.rows(), Rows::Unreadable | Rows::Unknown))
+            || (kind == "table" && self.preview.old.elements.iter().any(is_shadow))
+        {
+            return Err(MendError::Opaque(name.clone()));
+        }
+        let ([Some(before), Some(after)], Change::Changed) = (sides, difference.change()) else {
+            return Ok(true);
+        };
+        let (mut before, mut after) =
+            (Shape::read(&self.preview.new, before)?, Shape::read(&self.preview.old, after)?);
+        if before.key.is_empty() || after.key.is_empty() {
+            (before.key, after.key) = (Vec::new(), Vec::new());
+        }
+        Ok(counter.new > counter.old
+            || before.has_own_rows(&self.preview.new)?
+            || after.has_own_rows(&self.preview.old)?)
+    }
+}
+
+impl Script<'_> {
+    /// The advice for conflicts that the script finds.
+    pub(super) fn way_out(&self) -> rusqlite::Result<&'static str> {
+        Ok(match self.entry {
+            None => RESTORE,
+            Some(_) if self.may_rename()? => RENAMED,
+            Some(_) => REVERT,
+        })
+    }
+
+    /// Whether the entry may have renamed a table or a column.
+    fn may_rename(&self) -> rusqlite::Result<bool> {
+        for table in self.preview.tables() {
+            let sides = [self.wanted, self.seen].map(|side| side.find("table", &table.name));
+            if let [Some(then), Some(now)] = sides
+                && Migration::read([(self.wanted, then), (self.seen, now)])?.may_rename()
+            {
+                return Ok(true);
+            }
+        }
+        Ok([Change::Added, Change::Removed]
+            .iter()
+            .all(|way| self.preview.tables().any(|it| it.change() == *way)))
+    }
+
+    pub(super) fn check_schema(&self) -> Result<(), MendError> {
+        let Some(entry) = self.entry else { return Ok(()) };
+        let (mut first, mut way) = (Vec::new(), None);
+        let mut note = |name: &str, why: String| {
+            first.push(Conflict { name: name.to_owned(), row: None, why });
+        };
+        for difference in &self.preview.differences {
+            let Difference { kind, name, old_sql, new_sql, .. } = difference;
+            let now = self.live.find(kind, name);
+            if let Some(now) =
+                now.filter(|_| kind == "table" && difference.change() == Change::Changed)
+                && let Some(why) = self.doubt(now, entry)?
+            {
+                note(name, why);
+                way = Some(PASSED.to_owned());
+                continue;
+            }
+            let why = match (old_sql, now) {
+                (None, None) => continue,
+                (Some(sql), Some(now)) if *sql == now.sql => continue,
+                (_, Some(now)) if difference.change() == Change::Changed && self.fits(now)? => {
+                    continue;
+                }
+                (_, Some(now)) if new_sql.as_ref() == Some(&now.sql) => {
+                    "is defined as before again"
+                }
+                (None, Some(_)) => "has been created anew",
+                (Some(_), None) => "has been dropped or renamed",
+                (Some(_), Some(_)) => "has another definition now",
+            };
+            note(name, format!("the {kind} {why}"));
+            if kind == "table" && way.is_none() {
+                way = Some(match old_sql {
+                    _ if self.may_rename()? => RENAMED.to_owned(),
+                    Some(_) => RENAME_BACK.to_owned(),
+                    None => format!(
+                        "quorlite restore --before {} --table {name} --only-missing adds the old \
+                         rows to the new table",
+                        entry.number
+                    ),
+                });
+            }
+        }
+        for (_, one) in self.result().filter(|(_, one)| self.relation(&one.owner).is_none()) {
+            note(&one.name, format!("the {} would be left without {}", one.kind, one.owner));
+        }
+        for trigger in self.live.elements.iter().filter(|one| self.feeds_new_index(one)) {
+            let why =
+                "the trigger is newer and fills a virtual table, which would miss the changes";
+            note(&trigger.name, why.to_owned());
+        }
+        let count = first.len() as u64;
+        first.truncate(LISTED_MAX);
+        let way = way.unwrap_or_else(|| REVERT.to_owned());
+        if count == 0 { Ok(()) } else { Err(MendError::Conflicts { count, first, way }) }
+    }
+
+    /// Says why the old values of a changed table may not belong under their names.
+    fn doubt(&self, now: &Element, entry: &Entry) -> Result<Option<String>, MendError> {
+        let (after, is_trusted) = (self.seen, self.choices.same_columns);
+        let Some(then) = after.find("table", &now.name).filter(|_| !is_trusted) else {
+            return Ok(None);
+        };
+        let passed = entry.later.passed_name(now, [after, self.live])?;
+        if passed.is_some() || then.sql == now.sql || !self.fits(now)? {
+            return Ok(passed);
+        }
+        let moved = Migration::read([(after, then), (self.live, now)])?.moved()?;
+        Ok(moved.map(|column| format!("{column} may be another column now")))
+    }
+
+    /// Whether this is a trigger of a changed table that did not exist for the entry, and that
+    /// writes to an index which cannot be rebuilt.
+    fn feeds_new_index(&self, trigger: &Element) -> bool {
+        let is_fed = |index: &Element| {
+            index.module.is_some()
+                && matches!(index.rows(), Rows::Own | Rows::Unreadable)
+                && self.live.feeders_of(&index.owner).any(|it| it.element.name == trigger.name)
+        };
+        trigger.kind == "trigger"
+            && self.preview.find("table", &trigger.owner).is_some()
+            && self.seen.find("trigger", &trigger.name).is_none()
+            && self.live.elements.iter().any(is_fed)
+    }
+
+    /// Whether the old rows fit a table that was altered since. Columns may have been added or
+    /// dropped, but not both, because that cannot be told from a new name.
+    fn fits(&self, now: &Element) -> Result<bool, MendError> {
+        let columns = |schema: &Schema| -> rusqlite::Result<Vec<(String, bool)>> {
+            let sql = "SELECT json_array(lower(name), upper(type), pk), pk > 0
+                       FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 0 ORDER BY cid";
+            let mut statement = schema.connection.prepare(sql)?;
+            statement.query_map([&now.name], |row| row.try_into())?.collect()
+        };
+        let (old, new) = (columns(self.seen)?, columns(self.live)?);
+        let (few, many) = if old.len() < new.len() { (old, new) } else { (new, old) };
+        let shared = many.iter().filter(|column| column.1 || few.contains(column));
+        let is_plain = |one: &Element| one.module.is_none();
+        let was_plain = self.seen.find("table", &now.name).is_some_and(is_plain);
+        Ok(was_plain && is_plain(now) && shared.eq(&few))
+    }
+}

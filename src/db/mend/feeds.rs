@@ -1,0 +1,234 @@
+//! Decides how a restore keeps right what triggers fill: full-text indexes, balances and counters.
+//!
+//! An index that mirrors its `content` table is rebuilt. For any other, the statements of the
+//! triggers that write to it run during the restore, and no other statement does. Where that is
+//! not enough, the index comes from the file, or the restore is refused.
+
+use std::collections::BTreeSet;
+
+use super::derived::{Keeper, count_in};
+use super::indexes::is_mirror;
+use super::obstacle::{Obstacle, Way};
+use super::tables::Restore;
+use crate::db::copies::dump::Rows;
+use crate::db::diff::{Comparison, Counts, DiffError, Purpose};
+use crate::db::schema::{Element, Formula, Table, Trigger};
+
+/// What a restore does for an index.
+enum Choice {
+    /// It is untouched, rebuilt, or restored like any table.
+    Nothing,
+    /// The triggers keep it right.
+    Follow,
+    /// It comes whole from the file.
+    Copy,
+}
+
+impl Restore<'_> {
+    /// An index that is newer than the file keeps its triggers.
+    pub(super) fn keep_newer_feeders(&mut self) {
+        let is_newer_index = |name: &str| {
+            self.all.old.find("table", name).is_some_and(|table| table.module.is_some())
+                && self.all.new.find("table", name).is_none()
+        };
+        let feeders = self.all.old.triggers().filter(|trigger| {
+            self.tables.contains(&trigger.element.owner)
+                && trigger.steps.iter().any(|step| is_newer_index(&step.target))
+        });
+        let kept: Vec<Element> = feeders.map(|trigger| trigger.element.clone()).collect();
+        let names: BTreeSet<_> = kept.iter().map(|one| one.name.to_ascii_lowercase()).collect();
+        let is_replaced =
+            |one: &Element| one.kind == "trigger" && names.contains(&one.name.to_ascii_lowercase());
+        self.all.new.replace(is_replaced, kept);
+    }
+
+    /// Decides how each index becomes right. Returns whether the tables must be compared again.
+    pub(super) fn plan_indexes(&mut self) -> Result<bool, DiffError> {
+        let mut must_compare = false;
+        let indexes = self.all.old.elements.iter().chain(&self.all.new.elements);
+        let indexes = indexes.filter(|one| one.module.is_some()).map(|one| one.owner.clone());
+        for index in indexes.collect::<BTreeSet<_>>() {
+            let sources = &self.all.old.sources_of(&index) | &self.all.new.sources_of(&index);
+            match self.choose(&index, &sources) {
+                Ok(Choice::Nothing) => {}
+                Ok(Choice::Follow) => {
+                    must_compare |= self.tables.remove(&index);
+                    self.all.pairing.followed.insert(index);
+                }
+                Ok(Choice::Copy) => {
+                    must_compare = true;
+                    self.plan_copy(index, &sources)?;
+                }
+                Err(obstacle) => self.refuse(obstacle),
+            }
+        }
+        Ok(must_compare)
+    }
+
+    fn choose(&self, index: &str, sources: &BTreeSet<String>) -> Result<Choice, Obstacle> {
+        let (live, file) = (self.all.old.find("table", index), self.all.new.find("table", index));
+        let (is_named, is_whole) =
+            (self.tables.contains(index), self.all.purpose != Purpose::Missing);
+        let element = live.or(file.filter(|_| is_named));
+        let element = element.filter(|index| !is_mirror(index, &[&self.all.old, &self.all.new]));
+        let Some(rows) = element.map(Element::rows) else { return Ok(Choice::Nothing) };
+        // The application fills it, so only the file knows what belongs into it.
+        if let Rows::Rebuilt(content) = &rows
+            && sources.is_empty()
+        {
+            let has_both =
+                is_named && is_whole && self.tables.contains(&content.to_ascii_lowercase());
+            return Ok(if has_both { Choice::Copy } else { Choice::Nothing });
+        }
+        let is_all_gone = sources.iter().all(|table| self.all.old.find("table", table).is_none());
+        if is_named && (is_whole || (live.is_none() && is_all_gone)) {
+            return Ok(Choice::Copy);
+        }
+        let is_changed =
+            |table: &&String| self.all.differences.iter().any(|one| self.all.owns(table, one));
+        let changed: Vec<&String> = sources.iter().filter(is_changed).collect();
+        let Some(&table) = changed.first() else {
+            let is_blind = is_named && sources.is_empty() && rows == Rows::Unreadable;
+            let table = index.to_owned();
+            return if is_blind { Err(Obstacle::NoPairs { table }) } else { Ok(Choice::Nothing) };
+        };
+        // A named index may also have lost entries on its own.
+        let added_to = |table: &str| self.all.counts(table).added.rows;
+        let lacks_more = added_to(index) > changed.iter().map(|one| added_to(one)).sum();
+        if live.is_some()
+            && !lacks_more
+            && changed.iter().all(|one| self.all.can_follow(one, index))
+        {
+            return Ok(Choice::Follow);
+        }
+        let with_index = |tables: &BTreeSet<String>| {
+            tables.iter().cloned().chain([index.to_owned()]).collect::<Vec<_>>()
+        };
+        // The index still has the entries of a dropped table's newer rows.
+        let is_addable = rows == Rows::Own
+            && changed.iter().all(|table| self.all.old.find("table", table).is_some());
+        let way = if file.is_none() {
+            Way::Drop
+        } else if is_whole && sources.is_subset(&self.tables) {
+            return Ok(Choice::Copy);
+        } else if is_named && is_addable {
+            return Ok(Choice::Nothing);
+        } else if is_whole || is_addable {
+            Way::Name(with_index(&(sources - &self.tables)))
+        } else {
+            Way::NameWhole(with_index(sources))
+        };
+        Err(Obstacle::Index { table: table.clone(), index: index.to_owned(), way })
+    }
+
+    /// An index from the file may hold the file's row ids, so its tables need them too.
+    fn plan_copy(&mut self, index: String, sources: &BTreeSet<String>) -> Result<(), DiffError> {
+        let mut sources = sources.clone();
+        if let Some(Rows::Rebuilt(content)) = self.all.new.find("table", &index).map(Element::rows)
+        {
+            sources.insert(content.to_ascii_lowercase());
+        }
+        for table in &sources & &self.tables {
+            let Some(file) = self.all.new.find("table", &table) else { continue };
+            if !self.merged.contains(&table) {
+                self.all.pairing.by_rowid.insert(table);
+            } else if Table::read(&self.all.new, file)?.rowid.is_some() {
+                self.refuse(Obstacle::Index { table, index: index.clone(), way: Way::Anew });
+            }
+        }
+        self.tables.insert(index.clone());
+        self.all.pairing.copied.insert(index);
+        Ok(())
+    }
+
+    /// Decides how the sums that triggers keep in other tables stay right.
+    pub(super) fn plan_derived(&mut self) -> Result<(), DiffError> {
+        let (all, is_whole) = (&self.all, self.all.purpose == Purpose::Restore);
+        let sides = [&all.old, &all.new];
+        let keepers =
+            sides.iter().flat_map(|it| it.elements.iter().flat_map(|one| Keeper::all(it, one)));
+        let (mut followed, mut obstacle) = (Vec::new(), None);
+        for keeper in keepers.filter(|it| it.accumulates() && it.target != it.trigger.owner) {
+            let (source, target) = (&keeper.trigger.owner, &keeper.target);
+            let [has_source, has_target] = [source, target].map(|it| self.tables.contains(it));
+            if has_source == has_target && (is_whole || !has_source) {
+                continue;
+            }
+            let columns = keeper
+                .column
+                .clone()
+                .map_or_else(|| all.new.columns(target, "1"), |it| Ok(vec![it]))?;
+            let (inputs, sums) =
+                (count_in(sides, source, &keeper.inputs)?, count_in(sides, target, &columns)?);
+            let is_in_file = all.new.has(target, &columns);
+            let is_stale = if has_source {
+                let Counts { added, removed, changed } = &inputs;
+                let was_fired = match keeper.event {
+                    "DELETE" => added.rows > 0,
+                    "INSERT" => is_whole && removed.rows > 0,
+                    _ => is_whole && changed.rows > 0,
+                };
+                if was_fired && keeper.formula != Formula::Own && all.can_follow(source, target) {
+                    followed.push(target.clone());
+                    continue;
+                }
+                let has_moved = sums.changed.rows > 0 || !is_in_file;
+                (was_fired || all.old.find("table", source).is_none()) && has_moved
+            } else {
+                let overwrites = sums.added.rows > 0 || is_whole && sums.changed.rows > 0;
+                is_in_file && overwrites && inputs != Counts::default()
+            };
+            // Whoever has dropped the trigger, but not its table, looks after the sums.
+            let is_kept = all.old.find("trigger", &keeper.trigger.name).is_some()
+                || all.old.find("table", source).is_none();
+            if is_stale && is_kept {
+                let table = if has_source { target } else { source }.clone();
+                obstacle.get_or_insert(Obstacle::Derived { complaint: keeper.complaint(), table });
+            }
+        }
+        self.all.pairing.followed.extend(followed);
+        obstacle.into_iter().for_each(|obstacle| self.refuse(obstacle));
+        Ok(())
+    }
+}
+
+impl Comparison {
+    /// Whether deleting and inserting rows of `table` in any order leaves the index right.
+    pub(super) fn can_follow(&self, table: &str, index: &str) -> bool {
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.old.feeders_of(index).partition(|one| one.element.owner == table);
+        let in_file = self.new.feeders_of(index).filter(|one| one.element.owner == table);
+        let texts = |one: &Trigger<'_>| one.reduced(|step| step.target == index);
+        let is_read = |other: &String| {
+            other != table && other != index && own.iter().any(|one| one.mentions(index, other))
+        };
+        !self.replaces("table", table)
+            && own.iter().map(texts).collect::<BTreeSet<_>>()
+                == in_file.map(|one| texts(&one)).collect()
+            && ["INSERT", "DELETE"].iter().all(|event| own.iter().any(|one| one.event == *event))
+            && !self.tables().any(|other| is_read(&other.name.to_ascii_lowercase()))
+            // Without such a trigger, the index has never seen the changed values.
+            && (!self.changes_what_is_read(table, index) || own.iter().any(|one| one.event == "UPDATE"))
+            // What another table has added to an entry would be lost, unless the trigger reads it.
+            && others.iter().all(|other| {
+                let owner = &other.element.owner;
+                other.event == "UPDATE"
+                    || !other.steps_to(index).any(|step| step.verb == "UPDATE")
+                    || own.iter().any(|one| one.mentions(index, owner))
+            })
+    }
+
+    /// Whether a changed row differs in a column that the triggers of its table pass to `index`.
+    fn changes_what_is_read(&self, table: &str, index: &str) -> bool {
+        let mut columns = self.old.columns(table, "1").unwrap_or_default();
+        let is_read = |column: &String| {
+            let name = column.trim_matches('"').to_ascii_lowercase();
+            self.old
+                .feeders_of(index)
+                .any(|it| it.element.owner == table && it.mentions(index, &name))
+        };
+        columns.retain(is_read);
+        self.counts(table).changed.rows > 0
+            && count_in([&self.old, &self.new], table, &columns).is_ok_and(|it| it.changed.rows > 0)
+    }
+}

@@ -1,0 +1,246 @@
+//! Keeps the virtual tables right that mirror other tables, such as full-text indexes.
+//!
+//! An index with rows of its own is taken back like any table. One with `content=` is rebuilt only
+//! if it holds every row as it is. Otherwise the statements of the triggers that write to it run
+//! during the script, and no other statement does. Where that is not enough, nothing is changed.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+
+use super::script::{Script, refuse};
+use crate::db::copies::dump::Rows;
+use crate::db::copies::dump::literal::quote_name;
+use crate::db::diff::DiffError;
+use crate::db::schema::{Element, Schema, Step, Trigger};
+use crate::db::sql::lexer::Tokens;
+
+const NO_MIRROR: &str = "the index does not hold every row as it is, so it cannot be rebuilt; drop \
+    it and its triggers first, and then create and fill it again, or restore --table it with its table";
+
+const LOST: &str = "the index did not hold every row as it is, so it cannot be rebuilt; create and \
+    fill it yourself, or name it and its tables in quorlite restore --before --table";
+
+/// What the script does for an index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Choice {
+    /// It is untouched, or taken back like any table.
+    Nothing,
+    Rebuild,
+    /// No trigger shows what it holds, so a rebuild before or after the changes must give its words.
+    TestAndRebuild,
+    /// The triggers keep it right.
+    Follow,
+    Refuse(&'static str),
+}
+
+impl<'p> Script<'p> {
+    /// Records a conflict for each index that would be wrong. The tables must still be unchanged.
+    pub(super) fn check_indexes(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        for (number, (index, choice)) in self.indexes.iter().enumerate() {
+            let prefix = format!("quorlite_index_{number}");
+            match choice {
+                Choice::Nothing if self.entry.is_some() => {
+                    self.refuse_missed_writes(index, &prefix, out)?;
+                }
+                Choice::TestAndRebuild => {
+                    let name = quote_name(&index.name);
+                    let module = if index.is_of_module("fts5") {
+                        format!("fts5vocab(main,{name},col)")
+                    } else {
+                        format!("fts4aux(main,{name})")
+                    };
+                    writeln!(
+                        out,
+                        "CREATE VIRTUAL TABLE temp.{prefix}_now USING {module};
+                         CREATE TEMP TABLE {prefix}_then AS SELECT * FROM {prefix}_now;"
+                    )?;
+                    rebuild(index, out)?;
+                    writeln!(out, "CREATE TEMP TABLE {prefix} AS SELECT {};", differs(&prefix))?;
+                }
+                Choice::Refuse(why) => refuse(&index.name, why, "1", out)?,
+                Choice::Nothing | Choice::Rebuild | Choice::Follow => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn rebuild_indexes(&self, out: &mut dyn Write) -> io::Result<()> {
+        for (number, (index, choice)) in self.indexes.iter().enumerate() {
+            if matches!(choice, Choice::Rebuild | Choice::TestAndRebuild) {
+                rebuild(index, out)?;
+            }
+            if *choice == Choice::TestAndRebuild {
+                let prefix = format!("quorlite_index_{number}");
+                let test = format!("(SELECT * FROM {prefix}) AND ({})", differs(&prefix));
+                refuse(&index.name, NO_MIRROR, &test, out)?;
+                writeln!(out, "DROP TABLE temp.{prefix}_now;")?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn find_followers(&self) -> Vec<(&'p Element, String)> {
+        let is_followed = |step: &Step<'_>| {
+            self.preview.pairing.followed.contains(&step.target)
+                || self
+                    .indexes
+                    .iter()
+                    .any(|(it, choice)| *choice == Choice::Follow && it.owner == step.target)
+        };
+        let follower = |trigger: Trigger<'p>| {
+            let (element, owner) = (trigger.element, &trigger.element.owner);
+            let runs = |step: &Step<'_>| step.target != *owner && is_followed(step);
+            let stays =
+                self.preview.find("table", owner).is_some_and(|it| it.old_sql == it.new_sql);
+            (stays && trigger.steps.iter().any(runs)).then(|| (element, trigger.reduced(runs)))
+        };
+        self.live.triggers().filter_map(follower).collect()
+    }
+
+    pub(super) fn choose(&self, element: &Element) -> Choice {
+        let (plan, index) = (self.preview, element.owner.as_str());
+        let Rows::Rebuilt(content) = element.rows() else { return Choice::Nothing };
+        let source = self.relation(&content).filter(|_| !plan.is_opaque(element));
+        let Some((_, source)) = source else { return Choice::Nothing };
+        if plan.pairing.followed.contains(index) {
+            return Choice::Follow;
+        }
+        let (is_back, is_plain) = (plan.replaces("table", index), self.is_fed_plainly(index));
+        let mut changed = &self.wanted.sources_of(index) | &self.live.sources_of(index);
+        changed.retain(|table| plan.find("table", table).is_some());
+        let is_touched = is_back || !changed.is_empty() || self.reads_changes(source);
+        if is_mirror(element, &[self.wanted, self.seen, self.live]) {
+            let is_outdated = is_touched || self.returning_feeders(index).next().is_some();
+            return if is_outdated { Choice::Rebuild } else { Choice::Nothing };
+        }
+        let is_partial = !is_plain || lacks_rows(self.wanted, index, &content);
+        // Only the application fills it, and it has not done so between the two states. After an
+        // entry, it may have rebuilt a whole index.
+        let is_apart = changed.is_empty()
+            && !is_back
+            && (is_partial || self.entry.is_none())
+            && plan.shadows_differ(element).is_ok_and(|it| !it);
+        if !is_touched || is_apart {
+            Choice::Nothing
+        } else if !is_back && !changed.is_empty() && self.can_follow(&changed, index) {
+            Choice::Follow
+        } else if is_partial {
+            Choice::Refuse(if is_back { LOST } else { NO_MIRROR })
+        } else if is_back || plan.replaces("table", &content) {
+            Choice::Rebuild
+        } else {
+            Choice::TestAndRebuild
+        }
+    }
+
+    fn returning_feeders<'f>(&'f self, index: &'f str) -> impl Iterator<Item = &'f Element> {
+        let feeders = self.wanted.feeders_of(index).map(|trigger| trigger.element);
+        feeders.filter(|trigger| self.preview.replaces("trigger", &trigger.name))
+    }
+
+    /// Whether no trigger leaves out a new row, or changes its values.
+    pub(super) fn is_fed_plainly(&self, index: &str) -> bool {
+        is_fed_plainly(index, &[self.wanted, self.seen, self.live])
+    }
+
+    /// The fed indexes with rows of their own that this table feeds, or that it is.
+    pub(super) fn indexes_around(&self, table: &str) -> Vec<&str> {
+        let table = table.to_ascii_lowercase();
+        let has_rows = |one: &&Element| {
+            one.module.is_some() && matches!(one.rows(), Rows::Own | Rows::Unreadable)
+        };
+        let is_around = |index: &&str| {
+            let sources = self.live.sources_of(index);
+            sources.contains(&table) || (*index == table && !sources.is_empty())
+        };
+        let indexes = self.live.elements.iter().filter(has_rows).map(|one| one.owner.as_str());
+        indexes.filter(is_around).collect()
+    }
+
+    /// Whether the script changes this table or view, or one that it may read.
+    fn reads_changes(&self, source: &Element) -> bool {
+        let (mut seen, mut open) = (BTreeSet::from([&source.owner]), vec![source]);
+        while let Some(one) = open.pop() {
+            if self.preview.find(&one.kind, &one.name).is_some() {
+                return true;
+            }
+            if one.kind == "view" {
+                let named = Tokens::of(&one.sql).filter_map(|token| self.relation(token.name()?));
+                open.extend(named.map(|(_, it)| it).filter(|it| seen.insert(&it.owner)));
+            }
+        }
+        false
+    }
+
+    /// Whether deleting and inserting rows of these tables leaves the index right.
+    fn can_follow(&self, tables: &BTreeSet<String>, index: &str) -> bool {
+        let texts = |schema: &Schema| -> BTreeSet<String> {
+            schema.feeders_of(index).map(|it| it.reduced(|step| step.target == index)).collect()
+        };
+        let can_follow = |table: &String| self.preview.can_follow(table, index);
+        texts(self.live) == texts(self.seen) && tables.iter().all(can_follow)
+    }
+
+    /// An index has missed what was written while it or one of its triggers was gone.
+    fn refuse_missed_writes(
+        &self,
+        index: &Element,
+        prefix: &str,
+        out: &mut dyn Write,
+    ) -> Result<(), DiffError> {
+        let (plan, name) = (self.preview, &index.owner);
+        for (number, table) in self.wanted.sources_of(name).iter().enumerate() {
+            let feeds =
+                |it: &Element| it.owner == *table || self.wanted.find("view", &it.owner).is_some();
+            let was_cut = plan.replaces("table", name) || self.returning_feeders(name).any(feeds);
+            let Some(then) = self.seen.table(table)?.filter(|_| was_cut) else { continue };
+            let id = then.rowid.filter(|_| then.key.is_empty()).map(str::to_owned);
+            let columns = [Vec::from_iter(id), then.columns].concat();
+            let test =
+                self.has_later_writes(&format!("{prefix}_{number}"), (table, &columns), None, out)?;
+            let why = format!(
+                "the index would miss what was written to {table} since; revert those writes \
+                 first, or create what was dropped yourself and fill the index again"
+            );
+            refuse(&index.name, &why, &test, out)?;
+        }
+        Ok(())
+    }
+}
+
+fn is_fed_plainly(index: &str, schemas: &[&Schema]) -> bool {
+    let feeders = schemas.iter().flat_map(|schema| schema.feeders_of(index));
+    let mut inserting = feeders.filter(|trigger| trigger.event == "INSERT");
+    inserting.all(|it| it.condition.is_empty() && it.steps_to(index).all(Step::is_plain))
+}
+
+/// Whether triggers put every row of the `content` table into the index as it is.
+pub(super) fn is_mirror(index: &Element, schemas: &[&Schema]) -> bool {
+    let Rows::Rebuilt(content) = index.rows() else { return false };
+    let copies = |one: Trigger<'_>| {
+        one.event == "INSERT" && one.element.owner.eq_ignore_ascii_case(&content)
+    };
+    let is_fed = |it: &&Schema| {
+        it.find("table", &content).is_some() && it.feeders_of(&index.owner).any(copies)
+    };
+    is_fed_plainly(&index.owner, schemas) && schemas.iter().any(is_fed)
+}
+
+/// Whether a state has the index, and does not show that it has an entry for each row.
+fn lacks_rows(schema: &Schema, index: &str, content: &str) -> bool {
+    let [sizes, content] = [&format!("{index}_docsize"), content].map(quote_name);
+    let sql = format!("SELECT (SELECT count(*) FROM main.{sizes})-count(*) FROM main.{content}");
+    schema.find("table", index).is_some() && !matches!(schema.number(&sql), Ok(0))
+}
+
+/// Tests that the words of an index are not those that were saved. FTS's own check would not do: it
+/// fails as if the database were corrupt.
+fn differs(prefix: &str) -> String {
+    let (now, then) =
+        (format!("SELECT * FROM {prefix}_now"), format!("SELECT * FROM {prefix}_then"));
+    format!("EXISTS({now} EXCEPT {then}) OR EXISTS({then} EXCEPT {now})")
+}
+
+fn rebuild(index: &Element, out: &mut dyn Write) -> io::Result<()> {
+    writeln!(out, "INSERT INTO {0}({0}) VALUES('rebuild');", quote_name(&index.name))
+}

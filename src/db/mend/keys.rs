@@ -1,0 +1,321 @@
+//! Notices a row that may be a new one with a reused key.
+//!
+//! Two states cannot tell a changed row from a new row that has taken a deleted one's key. Such a
+//! row must not be merged with the old one, nor get its children. And a parent that comes back must
+//! find no newer children.
+
+use std::io::Write;
+
+use rusqlite::Statement;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+
+use super::later::Reuse;
+use super::rows::{Work, exists, is_same};
+use super::script::Script;
+use super::stage::{Batch, Shape, Stage, copy_rows, listed, same, staged, values};
+use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::diff::{DiffError, Purpose, rows};
+use crate::db::schema::{KeyPart, Link, Migration, Schema};
+
+/// The highest rows that are compared, besides those of the entry. One that is unchanged clears all
+/// below.
+const WITNESSES_MAX: usize = 100;
+
+const CHANGED: &str = "has changed, or is a new row with a reused key";
+
+const UNKNOWN: &str = "cannot be compared with the old one, as after a rename";
+
+impl Work<'_> {
+    /// Tests that `l` may be another row than `s`, which has its key in `stage`. A parent takes no
+    /// witness unless the history shows that SQLite has chosen the keys.
+    pub(super) fn may_be_new(
+        &mut self,
+        stage: &Stage,
+        is_parent: bool,
+    ) -> Result<String, DiffError> {
+        let (Script { seen, live, entry, .. }, shape) = (self.script, &stage.shape);
+        let (Some(entry), Some(then), Some(now)) =
+            (entry, seen.table(self.table)?, live.table(self.table)?)
+        else {
+            return Ok("1".to_owned());
+        };
+        let key: Vec<String> = shape.key.iter().map(|part| part.column.clone()).collect();
+        let id = then.key.first().map(|part| part.column.as_str()).or(then.rowid);
+        let is_id = then.is_numbered
+            && matches!(&key[..], [only] if id.is_some_and(|it| it.eq_ignore_ascii_case(only)));
+        let tables = [seen, live].map(|side| side.find("table", self.table).expect("it was read"));
+        if is_id
+            && tables.iter().all(|table| table.has_word("autoincrement"))
+            && live.counter(self.table)? >= seen.counter(self.table)?
+        {
+            return Ok("0".to_owned());
+        }
+        let (reuse, list) =
+            (entry.later.reuse(tables[1], &key, [seen, live]), shape.values("s").join(","));
+        let mut test = "1".to_owned();
+        if is_id && (!is_parent || reuse != Reuse::Any) {
+            let highest = Stage::new(format!("{}_highest", stage.name), shape.clone(), self.out)?;
+            let (table, id) = (&shape.name, &key[0]);
+            let query = format!(
+                "SELECT NULL,1,1,0,{list} FROM main.{table} s ORDER BY s.{id} DESC LIMIT {WITNESSES_MAX}"
+            );
+            copy_rows(seen, &query, &highest.name, self.out)?;
+            let (id, stays) =
+                (shape.key_of(&stage.values()).concat(), exists(stage, &is_same(stage)));
+            test = format!(
+                "coalesce({id}>(SELECT max({id}) FROM (SELECT * FROM {} UNION ALL SELECT * FROM {}) s
+                   WHERE {stays}),1)",
+                stage.name, highest.name
+            );
+        }
+        if reuse != Reuse::None {
+            return Ok(test);
+        }
+        // The history ends at the copy, so it vouches for a row only as that has it.
+        let copy = Stage::new(format!("{}_copy", stage.name), shape.clone(), self.out)?;
+        let mut batch = copy.batch();
+        rows::visit(&now, Some(&then), &shape.columns, |values, pair| {
+            Ok(pair.map_or(Ok(()), |_| batch.push_row(ValueRef::Null, &values, self.out))?)
+        })?;
+        batch.finish(self.out)?;
+        let width = shape.columns.len();
+        writeln!(
+            self.out,
+            "CREATE INDEX temp.{0}_key ON {0}({1});",
+            copy.name,
+            shape.key_of(&staged("", width)).join(",")
+        )?;
+        let is_copied = same(&staged("c.", width), &shape.values("l"));
+        Ok(format!("{test} AND NOT EXISTS(SELECT 1 FROM {} c WHERE {is_copied})", copy.name))
+    }
+}
+
+impl Script<'_> {
+    /// The parents stay. Each that gets a child back must be the row that the child had.
+    pub(super) fn refuse_new_parents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        for (number, (child, link)) in self.links()?.iter().enumerate() {
+            if self.preview.find("table", child).is_some()
+                && self.wanted.has(child, &link.from)
+                && self.live.has(&link.parent, &link.to)
+                && !self.is_restored(&link.parent)
+            {
+                let prefix = format!("quorlite_parents_{number}");
+                self.guard_returning(
+                    child,
+                    link,
+                    &mut Work { script: self, table: &link.parent, prefix, out },
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The children stay. Each whose parent comes back must be as it was. The tables must have been
+    /// written by then.
+    pub(super) fn refuse_new_children(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        for (number, (child, link)) in self.links()?.iter().enumerate() {
+            let counts = self.preview.counts(&link.parent);
+            let is_overwritten = self.is_restored(&link.parent)
+                && self.preview.find("table", &link.parent).is_some();
+            if (counts.added.rows + counts.changed.rows > 0 || is_overwritten)
+                && !self.is_restored(child)
+            {
+                self.guard_staying(child, link, &format!("quorlite_children_{number}"), out)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether all rows of a table become those of the wanted state.
+    fn is_restored(&self, table: &str) -> bool {
+        let is_whole =
+            self.preview.purpose == Purpose::Restore && self.preview.find("table", table).is_some();
+        is_whole
+            || self
+                .preview
+                .find("table", table)
+                .is_some_and(|it| it.old_sql.is_none() || it.new_sql.is_none())
+    }
+
+    /// The foreign keys of the result for whose parents the user has not vouched, by their tables.
+    fn links(&self) -> Result<Vec<(&str, Link)>, DiffError> {
+        let mut links = Vec::new();
+        for (schema, child) in self.result().filter(|(_, one)| one.kind == "table") {
+            for link in schema.links(&child.name)? {
+                if let Some((schema, _)) = self.resulting("table", &link.parent)
+                    && !self.choices.trusts(&link.parent)
+                    && let Some(to) = schema.key_of(&link)?
+                {
+                    links.push((child.name.as_str(), Link { to, ..link }));
+                }
+            }
+        }
+        Ok(links)
+    }
+
+    /// The parent's key and the columns that both states have; `None` if they cannot tell two rows
+    /// with one key apart.
+    fn comparable(
+        [then, now]: [&Schema; 2],
+        link: &Link,
+    ) -> Result<Option<Vec<String>>, DiffError> {
+        let parent = &link.parent;
+        let (Some(old), Some(new)) = (then.table(parent)?, now.table(parent)?) else {
+            return Ok(None);
+        };
+        let sides =
+            [then, now].map(|side| (side, side.find("table", parent).expect("it was read")));
+        let is_clear = [then, now].iter().all(|side| side.has(parent, &link.to))
+            && !Migration::read(sides)?.hides_rows();
+        Ok(is_clear.then(|| [link.to.clone(), old.shared_with(&new)].concat()))
+    }
+
+    fn guard_returning(
+        &self,
+        child: &str,
+        link: &Link,
+        work: &mut Work<'_>,
+    ) -> Result<(), DiffError> {
+        let (old, Some(mut new)) = self.preview.pair(child)? else { return Ok(()) };
+        let old = old.filter(|_| self.seen.has(child, &link.from));
+        // A row of a file may be another one than the live row with its key.
+        match self.preview.purpose {
+            Purpose::Restore => {}
+            Purpose::Exact => new.columns.clone_from(&link.from),
+            Purpose::Missing => new.columns.clear(),
+        }
+        let then = if self.entry.is_some() { self.seen } else { self.wanted };
+        let columns = Self::comparable([then, self.live], link)?;
+        let shape = |columns: &[String]| Shape {
+            name: quote_name(&link.parent),
+            columns: columns.to_vec(),
+            key: link.to.iter().map(|column| KeyPart::plain(column)).collect(),
+            rowid: None,
+        };
+        let unknown = work.stage("unknown", &shape(&link.to))?;
+        let known = work.stage("known", &shape(columns.as_ref().unwrap_or(&link.to)))?;
+        let may_be_new = work.may_be_new(&known, true)?;
+        if may_be_new == "0" && columns.is_some() {
+            return Ok(());
+        }
+        let mut lookup = columns.map(|columns| lookup(then, link, &columns)).transpose()?;
+        let (mut batches, mut last) = ([unknown.batch(), known.batch()], Vec::new());
+        rows::visit(&new, old.as_ref(), &link.from, |key, _| {
+            let text: Vec<String> = key.iter().map(|value| literal_of(*value)).collect();
+            if key.contains(&ValueRef::Null) || std::mem::replace(&mut last, text) == last {
+                return Ok(());
+            }
+            let mut found = lookup.as_mut().map(|lookup| find(lookup, &key)).transpose()?;
+            Ok(match found.as_mut().map(rusqlite::Rows::next).transpose()?.flatten() {
+                Some(parent) => batches[1].push_row(ValueRef::Null, &values(parent), work.out),
+                None => batches[0].push_row(ValueRef::Null, &key, work.out),
+            }?)
+        })?;
+        batches.into_iter().try_for_each(|batch| batch.finish(work.out))?;
+        let differs = exists(&known, &format!("NOT {} AND {may_be_new}", is_same(&known)));
+        work.refuse_staged(&known, &complaint(child, CHANGED), &differs)?;
+        Ok(work.refuse_staged(&unknown, &complaint(child, UNKNOWN), &exists(&unknown, "1"))?)
+    }
+
+    fn guard_staying(
+        &self,
+        child: &str,
+        link: &Link,
+        name: &str,
+        out: &mut dyn Write,
+    ) -> Result<(), DiffError> {
+        let (Link { from, parent, to }, (wanted, seen)) = (link, (self.wanted, self.seen));
+        let overwrites = self.preview.purpose == Purpose::Restore;
+        let has_keys = seen.has(parent, to);
+        if !wanted.has(parent, to)
+            || !has_keys && !overwrites && seen.find("table", parent).is_some()
+        {
+            return Ok(());
+        }
+        let compared = Self::comparable([wanted, seen], link)?.filter(|_| overwrites);
+        let is_blind = overwrites && compared.is_none() && seen.find("table", parent).is_some();
+        let compared = compared.unwrap_or_else(|| to.clone());
+        let mut lookup =
+            (has_keys && !is_blind).then(|| lookup(seen, link, &compared)).transpose()?;
+        let (schema, _) = self.resulting("table", child).expect("the link is of one");
+        let mut shared = schema.columns(child, "hidden = 0")?;
+        shared.retain(|column| wanted.has(child, std::slice::from_ref(column)));
+        let (shared, table) = ([from.clone(), shared].concat(), quote_name(child));
+        let of = |alias: &str, columns: &[String]| {
+            columns.iter().map(|column| format!("{alias}.{column}")).collect::<Vec<_>>().join(",")
+        };
+        let mut sql = format!("SELECT {} FROM main.{} p", of("p", &compared), quote_name(parent));
+        if wanted.has(child, from) {
+            let join = format!("LEFT JOIN main.{table} c ON ({})=({})", of("p", to), of("c", from));
+            sql = format!(
+                "SELECT {},{} FROM main.{} p {join}",
+                of("p", &compared),
+                of("c", &shared),
+                quote_name(parent)
+            );
+        }
+        let (names, key) = (staged("", shared.len()), staged("", to.len()));
+        let (all, key) = (names.join(","), key.join(","));
+        writeln!(
+            out,
+            "CREATE TEMP TABLE {name}({all}); CREATE TEMP TABLE {name}_keys({key},UNIQUE({key}));"
+        )?;
+        let mut batches = [Batch::new(&format!("{name}_keys")), Batch::new(name)];
+        let mut statement = wanted.connection.prepare(&sql)?;
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            let row = values(row);
+            let (own, child) = row.split_at(compared.len());
+            let mut found =
+                lookup.as_mut().map(|lookup| find(lookup, &own[..to.len()])).transpose()?;
+            let found = found.as_mut().map(rusqlite::Rows::next).transpose()?.flatten();
+            if found.is_none_or(|found| overwrites && values(found) != own) {
+                batches[0].push(&own[..to.len()], out)?;
+                child.first().map_or(Ok(()), |_| batches[1].push(child, out))?;
+            }
+        }
+        batches.into_iter().try_for_each(|batch| batch.finish(out))?;
+        let why = if is_blind {
+            UNKNOWN
+        } else {
+            "comes back, and that row may belong to a newer one with its key"
+        };
+        Ok(writeln!(
+            out,
+            "WITH quorlite_newer({all}) AS (SELECT {} FROM main.{table} c
+               WHERE ({}) IN {name}_keys EXCEPT SELECT * FROM {name})
+             INSERT OR IGNORE INTO quorlite_conflicts SELECT {},{},{} FROM quorlite_newer;",
+            of("c", &shared),
+            of("c", from),
+            literal_of(parent.as_str()),
+            listed(&names[..to.len()]),
+            literal_of(complaint(child, why).as_str())
+        )?)
+    }
+}
+
+fn complaint(child: &str, why: &str) -> String {
+    format!(
+        "a row of {child} may get the wrong parent, because this one {why}; if no key was reused, \
+         give --same-rows"
+    )
+}
+
+/// Prepares the query for these columns of the parent that has a key.
+fn lookup<'s>(
+    schema: &'s Schema,
+    link: &Link,
+    columns: &[String],
+) -> rusqlite::Result<Statement<'s>> {
+    let (list, to, marks) =
+        (columns.join(","), link.to.join(","), vec!["?"; link.to.len()].join(","));
+    let parent = quote_name(&link.parent);
+    schema.connection.prepare(&format!("SELECT {list} FROM main.{parent} WHERE ({to})=({marks})"))
+}
+
+fn find<'s>(
+    lookup: &'s mut Statement<'_>,
+    key: &[ValueRef<'_>],
+) -> rusqlite::Result<rusqlite::Rows<'s>> {
+    lookup.query(rusqlite::params_from_iter(key.iter().map(|value| ToSqlOutput::Borrowed(*value))))
+}

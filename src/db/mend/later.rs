@@ -1,0 +1,226 @@
+//! What the statements since an entry may have done, as far as two states cannot show it.
+//!
+//! States can look alike although a name has passed to another column, or a key to another row. Nor
+//! do they show whether a number was added to, or set.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use crate::command::history;
+use crate::db::copies::dump::literal::quote_name;
+use crate::db::schema::{Element, Formula, Schema, Step, name_of};
+use crate::db::sql::lexer::{self, Token};
+
+/// Begins the script of a revert. The number of the entry follows.
+pub(super) const COMMENT: &str = "/* revert of entry ";
+
+/// The entry that is taken back.
+pub(super) struct Entry {
+    pub(super) number: u64,
+    /// `None` for all its requests.
+    pub(super) request: Option<usize>,
+    pub(super) later: Later,
+    /// The tables and columns that the script takes for sums.
+    pub(super) sums: RefCell<BTreeSet<[String; 2]>>,
+}
+
+/// The statements since an entry. All names are in lower case.
+#[derive(Default)]
+pub(super) struct Later {
+    /// The statements that took a name away, the newest first.
+    alters: Vec<Alter>,
+    /// The later entries that were taken back, so that their statements do not count.
+    reverted: BTreeSet<u64>,
+    /// Whether the statements were read, and the history shows all of each.
+    pub(super) is_whole: bool,
+    /// Whether an older entry was reverted. That moves rows, and keeps sums right.
+    has_revert: bool,
+    writes: BTreeMap<String, Writes>,
+}
+
+/// What statements have done to one table.
+#[derive(Clone, Default)]
+struct Writes {
+    removes: bool,
+    adds: bool,
+    /// The quoted columns to which an INSERT has given values. An empty name stands for all.
+    given: BTreeSet<String>,
+    /// How each quoted column was set.
+    sets: BTreeMap<String, BTreeSet<Formula>>,
+    /// The table was dropped or renamed, or rows have replaced others.
+    is_replaced: bool,
+}
+
+/// Which keys of a table may belong to other rows now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reuse {
+    None,
+    /// SQLite has chosen the new keys, so a higher one that is unchanged clears those below.
+    Highest,
+    Any,
+}
+
+/// An ALTER TABLE that takes a name away.
+struct Alter {
+    table: String,
+    /// `None` if the table itself is renamed.
+    column: Option<String>,
+    /// `None` if the column is dropped.
+    to: Option<String>,
+}
+
+impl Alter {
+    fn parse(tokens: &[Token<'_>]) -> Option<Self> {
+        let (table, verb, rest) = match tokens {
+            [alter, ..] if !alter.is_word("alter") => return None,
+            [_, _, _, dot, table, verb, rest @ ..] if dot.is_sign(".") => (table, verb, rest),
+            [_, _, table, verb, rest @ ..] => (table, verb, rest),
+            _ => return None,
+        };
+        let (column, to) = match rest {
+            [_, to] if verb.is_word("rename") => (None, name_of(to)),
+            [.., column, _, to] if verb.is_word("rename") => (Some(name_of(column)?), name_of(to)),
+            [.., column] if verb.is_word("drop") && !rest[0].is_word("constraint") => {
+                (Some(name_of(column)?), None)
+            }
+            _ => return None,
+        };
+        Some(Self { table: name_of(table)?, column, to })
+    }
+}
+
+impl Writes {
+    fn note(&mut self, step: &Step<'_>) {
+        self.is_replaced |= step.replaces;
+        self.removes |= step.verb == "DELETE";
+        if step.verb == "INSERT" {
+            self.adds = true;
+            let given = step.columns().map(|all| all.iter().map(|it| quote_name(it)).collect());
+            self.given.extend(given.unwrap_or_else(|| vec![String::new()]));
+        }
+        for one in step.assignments() {
+            self.sets.entry(quote_name(&one.column)).or_default().insert(one.formula(&[], false));
+        }
+    }
+}
+
+impl Later {
+    /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
+    /// come first.
+    pub(super) fn note(&mut self, own: u64, change: &Value) {
+        let sql = change["sql"].as_str().unwrap_or_default();
+        let mut tokens: Vec<_> = lexer::solid(sql).collect();
+        tokens.pop_if(|token| token.is_sign(";"));
+        let statements = tokens.rsplit(|token| token.is_sign(";"));
+        // A text may have failed after its first statements.
+        let is_single = statements.clone().count() == 1 && !history::is_partial(sql);
+        let has_failed = change["failed"] == true && !tokens.iter().any(|it| it.is_word("fail"));
+        if is_single && (has_failed || change["rows"] == 0)
+            || change["rolled_back"] == true
+            || change["entry"].as_u64().is_some_and(|entry| self.reverted.contains(&entry))
+        {
+            return;
+        }
+        let comment = sql.strip_prefix(COMMENT).and_then(|it| it.split_once(' '));
+        match comment.and_then(|(entry, rest)| Some((entry.parse::<u64>().ok()?, rest))) {
+            Some(_) if has_failed => {}
+            Some((entry, rest)) if entry > own && rest.starts_with("*/") => {
+                self.reverted.insert(entry);
+            }
+            Some((entry, _)) if entry != own => self.has_revert = true,
+            Some(_) => self.is_whole = false,
+            None => {
+                self.is_whole &= !history::is_partial(sql);
+                statements.for_each(|statement| self.note_statement(statement));
+            }
+        }
+    }
+
+    fn note_statement(&mut self, tokens: &[Token<'_>]) {
+        let mut replaced = Vec::new();
+        if let Some(step) = Step::of(tokens) {
+            self.writes.entry(step.target.clone()).or_default().note(&step);
+        } else if let Some(alter) = Alter::parse(tokens) {
+            replaced.extend(alter.to.iter().flat_map(|to| [to.clone(), alter.table.clone()]));
+            self.alters.push(alter);
+        } else if let [drop, kind, .., name] = tokens
+            && drop.is_word("drop")
+        {
+            // Nothing shows what a trigger has done that came and went.
+            self.is_whole &= !kind.is_word("trigger");
+            replaced.extend(name_of(name).filter(|_| kind.is_word("table")));
+        }
+        for table in replaced {
+            self.writes.entry(table).or_default().is_replaced = true;
+        }
+    }
+
+    /// How statements have set a quoted column. `None` if that is not known.
+    pub(super) fn formulas(&self, table: &str, column: &str) -> Option<BTreeSet<Formula>> {
+        let writes = self.writes.get(&table.to_ascii_lowercase()).cloned().unwrap_or_default();
+        let formulas = writes.sets.get(&column.to_ascii_lowercase()).cloned().unwrap_or_default();
+        (self.is_whole && !writes.is_replaced).then_some(formulas)
+    }
+
+    /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.
+    pub(super) fn reuse(&self, table: &Element, key: &[String], schemas: [&Schema; 2]) -> Reuse {
+        let mut writes = self.writes.get(&table.owner).cloned().unwrap_or_default();
+        let triggers: Vec<_> = schemas.iter().flat_map(|schema| schema.triggers()).collect();
+        triggers.iter().flat_map(|it| it.steps_to(&table.owner)).for_each(|it| writes.note(it));
+        let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
+        let mut key = key.iter().chain(&aliases).map(|column| column.to_ascii_lowercase());
+        let is_removing = |it: &Writes| it.removes || it.is_replaced;
+        let cascades = table.has_word("cascade")
+            && (self.writes.values().any(is_removing)
+                || triggers.iter().flat_map(|it| &it.steps).any(|step| step.verb == "DELETE"));
+        if !self.is_whole
+            || self.has_revert
+            || writes.is_replaced
+            || table.has_word("replace")
+            || key.clone().any(|column| writes.sets.contains_key(&column))
+        {
+            Reuse::Any
+        } else if !writes.adds || !(writes.removes || cascades) {
+            Reuse::None
+        } else if writes.given.contains("") || key.any(|column| writes.given.contains(&column)) {
+            Reuse::Any
+        } else {
+            Reuse::Highest
+        }
+    }
+
+    /// Says which name of the live table `now` has passed to another table or column.
+    pub(super) fn passed_name(
+        &self,
+        now: &Element,
+        [seen, live]: [&Schema; 2],
+    ) -> rusqlite::Result<Option<String>> {
+        let names = |schema: &Schema| -> rusqlite::Result<Vec<String>> {
+            let sql = "SELECT lower(name) FROM pragma_table_xinfo(?1, 'main')";
+            schema.connection.prepare(sql)?.query_map([&now.name], |row| row.get(0))?.collect()
+        };
+        let (old, new, mut table) = (names(seen)?, names(live)?, &now.owner);
+        let mut called: Vec<_> = old.iter().map(Some).collect();
+        for alter in self.alters.iter().rev() {
+            match (&alter.column, &alter.to) {
+                _ if alter.table != *table => {}
+                (None, to) => table = to.as_ref().unwrap_or(table),
+                (Some(column), to) => {
+                    called.iter_mut().filter(|it| **it == Some(column)).for_each(|it| {
+                        *it = to.as_ref();
+                    });
+                }
+            }
+        }
+        if *table != now.owner && live.find("table", table).is_some() {
+            return Ok(Some(format!("the table was renamed to {table}, and another has its name")));
+        }
+        let passed = old.iter().zip(called).find(|(old, to)| *to != Some(old) && new.contains(old));
+        Ok(passed.map(|(old, to)| {
+            let fate = to.map_or("dropped".to_owned(), |to| format!("renamed to {to}"));
+            format!("column {old} was {fate}, and another has its name")
+        }))
+    }
+}

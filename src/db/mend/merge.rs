@@ -1,0 +1,237 @@
+//! Merges by column the rows that the entry changed, and that were changed again since.
+//!
+//! It rewrites the two stages, as if the later change had come before the entry. In the SQL, `s` is
+//! the row after the entry, `g` is the row before it, and `l` is the live row.
+
+use std::io;
+
+use super::derived::Rule;
+use super::rows::{Work, exists, is_same};
+use super::stage::{Stage, same, staged};
+use crate::db::copies::dump::literal::literal_of;
+use crate::db::diff::DiffError;
+use crate::db::schema::Formula;
+
+const DOUBTFUL: &str = "it has been changed, or is a new row with a reused key; if it is the same \
+    row, give --same-rows";
+
+/// A column of the rows after the entry, with its three values.
+struct Column<'c> {
+    name: &'c String,
+    /// `None` if the entry has added the column.
+    old: Option<String>,
+    new: String,
+    now: String,
+}
+
+/// The rows that both stages have, and that are no longer as the entry left them.
+struct Pairs<'p> {
+    name: String,
+    /// The rest of a query for `s` and `g`, and one that also has `l`.
+    rows: String,
+    live: String,
+    columns: Vec<Column<'p>>,
+    made: &'p Stage,
+    /// Why a row cannot be left as it is, or NULL.
+    bond: String,
+}
+
+impl Column<'_> {
+    fn differs(&self, other: &String) -> String {
+        format!("NOT {}", same(std::slice::from_ref(&self.new), std::slice::from_ref(other)))
+    }
+
+    /// Tests that the entry has changed it.
+    fn was_changed(&self) -> String {
+        self.old.as_ref().map_or("1".to_owned(), |old| self.differs(old))
+    }
+
+    fn is_changed_twice(&self) -> String {
+        format!("({} AND {})", self.was_changed(), self.differs(&self.now))
+    }
+}
+
+impl<'p> Pairs<'p> {
+    /// Tests that one of the columns that pass `filter` passes `test`.
+    fn any(&self, filter: impl Fn(&Column<'_>) -> bool, test: fn(&Column<'p>) -> String) -> String {
+        let tests = self.columns.iter().filter(|column| filter(column)).map(test);
+        format!("({})", tests.chain(["0".to_owned()]).collect::<Vec<_>>().join(" OR "))
+    }
+}
+
+impl Work<'_> {
+    /// The stages have one key. If the entry has redefined the table, their other columns differ.
+    pub(super) fn merge(&mut self, made: &Stage, gone: &Stage) -> Result<(), DiffError> {
+        let (script, indexes) = (self.script, self.script.indexes_around(self.table));
+        // An index merges like its table only if it copies the columns one by one.
+        if !indexes.iter().all(|index| script.is_fed_plainly(index)) {
+            return Ok(());
+        }
+        let (pairs, is_anew) =
+            (self.pair(made, gone)?, script.preview.replaces("table", self.table));
+        let deleted = format!("{} WHERE NOT {}", pairs.rows, exists(made, "1"));
+        // The entry has changed only the definition of such a row.
+        let is_intact = format!("NOT {}", pairs.any(|it| it.old.is_some(), Column::was_changed));
+        self.skip(&pairs, &format!("{deleted} AND {is_intact}"))?;
+        self.conflict(
+            &pairs,
+            "'it has been deleted'",
+            &format!("{deleted} AND NOT {is_intact}"),
+            true,
+        )?;
+        // A row that stays in the table must stay in the index too, which may see no conflict.
+        let can_skip = indexes.is_empty() && !is_anew;
+        let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
+        if !script.choices.trusts(self.table) && !is_index {
+            let doubtful = format!("{} WHERE {}", pairs.live, self.may_be_new(made, false)?);
+            self.conflict(&pairs, &literal_of(DOUBTFUL), &doubtful, can_skip)?;
+        }
+        let readers =
+            script.keepers.iter().filter(|it| it.trigger.owner.eq_ignore_ascii_case(self.table));
+        for keeper in readers.filter(|it| it.formula > Formula::Copy) {
+            let reads = |column: &Column<'_>| keeper.inputs.contains(column.name);
+            let both =
+                [pairs.any(reads, Column::was_changed), pairs.any(reads, |it| it.differs(&it.now))];
+            let why = literal_of(
+                format!("it has been changed again, and {}", keeper.complaint()).as_str(),
+            );
+            self.conflict(
+                &pairs,
+                &why,
+                &format!("{} WHERE {}", pairs.live, both.join(" AND ")),
+                false,
+            )?;
+        }
+        let mut merged = staged("g.", gone.shape.columns.len());
+        for column in &pairs.columns {
+            let value = self.merge_column(&pairs, column, can_skip)?;
+            if let Some(at) = gone.shape.place(column.name) {
+                merged[at] = value;
+            }
+        }
+        let now = pairs.columns.iter().map(|column| column.now.clone()).collect();
+        for (stage, side, id, values) in
+            [(gone, "gone", "g.id", merged), (made, "made", "s.id", now)]
+        {
+            writeln!(
+                self.out,
+                "REPLACE INTO {0}(rowid,id,n,own,other,{1}) SELECT p.{side},{id},1,1,0,{2} FROM {3};
+                 DELETE FROM {0} WHERE rowid IN (SELECT {side} FROM {4} WHERE skips);",
+                stage.name,
+                staged("", values.len()).join(","),
+                values.join(","),
+                pairs.live,
+                pairs.name
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Records the conflicts of a column, and returns its merged value.
+    fn merge_column(
+        &mut self,
+        pairs: &Pairs<'_>,
+        column: &Column<'_>,
+        can_skip: bool,
+    ) -> io::Result<String> {
+        let (Column { name, new, now, .. }, mut twice) = (column, column.is_changed_twice());
+        let old = column.old.as_deref().unwrap_or("NULL");
+        let mut value = format!("iif({},{now},{old})", column.differs(now));
+        let (advice, can_skip) = match self.script.rule(self.table, name) {
+            _ if column.old.is_none() => ("that column would go".to_owned(), false),
+            Rule::Stamp => return Ok(now.clone()),
+            Rule::Latest => return Ok(value),
+            Rule::Ask(_) if self.script.choices.keep_columns => return Ok(value),
+            Rule::Ask(advice) => (advice.to_owned(), can_skip),
+            Rule::Refuse(advice) => (advice, false),
+            Rule::Add => {
+                value = format!("iif({twice},{old}+({now}-{new}),{value})");
+                let is_number =
+                    [old, new, now].map(|it| format!("typeof({it}) IN ('integer','real')"));
+                twice += &format!(" AND NOT ({})", is_number.join(" AND "));
+                ("it is a sum, and one of its values is no number".to_owned(), false)
+            }
+        };
+        let why = literal_of(format!("it has been changed again in {name}; {advice}").as_str());
+        self.conflict(pairs, &why, &format!("{} WHERE {twice}", pairs.live), can_skip)?;
+        Ok(value)
+    }
+
+    fn pair<'p>(&mut self, made: &'p Stage, gone: &Stage) -> io::Result<Pairs<'p>> {
+        let (shape, name, new) = (&made.shape, format!("{}_pairs", self.prefix), made.values());
+        let key = |stage: &Stage, alias: &str| {
+            let values = stage.shape.key_of(&staged(alias, stage.shape.columns.len()));
+            let parts = values.iter().zip(&shape.key).map(|(it, part)| it.clone() + &part.collate);
+            parts.collect::<Vec<_>>().join(",")
+        };
+        let (own, its, theirs) = (key(gone, ""), key(gone, "g."), key(made, "s."));
+        writeln!(
+            self.out,
+            "CREATE INDEX temp.{0}_key ON {0}({own});
+             CREATE TEMP TABLE {name} AS SELECT s.rowid made,g.rowid gone,0 skips
+               FROM {1} s CROSS JOIN {0} g ON ({its})=({theirs}) WHERE NOT {2};",
+            gone.name,
+            made.name,
+            exists(made, &is_same(made))
+        )?;
+        let rows = format!(
+            "{name} p CROSS JOIN {} s ON s.rowid=p.made CROSS JOIN {} g ON g.rowid=p.gone",
+            made.name, gone.name
+        );
+        let live = format!("{rows} CROSS JOIN main.{} l ON {}", shape.name, shape.has_key(&new));
+        let column = |(name, new): (&'p String, String)| {
+            let old = gone.shape.place(name).map(|at| format!("g.c{at}"));
+            Column { name, old, new, now: format!("l.{name}") }
+        };
+        let columns = shape.columns.iter().zip(new).map(column).collect();
+        let mut pairs = Pairs { name, rows, live, columns, made, bond: "NULL".to_owned() };
+        for keeper in self.script.keepers.iter().filter(|it| it.formula != Formula::Clock) {
+            let is_read = keeper.trigger.owner.eq_ignore_ascii_case(self.table);
+            let is_bound = |it: &Column<'_>| {
+                !keeper.stays_in_row()
+                    && (keeper.keeps(self.table, it.name)
+                        || is_read && keeper.inputs.contains(it.name))
+            };
+            if pairs.columns.iter().any(is_bound) {
+                let why = literal_of(format!("; {}", keeper.complaint()).as_str());
+                pairs.bond = format!(
+                    "iif({},{why},{})",
+                    pairs.any(is_bound, Column::was_changed),
+                    pairs.bond
+                );
+            }
+        }
+        Ok(pairs)
+    }
+
+    /// Records a conflict for each of `rows`, unless the user has chosen to leave such a row.
+    fn conflict(
+        &mut self,
+        pairs: &Pairs<'_>,
+        why: &str,
+        rows: &str,
+        can_skip: bool,
+    ) -> io::Result<()> {
+        let (mut why, mut rows, bond) = (why.to_owned(), rows.to_owned(), &pairs.bond);
+        if can_skip {
+            why += &format!("||coalesce({bond},'; --skip-rows leaves the row as it is')");
+        }
+        if can_skip && self.script.choices.skip_rows {
+            self.skip(pairs, &format!("{rows} AND {bond} IS NULL"))?;
+            rows += &format!(" AND {bond} IS NOT NULL");
+        }
+        let (table, label) = (literal_of(self.table), pairs.made.shape.label(&pairs.made.values()));
+        writeln!(
+            self.out,
+            "INSERT OR IGNORE INTO quorlite_conflicts SELECT {table},{label},{why} FROM {rows};"
+        )
+    }
+
+    fn skip(&mut self, pairs: &Pairs<'_>, rows: &str) -> io::Result<()> {
+        writeln!(
+            self.out,
+            "UPDATE {} SET skips=1 WHERE made IN (SELECT made FROM {rows});",
+            pairs.name
+        )
+    }
+}

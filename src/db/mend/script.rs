@@ -1,0 +1,258 @@
+//! Puts the statements of the script in order.
+//!
+//! The order is: check the schema; drop triggers, views and indexes; change the tables; fail if
+//! anything conflicts; create indexes, views and triggers; rebuild full-text indexes.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use rusqlite::config::DbConfig;
+
+use super::derived::Keeper;
+use super::error::{CONFLICTS, LISTED_MAX, OUTDATED};
+use super::indexes::Choice;
+use super::later::{COMMENT, Entry};
+use super::rows::Work;
+use crate::db::copies::dump::literal::{literal_of, quote_name};
+use crate::db::diff::{Change, Comparison, DiffError, Number};
+use crate::db::schema::{Element, Schema};
+
+/// Characters shown of a row's key. It is enough for a UUID or an email address.
+const LABEL_CHARACTERS_MAX: usize = 60;
+
+/// Only a trigger can raise an error in SQL. A row keeps the first conflict that is found for it.
+const BEGINNING: &str = "\
+PRAGMA foreign_keys=OFF;
+BEGIN TRANSACTION;
+CREATE TEMP TABLE quorlite_conflicts(name, label, why, UNIQUE(name, label));
+CREATE TEMP TABLE quorlite_refusals(why);
+CREATE TEMP TRIGGER quorlite_refuse BEFORE INSERT ON quorlite_refusals
+  BEGIN SELECT RAISE(ABORT, new.why); END;";
+
+/// Every definition. SQLite's own tables come and go with ANALYZE.
+const SCHEMA: &str = "SELECT group_concat(sql, ';' ORDER BY sql) FROM main.sqlite_schema \
+    WHERE name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
+
+/// What the user has decided. The states cannot show these things.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Choices {
+    /// No key was reused, so a row that differs is the same row.
+    pub(crate) same_rows: bool,
+    /// The same, for these tables only.
+    pub(crate) trusted: Vec<String>,
+    /// Equal names mean the same table and column.
+    pub(crate) same_columns: bool,
+    /// A column that was changed again keeps its value.
+    pub(crate) keep_columns: bool,
+    /// A row that still conflicts stays as it is.
+    pub(crate) skip_rows: bool,
+}
+
+impl Choices {
+    pub(super) fn trusts(&self, table: &str) -> bool {
+        self.same_rows || self.trusted.iter().any(|name| name.eq_ignore_ascii_case(table))
+    }
+}
+
+/// A plan, and the schema that its script is written for.
+pub(super) struct Script<'p> {
+    pub(super) preview: &'p Comparison,
+    /// For a revert, each of these two has the other attached as `other`.
+    pub(super) wanted: &'p Schema,
+    pub(super) seen: &'p Schema,
+    pub(super) live: &'p Schema,
+    /// `None` for a restore.
+    pub(super) entry: Option<&'p Entry>,
+    pub(super) choices: &'p Choices,
+    /// Those of the triggers that exist afterwards.
+    pub(super) keepers: Vec<Keeper<'p>>,
+    /// The virtual tables that exist afterwards.
+    pub(super) indexes: Vec<(&'p Element, Choice)>,
+    /// The triggers that run during the script, each with its shortened definition.
+    pub(super) followers: Vec<(&'p Element, String)>,
+}
+
+/// Records a conflict of a whole table or trigger, if `test` holds.
+pub(super) fn refuse(name: &str, why: &str, test: &str, out: &mut dyn Write) -> io::Result<()> {
+    let (name, why) = (literal_of(name), literal_of(why));
+    writeln!(
+        out,
+        "INSERT INTO quorlite_conflicts SELECT {name},NULL,{why} WHERE ({test})
+           AND NOT EXISTS(SELECT 1 FROM quorlite_conflicts WHERE name={name} AND why={why});"
+    )
+}
+
+/// Fails if anything conflicts.
+fn write_verdict(out: &mut dyn Write) -> io::Result<()> {
+    writeln!(
+        out,
+        "INSERT INTO quorlite_refusals SELECT '{CONFLICTS}'||count(*)||' '||(
+           SELECT json_group_array(json_array(name,substr(label,1,{LABEL_CHARACTERS_MAX}),why))
+           FROM (SELECT * FROM quorlite_conflicts ORDER BY rowid LIMIT {LISTED_MAX}))
+         FROM quorlite_conflicts HAVING count(*)>0;"
+    )
+}
+
+impl<'p> Script<'p> {
+    pub(super) fn new(
+        preview: &'p Comparison,
+        live: &'p Schema,
+        entry: Option<&'p Entry>,
+        choices: &'p Choices,
+    ) -> Result<Self, DiffError> {
+        let (wanted, seen) = (&preview.new, &preview.old);
+        // Views and triggers are on so that they can be compiled. None of them runs.
+        for Schema { connection, .. } in [wanted, seen, live] {
+            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
+            connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
+        }
+        let (keepers, indexes, followers) = (Vec::new(), Vec::new(), Vec::new());
+        let mut own =
+            Self { preview, wanted, seen, live, entry, choices, keepers, indexes, followers };
+        own.keepers = own.result().flat_map(|(schema, one)| Keeper::all(schema, one)).collect();
+        let indexes = own.result().map(|(_, one)| one).filter(|one| one.module.is_some());
+        own.indexes = indexes.map(|index| (index, own.choose(index))).collect();
+        own.followers = own.find_followers();
+        Ok(own)
+    }
+
+    /// The schema from which the result has this element, and the element.
+    pub(super) fn resulting(&self, kind: &str, name: &str) -> Option<(&'p Schema, &'p Element)> {
+        let schema = if self.preview.replaces(kind, name) { self.wanted } else { self.live };
+        Some((schema, schema.find(kind, name)?))
+    }
+
+    /// The elements that exist after the script.
+    pub(super) fn result(&self) -> impl Iterator<Item = (&'p Schema, &'p Element)> + use<'p> {
+        let Self { preview, wanted, live, .. } = *self;
+        let is_replaced = move |one: &&Element| preview.replaces(&one.kind, &one.name);
+        let back = wanted.elements.iter().filter(is_replaced).map(move |one| (wanted, one));
+        back.chain(
+            live.elements.iter().filter(move |one| !is_replaced(one)).map(move |one| (live, one)),
+        )
+    }
+
+    /// The table or view of the result with this name.
+    pub(super) fn relation(&self, name: &str) -> Option<(&'p Schema, &'p Element)> {
+        self.resulting("table", name).or_else(|| self.resulting("view", name))
+    }
+
+    pub(super) fn write(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        let seen =
+            self.live.connection.query_row(SCHEMA, [], |row| row.get_ref(0).map(literal_of))?;
+        // The history shows the beginning of a script.
+        match self.entry.map(|entry| (entry.number, entry.request)) {
+            Some((entry, None)) => writeln!(out, "{COMMENT}{entry} */")?,
+            Some((entry, Some(request))) => writeln!(out, "{COMMENT}{entry} request {request} */")?,
+            None => writeln!(out, "/* restore of tables */")?,
+        }
+        writeln!(
+            out,
+            "{BEGINNING}
+             INSERT INTO quorlite_refusals SELECT '{OUTDATED}' WHERE ({SCHEMA}) IS NOT {seen};"
+        )?;
+        self.excuse_orphans(out)?;
+        if self.entry.is_some() {
+            self.refuse_stale_data(out)?;
+        }
+        self.refuse_new_parents(out)?;
+        self.check_indexes(out)?;
+        for kind in ["trigger", "view", "index"] {
+            for one in self.live.elements.iter().filter(|one| one.kind == kind && self.renews(one))
+            {
+                writeln!(out, "DROP {kind} main.{};", quote_name(&one.name))?;
+            }
+        }
+        self.followers.iter().try_for_each(|(_, sql)| writeln!(out, "{sql};"))?;
+        self.write_tables(out)?;
+        for (trigger, _) in &self.followers {
+            writeln!(out, "DROP TRIGGER main.{};", quote_name(&trigger.name))?;
+        }
+        self.refuse_new_children(out)?;
+        self.refuse_orphans(out)?;
+        for (pragma, Number { old, new }) in &self.preview.pragmas {
+            writeln!(
+                out,
+                "INSERT INTO quorlite_conflicts SELECT '{pragma}',NULL,'it has been changed'
+                   FROM pragma_{pragma} WHERE {pragma}<>{old};
+                 PRAGMA {pragma}={new};"
+            )?;
+        }
+        write_verdict(out)?;
+        self.write_dependents(out)?;
+        self.rebuild_indexes(out)?;
+        write_verdict(out)?;
+        Ok(writeln!(out, "COMMIT;")?)
+    }
+
+    /// Whether the script drops an index, view or trigger, and creates it if the result has it.
+    fn renews(&self, element: &Element) -> bool {
+        let (plan, owner) = (self.preview, &element.owner);
+        // A trigger that comes back takes its old place among the others.
+        let is_back = |one: &Element| {
+            one.kind == "trigger" && one.owner == *owner && plan.replaces("trigger", &one.name)
+        };
+        plan.replaces(&element.kind, &element.name)
+            || plan.replaces("table", owner)
+            || plan.replaces("view", owner)
+            || (element.kind == "trigger" && plan.find("table", owner).is_some())
+            || (element.kind == "trigger" && self.wanted.elements.iter().any(is_back))
+    }
+
+    fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        // A row that comes back has the sums of the file already, so no trigger may add to it.
+        let mut tables: Vec<_> = self.preview.tables().collect();
+        tables.sort_by_key(|it| {
+            self.preview.pairing.followed.contains(&it.name.to_ascii_lowercase())
+        });
+        for (number, table) in tables.into_iter().enumerate() {
+            let (prefix, name) = (format!("quorlite_{number}"), literal_of(table.name.as_str()));
+            let counts = |one: Option<&Element>| one.is_some_and(|it| it.has_word("autoincrement"));
+            let own = format!("FROM main.sqlite_sequence WHERE name={name} COLLATE NOCASE");
+            // Dropping the table forgets its counter, which must never fall.
+            let counter = self.wanted.counter(&table.name)?;
+            writeln!(out, "CREATE TEMP TABLE {prefix}_counter AS SELECT {counter} seq;")?;
+            let save = format!("INSERT INTO {prefix}_counter SELECT seq {own};");
+            if counts(self.live.find("table", &table.name)) {
+                writeln!(out, "{save}")?;
+            }
+            let mut work = Work { script: self, table: &table.name, prefix: prefix.clone(), out };
+            if table.change() == Change::Changed { work.in_place() } else { work.anew() }
+                .map_err(|error| error.at(&table.name))?;
+            if counts(self.resulting("table", &table.name).map(|(_, element)| element)) {
+                writeln!(
+                    out,
+                    "{save} DELETE {own};
+                     INSERT INTO main.sqlite_sequence SELECT {name},max(seq) FROM {prefix}_counter
+                       HAVING max(seq)>0;"
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_dependents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
+        let place = |schema: &Schema, one: &Element| {
+            schema.elements.iter().position(|old| old.kind == one.kind && old.sql == one.sql)
+        };
+        // Triggers fire in an order that follows from the order of their creation. One that is out
+        // of its old order was created since, and so were all that follow it.
+        let (mut last, mut elements) = (BTreeMap::new(), Vec::new());
+        for (_, one) in self.result().filter(|(_, one)| one.kind != "table" && self.renews(one)) {
+            let mut rank = place(self.wanted, one);
+            if !self.preview.replaces(&one.kind, &one.name) {
+                let last = last.entry((&one.kind, &one.owner)).or_insert(0);
+                *last = place(self.seen, one).filter(|at| at >= last).unwrap_or(usize::MAX);
+                rank = rank.filter(|_| *last != usize::MAX);
+            }
+            elements.push((rank.unwrap_or(usize::MAX), one));
+        }
+        elements.sort_by_key(|(rank, _)| *rank);
+        for kind in ["index", "view", "trigger"] {
+            for (_, one) in elements.iter().filter(|(_, one)| one.kind == kind) {
+                writeln!(out, "{};", one.sql)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,139 @@
+//! Builds the states around one request of a shared entry.
+//!
+//! The entry has only the pages after all its requests. So they run again, on the state before it.
+//! That may differ from what the leader got, because of clocks and random numbers. The result
+//! therefore counts only if the rows of the request pass two checks. Their old values must not
+//! depend on such things, and their new ones must lead to what the entry holds.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::error::MendError;
+use crate::command::history::{self, LEFT_OUT};
+use crate::command::{Batch, Stamp, parse_statements};
+use crate::db::check::load::immutable_uri;
+use crate::db::check::rehearse;
+use crate::db::diff::Comparison;
+use crate::db::run::outcome::StatementResult;
+use crate::db::write::apply::Task;
+use crate::raft::EntryId;
+
+/// A second run has a clock that is this far off: a year, a day, an hour, a minute and a second.
+const SHIFT_MS: i64 = 31_626_061_001;
+
+const CUT: &str = "the log keeps only a part of one";
+
+const DIFFERENT: &str =
+    "they give other rows when they run again, as with random numbers or clocks";
+
+/// The requests of an entry, each with its statements as the history lists them.
+#[derive(Clone, Default)]
+pub(crate) struct Shared {
+    pub(crate) requests: Vec<Vec<Value>>,
+    pub(crate) stamp: Stamp,
+    pub(crate) foreign_keys: bool,
+}
+
+impl Shared {
+    /// Writes the states before and after the request at `place` into the first two `files`. The
+    /// third is for the checks.
+    pub(crate) fn separate(
+        &self,
+        place: usize,
+        [before, after]: [&Path; 2],
+        [wanted, seen, spare]: &[PathBuf; 3],
+    ) -> Result<(), MendError> {
+        let (earlier, rest) = self.requests.split_at(place);
+        let time = self.stamp.unix_milliseconds;
+        self.run(earlier, [before, wanted], time)?;
+        self.run(&rest[..1], [wanted, seen], time)?;
+        let changes = Comparison::exact([seen, wanted], &[])?;
+        let check = |others: &[&Path], test: &dyn Fn([String; 3]) -> String| {
+            let (schema, connection) = (&changes.old, &changes.old.connection);
+            connection.execute_batch("COMMIT").ok();
+            for (path, name) in others.iter().zip(["wanted", "again", "real"]) {
+                connection.execute("ATTACH ?1 AS ?2", [&immutable_uri(path), name])?;
+            }
+            for table in changes.tables() {
+                let Some(table) = schema.table(&table.name)? else { continue };
+                let key: Vec<_> = table.key.iter().map(|part| part.column.as_str()).collect();
+                let key = if key.is_empty() { table.columns.join(",") } else { key.join(",") };
+                let list = table.columns.iter().map(|it| format!("{it} COLLATE BINARY {it}"));
+                let sql = test([table.name, list.collect::<Vec<_>>().join(","), key]);
+                if connection.prepare(&sql)?.exists([])? {
+                    return Err(MendError::Inseparable(DIFFERENT));
+                }
+            }
+            Ok(connection.execute_batch("DETACH wanted; DETACH again")?)
+        };
+        let rows = |list: &str, table: &str, sides: &[&str]| {
+            let sides = sides.iter().map(|side| format!("SELECT {list} FROM {side}.{table}"));
+            sides.collect::<Vec<_>>().join(" EXCEPT ")
+        };
+        self.run(earlier, [before, spare], time.saturating_sub(SHIFT_MS))?;
+        check(&[wanted, spare], &|[table, list, _]| {
+            rows(&list, &table, &["wanted", "main", "again"])
+        })?;
+        self.run(&rest[1..], [seen, spare], time)?;
+        check(&[wanted, spare, after], &|[table, list, key]| {
+            let keys = |sides| format!("SELECT {key} FROM ({})", rows(&list, &table, sides));
+            let (made, wrong) = (keys(&["main", "wanted"]), keys(&["again", "real"]));
+            format!(
+                "SELECT 1 WHERE EXISTS({made} INTERSECT {wrong})
+                   OR (SELECT count(*) FROM again.{table})<>(SELECT count(*) FROM real.{table})"
+            )
+        })
+    }
+
+    /// Runs requests on a copy of a file. Each statement must change as many rows as it did.
+    fn run(
+        &self,
+        requests: &[Vec<Value>],
+        [from, to]: [&Path; 2],
+        time: i64,
+    ) -> Result<(), MendError> {
+        std::io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?)?;
+        let failed = |fault: &dyn ToString| std::io::Error::other(fault.to_string());
+        let mut applier =
+            rehearse::open_scratch(to, self.foreign_keys).map_err(|it| failed(&it))?;
+        for request in requests {
+            let (mut texts, mut counts) = (Vec::new(), Vec::new());
+            for change in request {
+                let sql = change["sql"].as_str().unwrap_or_default();
+                let parameters = change["parameters"].as_array().cloned().unwrap_or_default();
+                let is_cut = history::is_partial(sql) || parameters.contains(&json!([LEFT_OUT]));
+                if change["failed"] == true
+                    || change["rolled_back"] == true
+                    || is_cut && history::is_idle(change)
+                {
+                    continue;
+                }
+                if is_cut {
+                    return Err(MendError::Inseparable(CUT));
+                }
+                texts.push([vec![json!(sql)], parameters].concat());
+                counts.push(change["rows"].as_u64());
+            }
+            let parsed = parse_statements(json!(texts).to_string().as_bytes());
+            let Ok((statements, _)) = parsed else { continue };
+            let stamp =
+                Stamp { unix_milliseconds: time, seed: crate::os::random_u64(), ..self.stamp };
+            let task = Task {
+                id: EntryId::default(),
+                stamp,
+                batch: &Batch { statements, ..Batch::default() },
+            };
+            let applied = applier.apply(&[task]).map_err(|it| failed(&it))?;
+            for (outcome, count) in applied.iter().flat_map(|it| &it.outcomes).zip(counts) {
+                if let StatementResult::Written { rows_affected, .. } = outcome.result
+                    && count.is_some_and(|count| count != rows_affected)
+                {
+                    return Err(MendError::Inseparable(DIFFERENT));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,225 @@
+//! What a restore of tables decides beyond a comparison: which definitions stay, and what
+//! identifies a row.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::obstacle::Obstacle;
+use super::plan::Plan;
+use super::script::Choices;
+use crate::db::copies::dump::Rows;
+use crate::db::diff::{Change, Comparison, Counts, DiffError, Difference, Purpose, rows};
+use crate::db::schema::{Element, Migration, Partners, Table};
+
+/// A restore that is being planned. All names are in lower case.
+pub(super) struct Restore<'r> {
+    pub(super) all: Comparison,
+    choices: &'r Choices,
+    /// The tables that come from the file.
+    pub(super) tables: BTreeSet<String>,
+    /// The tables in which a row keeps values that the file lacks.
+    pub(super) merged: BTreeSet<String>,
+    obstacle: Option<Obstacle>,
+}
+
+impl Plan {
+    /// Compares `tables` in a copy of the live database and in a file, or all if none is named.
+    pub(crate) fn of_tables(
+        files: [&Path; 2],
+        tables: &[String],
+        purpose: Purpose,
+        choices: Choices,
+    ) -> Result<Self, DiffError> {
+        let all = Comparison::open(files, tables, purpose)?;
+        let is_known =
+            |name: &&String| [&all.old, &all.new].iter().any(|it| it.find("table", name).is_some());
+        if let Some(name) = choices.trusted.iter().find(|name| !is_known(name)) {
+            return Err(DiffError::NoTable(name.clone()));
+        }
+        let both = all.old.elements.iter().chain(&all.new.elements).filter(|_| tables.is_empty());
+        let tables = tables.iter().chain(both.map(|one| &one.owner));
+        let tables = tables.map(|name| name.to_ascii_lowercase()).collect();
+        let mut restore =
+            Restore { all, choices: &choices, tables, merged: BTreeSet::new(), obstacle: None };
+        restore.plan()?;
+        restore.all.pairing.obstacle = restore.obstacle.map(|why| why.to_string());
+        Ok(Self { preview: restore.all, choices, entry: None })
+    }
+
+    /// Why the restore must not run.
+    pub(crate) fn obstacle(&self) -> Option<&str> {
+        self.preview.pairing.obstacle.as_deref()
+    }
+
+    /// The other tables that lack rows of the file, and in which a cascade from a table that gets
+    /// rows back deletes, directly or not.
+    pub(crate) fn cascaded(&self) -> Result<Vec<String>, DiffError> {
+        let sql = "SELECT 1 FROM pragma_foreign_key_list(?1)
+                   WHERE on_delete = 'CASCADE' AND \"table\" = ?2 COLLATE NOCASE";
+        let mut cascades = self.preview.new.connection.prepare(sql)?;
+        let adds = |rows: &Option<Counts>| rows.iter().any(|rows| rows.added.rows > 0);
+        let mut parents: Vec<_> =
+            self.preview.tables().filter(|one| adds(&one.rows)).map(|one| &one.name).collect();
+        let mut found = Vec::new();
+        while let Some(parent) = parents.pop() {
+            for child in self.preview.new.elements.iter().filter(|one| one.kind == "table") {
+                if self.preview.find("table", &child.name).is_none()
+                    && !found.contains(&child.name)
+                    && cascades.exists([&child.name, parent])?
+                    && adds(
+                        &self
+                            .preview
+                            .count(self.preview.old.find("table", &child.name), Some(child))?,
+                    )
+                {
+                    found.push(child.name.clone());
+                    parents.push(&child.name);
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Restore<'_> {
+    pub(super) fn refuse(&mut self, obstacle: Obstacle) {
+        self.obstacle.get_or_insert(obstacle);
+    }
+
+    /// Why the file's values may not belong into a table that keeps its definition.
+    fn find_doubt(&self, name: &str) -> Result<Option<Obstacle>, DiffError> {
+        let sides = (self.all.new.find("table", name), self.all.old.find("table", name));
+        let ((Some(then), Some(now)), Some(_)) = (sides, self.all.find("table", name)) else {
+            return Ok(None);
+        };
+        let migration = Migration::read([(&self.all.new, then), (&self.all.old, now)])?;
+        let (table, only_adds) = (name.to_owned(), self.all.purpose == Purpose::Missing);
+        if only_adds && let Some(heir) = self.find_heir(then, now)? {
+            return Ok(Some(Obstacle::Replaced { table, heir }));
+        }
+        let column = match migration.moved()? {
+            None if only_adds => migration.refilled()?,
+            moved => moved,
+        };
+        Ok(column.map(|column| Obstacle::Moved { table, column }))
+    }
+
+    /// A newer table with the columns of `then` that has more of its rows than `now` has.
+    fn find_heir(&self, then: &Element, now: &Element) -> Result<Option<String>, DiffError> {
+        let file = Table::read(&self.all.new, then)?;
+        let lacks = |table: &Element| -> Result<u64, DiffError> {
+            let counts = rows::count(Some(&Table::read(&self.all.old, table)?), Some(&file))?;
+            Ok(counts.added.rows + counts.changed.rows)
+        };
+        let is_newer = |one: &&Element| {
+            one.rows() == Rows::Own && self.all.new.find("table", &one.name).is_none()
+        };
+        for other in self.all.old.elements.iter().filter(is_newer) {
+            if Migration::read([(&self.all.new, then), (&self.all.old, other)])?.keeps_all()
+                && lacks(other)? < lacks(now)?
+            {
+                return Ok(Some(other.name.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds the differences that the restore removes.
+    fn plan(&mut self) -> Result<(), DiffError> {
+        for table in self.tables.clone() {
+            self.plan_table(&table).map_err(|error| error.at(&table))?;
+        }
+        self.keep_newer_feeders();
+        self.find_changes()?;
+        if self.plan_indexes()? {
+            self.find_changes()?;
+        }
+        for table in self.merged.intersection(&self.tables).cloned().collect::<Vec<_>>() {
+            if !self.choices.same_columns
+                && let Some(doubt) = self.find_doubt(&table)?
+            {
+                // Rows differ anyway if their columns have moved.
+                self.obstacle.take_if(|it| matches!(it, Obstacle::KeyReused { .. }));
+                self.refuse(doubt);
+            }
+            if let Some(key) = self.find_reused_key(&table)? {
+                self.refuse(Obstacle::KeyReused { table, key });
+            }
+        }
+        self.plan_derived()
+    }
+
+    fn find_changes(&mut self) -> Result<(), DiffError> {
+        self.all.differences = self.all.compare_elements(&Vec::from_iter(self.tables.clone()))?;
+        if self.all.purpose != Purpose::Missing {
+            return Ok(());
+        }
+        self.all.spared_rows = 0;
+        for rows in self.all.differences.iter_mut().filter_map(|one| one.rows.as_mut()) {
+            self.all.spared_rows += rows.changed.rows;
+            *rows = Counts { added: rows.added.clone(), ..Counts::default() };
+        }
+        let adds_rows = |one: &Difference| one.rows.iter().any(|rows| rows.added.rows > 0);
+        self.all.differences.retain(|one| one.change() == Change::Added || adds_rows(one));
+        Ok(())
+    }
+
+    /// Lets a table keep its definition if only missing rows come back, or if it has only gained
+    /// columns.
+    fn plan_table(&mut self, name: &str) -> Result<(), DiffError> {
+        let (Some(old), Some(new)) =
+            (self.all.old.find("table", name), self.all.new.find("table", name))
+        else {
+            return Ok(());
+        };
+        let (table, is_whole) = (name.to_owned(), self.all.purpose != Purpose::Missing);
+        if old.rows() == Rows::Own && new.rows() == Rows::Own {
+            let (live, file) = (Table::read(&self.all.old, old)?, Table::read(&self.all.new, new)?);
+            let gained = live.columns.iter().find(|column| !file.has(column));
+            let lost = file.columns.iter().find(|column| !live.has(column));
+            if is_whole && (gained.is_none() || lost.is_some()) {
+                return Ok(());
+            }
+            let key = file.key_towards(&live);
+            if let (Some(old), Some(new)) = (lost.cloned(), gained.cloned()) {
+                self.refuse(Obstacle::Renamed { table: table.clone(), old, new });
+            } else if key.is_empty() {
+                self.refuse(Obstacle::NoPairs { table: table.clone() });
+            } else if old.module.is_none() && file.rowid == Some(&key[0].column) {
+                let partners = Partners::of([&live, &file])?;
+                if partners.is_in_doubt()? && !self.choices.trusts(name) {
+                    self.refuse(Obstacle::NewOrChanged { table: table.clone() });
+                }
+                self.all.pairing.partners.insert(table.clone(), partners);
+            }
+            self.merged.insert(table);
+        } else if is_whole {
+            return Ok(());
+        }
+        let own = || self.all.old.elements.iter().filter(|one| one.owner == name);
+        let is_in_file = |one: &Element| {
+            self.all.new.find(&one.kind, &one.name).is_some_and(|it| it.sql == one.sql)
+        };
+        // After a migration, an index or trigger that is gone may have a successor.
+        if !own().all(is_in_file) {
+            self.all.new.replace(|one| one.owner == name, own().cloned().collect());
+        }
+        Ok(())
+    }
+
+    /// SQLite gives a key out again only after all higher keys are gone. So the rows in doubt are
+    /// the changed ones above the last unchanged row.
+    fn find_reused_key(&self, name: &str) -> Result<Option<String>, DiffError> {
+        let new = self.all.new.find("table", name);
+        let (Some(live), Some(file)) = self.all.read_pair(self.all.old.find("table", name), new)?
+        else {
+            return Ok(None);
+        };
+        let counts_on = new.is_some_and(|new| new.has_word("autoincrement"))
+            && self.all.old.counter(name)? >= self.all.new.counter(name)?;
+        if !file.is_numbered || counts_on || self.choices.trusts(name) {
+            return Ok(None);
+        }
+        rows::first_of_last_changes(&live, &file)
+    }
+}

@@ -1,0 +1,147 @@
+//! Data that triggers keep, rows that were changed again, and single requests of an entry.
+
+use serde_json::json;
+
+use super::super::{Choices, MendError, Shared};
+use super::{Story, check};
+
+const BANK: &str = "
+    CREATE TABLE a(id INTEGER PRIMARY KEY, name, sum DEFAULT 0, top);
+    CREATE TABLE m(id INTEGER PRIMARY KEY AUTOINCREMENT, a, n);
+    CREATE TRIGGER paid AFTER INSERT ON m BEGIN UPDATE a SET sum = sum + new.n WHERE id = new.a; END;
+    CREATE TRIGGER back AFTER DELETE ON m BEGIN UPDATE a SET sum = sum - old.n WHERE id = old.a; END;
+    CREATE TRIGGER moved AFTER UPDATE ON m BEGIN UPDATE a SET sum = sum - old.n WHERE id = old.a;
+      UPDATE a SET sum = sum + new.n WHERE id = new.a; END;
+    INSERT INTO a(name) VALUES('x'), ('y'); INSERT INTO m(a, n) VALUES(1, 600), (1, 400), (2, 1);";
+
+const TOP: &str = "CREATE TRIGGER high AFTER DELETE ON m BEGIN
+    UPDATE a SET top = (SELECT max(n) FROM m WHERE a = old.a) WHERE id = old.a; END;
+    UPDATE a SET top = 600 WHERE id = 1;";
+
+const SUMS: &str = "SELECT group_concat(sum) FROM a";
+
+fn all_options() -> Choices {
+    Choices { same_rows: true, keep_columns: true, skip_rows: true, ..Choices::default() }
+}
+
+#[test]
+fn a_sum_is_right_or_its_trigger_is_named_whatever_the_options() {
+    let (delete, pay) = ("DELETE FROM m WHERE a = 1", "INSERT INTO m(a, n) VALUES(1, 5)");
+    for (mistake, later, expected) in [
+        (delete, pay, "1005,1"),
+        ("UPDATE a SET sum = 0", pay, "1005,1"),
+        (delete, "UPDATE a SET sum = sum - 3", "997,-2"),
+        (
+            delete,
+            "UPDATE a SET sum = 7",
+            ": it has been changed again in \"sum\"; the trigger paid",
+        ),
+        (
+            delete,
+            "UPDATE a SET sum = sum + 1 WHERE sum < 9",
+            "; the trigger paid keeps a.sum, which",
+        ),
+        (
+            "UPDATE m SET n = 9",
+            "UPDATE m SET a = 2 WHERE id = 1",
+            "m, row 1: it has been changed again, and",
+        ),
+        (
+            "UPDATE m SET n = 9",
+            "DELETE FROM m WHERE id = 1",
+            "m, row 1: it has been deleted; the trigger",
+        ),
+        ("DELETE FROM a WHERE id = 1", pay, "paid: m was written since"),
+        ("DELETE FROM a WHERE id = 1", "INSERT INTO m(a, n) VALUES(2, 5)", "1000,6"),
+        ("DROP TRIGGER paid", pay, "paid: m was written since"),
+        (delete, TOP, "high: it is newer than the entry"),
+    ] {
+        for choices in [Choices::default(), all_options()] {
+            let found = super::outcome([BANK, mistake, later], &choices, SUMS);
+            let is_it =
+                if found.contains(": ") { found.contains(expected) } else { found == expected };
+            assert!(
+                is_it && !found.contains("--keep") && !found.contains("--skip"),
+                "{later}: {found}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_advice_for_a_sum_leads_to_the_rows() {
+    let later = "UPDATE a SET sum = 7; DROP TRIGGER paid; DROP TRIGGER back; DROP TRIGGER moved";
+    let (story, query) = ([BANK, "DELETE FROM m", later], "SELECT '' || sum(n) FROM m");
+    check(story, &all_options(), query, "1001");
+}
+
+#[test]
+fn a_sum_needs_the_whole_history() {
+    let story = Story::of(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
+    for later in [None, Some("-- a file of SQL was run"), Some("/* revert of entry 7 */ SELECT 1")]
+    {
+        let said = story.revert_with("live", all_options(), later).unwrap_err().to_string();
+        assert!(said.contains("the trigger paid keeps a.sum"), "{said}");
+    }
+}
+
+#[test]
+fn a_value_that_is_computed_anew_is_refused_even_if_it_looks_unchanged() {
+    let (start, query) = (format!("{BANK}{TOP}"), "SELECT group_concat(top) FROM a");
+    let mistake = "DELETE FROM m WHERE id = 2";
+    for (later, expected) in [
+        ("DELETE FROM m WHERE id = 1", "high: m was written since"),
+        ("DELETE FROM m WHERE id = 3", "600"),
+    ] {
+        check([&start, mistake, later], &all_options(), query, expected);
+    }
+}
+
+#[test]
+fn a_dropped_column_comes_back_to_rows_that_have_changed() {
+    let start =
+        "CREATE TABLE t(k TEXT PRIMARY KEY, a, b); INSERT INTO t VALUES(1, 1, 'x'), (2, 2, 'y')";
+    let query = "SELECT group_concat(k || a || coalesce(b, '-')) FROM t";
+    for (later, expected) in [
+        ("UPDATE t SET a = 7 WHERE k = 1; INSERT INTO t VALUES(3, 3)", "17x,22y,33-"),
+        ("DELETE FROM t WHERE k = 1", "22y"),
+        (
+            "DELETE FROM t WHERE k = 1; INSERT INTO t VALUES(1, 9)",
+            "t, row '1': it has been changed, or is",
+        ),
+    ] {
+        check([start, "ALTER TABLE t DROP b", later], &Choices::default(), query, expected);
+    }
+    let story = [start, "ALTER TABLE t ADD c", "UPDATE t SET c = 1"];
+    check(
+        story,
+        &all_options(),
+        query,
+        "t, row '1': it has been changed again in \"c\"; that column",
+    );
+}
+
+#[test]
+fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
+    let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 1), (2, 2)";
+    let (random, delete) = ("INSERT INTO t VALUES(3, random())", "DELETE FROM t WHERE id = 1");
+    for (requests, is_apart) in [
+        ([random, delete, "INSERT INTO t VALUES(4, unixepoch('subsec'))"], true),
+        (["UPDATE t SET v = 5 WHERE id = 1", delete, random], true),
+        (["UPDATE t SET v = random() WHERE id = 1", delete, random], false),
+        (["UPDATE t SET v = date() WHERE id = 1", delete, random], false),
+        ([delete, "UPDATE t SET v = random() WHERE id = 2", random], false),
+        ([delete, "DELETE FROM t WHERE v = 77", random], false),
+    ] {
+        let story = Story::of(start, &requests.join(";"), "");
+        let requests = requests.map(|sql| vec![json!({ "sql": sql, "rows": 1 })]).to_vec();
+        let files = ["wanted", "seen", "spare"].map(|name| story.file(name));
+        let shared = Shared { requests, ..Shared::default() };
+        let done = shared.separate(1, [&story.file("before"), &story.file("after")], &files);
+        assert!(
+            matches!((&done, is_apart), (Ok(()), true) | (Err(MendError::Inseparable(_)), false)),
+            "{:?}: {done:?}",
+            shared.requests
+        );
+    }
+}

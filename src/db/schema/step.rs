@@ -1,0 +1,251 @@
+//! Reads from an INSERT, UPDATE or DELETE which table it writes to, and how it sets columns.
+
+use crate::db::sql::lexer::{Kind, Token};
+
+/// The words that can begin a statement of a trigger.
+pub(super) const VERBS: [&str; 7] =
+    ["INSERT", "UPDATE", "DELETE", "REPLACE", "SELECT", "WITH", "VALUES"];
+
+/// The words that end the assignments behind SET.
+const CLAUSES: [&str; 6] = ["FROM", "WHERE", "ON", "RETURNING", "ORDER", "LIMIT"];
+
+/// Operators that bind less tightly than `+`.
+const LOOSE_WORDS: [&str; 9] =
+    ["AND", "OR", "IS", "NOT", "IN", "LIKE", "BETWEEN", "ISNULL", "NOTNULL"];
+
+/// A statement that writes.
+pub(in crate::db) struct Step<'e> {
+    /// The table or view that it writes to, in lower case.
+    pub(in crate::db) target: String,
+    /// `INSERT`, `UPDATE` or `DELETE`.
+    pub(in crate::db) verb: &'static str,
+    /// Whether it removes the rows that are in its way.
+    pub(in crate::db) replaces: bool,
+    pub(super) text: String,
+    /// The tokens behind the target, without blanks.
+    pub(in crate::db) rest: Vec<Token<'e>>,
+}
+
+/// `column = value` behind SET.
+pub(in crate::db) struct Assignment<'s, 'e> {
+    /// In lower case.
+    pub(in crate::db) column: String,
+    pub(in crate::db) value: &'s [Token<'e>],
+    /// The clauses that follow the assignments.
+    pub(in crate::db) filter: &'s [Token<'e>],
+}
+
+/// What the new value of a column depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::db) enum Formula {
+    /// Only the time.
+    Clock,
+    /// It is a value of the row that has fired the trigger.
+    Copy,
+    /// Parameters, literals or other columns.
+    Given,
+    /// A query.
+    Query,
+    /// Something is added to the old value, whatever that is.
+    Sum,
+    /// The old value, in any other way.
+    Own,
+}
+
+impl<'e> Step<'e> {
+    pub(in crate::db) fn of(tokens: &[Token<'e>]) -> Option<Self> {
+        let words: Vec<_> = tokens.iter().copied().filter(|it| it.kind != Kind::Blank).collect();
+        words.first().filter(|first| is_any(first, &VERBS))?;
+        let start = outer(&words).find(|at| is_any(&words[*at], &VERBS[..4]))?;
+        let first = &words[start];
+        let verb = VERBS[..3].iter().find(|verb| first.is_word(verb)).unwrap_or(&"INSERT");
+        let has_way = words.get(start + 1)?.is_word("OR");
+        let mut at = start + usize::from(has_way) * 2 + if *verb == "UPDATE" { 1 } else { 2 };
+        if words.get(at + 1).is_some_and(|token| token.is_sign(".")) {
+            at += 2;
+        }
+        Some(Self {
+            target: name_of(words.get(at)?)?,
+            verb,
+            replaces: first.is_word("REPLACE") || has_way && words[start + 2].is_word("REPLACE"),
+            text: tokens.iter().map(|token| token.text).collect(),
+            rest: words[at + 1..].to_vec(),
+        })
+    }
+
+    /// Whether it holds only two lists of names, and so no function, operator or condition.
+    pub(in crate::db) fn is_plain(&self) -> bool {
+        let is_simple = |token: &Token<'_>| match token.kind {
+            Kind::Sign => "(),.".contains(token.text),
+            Kind::Word => !token.is_word("WHERE") && !token.is_word("CASE"),
+            Kind::Blank | Kind::Quoted => true,
+            Kind::Text | Kind::Value => false,
+        };
+        self.rest.iter().all(is_simple)
+            && self.rest.iter().filter(|token| token.is_sign("(")).count() <= 2
+    }
+
+    /// The columns that an INSERT names. `None` if it gives a value for each.
+    pub(in crate::db) fn columns(&self) -> Option<Vec<String>> {
+        let list = self.rest.split(|token| token.is_sign(")")).next()?;
+        let first = list.first().filter(|first| first.is_sign("(") || first.is_word("DEFAULT"))?;
+        Some(list.iter().filter(|_| first.is_sign("(")).filter_map(name_of).collect())
+    }
+
+    /// Those of an UPDATE, or of the upserts of an INSERT.
+    pub(in crate::db) fn assignments(&self) -> Vec<Assignment<'_, 'e>> {
+        let mut all = Vec::new();
+        for start in outer(&self.rest).filter(|at| self.rest[*at].is_word("SET")) {
+            let rest = &self.rest[start + 1..];
+            let ends = |at: &usize| {
+                is_any(&rest[*at], &CLAUSES) && !rest[at.saturating_sub(1)].is_word("DISTINCT")
+            };
+            let (list, filter) = rest.split_at(outer(rest).find(ends).unwrap_or(rest.len()));
+            let mut from = 0;
+            for to in outer(list).filter(|at| list[*at].is_sign(",")).chain([list.len()]) {
+                let one = &list[std::mem::replace(&mut from, to + 1)..to];
+                let Some(sign) = one.iter().position(|token| token.is_sign("=")) else { continue };
+                let (columns, value) = (one[..sign].iter().filter_map(name_of), &one[sign + 1..]);
+                all.extend(columns.map(|column| Assignment { column, value, filter }));
+            }
+        }
+        all
+    }
+}
+
+impl Assignment<'_, '_> {
+    /// `condition` is the WHEN of its trigger. `is_own` says that the trigger is of the same table.
+    pub(in crate::db) fn formula(&self, condition: &[Token<'_>], is_own: bool) -> Formula {
+        let value = self.value;
+        let is_read = |tokens: &[Token<'_>], at: usize| {
+            let row = row_of(tokens, at);
+            tokens[at].kind != Kind::Text
+                && name_of(&tokens[at]).is_some_and(|name| name == self.column)
+                && !row.is_some_and(|it| is_any(it, &["new", "excluded"]))
+                && (is_own || !row.is_some_and(|it| it.is_word("old")))
+        };
+        let reads = |tokens: &[Token<'_>]| (0..tokens.len()).any(|at| is_read(tokens, at));
+        let has = |words: &[&str]| value.iter().any(|token| is_any(token, words));
+        let head = if value.get(1).is_some_and(|token| token.is_sign(".")) { 2 } else { 0 };
+        let is_own_new = is_own && value.get(head).and_then(name_of).as_ref() == Some(&self.column);
+        let terms = value.get(head + 1..).unwrap_or_default();
+        let is_sum = terms.first().is_some_and(|it| it.is_sign("+") || it.is_sign("-"))
+            && (is_read(value, head) || is_own_new)
+            && is_one_sum(terms)
+            && !has(&["SELECT"])
+            && ![terms, self.filter, condition].into_iter().any(reads);
+        let is_clock = has(&["CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "unixepoch"])
+            || value.iter().any(|token| token.text.eq_ignore_ascii_case("'now'"));
+        match () {
+            () if is_sum => Formula::Sum,
+            () if reads(value) => Formula::Own,
+            () if has(&["SELECT"]) => Formula::Query,
+            () if has(&["new", "old"]) && value.len() == 3 => Formula::Copy,
+            () if is_clock && !has(&["new", "old"]) => Formula::Clock,
+            () => Formula::Given,
+        }
+    }
+
+    /// For `WHERE a = new.b`, the columns `a` and `b`: only such rows are set.
+    pub(in crate::db) fn link(&self) -> Option<[String; 2]> {
+        let (first, rest) = self.filter.split_first()?;
+        let is_narrow = first.is_word("WHERE") && !outer(rest).any(|at| rest[at].is_word("OR"));
+        let test = rest.split(|token| token.is_word("AND")).next().filter(|_| is_narrow)?;
+        let sides: Vec<_> = test.split(|it| it.is_sign("=")).filter(|it| !it.is_empty()).collect();
+        let is_fired = |side: &[Token<'_>]| side.len() == 3 && is_any(&side[0], &["new", "old"]);
+        let is_column =
+            |side: &[Token<'_>]| side.len() == 1 || side.len() == 3 && side[1].is_sign(".");
+        let [own, fired] = match sides[..] {
+            [own, fired] | [fired, own] if is_fired(fired) && is_column(own) && !is_fired(own) => {
+                [own, fired]
+            }
+            _ => return None,
+        };
+        Some([name_of(own.last()?)?, name_of(fired.last()?)?])
+    }
+}
+
+/// Whether these terms only add to what stands before them.
+fn is_one_sum(terms: &[Token<'_>]) -> bool {
+    let mut cases = 0_usize;
+    outer(terms).map(|at| &terms[at]).all(|token| {
+        cases += usize::from(token.is_word("CASE"));
+        cases = cases.saturating_sub(token.is_word("END").into());
+        let is_loose = token.kind == Kind::Sign && !"+-*/%.(".contains(token.text);
+        cases > 0 || !(is_loose || is_any(token, &LOOSE_WORDS))
+    })
+}
+
+/// The places of the tokens that stand in no parentheses.
+fn outer(tokens: &[Token<'_>]) -> impl Iterator<Item = usize> {
+    let mut depth = 0_usize;
+    (0..tokens.len()).filter(move |at| {
+        let is_outer = depth == 0;
+        depth += usize::from(tokens[*at].is_sign("("));
+        depth = depth.saturating_sub(tokens[*at].is_sign(")").into());
+        is_outer
+    })
+}
+
+/// The `row` of `row.column`, where `at` is the place of the column.
+fn row_of<'t, 'e>(tokens: &'t [Token<'e>], at: usize) -> Option<&'t Token<'e>> {
+    tokens.get(at.checked_sub(2)?).filter(|_| tokens[at - 1].is_sign("."))
+}
+
+pub(super) fn is_any(token: &Token<'_>, words: &[&str]) -> bool {
+    words.iter().any(|word| token.is_word(word))
+}
+
+/// The name that a token stands for, in lower case.
+pub(in crate::db) fn name_of(token: &Token<'_>) -> Option<String> {
+    token.unquoted().map(|name| name.to_ascii_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Formula::{Clock, Copy, Given, Own, Query, Sum};
+    use super::*;
+    use crate::db::sql::lexer::Tokens;
+
+    fn step(sql: &str) -> Step<'_> {
+        Step::of(&Tokens::of(sql).collect::<Vec<_>>()).unwrap()
+    }
+
+    #[test]
+    fn only_an_addition_that_reads_nothing_else_of_the_column_is_a_sum() {
+        for (set, expected) in [
+            ("n = n + new.n * 2 - 1", &[Sum][..]),
+            ("\"N\" = t.n - CASE WHEN new.a > 0 THEN 1 END, m = old.m + 1", &[Sum, Given]),
+            ("n = n - 1 WHERE n > 0", &[Own]),
+            ("n = n + n, m = max(m - 1, 0), k = k + 1 > 2, j = j * 2", &[Own, Own, Own, Own]),
+            ("n = n + (SELECT 1), m = (SELECT sum(a), 2 FROM u WHERE b)", &[Own, Query]),
+            ("a = b IS DISTINCT FROM c, n = new.n, m = ?, k = 'k'", &[Given, Copy, Given, Given]),
+            (
+                "a = datetime('NOW'), b = CURRENT_TIMESTAMP, (c, d) = (d, 1)",
+                &[Clock, Clock, Given, Own],
+            ),
+        ] {
+            let sql = format!("WITH w AS (SELECT 1) UPDATE OR IGNORE main.t SET {set}");
+            let found: Vec<_> =
+                step(&sql).assignments().iter().map(|it| it.formula(&[], false)).collect();
+            assert_eq!(found, expected, "{set}");
+        }
+    }
+
+    #[test]
+    fn an_upsert_sets_columns_and_a_filter_names_the_row() {
+        let upsert =
+            step("INSERT INTO t(a, n) VALUES(1, 1) ON CONFLICT DO UPDATE SET n = n + excluded.n");
+        assert_eq!(upsert.assignments()[0].formula(&[], false), Sum);
+        assert_eq!((upsert.columns().unwrap().concat(), upsert.replaces), ("an".to_owned(), false));
+        for (filter, expected) in [
+            ("id = new.a", "ida"),
+            ("OLD.a == t.id AND b", "ida"),
+            ("id = new.a AND b OR c", ""),
+            ("id = new.a + 1", ""),
+        ] {
+            let sql = format!("UPDATE t SET n = 1 WHERE {filter}");
+            assert_eq!(step(&sql).assignments()[0].link().unwrap_or_default().concat(), expected);
+        }
+    }
+}

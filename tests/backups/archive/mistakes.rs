@@ -1,0 +1,235 @@
+//! A mistake is taken back after twenty later writes. The truth is what plain SQLite makes of all
+//! requests but the mistake.
+//!
+//! A later write is left out if the mistake changes how many rows it touches, or which key it gets.
+//! `MISTAKE_CLIENT` names another client, to compare with.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use rusqlite::Connection;
+
+use super::shops::{SHOPS, Shop};
+use super::{applied, await_archived, await_copy, client, fields, run_client};
+use crate::backups::shelf::Shelf;
+use crate::support::golden::say;
+use crate::support::server::{Options, Server};
+use crate::support::{Random, database, environment_number};
+
+const LATER_WRITES: usize = 20;
+
+/// The options that a refusal may advise, in the order in which a user tries them. No later write
+/// reuses a key.
+const ADVICE: [&str; 5] =
+    ["--same-rows", "--same-parents", "--trust-keys", "--keep-columns", "--skip-rows"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    AtOnce,
+    WithAdvice,
+    Refused,
+    Wrong,
+}
+
+struct Trial {
+    random: Random,
+    shelf: Shelf,
+    server: Server,
+    /// Plain SQLite with the mistake, and without it.
+    real: Connection,
+    truth: Connection,
+    serial: u64,
+    story: Vec<String>,
+}
+
+#[test]
+fn a_mistake_is_taken_back_as_if_it_had_never_happened() {
+    let first = environment_number("MISTAKE_FIRST", 0);
+    let mut tally = BTreeMap::<String, BTreeMap<Outcome, u32>>::new();
+    for seed in first..first + environment_number("MISTAKE_SEEDS", 16) {
+        let (place, mut trial) = (usize::try_from(seed).unwrap(), Trial::begin(seed));
+        let (shop, round) = (&SHOPS[place % SHOPS.len()], place / SHOPS.len());
+        let (kind, outcome) = trial.play(shop, shop.mistakes[round % shop.mistakes.len()]);
+        *tally
+            .entry(format!("{kind} in {}", shop.name))
+            .or_default()
+            .entry(outcome)
+            .or_default() += 1;
+        if outcome == Outcome::Wrong
+            || outcome != Outcome::AtOnce && std::env::var_os("MISTAKE_SHOW").is_some()
+        {
+            say(&format!("MISTAKE_FIRST={seed}: {outcome:?}\n{}", trial.story.join("\n")));
+        }
+    }
+    tally.iter().for_each(|(kind, counts)| say(&format!("{kind}: {counts:?}")));
+    let count = |outcome| tally.values().filter_map(|counts| counts.get(&outcome)).sum::<u32>();
+    assert!(count(Outcome::Wrong) == 0 && count(Outcome::AtOnce) > count(Outcome::Refused));
+}
+
+impl Trial {
+    fn begin(seed: u64) -> Self {
+        let shelf = Shelf::new();
+        let server =
+            Options::default().flags(&["-fk", "-auto-backup", &shelf.config(&fields())]).start();
+        let [real, truth] = [(); 2].map(|()| Connection::open_in_memory().unwrap());
+        for plain in [&real, &truth] {
+            plain.execute_batch("PRAGMA foreign_keys=ON").unwrap();
+        }
+        Self { random: Random(seed), shelf, server, real, truth, serial: 100, story: Vec::new() }
+    }
+
+    fn fill(&mut self, template: &str) -> String {
+        self.serial += 1;
+        let letter = |letter| match letter {
+            '?' => (self.random.below(12) + 1).to_string(),
+            '#' => self.serial.to_string(),
+            other => other.to_string(),
+        };
+        template.chars().map(letter).collect()
+    }
+
+    /// Runs a write everywhere, unless it fails or depends on the mistake.
+    fn write(&mut self, sql: &str) -> bool {
+        let effects = [&self.real, &self.truth].map(|plain| {
+            plain.execute_batch("SAVEPOINT write").unwrap();
+            let done = plain.execute_batch(sql).ok();
+            let id =
+                sql.starts_with("INSERT") && !sql.contains("payment") && !sql.contains("listed");
+            done.map(|()| (plain.changes(), id.then(|| plain.last_insert_rowid())))
+        });
+        let is_apart = effects[0].is_some() && (effects[0] == effects[1] || sql.contains(';'));
+        for plain in [&self.real, &self.truth] {
+            plain.execute_batch(if is_apart { "RELEASE write" } else { "ROLLBACK" }).unwrap();
+        }
+        if is_apart {
+            self.server.execute(&[sql]);
+            self.story.push(sql.to_owned());
+        }
+        is_apart
+    }
+
+    fn play(&mut self, shop: &Shop, mistake: &str) -> (&'static str, Outcome) {
+        await_copy(&self.server, 0);
+        assert!(self.write(&expanded(shop.schema)));
+        self.story.clear();
+        let (mistake, sizes) = (self.fill(mistake), self.sizes());
+        self.real.execute_batch(&mistake).unwrap();
+        self.server.execute(&[&mistake]);
+        let entry = applied(&self.server).to_string();
+        let mut shrunk = self.sizes();
+        shrunk.retain(|table, rows| *rows < sizes[table]);
+        let restores = mistake.starts_with("DELETE") && self.random.below(2) == 0;
+        self.story.push(format!("the mistake: {mistake}"));
+        let migrates = self.random.below(6) == 0 && !restores && self.write(shop.migration);
+        while self.story.len() <= LATER_WRITES {
+            let place = usize::try_from(self.random.below(shop.writes.len() as u64)).unwrap();
+            let sql = self.fill(shop.writes[place]);
+            // A restore cannot tell a later deletion from the mistake.
+            if !(restores && sql.starts_with("DELETE")) {
+                self.write(&sql);
+            }
+        }
+        await_archived(&self.server);
+        if !restores {
+            let kind = if migrates { "revert after a migration" } else { "revert" };
+            return (kind, self.ask(vec!["revert", &entry], false));
+        }
+        let mut words = vec!["restore", "--before", &entry, "--only-missing"];
+        words.extend(shrunk.keys().flat_map(|table| ["--table", table]));
+        ("restore", self.ask(words, true))
+    }
+
+    fn sizes(&self) -> BTreeMap<String, i64> {
+        let count = |table: &str| {
+            self.real.query_row(&format!("SELECT count(*) FROM {table}"), [], |it| it.get(0))
+        };
+        tables(&self.real)
+            .into_iter()
+            .map(|table| (table.clone(), count(&table).unwrap()))
+            .collect()
+    }
+
+    /// Runs a command, and again with each option that it advises.
+    fn ask(&mut self, words: Vec<&str>, is_restore: bool) -> Outcome {
+        let (host, mut outcome) = (self.server.http().to_string(), Outcome::AtOnce);
+        let mut words: Vec<String> =
+            ["-H", &host].into_iter().chain(words).chain(["--yes"]).map(Into::into).collect();
+        loop {
+            let given: Vec<&str> = words.iter().map(String::as_str).collect();
+            let (status, _, said) = match std::env::var("MISTAKE_CLIENT") {
+                Ok(program) => run_client(&program, &self.shelf, &given),
+                Err(_) => client(&self.shelf, &given),
+            };
+            self.story.push(format!("{:?}: {said}", &words[2..]));
+            let path = self.shelf.beside("live.db");
+            fs::write(&path, self.server.get("/db/backup?fmt=delete").body).unwrap();
+            let found = rows(&database::open(&path), is_restore);
+            let expected = rows(if status == 0 { &self.truth } else { &self.real }, is_restore);
+            if found != expected || status > 1 {
+                self.story.push(format!(
+                    "{:#?}",
+                    Vec::from_iter(found.symmetric_difference(&expected).take(8))
+                ));
+                return Outcome::Wrong;
+            }
+            let advice = |option: &&str| {
+                let (_, rest) = said.split_once(option)?;
+                let table =
+                    rest.split([' ', ';', '\n']).nth(1).filter(|_| *option == "--trust-keys");
+                Some(table.map_or(option.to_string(), |table| format!("{option}={table}")))
+            };
+            match ADVICE.iter().filter_map(advice).find(|option| !words.contains(option)) {
+                _ if status == 0 => return outcome,
+                Some(option) => words.push(option),
+                None => return Outcome::Refused,
+            }
+            outcome = Outcome::WithAdvice;
+        }
+    }
+}
+
+/// Writes out `n` and the triggers for `stamp`.
+fn expanded(schema: &str) -> String {
+    let numbers = "FROM (WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 30) SELECT i FROM n)";
+    let statement = |sql: &str| match sql.trim().strip_prefix("STAMP ") {
+        None => sql.replace("FROM n", numbers),
+        Some(table) => ["INSERT", "UPDATE"]
+            .map(|event| {
+                format!(
+                    "CREATE TRIGGER {table}_{event} AFTER {event} ON {table} BEGIN
+                       UPDATE {table} SET stamp = datetime('now') WHERE rowid = new.rowid; END"
+                )
+            })
+            .join(";"),
+    };
+    schema.split(';').map(statement).collect::<Vec<_>>().join(";")
+}
+
+fn tables(file: &Connection) -> Vec<String> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'";
+    file.prepare(sql).unwrap().query_map([], |row| row.get(0)).unwrap().flatten().collect()
+}
+
+/// All definitions and rows. Of a time, it counts only whether it was set. An id that the mistake
+/// has used up is not given again, so the ids of payments do not count. A restore leaves the log
+/// and the times as the mistake has made them.
+fn rows(file: &Connection, is_restore: bool) -> BTreeSet<String> {
+    let mut lines = database::rows(file, "SELECT name, sql FROM sqlite_schema");
+    for table in tables(file).iter().filter(|table| !(is_restore && *table == "audit")) {
+        let column = |name: &str| match name {
+            "stamp" if is_restore => "0".to_owned(),
+            "stamp" => "stamp <> 0".to_owned(),
+            "id" if table == "payment" => "min(id, 31)".to_owned(),
+            _ => name.to_owned(),
+        };
+        let all = file.prepare(&format!("SELECT * FROM {table}")).unwrap();
+        let list = all.column_names().map(column).collect::<Vec<_>>().join(",");
+        let places =
+            (1..=all.column_count()).map(|at| (at + 2).to_string()).collect::<Vec<_>>().join(",");
+        lines.extend(database::rows(
+            file,
+            &format!("SELECT '{table}', count(*), {list} FROM {table} GROUP BY {places}"),
+        ));
+    }
+    lines.into_iter().collect()
+}
