@@ -212,6 +212,7 @@ pub(super) static ROUTES: &[Route] = &[
 
 /// Endpoints that need a leader, and so are forwarded.
 const FORWARDED: &[Path] = &[
+    Exact("/db/history"),
     Prefix("/db/execute"),
     Prefix("/db/query"),
     Prefix("/db/request"),

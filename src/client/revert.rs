@@ -83,7 +83,8 @@ impl Revert {
         let done = self.revert(session, &mut report).map_err(|why| self.failure(why, &mut report));
         if self.json {
             report["error"] = json!(done.as_ref().err().map(|failure| &failure.text));
-            if done.as_ref().is_err_and(|failure| failure.status == Status::Unknown) {
+            let is_unknown = done.as_ref().is_err_and(|failure| failure.status == Status::Unknown);
+            if is_unknown && report["reverted"] == false {
                 report["reverted"] = Value::Null;
             }
             writeln!(session.output, "{report}")?;
@@ -139,6 +140,16 @@ impl Revert {
             return Err(Refusal::Mend(MendError::since_preview(why)).into());
         }
         report["reverted"] = json!(true);
+        revert.review(&mut planned, &mut archive, |last| history_page(last, session)).map_err(
+            |why| match why {
+                Why::Failed(failure) => Failure::new(
+                    Status::Unknown,
+                    format!("entry {entry} is reverted, but that cannot be checked: {failure}"),
+                )
+                .into(),
+                why => why,
+            },
+        )?;
         let part = request.map(|number| format!("request {number} of ")).unwrap_or_default();
         terminal.remark(format_args!("reverted {part}entry {entry} on {node}"));
         Ok(())
@@ -162,6 +173,9 @@ impl Revert {
                     Status::NotReady,
                     format!("{why}; nothing was changed. {way}"),
                 );
+            }
+            Why::Refused(why @ Refusal::Overtaken(_)) => {
+                return Failure::new(Status::Unknown, why.to_string());
             }
             Why::Refused(why) => why.to_string(),
             Why::Shared(lines) => format!(
@@ -268,7 +282,7 @@ fn await_archive(
 
 fn history_page(last: u64, session: &mut Session) -> Result<Page, Why> {
     let index = if last == u64::MAX { 0 } else { last };
-    let answer = session.client.get(&format!("db/history?index={index}"))?.successful()?;
+    let answer = session.client.get(&format!("db/history?leader&index={index}"))?.successful()?;
     let mut page: Value = serde_json::from_slice(&answer.bytes()?).unwrap_or_default();
     let changes = page.get_mut("changes").and_then(Value::as_array_mut).map(std::mem::take);
     let changes = changes.ok_or_else(Failure::not_of_this_api)?;

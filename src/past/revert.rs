@@ -56,8 +56,14 @@ pub(crate) enum Refusal {
          since; quorlite restore --before {0} --table NAME gets a table back"
     )]
     Takeover(u64),
-    #[error("a sum was set or reverted since the preview; try again")]
+    #[error("a write since the preview has changed what must be done; try again")]
     Outdated,
+    /// This comes after the revert.
+    #[error(
+        "entry {0} is reverted, but a write at the same moment has set a sum or may have reused a \
+         key in one of its tables. Check the rows of the last writes in quorlite history"
+    )]
+    Overtaken(u64),
     #[error("{0}")]
     Mend(MendError),
 }
@@ -127,7 +133,7 @@ impl Revert {
         site: &mut S,
     ) -> Result<Result<PathBuf, MendError>, S::Error> {
         let (copy, script) = (site.live()?, site.scratch()?);
-        self.read_later(planned, archive, |last| site.page(last))?;
+        self.read_later(planned, archive, |last| site.page(last), None)?;
         Ok(planned.plan.rehearse(&copy, &script).map(|()| script))
     }
 
@@ -138,18 +144,42 @@ impl Revert {
         archive: &Archive,
         page: impl FnMut(u64) -> Result<Page, E>,
     ) -> Result<(), E> {
-        let holds = !planned.plan.has_sums() || self.read_later(planned, archive, page)?;
+        let holds = self.read_later(planned, archive, page, None)?;
         if holds { Ok(()) } else { Err(Refusal::Outdated.into()) }
     }
 
+    /// Fails if such a write has slipped in just before the script ran.
+    pub(crate) fn review<E: From<ArchiveError> + From<Refusal>>(
+        &self,
+        planned: &mut Planned,
+        archive: &mut Archive,
+        page: impl FnMut(u64) -> Result<Page, E>,
+    ) -> Result<(), E> {
+        if !planned.plan.assumes() {
+            return Ok(());
+        }
+        archive.catch_up()?;
+        let until = Some(planned.plan.comment());
+        let holds = self.read_later(planned, archive, page, until)?;
+        if holds { Ok(()) } else { Err(Refusal::Overtaken(self.entry).into()) }
+    }
+
+    /// With `until`, only the statements before the newest script that begins so count.
     fn read_later<E: From<ArchiveError>>(
         &self,
         Planned { plan, following, .. }: &mut Planned,
         archive: &Archive,
         page: impl FnMut(u64) -> Result<Page, E>,
+        mut until: Option<String>,
     ) -> Result<bool, E> {
         plan.read_later(|note| {
-            archive.visit_since(self.entry, page, |change| note(change))?;
+            archive.visit_since(self.entry, page, |change| match &until {
+                Some(start) if change["sql"].as_str().is_some_and(|it| it.starts_with(start)) => {
+                    until = None
+                }
+                Some(_) => {}
+                None => note(change),
+            })?;
             following.iter().for_each(note);
             Ok(())
         })

@@ -73,7 +73,7 @@ fn apply(api: &Api, request: &Request<'_>, params: &Params) -> Result<Value, Fai
     }
     let script = script.map_err(|error| refused(entry, &error.to_string()))?;
     // The rehearsal may have taken long.
-    let (revert, archive) = open(api, request, params, &Stop::default())?;
+    let (revert, mut archive) = open(api, request, params, &Stop::default())?;
     revert.confirm(&mut planned, &archive, |last| page(api, last))?;
     if request.client.is_gone() {
         return Err(Failure::NotDone(ABANDONED.to_owned()));
@@ -85,7 +85,9 @@ fn apply(api: &Api, request: &Request<'_>, params: &Params) -> Result<Value, Fai
         Some(StatementResult::Failed(why)) => {
             Err(refused(entry, &MendError::since_preview(why).to_string()))
         }
-        Some(_) | None => Ok(described),
+        Some(_) | None => {
+            revert.review(&mut planned, &mut archive, |last| page(api, last)).map(|()| described)
+        }
     }
 }
 
@@ -214,6 +216,7 @@ impl From<Refusal> for Failure {
             Refusal::Behind { .. } | Refusal::NoEntry(_) | Refusal::NoRequest(_) => {
                 Self::Text(400, format!("{refusal}; nothing was done, so try again"))
             }
+            Refusal::Overtaken(_) => Self::Text(500, refusal.to_string()),
             refusal => {
                 Self::Text(409, format!("nothing was changed; cannot revert the entry: {refusal}"))
             }

@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use super::later::Assumed;
 use super::script::{Script, refuse};
 use super::stage::{copy_rows, staged};
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::quote_name;
 use crate::db::diff::{Counts, DiffError, rows};
-use crate::db::schema::{Element, Formula, Schema, Trigger, name_of};
+use crate::db::schema::{Element, Formula, Schema, Step, Trigger, name_of};
 use crate::db::sql::lexer::Token;
 
 /// A part of a trigger that derives data. Columns are quoted.
@@ -21,7 +22,7 @@ pub(super) struct Keeper<'s> {
     pub(super) event: &'static str,
     /// The table that it writes to, in lower case.
     pub(super) target: String,
-    /// `None` if it adds and removes whole rows there.
+    /// `None` if it adds whole rows there. With [`Formula::Given`], several rows share one of them.
     pub(super) column: Option<String>,
     pub(super) formula: Formula,
     /// The columns of the trigger's own table that it may read.
@@ -38,8 +39,8 @@ pub(super) enum Rule {
     Stamp,
     /// The later value stays.
     Latest,
-    /// The user decides, and gets this advice.
-    Ask(&'static str),
+    /// The user decides. No option is advised if the later value was computed from the wrong one.
+    Ask { is_computed: bool },
     /// Only this can be done.
     Refuse(String),
 }
@@ -55,36 +56,70 @@ impl<'s> Keeper<'s> {
             let names: BTreeSet<_> = tokens.filter_map(name_of).map(|it| quote_name(&it)).collect();
             own.iter().filter(|it| names.contains(&it.to_ascii_lowercase())).cloned().collect()
         };
-        let mut all = Vec::new();
+        let (mut all, condition) = (Vec::new(), &condition[..]);
+        let mut add = |step: &Step<'_>, column, formula, inputs, link| {
+            all.push(Self {
+                trigger,
+                event,
+                target: step.target.clone(),
+                column,
+                formula,
+                inputs,
+                link,
+            });
+        };
         for step in &steps {
-            if schema.find("table", &step.target).is_none_or(|table| table.module.is_some()) {
-                continue;
-            }
-            let (is_own, target) = (step.target == trigger.owner, &step.target);
-            let mut add = |column, formula, inputs, link| {
-                all.push(Self {
-                    trigger,
-                    event,
-                    target: target.clone(),
-                    column,
-                    formula,
-                    inputs,
-                    link,
-                });
-            };
-            for one in step.assignments() {
-                let (column, mut inputs) =
-                    (quote_name(&one.column), inputs(&[one.value, one.filter]));
-                inputs.retain(|input| !(is_own && input.eq_ignore_ascii_case(&column)));
-                let link = one.link().map(|link| link.map(|it| quote_name(&it)));
-                add(Some(column), one.formula(&condition, is_own), inputs, link);
-            }
-            // A log only grows. A table that triggers also delete from mirrors or sums up another.
-            let deletes = |it: Trigger<'_>| it.steps_to(target).any(|it| it.verb == "DELETE");
-            if step.verb == "INSERT" && (step.replaces || schema.feeders_of(target).any(deletes)) {
-                let is_query = step.rest.iter().any(|token| token.is_word("SELECT"));
-                let formula = if is_query { Formula::Query } else { Formula::Copy };
-                add(None, formula, inputs(&[&step.rest]), None);
+            // The triggers of a view do the work, and no one can say for which rows.
+            let is_view = schema.find("view", &step.target).is_some();
+            let inner: Vec<_> =
+                schema.triggers().filter(|it| is_view && it.element.owner == step.target).collect();
+            let inner = inner.iter().filter(|it| it.event == step.verb).flat_map(|it| &it.steps);
+            for own in inner.chain([step]) {
+                if schema.find("table", &own.target).is_none_or(|table| table.module.is_some()) {
+                    continue;
+                }
+                let is_own = own.target == trigger.owner;
+                let feeders: Vec<_> = schema.feeders_of(&own.target).collect();
+                let others = || feeders.iter().flat_map(|it| it.steps_to(&own.target));
+                let kept: Vec<_> =
+                    others().flat_map(Step::assignments).map(|it| it.column).collect();
+                for one in own.assignments() {
+                    let read =
+                        if is_view { [&step.rest[..], &[]] } else { [one.value, one.filter] };
+                    let (column, mut inputs) = (quote_name(&one.column), inputs(&read));
+                    inputs.retain(|input| !(is_own && input.eq_ignore_ascii_case(&column)));
+                    let link = one.link().filter(|_| !is_view);
+                    let is_link = |name: &String| link.iter().any(|link| link[0] == *name);
+                    let mut formula = one.formula(condition, is_own);
+                    // It follows a column that another statement keeps.
+                    if formula != Formula::Clock
+                        && one
+                            .reads()
+                            .any(|it| it != one.column && !is_link(&it) && kept.contains(&it))
+                    {
+                        formula = Formula::Own;
+                    }
+                    add(
+                        own,
+                        Some(column),
+                        formula,
+                        inputs,
+                        link.map(|link| link.map(|it| quote_name(&it))),
+                    );
+                }
+                // A log only grows, or is cut by age. Other tables mirror or sum up the rows.
+                let is_shared = own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS");
+                let is_mirror = others()
+                    .any(|it| it.verb == "DELETE" && (it.has_word("old") || it.has_word("new")));
+                let formula = match () {
+                    () if own.verb != "INSERT" || !(is_shared || is_mirror || own.replaces) => {
+                        continue;
+                    }
+                    () if is_shared => Formula::Given,
+                    () if own.has_word("SELECT") => Formula::Query,
+                    () => Formula::Copy,
+                };
+                add(own, None, formula, inputs(&[&step.rest]), None);
             }
         }
         all
@@ -95,9 +130,15 @@ impl<'s> Keeper<'s> {
             && self.column.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(column))
     }
 
-    /// Whether its result depends on other rows, or on their order.
+    /// Whether its result depends on other rows.
     pub(super) fn accumulates(&self) -> bool {
         matches!(self.formula, Formula::Sum | Formula::Own | Formula::Query)
+    }
+
+    /// Whether it does, or the last of several rows decides.
+    fn is_shared(&self) -> bool {
+        let is_copy = self.formula == Formula::Copy && self.column.is_none();
+        self.accumulates() || self.formula != Formula::Clock && !is_copy && !self.stays_in_row()
     }
 
     /// Whether it sets only the row that fires it.
@@ -106,7 +147,7 @@ impl<'s> Keeper<'s> {
     }
 
     /// Whether it sets a time at each UPDATE of its row.
-    fn stamps(&self) -> bool {
+    pub(super) fn stamps(&self) -> bool {
         let is_link =
             |input: &String| self.link.iter().flatten().any(|it| it.eq_ignore_ascii_case(input));
         (self.formula, self.event) == (Formula::Clock, "UPDATE")
@@ -143,26 +184,34 @@ pub(super) fn count_in(
 impl Script<'_> {
     pub(super) fn rule(&self, table: &str, column: &str) -> Rule {
         let keepers = self.keepers.iter().filter(|keeper| keeper.keeps(table, column));
-        let Some(entry) = self.entry else { return Rule::Ask("") };
+        let Some(entry) = self.entry else { return Rule::Ask { is_computed: false } };
         let kept: BTreeSet<Formula> = keepers.clone().map(|keeper| keeper.formula).collect();
-        let later = entry.later.formulas(table, column);
-        let all = later.as_ref().map(|later| later | &kept).unwrap_or_default();
-        if all == [Formula::Sum].into() {
-            entry.sums.borrow_mut().insert([table, column].map(str::to_owned));
+        let is_gone = |it: &&Element| self.resulting("trigger", &it.name).is_none();
+        let gone =
+            self.seen.elements.iter().filter(is_gone).flat_map(|it| Keeper::all(self.seen, it));
+        let gone: Vec<_> = gone.filter(|keeper| keeper.keeps(table, column)).collect();
+        let key = self.seen.columns(table, "pk").unwrap_or_default();
+        let (later, is_whole) = entry.later.formulas(table, column, &key);
+        let mut all = &later | &kept;
+        all.extend(gone.iter().map(|keeper| keeper.formula));
+        if is_whole && all == [Formula::Sum].into() {
+            entry.assumed.borrow_mut().push(Assumed::Sum {
+                table: table.to_owned(),
+                column: column.to_owned(),
+                key,
+            });
             Rule::Add
-        } else if let Some(keeper) = keepers.clone().find(|keeper| keeper.accumulates()) {
+        } else if let Some(keeper) = keepers.clone().find(|keeper| keeper.is_shared()) {
             Rule::Refuse(keeper.complaint())
         } else if keepers.clone().any(Keeper::stamps) {
             Rule::Stamp
         } else if kept.contains(&Formula::Clock)
-            || all == [Formula::Clock].into()
-            || !kept.is_empty() && later.is_some_and(|later| later.is_empty())
+            || is_whole && (all == [Formula::Clock].into() || !kept.is_empty() && later.is_empty())
         {
             Rule::Latest
-        } else if all.contains(&Formula::Sum) || all.contains(&Formula::Own) {
-            Rule::Ask("a later statement has computed it from the value that the entry left")
         } else {
-            Rule::Ask("--keep-columns keeps that change")
+            let is_computed = later.contains(&Formula::Sum) || later.contains(&Formula::Own);
+            Rule::Ask { is_computed: is_computed || gone.iter().any(Keeper::is_shared) }
         }
     }
 
@@ -197,9 +246,17 @@ impl Script<'_> {
                     refuse(&trigger.name, &why, "1", out)?;
                 }
                 continue;
-            } else if keeper.accumulates() && !keeper.stays_in_row() {
-                let moves = moves && keeper.formula != Formula::Sum;
-                if !moves && !returns {
+            } else if keeper.is_shared() && !keeper.stays_in_row() {
+                let target = preview.counts(&keeper.target);
+                let moves = match keeper.formula {
+                    Formula::Sum => false,
+                    Formula::Given if keeper.column.is_none() => target.removed.rows > 0,
+                    _ => moves,
+                };
+                let swallowed = self.swallowed(keeper, "1").filter(|_| target.changed.rows > 0);
+                let is_swallowed =
+                    swallowed.map(|sql| self.seen.connection.prepare(&sql)?.exists([]));
+                if !moves && !returns && !is_swallowed.transpose()?.unwrap_or(false) {
                     continue;
                 }
                 self.keys_of(keeper, moves)
@@ -213,6 +270,20 @@ impl Script<'_> {
         Ok(())
     }
 
+    /// Selects `list` from the rows whose sum the entry has made NULL or huge. Nothing that is added
+    /// to such a value shows.
+    fn swallowed(&self, keeper: &Keeper<'_>, list: &str) -> Option<String> {
+        let (table, column) = (quote_name(&keeper.target), keeper.column.clone()?);
+        let key = self.seen.columns(&keeper.target, "pk").ok()?;
+        let all = [key, vec![column.clone(), format!("{list} quorlite_key")]].concat().join(",");
+        let sql = format!(
+            "SELECT quorlite_key FROM (SELECT {all} FROM main.{table} WHERE {column} ISNULL OR abs({column}+0.0)>1e15
+               EXCEPT SELECT {all} FROM other.{table})"
+        );
+        (keeper.formula == Formula::Sum && self.seen.connection.prepare(&sql).is_ok())
+            .then_some(sql)
+    }
+
     /// The column of the trigger's table that names the rows to be set, and a query for those rows
     /// that come back. With `moves`, it also has those that the entry's rows name.
     fn keys_of<'k>(&self, keeper: &'k Keeper<'_>, moves: bool) -> Option<(&'k str, String)> {
@@ -224,6 +295,7 @@ impl Script<'_> {
         let (source, list) =
             (&keeper.trigger.owner, [&keeper.inputs[..], std::slice::from_ref(from)].concat());
         let mut query = format!("SELECT * FROM {}", only(to, &keeper.target, ["other", "main"]));
+        query += &self.swallowed(keeper, to).map(|sql| format!(" UNION {sql}")).unwrap_or_default();
         for sides in [["main", "other"], ["other", "main"]].into_iter().filter(|_| moves) {
             let key = self.seen.columns(source, "pk").ok()?;
             let rows = only(&[&list[..], &key].concat().join(","), source, sides);

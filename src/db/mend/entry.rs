@@ -1,7 +1,6 @@
 //! Finds what an entry changed, and whether the live schema still fits that.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::Value;
@@ -14,7 +13,7 @@ use super::stage::Shape;
 use crate::db::check::load::immutable_uri;
 use crate::db::copies::dump::Rows;
 use crate::db::diff::{Change, Comparison, Difference};
-use crate::db::schema::{Element, Formula, Migration, Schema};
+use crate::db::schema::{Element, Migration, Schema};
 
 const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
     is taken back already, quorlite query --before shows the old rows";
@@ -45,7 +44,7 @@ impl Plan {
         for (schema, other) in [(&preview.new, after), (&preview.old, before)] {
             schema.connection.execute("ATTACH ?1 AS other", [immutable_uri(other)])?;
         }
-        let entry = Entry { number, request, later: Later::default(), sums: RefCell::default() };
+        let entry = Entry { number, request, later: Later::default(), assumed: RefCell::default() };
         let mut plan = Self { preview, choices, entry: Some(entry) };
         for mut difference in std::mem::take(&mut plan.preview.differences) {
             // An id that was handed out must never be used again.
@@ -64,20 +63,24 @@ impl Plan {
         &mut self,
         read: impl FnOnce(&mut dyn FnMut(&Value)) -> Result<(), E>,
     ) -> Result<bool, E> {
-        let Some(Entry { number, later, sums, .. }) = &mut self.entry else { return Ok(true) };
+        let Some(Entry { number, request, later, assumed }) = &mut self.entry else {
+            return Ok(true);
+        };
         *later = Later::default();
         later.is_whole = true;
-        read(&mut |change| later.note(*number, change))?;
-        let is_sum = |all: BTreeSet<Formula>| all.iter().all(|it| *it == Formula::Sum);
-        Ok(sums
-            .borrow()
-            .iter()
-            .all(|[table, column]| later.formulas(table, column).is_some_and(is_sum)))
+        read(&mut |change| later.note((*number, *request), change))?;
+        Ok(!later.is_reverted
+            && assumed.borrow().iter().all(|it| later.bears_out(it, &self.preview.old)))
     }
 
-    /// Whether the script adds to sums, which a later statement must not have set.
-    pub(crate) fn has_sums(&self) -> bool {
-        self.entry.as_ref().is_some_and(|entry| !entry.sums.borrow().is_empty())
+    /// Whether the script relies on what the later statements were.
+    pub(crate) fn assumes(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| !entry.assumed.borrow().is_empty())
+    }
+
+    /// How the history shows the beginning of the script.
+    pub(crate) fn comment(&self) -> String {
+        Script::comment(self.entry.as_ref(), &self.choices)
     }
 
     /// Whether a statement may have changed data although it failed or counted no row.

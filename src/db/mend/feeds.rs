@@ -148,7 +148,9 @@ impl Restore<'_> {
         let keepers =
             sides.iter().flat_map(|it| it.elements.iter().flat_map(|one| Keeper::all(it, one)));
         let (mut followed, mut obstacle) = (Vec::new(), None);
-        for keeper in keepers.filter(|it| it.accumulates() && it.target != it.trigger.owner) {
+        for keeper in
+            keepers.filter(|it| (it.accumulates() || it.column.is_none()) && !it.stays_in_row())
+        {
             let (source, target) = (&keeper.trigger.owner, &keeper.target);
             let [has_source, has_target] = [source, target].map(|it| self.tables.contains(it));
             if has_source == has_target && (is_whole || !has_source) {
@@ -165,18 +167,29 @@ impl Restore<'_> {
                 let Counts { added, removed, changed } = &inputs;
                 let was_fired = match keeper.event {
                     "DELETE" => added.rows > 0,
+                    // A mirror has only this keeper.
+                    "INSERT" if keeper.column.is_none() => {
+                        keeper.formula != Formula::Given
+                            && (added.rows > 0 || is_whole && inputs != Counts::default())
+                    }
                     "INSERT" => is_whole && removed.rows > 0,
                     _ => is_whole && changed.rows > 0,
                 };
-                if was_fired && keeper.formula != Formula::Own && all.can_follow(source, target) {
+                if was_fired
+                    && keeper.formula != Formula::Own
+                    && source != target
+                    && all.can_follow(source, target)
+                {
                     followed.push(target.clone());
                     continue;
                 }
-                let has_moved = sums.changed.rows > 0 || !is_in_file;
+                let has_moved = sums.changed.rows > 0
+                    || !is_in_file
+                    || !has_target && keeper.column.is_none() && sums.added.rows > 0;
                 (was_fired || all.old.find("table", source).is_none()) && has_moved
             } else {
                 let overwrites = sums.added.rows > 0 || is_whole && sums.changed.rows > 0;
-                is_in_file && overwrites && inputs != Counts::default()
+                is_in_file && overwrites && keeper.column.is_some() && inputs != Counts::default()
             };
             // Whoever has dropped the trigger, but not its table, looks after the sums.
             let is_kept = all.old.find("trigger", &keeper.trigger.name).is_some()

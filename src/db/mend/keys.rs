@@ -9,10 +9,10 @@ use std::io::Write;
 use rusqlite::Statement;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
-use super::later::Reuse;
+use super::later::{Assumed, Reuse};
 use super::rows::{Work, exists, is_same};
 use super::script::Script;
-use super::stage::{Batch, Shape, Stage, copy_rows, listed, same, staged, values};
+use super::stage::{Batch, Shape, Stage, copy_rows, listed, staged, values};
 use crate::db::copies::dump::literal::{literal_of, quote_name};
 use crate::db::diff::{DiffError, Purpose, rows};
 use crate::db::schema::{KeyPart, Link, Migration, Schema};
@@ -34,8 +34,8 @@ impl Work<'_> {
         is_parent: bool,
     ) -> Result<String, DiffError> {
         let (Script { seen, live, entry, .. }, shape) = (self.script, &stage.shape);
-        let (Some(entry), Some(then), Some(now)) =
-            (entry, seen.table(self.table)?, live.table(self.table)?)
+        let (Some(entry), Some(then), Some(_)) =
+            (entry, seen.table(self.table)?, live.find("table", self.table))
         else {
             return Ok("1".to_owned());
         };
@@ -51,9 +51,13 @@ impl Work<'_> {
             return Ok("0".to_owned());
         }
         let (reuse, list) =
-            (entry.later.reuse(tables[1], &key, [seen, live]), shape.values("s").join(","));
-        let mut test = "1".to_owned();
-        if is_id && (!is_parent || reuse != Reuse::Any) {
+            (entry.later.reuse(tables[1], &key, &[seen, live]), shape.values("s").join(","));
+        if reuse == Reuse::None || is_parent && is_id && reuse == Reuse::Highest {
+            let (table, key) = (tables[1].clone(), key.clone());
+            entry.assumed.borrow_mut().push(Assumed::Keys { table, key, reuse });
+        }
+        let mut test = if reuse == Reuse::None { "0" } else { "1" }.to_owned();
+        if is_id && (reuse == Reuse::Highest || reuse == Reuse::Any && !is_parent) {
             let highest = Stage::new(format!("{}_highest", stage.name), shape.clone(), self.out)?;
             let (table, id) = (&shape.name, &key[0]);
             let query = format!(
@@ -68,25 +72,7 @@ impl Work<'_> {
                 stage.name, highest.name
             );
         }
-        if reuse != Reuse::None {
-            return Ok(test);
-        }
-        // The history ends at the copy, so it vouches for a row only as that has it.
-        let copy = Stage::new(format!("{}_copy", stage.name), shape.clone(), self.out)?;
-        let mut batch = copy.batch();
-        rows::visit(&now, Some(&then), &shape.columns, |values, pair| {
-            Ok(pair.map_or(Ok(()), |_| batch.push_row(ValueRef::Null, &values, self.out))?)
-        })?;
-        batch.finish(self.out)?;
-        let width = shape.columns.len();
-        writeln!(
-            self.out,
-            "CREATE INDEX temp.{0}_key ON {0}({1});",
-            copy.name,
-            shape.key_of(&staged("", width)).join(",")
-        )?;
-        let is_copied = same(&staged("c.", width), &shape.values("l"));
-        Ok(format!("{test} AND NOT EXISTS(SELECT 1 FROM {} c WHERE {is_copied})", copy.name))
+        Ok(test)
     }
 }
 

@@ -22,8 +22,13 @@ pub(super) struct Entry {
     /// `None` for all its requests.
     pub(super) request: Option<usize>,
     pub(super) later: Later,
-    /// The tables and columns that the script takes for sums.
-    pub(super) sums: RefCell<BTreeSet<[String; 2]>>,
+    pub(super) assumed: RefCell<Vec<Assumed>>,
+}
+
+/// What the script takes from the statements so far, and cannot check itself. Columns are quoted.
+pub(super) enum Assumed {
+    Sum { table: String, column: String, key: Vec<String> },
+    Keys { table: Element, key: Vec<String>, reuse: Reuse },
 }
 
 /// The statements since an entry. All names are in lower case.
@@ -33,10 +38,14 @@ pub(super) struct Later {
     alters: Vec<Alter>,
     /// The later entries that were taken back, so that their statements do not count.
     reverted: BTreeSet<u64>,
+    /// The triggers that were dropped.
+    dropped: BTreeSet<String>,
     /// Whether the statements were read, and the history shows all of each.
     pub(super) is_whole: bool,
-    /// Whether an older entry was reverted. That moves rows, and keeps sums right.
+    /// Whether another entry was reverted. That moves rows, and keeps sums right.
     has_revert: bool,
+    /// Whether the entry itself is taken back.
+    pub(super) is_reverted: bool,
     writes: BTreeMap<String, Writes>,
 }
 
@@ -54,7 +63,7 @@ struct Writes {
 }
 
 /// Which keys of a table may belong to other rows now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reuse {
     None,
     /// SQLite has chosen the new keys, so a higher one that is unchanged clears those below.
@@ -92,6 +101,11 @@ impl Alter {
 }
 
 impl Writes {
+    /// Whether an INSERT may have given a value to one of these columns.
+    fn gives(&self, mut columns: impl Iterator<Item = String>) -> bool {
+        self.given.contains("") || columns.any(|column| self.given.contains(&column))
+    }
+
     fn note(&mut self, step: &Step<'_>) {
         self.is_replaced |= step.replaces;
         self.removes |= step.verb == "DELETE";
@@ -109,7 +123,7 @@ impl Writes {
 impl Later {
     /// Takes note of a statement after the entry `own`, as the history lists it. The newest must
     /// come first.
-    pub(super) fn note(&mut self, own: u64, change: &Value) {
+    pub(super) fn note(&mut self, (own, request): (u64, Option<usize>), change: &Value) {
         let sql = change["sql"].as_str().unwrap_or_default();
         let mut tokens: Vec<_> = lexer::solid(sql).collect();
         tokens.pop_if(|token| token.is_sign(";"));
@@ -123,14 +137,18 @@ impl Later {
         {
             return;
         }
+        let is_other = |rest: &str| {
+            rest.starts_with("request")
+                && request.is_some_and(|it| !rest.starts_with(&format!("request {it} ")))
+        };
         let comment = sql.strip_prefix(COMMENT).and_then(|it| it.split_once(' '));
         match comment.and_then(|(entry, rest)| Some((entry.parse::<u64>().ok()?, rest))) {
             Some(_) if has_failed => {}
             Some((entry, rest)) if entry > own && rest.starts_with("*/") => {
                 self.reverted.insert(entry);
             }
-            Some((entry, _)) if entry != own => self.has_revert = true,
-            Some(_) => self.is_whole = false,
+            Some((entry, rest)) if entry == own && !is_other(rest) => self.is_reverted = true,
+            Some(_) => self.has_revert = true,
             None => {
                 self.is_whole &= !history::is_partial(sql);
                 statements.for_each(|statement| self.note_statement(statement));
@@ -148,29 +166,52 @@ impl Later {
         } else if let [drop, kind, .., name] = tokens
             && drop.is_word("drop")
         {
-            // Nothing shows what a trigger has done that came and went.
-            self.is_whole &= !kind.is_word("trigger");
+            self.dropped.extend(name_of(name).filter(|_| kind.is_word("trigger")));
             replaced.extend(name_of(name).filter(|_| kind.is_word("table")));
+        }
+        // Nothing shows what a trigger has done that came and went.
+        let head = tokens.iter().take_while(|token| !token.is_word("ON"));
+        if tokens.first().is_some_and(|it| it.is_word("create"))
+            && head.clone().any(|it| it.is_word("trigger"))
+        {
+            self.is_whole &= !head.filter_map(name_of).any(|name| self.dropped.contains(&name));
         }
         for table in replaced {
             self.writes.entry(table).or_default().is_replaced = true;
         }
     }
 
-    /// How statements have set a quoted column. `None` if that is not known.
-    pub(super) fn formulas(&self, table: &str, column: &str) -> Option<BTreeSet<Formula>> {
+    /// How statements have set a quoted column, and whether it has got its values only so.
+    pub(super) fn formulas(
+        &self,
+        table: &str,
+        column: &str,
+        key: &[String],
+    ) -> (BTreeSet<Formula>, bool) {
         let writes = self.writes.get(&table.to_ascii_lowercase()).cloned().unwrap_or_default();
         let formulas = writes.sets.get(&column.to_ascii_lowercase()).cloned().unwrap_or_default();
-        (self.is_whole && !writes.is_replaced).then_some(formulas)
+        let is_put_back =
+            writes.removes && writes.gives(key.iter().map(|it| it.to_ascii_lowercase()));
+        (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
+    }
+
+    pub(super) fn bears_out(&self, assumed: &Assumed, seen: &Schema) -> bool {
+        match assumed {
+            Assumed::Sum { table, column, key } => {
+                let (formulas, is_whole) = self.formulas(table, column, key);
+                is_whole && formulas.iter().all(|formula| *formula == Formula::Sum)
+            }
+            Assumed::Keys { table, key, reuse } => self.reuse(table, key, &[seen]) <= *reuse,
+        }
     }
 
     /// `key` has quoted columns of `table`. Any trigger of the `schemas` may have fired.
-    pub(super) fn reuse(&self, table: &Element, key: &[String], schemas: [&Schema; 2]) -> Reuse {
+    pub(super) fn reuse(&self, table: &Element, key: &[String], schemas: &[&Schema]) -> Reuse {
         let mut writes = self.writes.get(&table.owner).cloned().unwrap_or_default();
         let triggers: Vec<_> = schemas.iter().flat_map(|schema| schema.triggers()).collect();
         triggers.iter().flat_map(|it| it.steps_to(&table.owner)).for_each(|it| writes.note(it));
         let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
-        let mut key = key.iter().chain(&aliases).map(|column| column.to_ascii_lowercase());
+        let key = key.iter().chain(&aliases).map(|column| column.to_ascii_lowercase());
         let is_removing = |it: &Writes| it.removes || it.is_replaced;
         let cascades = table.has_word("cascade")
             && (self.writes.values().any(is_removing)
@@ -184,7 +225,7 @@ impl Later {
             Reuse::Any
         } else if !writes.adds || !(writes.removes || cascades) {
             Reuse::None
-        } else if writes.given.contains("") || key.any(|column| writes.given.contains(&column)) {
+        } else if writes.gives(key) {
             Reuse::Any
         } else {
             Reuse::Highest

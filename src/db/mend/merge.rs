@@ -15,6 +15,12 @@ use crate::db::schema::Formula;
 const DOUBTFUL: &str = "it has been changed, or is a new row with a reused key; if it is the same \
     row, give --same-rows";
 
+const COMPUTED: &str = "a later statement has computed it from the value that the entry left; if \
+    you will correct it yourself, quorlite help rescue says how to keep it";
+
+/// A real number above this has lost digits of the small ones that were added to it.
+const PRECISE_MAX: f64 = 1e7;
+
 /// A column of the rows after the entry, with its three values.
 struct Column<'c> {
     name: &'c String,
@@ -83,7 +89,12 @@ impl Work<'_> {
         let can_skip = indexes.is_empty() && !is_anew;
         let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
         if !script.choices.trusts(self.table) && !is_index {
-            let doubtful = format!("{} WHERE {}", pairs.live, self.may_be_new(made, false)?);
+            let doubtful = format!(
+                "{} WHERE NOT {} AND {}",
+                pairs.live,
+                is_same(made),
+                self.may_be_new(made, false)?
+            );
             self.conflict(&pairs, &literal_of(DOUBTFUL), &doubtful, can_skip)?;
         }
         let readers =
@@ -141,15 +152,22 @@ impl Work<'_> {
             _ if column.old.is_none() => ("that column would go".to_owned(), false),
             Rule::Stamp => return Ok(now.clone()),
             Rule::Latest => return Ok(value),
-            Rule::Ask(_) if self.script.choices.keep_columns => return Ok(value),
-            Rule::Ask(advice) => (advice.to_owned(), can_skip),
+            Rule::Ask { .. } if self.script.choices.keep_columns => return Ok(value),
+            Rule::Ask { is_computed: true } => {
+                (COMPUTED.to_owned(), can_skip && self.script.choices.skip_rows)
+            }
+            Rule::Ask { .. } => ("--keep-columns keeps that change".to_owned(), can_skip),
             Rule::Refuse(advice) => (advice, false),
             Rule::Add => {
                 value = format!("iif({twice},{old}+({now}-{new}),{value})");
                 let is_number =
                     [old, new, now].map(|it| format!("typeof({it}) IN ('integer','real')"));
-                twice += &format!(" AND NOT ({})", is_number.join(" AND "));
-                ("it is a sum, and one of its values is no number".to_owned(), false)
+                let is_rounded =
+                    format!("typeof({now})='real' AND abs({now})>{PRECISE_MAX}+1000*abs({value})");
+                twice += &format!(" AND NOT ({} AND NOT ({is_rounded}))", is_number.join(" AND "));
+                let keeper = self.script.keepers.iter().find(|it| it.keeps(self.table, name));
+                let way = keeper.map(|it| format!(", and {}", it.complaint())).unwrap_or_default();
+                (format!("nothing shows what was added to the wrong value{way}"), false)
             }
         };
         let why = literal_of(format!("it has been changed again in {name}; {advice}").as_str());
@@ -157,13 +175,20 @@ impl Work<'_> {
         Ok(value)
     }
 
-    fn pair<'p>(&mut self, made: &'p Stage, gone: &Stage) -> io::Result<Pairs<'p>> {
+    fn pair<'p>(&mut self, made: &'p Stage, gone: &Stage) -> Result<Pairs<'p>, DiffError> {
         let (shape, name, new) = (&made.shape, format!("{}_pairs", self.prefix), made.values());
         let key = |stage: &Stage, alias: &str| {
             let values = stage.shape.key_of(&staged(alias, stage.shape.columns.len()));
             let parts = values.iter().zip(&shape.key).map(|(it, part)| it.clone() + &part.collate);
             parts.collect::<Vec<_>>().join(",")
         };
+        // A write to a newer column has set the time too, even within the second of the entry.
+        let has_stamp = self
+            .script
+            .keepers
+            .iter()
+            .any(|it| it.stamps() && it.target.eq_ignore_ascii_case(self.table));
+        let is_touched = if has_stamp { self.has_values_outside(shape)? } else { "0".to_owned() };
         let (own, its, theirs) = (key(gone, ""), key(gone, "g."), key(made, "s."));
         writeln!(
             self.out,
@@ -172,7 +197,7 @@ impl Work<'_> {
                FROM {1} s CROSS JOIN {0} g ON ({its})=({theirs}) WHERE NOT {2};",
             gone.name,
             made.name,
-            exists(made, &is_same(made))
+            exists(made, &format!("{} AND NOT ({is_touched})", is_same(made)))
         )?;
         let rows = format!(
             "{name} p CROSS JOIN {} s ON s.rowid=p.made CROSS JOIN {} g ON g.rowid=p.gone",

@@ -89,7 +89,7 @@ impl fmt::Display for Obstacle {
             }
             Self::Derived { complaint, table } => write!(
                 f,
-                "{complaint}. Or restore --table {table} with it, or take back one statement \
+                "{complaint}. Or restore all of {table} with it, or take back one statement \
                  with quorlite revert"
             ),
         }

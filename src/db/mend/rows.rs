@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use rusqlite::types::ValueRef;
 
 use super::script::{Script, refuse};
-use super::stage::{Shape, Stage, Taken, same, staged};
+use super::stage::{Shape, Stage, Taken, copy_table, same, staged};
 use crate::db::check::inventory::count_sql;
 use crate::db::copies::dump::Rows;
 use crate::db::copies::dump::literal::{literal_of, quote_name};
@@ -74,7 +74,7 @@ impl Work<'_> {
         let Some(first) = key.first() else {
             self.guard_answer(&count_sql(self.table))?;
             writeln!(self.out, "DELETE FROM main.{};", old.name)?;
-            return rows::write(None, &new, self.out);
+            return copy_table(self.script.wanted, &new, self.out);
         };
         let by_id = old.rowid.filter(|id| *id == first.column);
         let shape = |columns: &[String]| Shape {
@@ -168,7 +168,7 @@ impl Work<'_> {
         }
         for shadow in index.shadows() {
             writeln!(self.out, "DELETE FROM {};", quote_name(&shadow.name))?;
-            rows::write(None, &Table::read(wanted, &shadow)?, self.out)?;
+            copy_table(wanted, &Table::read(wanted, &shadow)?, self.out)?;
         }
         Ok(())
     }
@@ -209,7 +209,7 @@ impl Work<'_> {
             writeln!(self.out, "{};", element.sql)?;
         }
         match wanted.table(self.table)? {
-            Some(table) if stages.is_empty() => rows::write(None, &table, self.out),
+            Some(table) if stages.is_empty() => copy_table(wanted, &table, self.out),
             Some(_) => Ok(stages.iter().try_for_each(|stage| self.insert(stage))?),
             None => self.copy_index(),
         }
@@ -227,7 +227,7 @@ impl Work<'_> {
     }
 
     /// Tests that `l` has more than the default in a column that `shape` lacks.
-    fn has_values_outside(&self, shape: &Shape) -> rusqlite::Result<String> {
+    pub(super) fn has_values_outside(&self, shape: &Shape) -> rusqlite::Result<String> {
         let sql = "SELECT name, coalesce(dflt_value, 'NULL') FROM pragma_table_xinfo(?1, 'main')
                    WHERE hidden = 0";
         let connection = &self.script.live.connection;
@@ -364,7 +364,16 @@ impl Work<'_> {
         let (table, mut columns, mut values) = (&shape.name, shape.columns.clone(), stage.values());
         if !shape.key.is_empty() {
             self.refuse_staged(stage, "it is back already", &exists(stage, &is_same(stage)))?;
-            self.refuse_staged(stage, "another row has taken its key", &exists(stage, "1"))?;
+            // This says more than a doubt about the same row as a parent.
+            writeln!(
+                self.out,
+                "REPLACE INTO quorlite_conflicts SELECT {0},{1},'another row has taken its key'
+                   FROM {name} s WHERE {2} AND NOT EXISTS(SELECT 1 FROM quorlite_conflicts
+                     WHERE name={0} AND label={1} AND why NOT LIKE '%wrong parent%');",
+                literal_of(self.table),
+                shape.label(&values),
+                exists(stage, "1")
+            )?;
         }
         if let Some(id) = shape.rowid {
             // Other tables may refer to the row id, so the row keeps it unless it is taken.

@@ -137,22 +137,30 @@ impl<'p> Script<'p> {
         self.resulting("table", name).or_else(|| self.resulting("view", name))
     }
 
+    /// Begins the script, so that the history shows it. A later revert must know whether all that
+    /// the entry did is gone.
+    pub(super) fn comment(entry: Option<&Entry>, choices: &Choices) -> String {
+        let Some(Entry { number, request, .. }) = entry else {
+            return "/* restore of tables */".to_owned();
+        };
+        let request = request.map(|request| format!("request {request} ")).unwrap_or_default();
+        let part = if choices.skip_rows || choices.keep_columns { "in part " } else { "" };
+        format!("{COMMENT}{number} {request}{part}*/")
+    }
+
     pub(super) fn write(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let seen =
             self.live.connection.query_row(SCHEMA, [], |row| row.get_ref(0).map(literal_of))?;
-        // The history shows the beginning of a script.
-        match self.entry.map(|entry| (entry.number, entry.request)) {
-            Some((entry, None)) => writeln!(out, "{COMMENT}{entry} */")?,
-            Some((entry, Some(request))) => writeln!(out, "{COMMENT}{entry} request {request} */")?,
-            None => writeln!(out, "/* restore of tables */")?,
-        }
+        writeln!(out, "{}", Self::comment(self.entry, self.choices))?;
         writeln!(
             out,
             "{BEGINNING}
              INSERT INTO quorlite_refusals SELECT '{OUTDATED}' WHERE ({SCHEMA}) IS NOT {seen};"
         )?;
         self.excuse_orphans(out)?;
-        if self.entry.is_some() {
+        if let Some(Entry { number, later, .. }) = self.entry {
+            let test = if later.is_reverted { "1" } else { "0" };
+            refuse(&format!("entry {number}"), "it is taken back already", test, out)?;
             self.refuse_stale_data(out)?;
         }
         self.refuse_new_parents(out)?;

@@ -42,11 +42,27 @@ impl Shared {
     pub(crate) fn separate(
         &self,
         place: usize,
+        states: [&Path; 2],
+        files: &[PathBuf; 3],
+    ) -> Result<(), MendError> {
+        // The entry has the time of its end, and the request may be of the second before.
+        let time = self.stamp.unix_milliseconds;
+        match self.separate_at(time, place, states, files) {
+            Err(MendError::Inseparable(DIFFERENT)) => {
+                self.separate_at(time - time % 1000 - 1, place, states, files)
+            }
+            done => done,
+        }
+    }
+
+    fn separate_at(
+        &self,
+        time: i64,
+        place: usize,
         [before, after]: [&Path; 2],
         [wanted, seen, spare]: &[PathBuf; 3],
     ) -> Result<(), MendError> {
         let (earlier, rest) = self.requests.split_at(place);
-        let time = self.stamp.unix_milliseconds;
         self.run(earlier, [before, wanted], time)?;
         self.run(&rest[..1], [wanted, seen], time)?;
         let changes = Comparison::exact([seen, wanted], &[])?;

@@ -49,7 +49,8 @@ pub(super) struct Stage {
 
 /// Writes rows into a table, many in one statement.
 pub(super) struct Batch {
-    table: String,
+    /// The statement up to VALUES.
+    head: String,
     text: Vec<u8>,
 }
 
@@ -170,7 +171,29 @@ pub(super) fn copy_rows(
     table: &str,
     out: &mut dyn Write,
 ) -> Result<(), DiffError> {
-    let (mut statement, mut batch) = (schema.connection.prepare(query)?, Batch::new(table));
+    copy(schema, query, Batch::new(table), out)
+}
+
+/// Writes the statements that put all rows of a table into the empty one of the same definition.
+pub(super) fn copy_table(
+    schema: &Schema,
+    table: &Table<'_>,
+    out: &mut dyn Write,
+) -> Result<(), DiffError> {
+    let (name, columns) = (&table.name, table.columns.iter().map(String::as_str));
+    let list = columns.chain(table.rowid).collect::<Vec<_>>().join(",");
+    let batch =
+        Batch { head: format!("INSERT OR ABORT INTO main.{name}({list})"), text: Vec::new() };
+    copy(schema, &format!("SELECT {list} FROM main.{name} NOT INDEXED"), batch, out)
+}
+
+fn copy(
+    schema: &Schema,
+    query: &str,
+    mut batch: Batch,
+    out: &mut dyn Write,
+) -> Result<(), DiffError> {
+    let mut statement = schema.connection.prepare(query)?;
     let mut rows = statement.query([])?;
     while let Some(row) = rows.next()? {
         batch.push(&values(row), out)?;
@@ -180,7 +203,7 @@ pub(super) fn copy_rows(
 
 impl Batch {
     pub(super) fn new(table: &str) -> Self {
-        Self { table: table.to_owned(), text: Vec::new() }
+        Self { head: format!("INSERT OR IGNORE INTO {table}"), text: Vec::new() }
     }
 
     pub(super) fn push(&mut self, values: &[ValueRef<'_>], out: &mut dyn Write) -> io::Result<()> {
@@ -192,7 +215,7 @@ impl Batch {
         if self.text.len() < STATEMENT_BYTES {
             return Ok(());
         }
-        std::mem::replace(self, Self::new(&self.table)).finish(out)
+        Self { head: self.head.clone(), text: std::mem::take(&mut self.text) }.finish(out)
     }
 
     /// Adds a row of a stage that has a key.
@@ -207,7 +230,7 @@ impl Batch {
 
     pub(super) fn finish(self, out: &mut dyn Write) -> io::Result<()> {
         let Some(rows) = self.text.get(1..) else { return Ok(()) };
-        write!(out, "INSERT OR IGNORE INTO {} VALUES", self.table)?;
+        write!(out, "{} VALUES", self.head)?;
         out.write_all(rows)?;
         writeln!(out, ";")
     }

@@ -13,6 +13,10 @@ const CLAUSES: [&str; 6] = ["FROM", "WHERE", "ON", "RETURNING", "ORDER", "LIMIT"
 const LOOSE_WORDS: [&str; 9] =
     ["AND", "OR", "IS", "NOT", "IN", "LIKE", "BETWEEN", "ISNULL", "NOTNULL"];
 
+/// The words that can stand in a term, and that name no column.
+const KEYWORDS: [&str; 10] =
+    ["CASE", "WHEN", "THEN", "ELSE", "END", "NULL", "AS", "TRUE", "FALSE", "excluded"];
+
 /// A statement that writes.
 pub(in crate::db) struct Step<'e> {
     /// The table or view that it writes to, in lower case.
@@ -21,6 +25,8 @@ pub(in crate::db) struct Step<'e> {
     pub(in crate::db) verb: &'static str,
     /// Whether it removes the rows that are in its way.
     pub(in crate::db) replaces: bool,
+    /// Whether it says OR IGNORE.
+    pub(in crate::db) ignores: bool,
     pub(super) text: String,
     /// The tokens behind the target, without blanks.
     pub(in crate::db) rest: Vec<Token<'e>>,
@@ -68,6 +74,7 @@ impl<'e> Step<'e> {
             target: name_of(words.get(at)?)?,
             verb,
             replaces: first.is_word("REPLACE") || has_way && words[start + 2].is_word("REPLACE"),
+            ignores: has_way && words[start + 2].is_word("IGNORE"),
             text: tokens.iter().map(|token| token.text).collect(),
             rest: words[at + 1..].to_vec(),
         })
@@ -83,6 +90,10 @@ impl<'e> Step<'e> {
         };
         self.rest.iter().all(is_simple)
             && self.rest.iter().filter(|token| token.is_sign("(")).count() <= 2
+    }
+
+    pub(in crate::db) fn has_word(&self, word: &str) -> bool {
+        self.rest.iter().any(|token| token.is_word(word))
     }
 
     /// The columns that an INSERT names. `None` if it gives a value for each.
@@ -101,6 +112,7 @@ impl<'e> Step<'e> {
                 is_any(&rest[*at], &CLAUSES) && !rest[at.saturating_sub(1)].is_word("DISTINCT")
             };
             let (list, filter) = rest.split_at(outer(rest).find(ends).unwrap_or(rest.len()));
+            let filter = filter.split(|token| token.is_word("RETURNING")).next().unwrap_or(filter);
             let mut from = 0;
             for to in outer(list).filter(|at| list[*at].is_sign(",")).chain([list.len()]) {
                 let one = &list[std::mem::replace(&mut from, to + 1)..to];
@@ -116,7 +128,10 @@ impl<'e> Step<'e> {
 impl Assignment<'_, '_> {
     /// `condition` is the WHEN of its trigger. `is_own` says that the trigger is of the same table.
     pub(in crate::db) fn formula(&self, condition: &[Token<'_>], is_own: bool) -> Formula {
-        let value = self.value;
+        let mut value = self.value;
+        while value.len() > 2 && value[0].is_sign("(") && outer(value).count() == 1 {
+            value = &value[1..value.len() - 1];
+        }
         let is_read = |tokens: &[Token<'_>], at: usize| {
             let row = row_of(tokens, at);
             tokens[at].kind != Kind::Text
@@ -126,24 +141,37 @@ impl Assignment<'_, '_> {
         };
         let reads = |tokens: &[Token<'_>]| (0..tokens.len()).any(|at| is_read(tokens, at));
         let has = |words: &[&str]| value.iter().any(|token| is_any(token, words));
-        let head = if value.get(1).is_some_and(|token| token.is_sign(".")) { 2 } else { 0 };
-        let is_own_new = is_own && value.get(head).and_then(name_of).as_ref() == Some(&self.column);
-        let terms = value.get(head + 1..).unwrap_or_default();
-        let is_sum = terms.first().is_some_and(|it| it.is_sign("+") || it.is_sign("-"))
-            && (is_read(value, head) || is_own_new)
-            && is_one_sum(terms)
-            && !has(&["SELECT"])
-            && ![terms, self.filter, condition].into_iter().any(reads);
+        let is_column = |term: &[Token<'_>]| match term {
+            [.., last] if term.len() == 1 || term.len() == 3 && term[1].is_sign(".") => {
+                is_read(term, term.len() - 1)
+                    || is_own && name_of(last).as_ref() == Some(&self.column)
+            }
+            _ => false,
+        };
+        let is_sum = addends(value, is_column).is_some_and(is_addition)
+            && ![self.filter, condition].into_iter().any(reads);
         let is_clock = has(&["CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "unixepoch"])
             || value.iter().any(|token| token.text.eq_ignore_ascii_case("'now'"));
         match () {
             () if is_sum => Formula::Sum,
             () if reads(value) => Formula::Own,
-            () if has(&["SELECT"]) => Formula::Query,
+            () if is_clock && !has(&["new", "old", "SELECT"]) => Formula::Clock,
+            () if reads(self.filter) || !is_own && reads(condition) => Formula::Own,
+            () if has(&["SELECT"]) || condition.iter().any(|it| it.is_word("SELECT")) => {
+                Formula::Query
+            }
             () if has(&["new", "old"]) && value.len() == 3 => Formula::Copy,
-            () if is_clock && !has(&["new", "old"]) => Formula::Clock,
             () => Formula::Given,
         }
+    }
+
+    /// The names that it reads, without those of the row that has fired the trigger.
+    pub(in crate::db) fn reads(&self) -> impl Iterator<Item = String> {
+        [self.value, self.filter].into_iter().flat_map(|tokens| {
+            let is_own =
+                |at: &usize| !row_of(tokens, *at).is_some_and(|it| is_any(it, &["new", "old"]));
+            (0..tokens.len()).filter(is_own).filter_map(|at| name_of(&tokens[at]))
+        })
     }
 
     /// For `WHERE a = new.b`, the columns `a` and `b`: only such rows are set.
@@ -165,15 +193,50 @@ impl Assignment<'_, '_> {
     }
 }
 
-/// Whether these terms only add to what stands before them.
-fn is_one_sum(terms: &[Token<'_>]) -> bool {
-    let mut cases = 0_usize;
-    outer(terms).map(|at| &terms[at]).all(|token| {
-        cases += usize::from(token.is_word("CASE"));
-        cases = cases.saturating_sub(token.is_word("END").into());
-        let is_loose = token.kind == Kind::Sign && !"+-*/%.(".contains(token.text);
-        cases > 0 || !(is_loose || is_any(token, &LOOSE_WORDS))
+/// The rest of a value that begins with a column and `+` or `-`, or that ends with `+` and that
+/// column. The column may stand in `coalesce(column, 0)`.
+fn addends<'t, 'e>(
+    value: &'t [Token<'e>],
+    is_column: impl Fn(&[Token<'e>]) -> bool,
+) -> Option<&'t [Token<'e>]> {
+    let is_it = |term: &[Token<'e>]| match term {
+        [name, _, column @ .., _, zero, _] if is_any(name, &["coalesce", "ifnull"]) => {
+            zero.text == "0" && is_column(column)
+        }
+        column => is_column(column),
+    };
+    outer(value).filter(|at| *at > 0).find_map(|at| {
+        let (before, sign, behind) = (&value[..at], &value[at], &value[at + 1..]);
+        let is_binary = before[at - 1].kind != Kind::Sign || before[at - 1].is_sign(")");
+        match sign.text {
+            "+" | "-" if is_it(before) => Some(behind),
+            "+" if is_binary && is_it(behind) => Some(before),
+            _ => None,
+        }
     })
+}
+
+/// Whether these terms are only added, and read no column but those of a trigger's row.
+fn is_addition(terms: &[Token<'_>]) -> bool {
+    let is_name = |at: usize| {
+        let is_known =
+            [&KEYWORDS[..], &LOOSE_WORDS, &["new", "old"]].iter().any(|it| is_any(&terms[at], it));
+        matches!(terms[at].kind, Kind::Word | Kind::Quoted)
+            && !is_known
+            && !terms
+                .get(at + 1)
+                .is_some_and(|next| next.is_sign("(") && !terms[at].is_word("SELECT"))
+            && !row_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]))
+            && !(at > 0 && terms[at - 1].is_word("AS"))
+    };
+    let mut cases = 0_usize;
+    !(0..terms.len()).any(is_name)
+        && outer(terms).map(|at| &terms[at]).all(|token| {
+            cases += usize::from(token.is_word("CASE"));
+            cases = cases.saturating_sub(token.is_word("END").into());
+            let is_loose = token.kind == Kind::Sign && !"+-*/%.(".contains(token.text);
+            cases > 0 || !(is_loose || is_any(token, &LOOSE_WORDS))
+        })
 }
 
 /// The places of the tokens that stand in no parentheses.
@@ -217,6 +280,11 @@ mod tests {
             ("n = n + new.n * 2 - 1", &[Sum][..]),
             ("\"N\" = t.n - CASE WHEN new.a > 0 THEN 1 END, m = old.m + 1", &[Sum, Given]),
             ("n = n - 1 WHERE n > 0", &[Own]),
+            (
+                "n = (\"t\".\"n\" - ?), m = 1 + m, k = coalesce(k, 0) + :k RETURNING n",
+                &[Sum, Sum, Sum],
+            ),
+            ("n = n + m, m = 1 - m, k = 2 * + k, j = ifnull(j, 7) + 1", &[Own, Own, Own, Own]),
             ("n = n + n, m = max(m - 1, 0), k = k + 1 > 2, j = j * 2", &[Own, Own, Own, Own]),
             ("n = n + (SELECT 1), m = (SELECT sum(a), 2 FROM u WHERE b)", &[Own, Query]),
             ("a = b IS DISTINCT FROM c, n = new.n, m = ?, k = 'k'", &[Given, Copy, Given, Given]),

@@ -345,3 +345,29 @@ fn a_file_in_another_encoding_gives_its_rows() {
     day.restores("--table customers --table orders --only-missing");
     assert_eq!(day.0.value(OWNERS), "ann:a,declan:d,fiona:f");
 }
+
+#[test]
+fn a_mirror_follows_and_other_derived_data_is_named() {
+    let day = Day::new();
+    let saved = |put: &str, take: &str| {
+        format!(
+            "CREATE TABLE m(id INTEGER PRIMARY KEY AUTOINCREMENT, up, n DEFAULT 0); CREATE TABLE a(id PRIMARY KEY, n);
+             CREATE VIEW v AS SELECT * FROM a; INSERT INTO a VALUES(0, 0); CREATE TABLE c(id, n);
+             CREATE TRIGGER pass INSTEAD OF INSERT ON v BEGIN UPDATE a SET n = n + new.n; END;
+             CREATE TRIGGER put AFTER INSERT ON m BEGIN {put}; END;
+             CREATE TRIGGER take AFTER DELETE ON m BEGIN {take}; END;
+             INSERT INTO m(up) VALUES(NULL), (1)"
+        )
+    };
+    let (since, options) = ("DELETE FROM m WHERE id = 2", "--table m --only-missing");
+    day.begin(&saved("INSERT INTO c VALUES(new.id, 1)", "DELETE FROM c WHERE id = old.id"), since);
+    day.restores(options);
+    assert_eq!(day.0.value("SELECT sum(n) FROM c"), 2);
+    for (put, take) in [
+        ("INSERT INTO v VALUES(0, 1)", "INSERT INTO v VALUES(0, -1)"),
+        ("UPDATE m SET n = n + 1 WHERE id = new.up", "UPDATE m SET n = n - 1 WHERE id = old.up"),
+    ] {
+        day.begin(&saved(put, take), since);
+        day.refuses(options, "the trigger take keeps");
+    }
+}

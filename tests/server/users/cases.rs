@@ -94,7 +94,8 @@ pub(super) const NEEDS: [(&str, &str, &[&str]); 63] = [
 ];
 
 /// Routes that a node serves when another node forwards them.
-pub(super) const FORWARDED: [&str; 25] = [
+pub(super) const FORWARDED: [&str; 26] = [
+    "/db/history",
     "/db/execute",
     "/db/query",
     "/db/request",

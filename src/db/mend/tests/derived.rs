@@ -53,6 +53,13 @@ fn a_sum_is_right_or_its_trigger_is_named_whatever_the_options() {
         ),
         ("DELETE FROM a WHERE id = 1", pay, "paid: m was written since"),
         ("DELETE FROM a WHERE id = 1", "INSERT INTO m(a, n) VALUES(2, 5)", "1000,6"),
+        ("INSERT INTO m(a) VALUES(1)", pay, "paid: m was written since"),
+        ("INSERT INTO m(a) VALUES(2)", pay, "1005,1"),
+        (
+            "INSERT INTO m(a, n) VALUES(1, 4e13)",
+            "INSERT INTO m(a, n) VALUES(1, 0.2)",
+            ": it has been changed again",
+        ),
         ("DROP TRIGGER paid", pay, "paid: m was written since"),
         (delete, TOP, "high: it is newer than the entry"),
     ] {
@@ -78,11 +85,53 @@ fn the_advice_for_a_sum_leads_to_the_rows() {
 #[test]
 fn a_sum_needs_the_whole_history() {
     let story = Story::of(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
-    for later in [None, Some("-- a file of SQL was run"), Some("/* revert of entry 7 */ SELECT 1")]
-    {
+    for later in [None, Some("-- a file of SQL was run")] {
         let said = story.revert_with("live", all_options(), later).unwrap_err().to_string();
         assert!(said.contains("the trigger paid keeps a.sum"), "{said}");
     }
+}
+
+#[test]
+fn no_entry_is_taken_back_twice() {
+    let story = Story::of(BANK, "UPDATE a SET sum = sum - 1", "");
+    let again =
+        story.revert_with("live", Choices::default(), Some("/* revert of entry 7 */ BEGIN"));
+    assert!(again.unwrap_err().to_string().contains("entry 7: it is taken back already"));
+}
+
+#[test]
+fn a_trigger_is_named_if_its_result_depends_on_the_order_of_rows() {
+    let (mistake, query) = ("INSERT INTO m(a, n) VALUES(1, 900)", "SELECT '' || count(*) FROM m");
+    for (step, n) in [
+        ("UPDATE a SET top = new.n WHERE id = new.a AND new.n > coalesce(top, 0)", 700),
+        ("UPDATE a SET top = new.n WHERE id = new.a", 900),
+        ("UPDATE a SET name = 'rich' WHERE id = new.a AND sum > 2000", 200),
+        ("INSERT OR IGNORE INTO p VALUES(new.n, new.n)", 900),
+        ("UPDATE through SET top = new.n WHERE id = new.a", 900),
+    ] {
+        let start = format!(
+            "{BANK} CREATE VIEW through AS SELECT * FROM a;
+             CREATE TRIGGER pass INSTEAD OF UPDATE ON through BEGIN UPDATE a SET top = new.top WHERE id = old.id; END;
+             CREATE TRIGGER its AFTER INSERT ON m BEGIN {step}; END"
+        );
+        let later = format!("INSERT INTO m(a, n) VALUES(1, {n})");
+        check([&start, mistake, &later], &all_options(), query, "its: m was written since");
+        check([&start, mistake, ""], &Choices::default(), query, "3");
+    }
+}
+
+#[test]
+fn a_row_that_was_put_back_gets_no_old_sum() {
+    let start =
+        "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, n); INSERT INTO t(n) VALUES(9), (9)";
+    let later = "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES(1, 7); UPDATE t SET n = n + 1 WHERE id = 2";
+    let why = "t, row 1: it has been changed again in \"n\"; a later statement has computed";
+    check(
+        [start, "UPDATE t SET n = 0", later],
+        &Choices::default(),
+        "SELECT '' || sum(n) FROM t",
+        why,
+    );
 }
 
 #[test]
