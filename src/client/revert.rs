@@ -164,7 +164,7 @@ impl Revert {
         let text = match why {
             Why::Failed(failure) => return failure,
             Why::Refused(Refusal::Mend(MendError::File(error))) => return unusable(error),
-            Why::Refused(why @ (Refusal::NoEntry(_) | Refusal::NoRequest(_))) => {
+            Why::Refused(why @ (Refusal::NoEntry { .. } | Refusal::NoRequest(_))) => {
                 return Failure::usage(why.to_string());
             }
             Why::Refused(why @ Refusal::Behind { .. }) => {

@@ -34,8 +34,11 @@ pub(crate) struct Revert {
 /// Why an entry is not taken back.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("there is no entry {0} that changed data; quorlite history lists the entries")]
-    NoEntry(u64),
+    #[error(
+        "there is no entry {entry} that changed data, and the archive ends at entry {end}; \
+         quorlite history lists the entries"
+    )]
+    NoEntry { entry: u64, end: u64 },
     #[error("entry {0} has no such request; quorlite history --json numbers them")]
     NoRequest(u64),
     /// It may help to wait.
@@ -92,7 +95,9 @@ impl Revert {
         Ok(match load.or(archive.load_since(entry)) {
             Some(load) if load == entry => Err(Refusal::IsLoad(entry)),
             Some(load) => Err(Refusal::Loaded { entry, load }),
-            None if forgotten == 0 && end.max(newest) < entry => Err(Refusal::NoEntry(entry)),
+            None if forgotten == 0 && end.max(newest) < entry => {
+                Err(Refusal::NoEntry { entry, end })
+            }
             None if wanted > archive.last_shared() => Err(Refusal::Takeover(entry)),
             None if end < wanted => Err(Refusal::Behind { end, wanted }),
             None => Ok(end.max(newest)),
@@ -175,7 +180,7 @@ impl Revert {
         plan.read_later(|note| {
             archive.visit_since(self.entry, page, |change| match &until {
                 Some(start) if change["sql"].as_str().is_some_and(|it| it.starts_with(start)) => {
-                    until = None
+                    until = None;
                 }
                 Some(_) => {}
                 None => note(change),

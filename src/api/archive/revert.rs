@@ -213,7 +213,7 @@ impl From<Refusal> for Failure {
             Refusal::Mend(MendError::File(why)) => {
                 Self::Text(500, format!("cannot rehearse the revert: {why}"))
             }
-            Refusal::Behind { .. } | Refusal::NoEntry(_) | Refusal::NoRequest(_) => {
+            Refusal::Behind { .. } | Refusal::NoEntry { .. } | Refusal::NoRequest(_) => {
                 Self::Text(400, format!("{refusal}; nothing was done, so try again"))
             }
             Refusal::Overtaken(_) => Self::Text(500, refusal.to_string()),

@@ -107,19 +107,9 @@ impl<'s> Keeper<'s> {
                         link.map(|link| link.map(|it| quote_name(&it))),
                     );
                 }
-                // A log only grows, or is cut by age. Other tables mirror or sum up the rows.
-                let is_shared = own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS");
-                let is_mirror = others()
-                    .any(|it| it.verb == "DELETE" && (it.has_word("old") || it.has_word("new")));
-                let formula = match () {
-                    () if own.verb != "INSERT" || !(is_shared || is_mirror || own.replaces) => {
-                        continue;
-                    }
-                    () if is_shared => Formula::Given,
-                    () if own.has_word("SELECT") => Formula::Query,
-                    () => Formula::Copy,
-                };
-                add(own, None, formula, inputs(&[&step.rest]), None);
+                if let Some(formula) = formula_of_rows(own, others()) {
+                    add(own, None, formula, inputs(&[&step.rest]), None);
+                }
             }
         }
         all
@@ -167,6 +157,21 @@ impl<'s> Keeper<'s> {
             column.unwrap_or_default()
         )
     }
+}
+
+/// How an INSERT derives whole rows, given `all` statements of triggers that write to its table.
+/// `None` for a log, which only grows or is cut by age.
+fn formula_of_rows<'s>(
+    own: &Step<'_>,
+    mut all: impl Iterator<Item = &'s Step<'s>>,
+) -> Option<Formula> {
+    let is_shared = own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS");
+    let is_mirror = all.any(|it| it.verb == "DELETE" && (it.has_word("old") || it.has_word("new")));
+    (own.verb == "INSERT" && (is_shared || is_mirror || own.replaces)).then(|| match () {
+        () if is_shared => Formula::Given,
+        () if own.has_word("SELECT") => Formula::Query,
+        () => Formula::Copy,
+    })
 }
 
 /// How the rows of a table differ between two states, if only these columns count.

@@ -221,13 +221,13 @@ fn is_addition(terms: &[Token<'_>]) -> bool {
     let is_name = |at: usize| {
         let is_known =
             [&KEYWORDS[..], &LOOSE_WORDS, &["new", "old"]].iter().any(|it| is_any(&terms[at], it));
+        let is_call =
+            terms.get(at + 1).is_some_and(|next| next.is_sign("(") && !terms[at].is_word("SELECT"));
+        let is_fired =
+            row_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]));
+        let is_type = at > 0 && terms[at - 1].is_word("AS");
         matches!(terms[at].kind, Kind::Word | Kind::Quoted)
-            && !is_known
-            && !terms
-                .get(at + 1)
-                .is_some_and(|next| next.is_sign("(") && !terms[at].is_word("SELECT"))
-            && !row_of(terms, at).is_some_and(|row| is_any(row, &["new", "old", "excluded"]))
-            && !(at > 0 && terms[at - 1].is_word("AS"))
+            && !(is_known || is_call || is_fired || is_type)
     };
     let mut cases = 0_usize;
     !(0..terms.len()).any(is_name)
