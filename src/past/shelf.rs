@@ -10,7 +10,7 @@ use super::catalogue::{Catalogue, Entry};
 use super::error::FetchError;
 use super::label;
 use super::location::Location;
-use super::plan::Stored;
+use super::plan::{Position, Stored};
 use super::reader::Archive;
 use super::store::{ArchiveError, Store};
 use crate::encrypt::Keys;
@@ -221,7 +221,9 @@ fn by_name(
         state.copy.index = rank;
         state
     };
-    let older = older.into_iter().map(|file| place(file, None));
+    // Without a change they outrank nothing, even if a wrong clock has dated another history.
+    let older =
+        older.into_iter().map(|file| Stored { position: Position::default(), ..place(file, None) });
     older.chain(mute.into_iter().map(|file| place(file, last))).collect()
 }
 
@@ -255,6 +257,7 @@ mod tests {
             Entry { name: files[1].0.into(), taken_at: 1_767_312_000_500, ..Entry::default() };
         let found = by_name(0, &[Stored::of(0, known)], (&listed, mute), ("b", 1_800_000_000_000));
         let names: Vec<&str> = found.iter().map(|state| state.copy.name.as_str()).collect();
+        assert_eq!(found[0].position, Position::default());
         assert_eq!(names, [files[0].0, files[3].0, files[2].0]);
     }
 }

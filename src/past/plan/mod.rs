@@ -104,8 +104,10 @@ impl Stored {
         let stretches = self.position.stretches();
         let own = stretches.map(|stretch| Forebear::Stretch(cluster.clone(), stretch));
         let replaced = self.copy.replaces.iter().map(|it| Forebear::File(it.clone(), i64::MAX));
-        let own = own.filter(|_| !cluster.is_empty());
-        own.chain(replaced).chain(lineage.forebears.iter().cloned()).collect()
+        // A lineage is cut at its end, and a takeover stands for more than an old stretch does.
+        let mut own = own.filter(|_| !cluster.is_empty());
+        let first = own.next().into_iter().chain(replaced);
+        first.chain(own).chain(lineage.forebears.iter().cloned()).collect()
     }
 
     /// A catalogue knows the order without a clock.
