@@ -114,8 +114,8 @@ impl<'p> Script<'p> {
             return if is_outdated { Choice::Rebuild } else { Choice::Nothing };
         }
         let is_partial = !is_plain || lacks_rows(self.wanted, index, &content);
-        // Only the application fills it, and it has not done so between the two states. After an
-        // entry, it may have rebuilt a whole index.
+        // No trigger fills the index, and it is the same in both states, so it can stay as it is.
+        // A revert still tests a complete index, because the application may have rebuilt it since.
         let is_apart = changed.is_empty()
             && !is_back
             && (is_partial || self.entry.is_none())

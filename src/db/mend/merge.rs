@@ -18,6 +18,9 @@ const DOUBTFUL: &str = "it has been changed, or is a new row with a reused key; 
 const COMPUTED: &str = "a later statement has computed it from the value that the entry left; if \
     you will correct it yourself, quorlite help rescue says how to keep it";
 
+const HIDDEN: &str = "the entry left NULL or a huge number, which hides what later statements \
+    have added; if you will correct that yourself, quorlite help rescue says how to go on";
+
 /// A real number above this has lost digits of the small ones that were added to it.
 const PRECISE_MAX: f64 = 1e7;
 
@@ -36,6 +39,8 @@ struct Pairs<'p> {
     /// The rest of a query for `s` and `g`, and one that also has `l`.
     rows: String,
     live: String,
+    /// Like `rows`, but also with the rows that have not changed since the entry.
+    all: String,
     columns: Vec<Column<'p>>,
     made: &'p Stage,
     /// Why a row cannot be left as it is, or NULL.
@@ -166,6 +171,12 @@ impl Work<'_> {
                     format!("typeof({now})='real' AND abs({now})>{PRECISE_MAX}+1000*abs({value})");
                 twice += &format!(" AND NOT ({} AND NOT ({is_rounded}))", is_number.join(" AND "));
                 let keeper = self.script.keepers.iter().find(|it| it.keeps(self.table, name));
+                if keeper.is_none() && !self.script.choices.keep_columns {
+                    let hides = format!("({new} ISNULL OR abs({new}+0.0)>1e15)");
+                    let rows = format!("{} WHERE {} AND {hides}", pairs.all, column.was_changed());
+                    let why = literal_of(format!("in {name}, {HIDDEN}").as_str());
+                    self.conflict(pairs, &why, &rows, false)?;
+                }
                 let way = keeper.map(|it| format!(", and {}", it.complaint())).unwrap_or_default();
                 (format!("nothing shows what was added to the wrong value{way}"), false)
             }
@@ -209,7 +220,8 @@ impl Work<'_> {
             Column { name, old, new, now: format!("l.{name}") }
         };
         let columns = shape.columns.iter().zip(new).map(column).collect();
-        let mut pairs = Pairs { name, rows, live, columns, made, bond: "NULL".to_owned() };
+        let all = format!("{} s CROSS JOIN {} g ON ({its})=({theirs})", made.name, gone.name);
+        let mut pairs = Pairs { name, rows, live, all, columns, made, bond: "NULL".to_owned() };
         for keeper in self.script.keepers.iter().filter(|it| it.formula != Formula::Clock) {
             let is_read = keeper.trigger.owner.eq_ignore_ascii_case(self.table);
             let is_bound = |it: &Column<'_>| {

@@ -194,3 +194,14 @@ fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
         );
     }
 }
+
+#[test]
+fn what_was_added_to_null_or_a_huge_number_is_not_lost_in_silence() {
+    let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, n); INSERT INTO t(n) VALUES(9), (NULL)";
+    let (later, query) = ("UPDATE t SET n = n + 1", "SELECT '' || sum(n) FROM t");
+    for mistake in ["UPDATE t SET n = NULL", "UPDATE t SET n = 1e20 WHERE id = 1"] {
+        let why = "t, row 1: in \"n\", the entry left NULL";
+        check([start, mistake, later], &Choices::default(), query, why);
+        check([start, mistake, later], &all_options(), query, "9");
+    }
+}
