@@ -2,10 +2,15 @@
 //!
 //! rqlite's files are only read. `adopt` makes one database of `db.sqlite` and its WAL, and leaves
 //! it where `-auto-restore` keeps its copy. The next start loads it before it accepts a write.
+//!
+//! rqlite does not record which entry it applied last. So a copy is known to be complete only if it
+//! has the checksum of the last snapshot, and no write or change of members follows in the log.
+
+mod raft_db;
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +18,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde_json::Value;
 
+use self::raft_db::Effect;
 use crate::backup::Restore;
 use crate::config::Config;
 use crate::db::{load, mark};
@@ -28,6 +34,16 @@ const WAL: &str = "db.sqlite-wal";
 
 /// The folders of rqlite's snapshots, in version 10 and before.
 const SNAPSHOTS: [&str; 2] = ["wsnapshots", "rsnapshots"];
+
+/// Holds the checksum that the database had at the last snapshot, since version 9.2.1.
+const FINGERPRINT: &str = "clean_snapshot";
+
+/// The size of the database that rqlite begins with: one page, and so no table.
+const BLANK_BYTES: u64 = 4096;
+
+/// rqlite takes a snapshot at its stop only if the database has changed since the last one.
+const WAY_OUT: &str = "start rqlited, wait until it is ready, execute \"CREATE TABLE moving_out(x); \
+                       DROP TABLE moving_out\", stop it with SIGTERM and adopt again";
 
 /// Both programs obey this file, and rename it.
 const PEERS: &str = "raft/peers.json";
@@ -81,6 +97,11 @@ pub(super) enum AdoptError {
          running rqlite"
     )]
     Unsound(PathBuf, load::LoadError),
+    #[error(
+        "{0} is not adopted: {DATABASE} shows no trace of writes that rqlite has logged. To have \
+         them applied, {WAY_OUT}"
+    )]
+    Behind(PathBuf),
     #[error("failed to load extensions: {0}")]
     Extensions(#[from] extensions::LoadError),
     #[error(transparent)]
@@ -137,7 +158,7 @@ struct Adopted {
 }
 
 fn take_over(directory: &Path) -> Result<Adopted, AdoptError> {
-    let _log = lock_log(directory)?;
+    let log = lock_log(directory)?;
     let _lock = DirectoryLock::take(directory)?;
     if is_used(directory) {
         return Err(AdoptError::Used(directory.to_owned()));
@@ -153,12 +174,12 @@ fn take_over(directory: &Path) -> Result<Adopted, AdoptError> {
     // A crash may have left it. If it cannot be removed, creating it fails.
     fs::remove_dir_all(&scratch).ok();
     DirBuilder::new().mode(0o700).create(&scratch).map_err(|why| durable::at(&scratch, &why))?;
-    let adopted = copy(directory, &scratch);
+    let adopted = copy(directory, &scratch, &log);
     fs::remove_dir_all(&scratch).ok();
     adopted
 }
 
-fn copy(directory: &Path, scratch: &Path) -> Result<Adopted, AdoptError> {
+fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<Adopted, AdoptError> {
     let copy_file = |name: &str| {
         let (from, to) = (directory.join(name), scratch.join(name));
         let mut source = File::open(&from).map_err(|why| durable::at(&from, &why))?;
@@ -169,12 +190,47 @@ fn copy(directory: &Path, scratch: &Path) -> Result<Adopted, AdoptError> {
     copy_file(DATABASE)?;
     let had_wal = directory.join(WAL).try_exists()? && copy_file(WAL)? > 0;
     let database = scratch.join(DATABASE);
+    let is_snapshot = has_fingerprint(directory, &database)?;
     let warnings = load::absorb_wal(&database)
         .and_then(|()| load::check(&database, || true))
         .map_err(|why| AdoptError::Unsound(directory.join(DATABASE), why))?;
     let bytes = fs::metadata(&database)?.len();
+    let snapshot = newest_snapshot(directory);
+    let effect = raft_db::effect_after(log, snapshot.map_or(0, |(entry, _)| entry));
+    let has_writes = effect == Some(Effect::Write);
+    // rqlite begins with a blank database whenever it has to restore its snapshot or has none.
+    let is_behind = if is_snapshot {
+        has_writes
+    } else {
+        bytes <= BLANK_BYTES && (has_writes || snapshot.is_some())
+    };
+    if is_behind && !had_wal {
+        return Err(AdoptError::Behind(directory.to_owned()));
+    }
     Restore::adopt(directory, &database, &state_of_log(directory)?.unwrap_or_default())?;
-    Ok(Adopted { bytes, doubts: doubts(had_wal, newest_snapshot(directory)), warnings })
+    let doubts = own_doubt(had_wal, is_snapshot, effect)
+        .map(|why| format!("{why}. To be sure, {WAY_OUT}."))
+        .into_iter()
+        .chain(cluster_doubt(snapshot));
+    Ok(Adopted { bytes, doubts: doubts.collect(), warnings })
+}
+
+/// Whether `database` has the checksum that rqlite noted: CRC-32C, or CRC-32 before version 10.
+fn has_fingerprint(directory: &Path, database: &Path) -> io::Result<bool> {
+    let Some(noted) = read_json(&directory.join(FINGERPRINT)) else { return Ok(false) };
+    let (mut new, mut old) = (0, flate2::Crc::new());
+    let mut file = BufReader::new(File::open(database)?);
+    while let bytes @ [_, ..] = file.fill_buf()? {
+        new = crc32c::crc32c_append(new, bytes);
+        old.update(bytes);
+        let length = bytes.len();
+        file.consume(length);
+    }
+    Ok(noted["crc32"] == new || noted["crc32"] == old.sum())
+}
+
+fn read_json(path: &Path) -> Option<Value> {
+    serde_json::from_reader(BufReader::new(File::open(path).ok()?)).ok()
 }
 
 /// Fails if rqlited runs, and keeps it from starting until the file is closed.
@@ -209,23 +265,38 @@ fn is_used(directory: &Path) -> bool {
 /// The last entry of rqlite's newest snapshot, and the number of members at that time.
 fn newest_snapshot(directory: &Path) -> Option<(u64, usize)> {
     let read = |snapshot: fs::DirEntry| {
-        let bytes = fs::read(snapshot.path().join("meta.json")).ok()?;
-        let about: Value = serde_json::from_slice(&bytes).ok()?;
+        // An unfinished snapshot ends in `.tmp`.
+        let folder = Some(snapshot.path()).filter(|it| it.extension().is_none())?;
+        let about = read_json(&folder.join("meta.json"))?;
         Some((about["Index"].as_u64()?, about["Configuration"]["Servers"].as_array()?.len()))
     };
     let folders = SNAPSHOTS.iter().flat_map(|name| fs::read_dir(directory.join(name)));
     folders.flatten().flatten().filter_map(read).max()
 }
 
-/// rqlite takes a snapshot and empties its WAL when it stops cleanly.
-fn doubts(had_wal: bool, snapshot: Option<(u64, usize)>) -> Vec<String> {
-    let unclean = had_wal.then(|| {
-        "rqlite's WAL was not empty, so it may not have stopped cleanly. The rows in the WAL are \
-         in the copy, but a power cut may have lost some. To be sure, start rqlited, wait until it \
-         is ready, stop it with SIGTERM and adopt again."
-            .to_owned()
-    });
-    let follower = match snapshot {
+/// Why the copy may lack writes that this node has taken.
+fn own_doubt(had_wal: bool, is_snapshot: bool, effect: Option<Effect>) -> Option<&'static str> {
+    Some(match effect {
+        _ if had_wal => {
+            "rqlite's WAL was not empty, so it may not have stopped cleanly. The rows in the WAL \
+             are in the copy, but its log may hold more"
+        }
+        None => "rqlite's log is damaged or incomplete, and may hold writes that the copy lacks",
+        Some(Effect::Write) => "rqlite's log has writes that no snapshot shows to be applied",
+        Some(Effect::Members) => {
+            "The members have changed since the last snapshot, so another node may have later writes"
+        }
+        Some(Effect::Nothing) if is_snapshot => return None,
+        Some(Effect::Nothing) => {
+            "No checksum shows that the database is that of the last snapshot (rqlite notes one \
+             since version 9.2.1)"
+        }
+    })
+}
+
+/// Why another node may have later writes.
+fn cluster_doubt(snapshot: Option<(u64, usize)>) -> Option<String> {
+    match snapshot {
         Some((_, 1)) => None,
         Some((entry, members)) => Some(format!(
             "This was one of {members} nodes, and its files do not show whether it led. A follower \
@@ -237,8 +308,7 @@ fn doubts(had_wal: bool, snapshot: Option<(u64, usize)>) -> Vec<String> {
              last writes."
                 .to_owned(),
         ),
-    };
-    unclean.into_iter().chain(follower).collect()
+    }
 }
 
 fn report(directory: &Path, adopted: &Adopted) -> String {
@@ -250,8 +320,7 @@ fn report(directory: &Path, adopted: &Adopted) -> String {
     lines.extend(adopted.warnings.iter().map(|it| format!("The database is sound, but: {it}.")));
     lines.extend_from_slice(&adopted.doubts);
     lines.push(
-        "rqlite's Raft log is not read, so a write that it had not applied is not in the copy.\n\
-         Start quorlited on this directory, without -join, -bootstrap-expect and -disco-mode. \
+        "Start quorlited on this directory, without -join, -bootstrap-expect and -disco-mode. \
          When it is ready, let any other nodes join with empty directories."
             .to_owned(),
     );

@@ -14,6 +14,14 @@ use crate::support::server::{Options, Server, run};
 
 const FILES: [&str; 3] = ["raft.db", "db.sqlite", "db.sqlite-wal"];
 
+/// Raft's type of entry, and rqlite's command.
+type Entry = (u8, &'static [u8]);
+
+const WRITE: Entry = (0, b"\x08\x02");
+const QUERY: Entry = (0, b"\x08\x01");
+const NOOP: Entry = (1, b"");
+const PAGE: usize = 128;
+
 /// Leaves two rows. If rqlite `was_killed`, only the WAL has the second.
 fn leave_files(server: &Server, was_killed: bool) {
     let (directory, made) = (server.directory(), tempfile::tempdir().expect("a folder"));
@@ -26,11 +34,43 @@ fn leave_files(server: &Server, was_killed: bool) {
     );
     connection.execute_batch(&sql).expect("the SQL runs");
     fs::create_dir_all(directory.join("raft")).expect("a folder can be made");
-    fs::write(made.path().join("raft.db"), "log").expect("a file can be written");
+    fs::write(made.path().join("raft.db"), log(9, &[WRITE])).expect("a file can be written");
     leave_snapshot(server, 9, &["1"]);
     for name in FILES {
         fs::copy(made.path().join(name), directory.join(name)).expect("a file can be copied");
     }
+    leave_checksum(server, crc32c::crc32c);
+}
+
+fn leave_checksum(server: &Server, sum: fn(&[u8]) -> u32) {
+    let database = fs::read(server.directory().join("db.sqlite")).expect("the file is there");
+    let noted = json!({"crc32": sum(&database)}).to_string();
+    fs::write(server.directory().join("clean_snapshot"), noted).expect("a file can be written");
+}
+
+/// A bbolt file: two heads, the list of buckets, a branch, and a leaf for each entry.
+fn log(first: u64, entries: &[Entry]) -> Vec<u8> {
+    let words = |words: &[u64]| words.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();
+    let head = |transaction: u64, root: u64| {
+        let fields = words(&[0x2_ed0c_daed, PAGE as u64, root, 0, 0, 0, transaction]);
+        let fnv = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+        let sum = fields.iter().fold(0xcbf2_9ce4_8422_2325, fnv);
+        [words(&[0, 4]), fields, words(&[sum])].concat()
+    };
+    let leaf = |key: &[u8], value: &[u8]| {
+        let sizes = (value.len() as u64) << 32 | key.len() as u64;
+        [&words(&[0, 1 << 16 | 2, 16 << 32, sizes]), key, value].concat()
+    };
+    let mut branch = words(&[0, (entries.len() as u64) << 16 | 1]);
+    branch.extend((4..).take(entries.len()).flat_map(|page| words(&[0, page])));
+    let mut pages = vec![head(6, 0), head(7, 2), leaf(b"logs", &words(&[3, 0])), branch];
+    for (index, (kind, command)) in (first..).zip(entries) {
+        let length = [u8::try_from(command.len()).expect("it is short")];
+        let entry = [b"\x82\xa4Data\xc4", &length[..], command, b"\xa4Type", &[*kind]].concat();
+        pages.push(leaf(&index.to_be_bytes(), &entry));
+    }
+    pages.iter_mut().for_each(|page| page.resize(PAGE, 0));
+    pages.concat()
 }
 
 fn leave_snapshot(server: &Server, entry: u64, ids: &[&str]) {
@@ -88,6 +128,7 @@ fn an_adopted_copy_is_loaded_only_if_it_is_current_and_the_node_is_alone() {
     command("adopt", &server, 0, "is ready");
     fs::write(server.directory().join("raft.db"), "a longer log").unwrap();
     refuses(&mut server, "has changed since it was adopted");
+    fs::write(server.directory().join("raft.db"), log(9, &[WRITE, NOOP])).unwrap();
     command("adopt", &server, 0, "is ready");
     let own = server.raft().to_string();
     server.change_flags(&["-bootstrap-expect", "3", "-join", &own]);
@@ -117,7 +158,74 @@ fn a_node_that_may_have_followed_is_adopted_with_a_doubt() {
     command("adopt", &server, 3, "one of 3 nodes");
     command("adopt", &server, 3, "entry 11");
     fs::remove_dir_all(server.directory().join("wsnapshots")).unwrap();
-    command("adopt", &server, 3, "no snapshot");
+    fs::remove_file(server.directory().join("clean_snapshot")).unwrap();
+    command("adopt", &server, 3, "There is no snapshot");
+}
+
+#[test]
+fn only_a_log_without_later_writes_gives_status_0() {
+    const SELECT: Entry = (0, b"\x08\x06\x12\x0e\x0a\x0c\x12\x0a\x0a\x08select 1");
+    const MIXED: Entry = (0, b"\x08\x06\x12\x14\x0a\x12\x12\x10\x0a\x0eselect 1;DROP ");
+    let mut server = rqlite(false);
+    let path = server.directory().join("raft.db");
+    fs::write(&path, log(9, &[WRITE, WRITE, NOOP])).unwrap();
+    command("adopt", &server, 1, "start rqlited");
+    refuses(&mut server, "holds rqlite's data");
+    for (log, code, words) in [
+        (log(8, &[WRITE, WRITE, NOOP, QUERY, SELECT]), 0, "is ready"),
+        (log(10, &[NOOP]), 0, "is ready"),
+        (log(10, &[MIXED]), 1, "no trace of writes"),
+        (log(10, &[(5, b""), NOOP]), 3, "members have changed"),
+        (log(11, &[NOOP]), 3, "incomplete"),
+    ] {
+        fs::write(&path, log).unwrap();
+        command("adopt", &server, code, words);
+    }
+    leave_snapshot(&server, 12, &["1"]);
+    let snapshots = server.directory().join("wsnapshots");
+    fs::rename(snapshots.join("2-12-1"), snapshots.join("2-12-1.tmp")).unwrap();
+    fs::write(&path, log(10, &[WRITE])).unwrap();
+    command("adopt", &server, 1, "no trace of writes");
+}
+
+#[test]
+fn a_damaged_log_is_a_doubt() {
+    let server = rqlite(false);
+    let whole = log(9, &[WRITE, WRITE, NOOP]);
+    let with = |at: usize, bytes: &[u8]| [&whole[..at], bytes, &whole[at + bytes.len()..]].concat();
+    let (child, leaf) = (3 * PAGE + 56, 6 * PAGE);
+    for log in [
+        Vec::new(),
+        whole[..leaf].to_vec(),
+        with(24, &[0]),
+        with(PAGE + 64, &[5]),
+        with(child, &[3]),
+        with(child, &[255; 8]),
+        with(leaf + 10, &[0]),
+        with(leaf + 24, &[255; 4]),
+        with(leaf + 39, &[12]),
+        with(leaf + 47, &[255]),
+    ] {
+        fs::write(server.directory().join("raft.db"), log).unwrap();
+        command("adopt", &server, 3, "log is damaged");
+    }
+}
+
+#[test]
+fn only_the_database_of_the_snapshot_gives_status_0() {
+    let server = rqlite(false);
+    leave_checksum(&server, |bytes| {
+        let mut sum = flate2::Crc::new();
+        sum.update(bytes);
+        sum.sum()
+    });
+    command("adopt", &server, 0, "is ready");
+    let path = server.directory().join("db.sqlite");
+    Connection::open(&path).unwrap().execute_batch("DELETE FROM t").unwrap();
+    command("adopt", &server, 3, "No checksum");
+    fs::remove_file(&path).unwrap();
+    Connection::open(&path).unwrap().execute_batch("PRAGMA journal_mode=WAL").unwrap();
+    command("adopt", &server, 1, "no trace of writes");
 }
 
 #[test]

@@ -1,0 +1,185 @@
+//! What rqlite's log holds after a snapshot.
+//!
+//! The log is a bbolt file. Its bucket `logs` maps big-endian indexes to `MessagePack` maps, whose
+//! `Data` is a protocol buffer. The file may be damaged or hostile: no number in it is trusted,
+//! and each failure is `None`. The fields in use, little-endian, each as `offset size`:
+//!
+//! | part           | fields                                                             |
+//! |----------------|--------------------------------------------------------------------|
+//! | page           | kind `8 2`, count `10 2`; from 16 on, elements of 16 bytes         |
+//! | pages 0 and 1  | page size `24 4`, root `32 8`, transaction `64 8`, checksum `72 8` |
+//! | branch element | child page `8 8`                                                   |
+//! | leaf element   | distance to the key `4 4`, key size `8 4`, value size `12 4`       |
+//! | bucket         | root `0 8`; if that is 0, the only page follows at 16              |
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
+/// The most that is read of a key or value. A longer entry, such as a load, counts as a write.
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// What an entry means for a copy that ends before it. A later variant outweighs an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Effect {
+    Nothing,
+    Members,
+    Write,
+}
+
+/// The weightiest effect of the entries after `snapshot`; `None` unless all can be read.
+pub(super) fn effect_after(file: &File, snapshot: u64) -> Option<Effect> {
+    let log = Bolt::open(file)?;
+    let mut bucket = None;
+    log.walk(log.root.checked_mul(log.page_bytes)?, |key, at, _| {
+        bucket = (key == b"logs").then_some(at);
+        Some(bucket.is_none())
+    })?;
+    let root = match log.number(bucket?, 8)? {
+        0 => bucket? + 16,
+        page => page.checked_mul(log.page_bytes)?,
+    };
+    let (mut effect, mut later) = (Effect::Nothing, None);
+    log.walk(root, |key, at, bytes| {
+        let index = u64::from_be_bytes(key.try_into().ok()?);
+        if later.is_some_and(|later| index.checked_add(1) != Some(later)) {
+            return None;
+        }
+        if index > snapshot {
+            effect = effect.max(match bytes {
+                ..=READ_BYTES_MAX => effect_of(&log.read(at, bytes)?)?,
+                _ => Effect::Write,
+            });
+        }
+        later = Some(index);
+        Some(effect != Effect::Write && index.saturating_sub(1) > snapshot)
+    })?;
+    let is_whole = later.is_none_or(|first| first.saturating_sub(1) <= snapshot);
+    (is_whole || effect == Effect::Write).then_some(effect)
+}
+
+struct Bolt<'a> {
+    file: &'a File,
+    page_bytes: u64,
+    root: u64,
+}
+
+impl<'a> Bolt<'a> {
+    /// Both heads must be sound: the older one alone would hide the last write.
+    fn open(file: &'a File) -> Option<Self> {
+        let log = Self { file, page_bytes: 0, root: 0 };
+        let page_bytes = log.number(24, 4).filter(|bytes| *bytes > 0)?;
+        let head = |at: u64| {
+            let fnv = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+            let sum = log.read(at + 16, 56)?.iter().fold(0xcbf2_9ce4_8422_2325, fnv);
+            (sum == log.number(at + 72, 8)?)
+                .then_some((log.number(at + 64, 8)?, log.number(at + 32, 8)?))
+        };
+        let (_, root) = head(0)?.max(head(page_bytes)?);
+        Some(Self { file, page_bytes, root })
+    }
+
+    /// Gives `visit` each key with its value's offset and size, last first, while it says true.
+    fn walk(
+        &self,
+        root: u64,
+        mut visit: impl FnMut(&[u8], u64, u64) -> Option<bool>,
+    ) -> Option<()> {
+        let (mut pages, mut seen) = (vec![root], BTreeSet::from([root]));
+        while let Some(page) = pages.pop() {
+            // A page that can be read lies in the file, so no sum below overflows.
+            let (kind, count) = (self.number(page.checked_add(8)?, 2)?, self.number(page + 10, 2)?);
+            let elements = (1..=count).map(|position| page + 16 * position);
+            if (count == 0 && seen.len() > 1) || !matches!((kind, count), (1, 1..) | (2, _)) {
+                return None;
+            }
+            if kind == 1 {
+                for element in elements {
+                    let child = self.number(element + 8, 8)?.checked_mul(self.page_bytes)?;
+                    pages.push(seen.insert(child).then_some(child)?);
+                }
+                continue;
+            }
+            for element in elements.rev() {
+                let (at, bytes) = (self.number(element + 4, 4)?, self.number(element + 8, 4)?);
+                let key = self.read(element + at, bytes)?;
+                if !visit(&key, element + at + bytes, self.number(element + 12, 4)?)? {
+                    return Some(());
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn number(&self, at: u64, bytes: u64) -> Option<u64> {
+        Some(self.read(at, bytes)?.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+    }
+
+    fn read(&self, at: u64, bytes: u64) -> Option<Vec<u8>> {
+        let mut read = vec![0; usize::try_from(bytes).ok().filter(|_| bytes <= READ_BYTES_MAX)?];
+        self.file.read_exact_at(&mut read, at).ok().map(|()| read)
+    }
+}
+
+fn effect_of(mut entry: &[u8]) -> Option<Effect> {
+    let (mut kind, mut command) = (None, None);
+    for _ in 0x80..*entry.split_off_first()? {
+        match (scalar(&mut entry)?, scalar(&mut entry)?) {
+            (b"Type", value) => kind = Some(value),
+            (b"Data", value) => command = Some(value),
+            _ => {}
+        }
+    }
+    Some(match (kind?, command?) {
+        // Raft's no-op and barrier, and rqlite's query and no-op.
+        ([1 | 4], _) | ([0], [8, 1 | 3, ..]) => Effect::Nothing,
+        ([2 | 3 | 5], _) => Effect::Members,
+        // A request to `/db/request`, which may be a strong read.
+        ([0], [8, 6, request @ ..]) if only_selects(request, &[2, 1, 2, 1]) == Some(true) => {
+            Effect::Nothing
+        }
+        _ => Effect::Write,
+    })
+}
+
+/// Takes the bytes of one `MessagePack` value that is no array and no map.
+fn scalar<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let tag = rest.split_off(..1)?;
+    let mut length = |bytes: usize| {
+        Some(rest.split_off(..bytes)?.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+    };
+    let bytes = match tag[0] {
+        ..=0x7f => return Some(tag),
+        tag @ 0xa0..=0xc0 => usize::from(tag & 0x1f),
+        tag @ 0xc4..=0xc6 => length(1 << (tag - 0xc4))?,
+        0xc7 => length(1)? + 1,
+        tag @ 0xcc..=0xd3 => 1 << (tag & 3),
+        tag @ 0xd4..=0xd8 => (1 << (tag - 0xd4)) + 1,
+        tag @ 0xd9..=0xdb => length(1 << (tag - 0xd9))?,
+        _ => return None,
+    };
+    rest.split_off(..bytes)
+}
+
+/// Whether each text at this path of field numbers is one `SELECT`. A compressed one is not.
+fn only_selects(mut message: &[u8], path: &[usize]) -> Option<bool> {
+    let Some((wanted, inner)) = path.split_first() else {
+        let sql = str::from_utf8(message).ok()?.trim().trim_end_matches(';');
+        return Some(sql.get(..6)?.eq_ignore_ascii_case("SELECT") && !sql.contains(';'));
+    };
+    while !message.is_empty() {
+        let (tag, number) = (varint(&mut message)?, varint(&mut message)?);
+        if tag & 7 != 0 {
+            let value = message.split_off(..number).filter(|_| tag & 7 == 2)?;
+            if tag >> 3 == *wanted && !only_selects(value, inner)? {
+                return Some(false);
+            }
+        }
+    }
+    Some(true)
+}
+
+fn varint(rest: &mut &[u8]) -> Option<usize> {
+    let bytes = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80)?)?;
+    Some(bytes.iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f)))
+}
