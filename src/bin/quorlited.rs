@@ -16,11 +16,20 @@ fn main() -> ExitCode {
         let (code, text) = server::adopt(&arguments[1..]);
         return end(code, &text);
     }
-    let (code, text) = match Config::from_arguments(arguments) {
+    // So is a lone "init" or "join".
+    if arguments.len() > 1 && (arguments[0] == "init" || arguments[0] == "join") {
+        let (code, text) = server::set_up(&arguments[0], &arguments[1..]);
+        return end(code, &text);
+    }
+    let arguments = match server::arguments() {
+        Ok(arguments) => arguments,
+        Err(failure) => return end(failure.code, &failure.text),
+    };
+    let (code, text) = match Config::from_arguments(arguments.clone()) {
         Ok(Parsed::Start(config)) => {
             os::keep_little_free_memory();
             logging::start(config.raft_log_level, os::wall_clock);
-            match server::run_with_flags(&config, std::env::args_os().skip(1)) {
+            match server::run_with_flags(&config, arguments.into_iter()) {
                 Ok(()) => return ExitCode::SUCCESS,
                 Err(error) => {
                     log::error!("{error}");

@@ -33,6 +33,8 @@ pub(super) struct Arguments {
     pub(super) values: Values,
     /// The flags that were given.
     pub(super) named: Vec<&'static str>,
+    /// The value of each of those, as it was typed.
+    pub(super) texts: Vec<String>,
     /// Whether `-h` or `-help` was given. Parsing stops there.
     pub(super) wants_help: bool,
     /// The arguments after the flags.
@@ -44,6 +46,7 @@ impl Arguments {
         let mut arguments = Arguments {
             values: Values::defaults(),
             named: Vec::new(),
+            texts: Vec::new(),
             wants_help: false,
             rest: Vec::new(),
         };
@@ -73,6 +76,7 @@ impl Arguments {
             };
             arguments.values.0.insert(flag.0, parse(flag, &text)?);
             arguments.named.push(flag.0);
+            arguments.texts.push(text);
         }
         arguments.rest = given.collect();
         Ok(arguments)

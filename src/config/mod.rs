@@ -14,6 +14,7 @@ mod help;
 mod limits;
 pub mod logging;
 mod otlp;
+pub(crate) mod remembered;
 mod rules;
 mod scrub;
 mod secret;
@@ -296,7 +297,7 @@ impl Config {
         values: &Values,
     ) -> Config {
         let text = |name| Some(values.text(name)).filter(|text| !text.is_empty());
-        let notices = notices(values, &addresses.raft);
+        let notices = notices(values, &addresses);
         Config {
             folder,
             node_id: text("node-id").map(str::to_owned),
@@ -397,14 +398,14 @@ fn level(name: &str) -> LevelFilter {
     }
 }
 
-fn notices(values: &Values, raft: &Address) -> Vec<String> {
+fn notices(values: &Values, addresses: &rules::Addresses) -> Vec<String> {
     let without_effect = values
         .changed()
         .filter_map(|flag| Some(format!("-{} has no effect: {}", flag.0, flag.why_ignored()?)));
     let urls = rules::join_urls(values)
         .map(|url| format!("-join {url} names no node: give a Raft address, such as host:4002"));
     let unused = without_effect.chain(urls).chain(discovery::notices(values));
-    unused.chain(security::gaps(values, raft)).collect()
+    unused.chain(security::gaps(values, addresses)).collect()
 }
 
 fn data_directory(rest: &[OsString]) -> Result<PathBuf, Failure> {

@@ -4,8 +4,8 @@
 
 use std::path::PathBuf;
 
-use super::address::Address;
 use super::arguments::Values;
+use super::rules::Addresses;
 
 /// The users of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,8 +79,9 @@ impl Tls {
     }
 }
 
-/// Returns startup warnings if the API is protected but a non-loopback Raft address is not.
-pub(super) fn gaps(values: &Values, raft: &Address) -> Vec<String> {
+/// Returns startup warnings about addresses that other machines reach, and that lack protection.
+pub(super) fn gaps(values: &Values, addresses: &Addresses) -> Vec<String> {
+    let Addresses { http, raft, .. } = addresses;
     let has = |name| !values.text(name).is_empty();
     let knows_nodes = has("cluster-secret") || values.switch("node-verify-client");
     let open = has("auth") && !knows_nodes;
@@ -97,7 +98,17 @@ pub(super) fn gaps(values: &Values, raft: &Address) -> Vec<String> {
              address {raft}): set -node-cert and -node-key"
         )
     });
-    open.into_iter().chain(clear).filter(|_| !raft.is_loopback()).collect()
+    let knows_clients = has("auth") || values.switch("http-verify-client");
+    let bare =
+        [(http, !knows_clients, "-auth"), (raft, !has("auth") && !knows_nodes, "-cluster-secret")];
+    let bare = bare.into_iter().filter(|(address, is_bare, _)| *is_bare && !address.is_loopback());
+    let bare = bare.map(|(address, _, flag)| {
+        format!(
+            "ANYBODY who reaches {address} can read and change all data without a password: set \
+             {flag}, or see quorlited help three-boxes"
+        )
+    });
+    open.into_iter().chain(clear).filter(|_| !raft.is_loopback()).chain(bare).collect()
 }
 
 pub(super) fn identity(values: &Values, certificate: &str, key: &str) -> Option<Identity> {

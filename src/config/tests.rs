@@ -168,13 +168,15 @@ fn users_and_https_that_the_address_for_nodes_undoes_are_warned_of() {
         ("10.0.0.1:4002", users, &["ANYBODY who reaches the Raft address 10.0.0.1:4002"][..]),
         (":4002", users, &["-cluster-secret, or -node-verify-client"]),
         ("127.0.0.1:4002", users, &[]),
-        ("10.0.0.1:4002", "-fk", &[]),
+        ("10.0.0.1:4002", "-fk", &["ANYBODY who reaches 10.0.0.1:4002"]),
+        ("10.0.0.1:4002", &secret, &[]),
+        ("localhost:4002", "-http-addr 10.0.0.1:4001", &["ANYBODY who reaches 10.0.0.1:4001"]),
         ("10.0.0.1:4002", &format!("{users} {secret}"), &[]),
         ("10.0.0.1:4002", &format!("{users} {nodes}"), &["ANYBODY"]),
         ("10.0.0.1:4002", &format!("{users} {nodes} -node-verify-client"), &[]),
-        ("10.0.0.1:4002", https, &["IN CLEAR"]),
+        ("10.0.0.1:4002", https, &["IN CLEAR", "-cluster-secret"]),
         ("10.0.0.1:4002", &format!("{https} {users}"), &["ANYBODY", "IN CLEAR"]),
-        ("10.0.0.1:4002", &format!("{https} {nodes}"), &[]),
+        ("10.0.0.1:4002", &format!("{https} {nodes}"), &["-cluster-secret"]),
         ("localhost:4002", https, &[]),
     ] {
         let advertised = "-raft-adv-addr db.example:4002";

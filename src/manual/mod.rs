@@ -28,6 +28,7 @@ pub static PAGES: &[Page] = &[
     page!("start", "Getting started: run a node, first statements"),
     page!("install", "Services, packages for boards, containers"),
     page!("moving", "Moving in from rqlite, a SQLite file, Litestream or libSQL"),
+    page!("three-boxes", "A secure cluster by init and join, with backups and losses"),
     page!("cluster", "Three nodes and more: start, join, remove, lost majorities"),
     page!("two-boxes", "Two machines: what they survive, takeover and rejoin"),
     page!("discovery", "Nodes that find each other: LAN, DNS, Consul, etcd"),

@@ -364,6 +364,16 @@ impl Activity {
     }
 }
 
+/// Gives up the rights of root for good, and goes on as this user and group.
+pub(crate) fn become_user(user: u32, group: u32) -> io::Result<()> {
+    #[expect(unsafe_code, reason = "only libc changes the user of all threads (setuid(2))")]
+    // SAFETY: the list of groups is empty, so its pointer is not read.
+    let has_failed = unsafe {
+        libc::setgroups(0, ptr::null()) != 0 || libc::setgid(group) != 0 || libc::setuid(user) != 0
+    };
+    if has_failed { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
 /// Whether this process ignores a signal, as it may under `nohup` or as a background job.
 pub fn is_ignored(signal: i32) -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::uninit();

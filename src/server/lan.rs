@@ -1,16 +1,26 @@
-//! Gives each node its own addresses and id in the mode `lan`, where all share one command line.
+//! Gives a node its addresses and id where no flag names them: in the mode `lan`, where all share
+//! one command line, and after `init` or `join`.
 
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::ServerError;
-use crate::config::{Config, DiscoveryConfig, DiscoveryMode};
-use crate::{discovery, os};
+use super::files::Watched;
+use super::setup::{self, Setup};
+use crate::config::{Address, Config, DiscoveryConfig, DiscoveryMode};
+use crate::{discovery, os, outbound};
 
 /// Interval between checks for an address and for signals.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// How long a warning may delay the start. The names that it is about are in a local file.
+const RESOLVE_MAX: Duration = Duration::from_secs(1);
+
+/// An address that no host has (RFC 5737), so the way to it is the default route.
+const FAR_AWAY: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
 
 /// Replaces advertised wildcards by this machine's address. Waits until it has one, and returns
 /// `None` if a signal ends the wait.
@@ -18,14 +28,19 @@ pub(super) fn settle(
     config: &Config,
     signals: &mut Signals,
 ) -> Result<Option<Config>, ServerError> {
-    let mut settled = config.clone();
-    let Some(wanted) = wanted(config) else { return Ok(Some(settled)) };
+    warn_of_loopback(config);
+    let setup = Setup::of(&config.folder);
     let mut is_told = false;
-    let ip = loop {
-        if let Some(ip) =
-            discovery::lan_address(wanted, config).map_err(|why| ServerError(why.to_string()))?
-        {
-            break ip;
+    let settled = loop {
+        let found = match wanted(config) {
+            Some(wanted) => discovery::lan_address(wanted, config)
+                .map_err(|why| ServerError(why.to_string()))?
+                .map(|ip| with_host(config, &ip.to_string())),
+            None if setup.is_some() => settled_now(config),
+            None => Some(config.clone()),
+        };
+        if let Some(settled) = found {
+            break settled;
         }
         if !std::mem::replace(&mut is_told, true) {
             log::warn!("waiting until the network interface exists and has an IPv4 address");
@@ -35,17 +50,91 @@ pub(super) fn settle(
         }
         std::thread::sleep(LOOK_EVERY);
     };
-    for address in [&mut settled.raft_advertised, &mut settled.http_advertised] {
-        if address.is_unspecified() || address.host.is_empty() {
-            address.host = ip.to_string();
-        }
+    if let Some(Err(why)) = setup.map(|setup| setup.refresh(&settled)) {
+        log::warn!("the certificate and client.conf may name old addresses: {why}");
     }
     Ok(Some(settled))
 }
 
+/// The configuration with the addresses of this moment, or `None` if the machine has none.
+pub(super) fn settled_now(config: &Config) -> Option<Config> {
+    let raft = &config.raft_advertised;
+    let host = if is_open(raft) { own_address(config)?.to_string() } else { raft.host.clone() };
+    Some(with_host(config, &host))
+}
+
+fn is_open(address: &Address) -> bool {
+    address.is_unspecified() || address.host.is_empty()
+}
+
+fn with_host(config: &Config, host: &str) -> Config {
+    let mut settled = config.clone();
+    for address in [&mut settled.raft_advertised, &mut settled.http_advertised] {
+        if is_open(address) {
+            host.clone_into(&mut address.host);
+        }
+    }
+    settled
+}
+
+/// The address on the way to the other members, or else to the world, or else the first one.
+fn own_address(config: &Config) -> Option<IpAddr> {
+    let all = if_addrs::get_if_addrs().ok()?;
+    let usable = || all.iter().filter(|one| !one.is_loopback() && one.ip().is_ipv4());
+    let members =
+        config.cluster.join.iter().filter_map(|to| Some((to.host.parse().ok()?, to.port)));
+    let routed = members.chain([FAR_AWAY]).find_map(|to| {
+        // Connecting a UDP socket sends nothing.
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+        let from = socket.connect(to).and_then(|()| socket.local_addr()).ok()?.ip();
+        usable().find(|one| one.ip() == from)
+    });
+    routed.or_else(|| usable().find(|one| one.is_oper_up())).map(if_addrs::Interface::ip)
+}
+
+/// Calls `restart` when the address that the node has chosen has given way to another.
+pub(super) fn watched(
+    given: &Config,
+    settled: &Config,
+    restart: impl Fn() + Send + Sync + 'static,
+) -> Option<Watched> {
+    Setup::of(&given.folder).filter(|_| is_open(&given.raft_advertised))?;
+    let (chosen, given) = (settled.raft_advertised.host.parse::<IpAddr>().ok()?, given.clone());
+    let look = move || {
+        if if_addrs::get_if_addrs().is_ok_and(|all| all.iter().all(|one| one.ip() != chosen))
+            && let Some(new) = own_address(&given)
+        {
+            log::warn!("this box has the address {new} in place of {chosen}: restarting");
+            restart();
+        }
+    };
+    Some(Watched { look: Box::new(look), read_again: Box::new(|| {}) })
+}
+
+/// Debian gives a machine's own name the address 127.0.1.1. Listening elsewhere instead would open
+/// a node that has been private so far.
+fn warn_of_loopback(config: &Config) {
+    for (flag, address) in [("http", &config.http_address), ("raft", &config.raft_address)] {
+        if !address.is_loopback()
+            && !is_open(address)
+            && let Ok(found) = outbound::resolve(&address.to_string(), RESOLVE_MAX)
+            && found.iter().all(|one| one.ip().is_loopback())
+        {
+            log::warn!(
+                "no other machine can reach {address}: here that name is the loopback address {} \
+                 (see /etc/hosts). Use -{flag}-addr 0.0.0.0:{} -{flag}-adv-addr {address}",
+                found[0].ip(),
+                address.port
+            );
+        }
+    }
+}
+
 /// A random id. Boards often share a host name, and DHCP gives an old address to a new board.
 pub(super) fn new_id(config: &Config) -> Option<String> {
-    wanted(config).map(|_| format!("node-{:.8}", os::random_name()))
+    let named = |_| format!("{}-{:.6}", setup::host_name(), os::random_name());
+    let of_lan = wanted(config).map(|_| format!("node-{:.8}", os::random_name()));
+    of_lan.or_else(|| Setup::of(&config.folder).map(named))
 }
 
 fn wanted(config: &Config) -> Option<&DiscoveryConfig> {

@@ -13,6 +13,7 @@ mod restart;
 mod restore;
 mod services;
 mod settings;
+mod setup;
 mod supervisor;
 
 use std::ffi::OsString;
@@ -43,9 +44,12 @@ use files::Files;
 use nodes::{Backups, Marked, Nodes, Others};
 use parts::Parts;
 use services::Services;
+use setup::Desk;
 use supervisor::Supervisor;
 
 pub use adopt::adopt;
+pub use restart::arguments;
+pub use setup::set_up;
 
 /// How long requests in flight may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
@@ -87,14 +91,11 @@ fn extras(arguments: impl Iterator<Item = OsString>) -> Result<Extras, ServerErr
     Ok(extras)
 }
 
-fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, ServerError> {
+fn serve(given: &Config, extras: &Extras, may_restart: bool) -> Result<End, ServerError> {
     let mut signals = catch_signals()?;
-    for notice in &config.notices {
-        log::warn!("{notice}");
-    }
-    adopt::check_start(config).map_err(sentence)?;
-    keep_private(&config.folder);
-    let Some(config) = &lan::settle(config, &mut signals)? else { return Ok(End::Stop) };
+    let restart = restarter(&signals, may_restart);
+    let on_hangup = restart::on_new_flags(given, restart.clone());
+    let Some(config) = &prepare(given, &mut signals)? else { return Ok(End::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
     // SQLite takes its allocator only before its first use.
@@ -117,8 +118,7 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
     node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
     if may_restart {
-        let waiting = signals.handle();
-        node.handle().take_orders(restart::process(config, move || waiting.close(), ordered));
+        node.handle().take_orders(restart::process(config, restart.clone(), ordered));
     }
     let api_settings = settings::api(config, &parts);
     let (api, queue) =
@@ -128,11 +128,13 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     }
     api.limit_waiters_by(connections_max);
     let api = Arc::new(api);
-    let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api)?;
+    let desk = Desk::of(config, node.handle(), &api);
+    let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api, desk.clone())?;
     backup::prepare_log(parts.backups.as_ref(), &node.handle());
     let others = Arc::new(Others { node: node.handle(), api: Arc::clone(&api) });
     let services = Services::start(config, &mut parts, &node.handle(), &api).map_err(sentence)?;
-    let server = listener.start("api", api).map_err(sentence)?;
+    let front = desk.clone().map_or(api as Arc<dyn http::Handler>, |desk| desk);
+    let server = listener.start("api", front).map_err(sentence)?;
     node.join(&settings).map_err(sentence)?;
     let start_backups = |backups: backup::Configured| backups.start(node.handle(), others);
     let mut backups = parts.backups.take().map(start_backups).transpose().map_err(sentence)?;
@@ -141,9 +143,11 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     let restore = restore.transpose().map_err(sentence)?;
     announce(config);
     let supervisor = Supervisor::report(&node.handle(), config).map_err(sentence)?;
-    let files = Files::watch(parts.watched()).map_err(sentence)?;
+    let more = desk.map(Desk::watched).into_iter().chain(lan::watched(given, config, restart));
+    let files =
+        Files::watch(parts.watched().into_iter().chain(more).collect()).map_err(sentence)?;
 
-    let mut end = wait_for_end(&mut signals, &files);
+    let mut end = wait_for_end(&mut signals, &files, on_hangup);
     // systemd would end a service that says that it stops.
     if end == End::Stop {
         supervisor.stopping();
@@ -163,6 +167,22 @@ fn serve(config: &Config, extras: &Extras, may_restart: bool) -> Result<End, Ser
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
     restored.map(|()| last_word(end, &mut signals))
+}
+
+/// Returns the configuration with its final addresses, or `None` if a signal ends the wait for them.
+fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, ServerError> {
+    for notice in &config.notices {
+        log::warn!("{notice}");
+    }
+    adopt::check_start(config).map_err(sentence)?;
+    keep_private(&config.folder);
+    lan::settle(config, signals)
+}
+
+/// Returns a function that ends [`wait_for_end`] with a restart, if this process may restart.
+fn restarter(signals: &Signals, may_restart: bool) -> impl Fn() + Clone + Send + Sync + use<> {
+    let waiting = may_restart.then(|| signals.handle());
+    move || waiting.iter().for_each(signal_hook::iterator::Handle::close)
 }
 
 fn catch_signals() -> Result<Signals, ServerError> {
@@ -217,11 +237,12 @@ fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut
 }
 
 /// Blocks until SIGINT or SIGTERM, or until the node closes `signals`. Reloads files on SIGHUP.
-fn wait_for_end(signals: &mut Signals, files: &Files) -> End {
+fn wait_for_end(signals: &mut Signals, files: &Files, on_hangup: impl Fn()) -> End {
     for signal in signals {
         if signal == SIGHUP {
             log::info!("received signal \"hangup\", reading files again");
             files.read_again();
+            on_hangup();
             continue;
         }
         let name = if signal == SIGINT { "interrupt" } else { "terminated" };
@@ -265,6 +286,7 @@ fn serve_nodes(
     parts: &Parts,
     node: &Node,
     api: &Arc<api::Api>,
+    desk: Option<Arc<Desk>>,
 ) -> Result<http::Server, ServerError> {
     api.count_nodes(listener.tally());
     let keeper = backup::Keeper::new(&config.folder);
@@ -275,6 +297,7 @@ fn serve_nodes(
         users: parts.users.clone(),
         backups: Backups { board: parts.backup_board(), keeper },
         outbox: node.handle().outbox(),
+        desk,
     };
     let neighbours = node.neighbours();
     let admits = move |request: &http::Request<'_>| {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::setup::Desk;
 use crate::api;
 use crate::auth::{Credentials, Needed, Permission, Users, Verdict};
 use crate::backup;
@@ -38,6 +39,7 @@ pub(super) struct Nodes {
     pub(super) users: Option<Arc<Users>>,
     pub(super) backups: Backups,
     pub(super) outbox: Option<Arc<Outbox>>,
+    pub(super) desk: Option<Arc<Desk>>,
 }
 
 /// This node's backup status and catalogue.
@@ -122,6 +124,9 @@ impl Nodes {
                     }
                     "cdc" => cdc::answer(self.outbox.as_deref(), &question)
                         .map_err(|error| error.to_string()),
+                    "token" if let Some(desk) = &self.desk => {
+                        desk.exchange(&question).map_err(|error| error.to_string())
+                    }
                     "overview" => Ok(self.api.own_report()),
                     _ => self.neighbours.answer(name, &question),
                 };
@@ -192,7 +197,7 @@ fn count_question(question: &str) {
     stats::add(stat, 1);
 }
 
-fn text(status: u16, text: &str) -> http::Reply {
+pub(super) fn text(status: u16, text: &str) -> http::Reply {
     let content = http::Content::Bytes(format!("{text}\n").into_bytes());
     let headers = vec![("Content-Type", "text/plain; charset=utf-8".into())];
     http::Reply { status, headers, content }

@@ -114,6 +114,12 @@ impl Caller {
     }
 }
 
+/// Whether a connection has failed because the server's certificate is not trusted.
+pub(crate) fn is_bad_certificate(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+    matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
+}
+
 fn config_of(trust: &Trust) -> Result<ClientConfig, Unusable> {
     let provider = Arc::new(ring::default_provider());
     let named = trust.authorities.as_deref().map(files::certificates).transpose()?;

@@ -70,7 +70,8 @@ fn nodes_and_the_leader_are_named() {
     let (api, raft) = (server.http(), server.raft());
     let expected = format!(
         "id               api                     raft             role    state      version  behind\n\
-         {raft}  http://{api}  {raft}  leader  reachable  10       0\n"
+         {raft}  http://{api}  {raft}  leader  reachable  {:<7}  0\n",
+        env!("CARGO_PKG_VERSION")
     );
     assert_eq!(quorlite(&server, &["nodes"]).run().expect(), expected);
     assert_eq!(quorlite(&server, &["leader"]).run().expect(), format!("{raft} http://{api}\n"));

@@ -17,6 +17,8 @@ mod watching;
 mod workload;
 
 mod alike;
+#[cfg(test)]
+mod boxes;
 mod changes;
 mod counters;
 mod discovery;
@@ -37,6 +39,8 @@ mod room;
 mod rot;
 mod script;
 mod sessions;
+#[cfg(test)]
+mod setup;
 mod slow;
 mod strangers;
 mod takeover;

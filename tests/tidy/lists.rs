@@ -123,7 +123,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
 pub(super) const HELPERS: &[&str] = &["flaw", "hex", "separated", "utc"];
 
 /// Restricted words, each with the path prefixes in `src/` where it is allowed.
-pub(super) const FENCES: [(&str, &[&str]); 15] = [
+pub(super) const FENCES: [(&str, &[&str]); 16] = [
     ("rusqlite", &["db/"]),
     ("libsqlite3_sys", &["db/"]),
     ("tiny_http", &["http/"]),
@@ -140,10 +140,12 @@ pub(super) const FENCES: [(&str, &[&str]); 15] = [
             "places/",
             "proxy.rs",
             "tls/",
+            "server/setup/",
             "transport/",
         ],
     ),
     ("rustls", &["client/connection/lost.rs", "tls/"]),
+    ("rcgen", &["tls/"]),
     ("rustls_native_certs", &["tls/"]),
     ("rustls_platform_verifier", &["tls/"]),
     ("x509_cert", &["tls/"]),
@@ -205,6 +207,7 @@ pub(super) const DEPENDENCIES: &[&str] = &[
     "percent-encoding",
     "quick-xml",
     "rawzip",
+    "rcgen",
     "regex-lite",
     "ring",
     "rpassword",

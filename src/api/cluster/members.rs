@@ -39,6 +39,10 @@ pub(in crate::api) fn nodes(api: &Api, _: &mut Request<'_>, params: &Params) -> 
         if let Some(entries) = behind.get(&member.id) {
             node["behind"] = json!(entries);
         }
+        let release = health.get(member.id.as_str()).and_then(|it| it.release.as_ref());
+        if let Some(release) = release.filter(|_| params.wants_node_list) {
+            node["quorlite_version"] = json!(release);
+        }
         (member.id.clone(), node)
     });
     let answer = if params.wants_node_list {

@@ -62,6 +62,8 @@ pub(in crate::api) enum Unreached {
 pub(in crate::api) struct Health {
     /// The member's version, or the reason it was unreachable.
     pub(in crate::api) version: Result<String, Unreached>,
+    /// Its release of Quorlite, if it has said.
+    pub(in crate::api) release: Option<String>,
     /// Duration of the probe.
     pub(in crate::api) time: Duration,
     /// The member's commit and applied indexes. Older versions do not report them.
@@ -128,7 +130,9 @@ impl Api {
     fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> Health {
         let began = Instant::now();
         let (mut progress, mut priority, mut pages_healed) = (None, None, 0);
+        let mut release = None;
         let version = if member.id == cluster.id {
+            release = Some(VERSION.to_owned());
             stats::add(Stat::InfoRequestsLocal, 1);
             progress = Some(self.node.progress());
             priority = Some(self.node.priority().into());
@@ -140,6 +144,7 @@ impl Api {
             answer.map_err(Unreached::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info["commit"].as_u64().zip(info["applied"].as_u64());
+                release = info["quorlite_version"].as_str().map(str::to_owned);
                 priority = info["priority"].as_u64();
                 pages_healed = info["pages_healed"].as_u64().unwrap_or(0);
                 // A version that omits the field has no TLS support.
@@ -148,7 +153,7 @@ impl Api {
                 Ok(version)
             })
         };
-        Health { version, time: began.elapsed(), progress, priority, pages_healed }
+        Health { version, release, time: began.elapsed(), progress, priority, pages_healed }
     }
 
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.

@@ -30,6 +30,9 @@ use crate::text;
 /// The file for all users of the machine.
 const SYSTEM_FILE: &str = "/etc/quorlite/config";
 
+/// The file that `quorlited init` or `join` writes for the packaged service.
+const SERVICE_FILE: &str = "/var/lib/quorlite/client.conf";
+
 /// Group and others may read.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
@@ -135,14 +138,16 @@ fn from_file(terminal: Terminal) -> Result<Arguments, Failure> {
     Ok(Arguments::default())
 }
 
-/// Returns the user's and the system's configuration paths. The first that exists is used.
+/// Returns the paths of the user's, the system's and the service's file. The first that exists is used.
 fn usual_files() -> Vec<PathBuf> {
     let of_user = env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
         .or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".config")));
     let of_user = of_user.map(|folder| folder.join("quorlite").join("config"));
-    of_user.into_iter().chain([PathBuf::from(SYSTEM_FILE)]).collect()
+    // Other users cannot even see whether it exists.
+    let of_service = Some(PathBuf::from(SERVICE_FILE)).filter(|path| path.exists());
+    of_user.into_iter().chain([PathBuf::from(SYSTEM_FILE)]).chain(of_service).collect()
 }
 
 fn is_absent(error: &io::Error) -> bool {

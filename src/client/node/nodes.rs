@@ -151,7 +151,7 @@ fn row(node: &Value) -> [String; 7] {
         raw_or_dash(&node["addr"]),
         role.to_owned(),
         state.to_owned(),
-        raw_or_dash(&node["version"]),
+        raw_or_dash(node.get("quorlite_version").unwrap_or(&node["version"])),
         // Entries that it has yet to apply.
         raw_or_dash(&node["behind"]),
     ]

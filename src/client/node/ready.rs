@@ -29,7 +29,7 @@ const EXAMPLE: &str = "\
 Exits with 0 when it is ready, with 4 when it is not, with 3 when it cannot be reached.
 
   quorlite ready --wait 1m && quorlite execute ...
-  quorlite ready --leader >/dev/null 2>&1 && nightly-job";
+  quorlite ready >/dev/null && quorlite ready --leader >/dev/null 2>&1 && nightly-job";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLE)]

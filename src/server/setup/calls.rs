@@ -1,0 +1,76 @@
+//! The requests of `init` and `join` to a node.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::desk::{ASK_AUTHORITY, ASK_JOIN, Grant};
+use super::token::{Token, digest};
+use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, Setup, SetupError};
+use crate::tls::Trust;
+use crate::{hex, outbound};
+
+/// Time limit of a request. The node may itself wait twice for a silent member.
+const REQUEST_MAX: Duration = Duration::from_secs(15);
+
+/// Size limit of an answer. The users file is its only large part.
+const ANSWER_BYTES_MAX: u64 = 8 << 20;
+
+/// Asks the token's members in turn for the files of the cluster.
+pub(super) fn admission(token: &Token) -> Result<Grant, SetupError> {
+    let mut refusals = Vec::new();
+    for address in &token.addresses {
+        match admission_at(address, token) {
+            Ok(grant) => return Ok(grant),
+            Err(why) => refusals.push(format!("  {address}: {why}")),
+        }
+    }
+    Err(SetupError::NotAdmitted(refusals.join("\n")))
+}
+
+/// Sends the secret only over a connection that the token's authority vouches for.
+fn admission_at(address: &str, token: &Token) -> Result<Grant, SetupError> {
+    let anybody = Trust { trusts_any: true, ..Trust::default() };
+    let (_, authority) = post(address, ASK_AUTHORITY, "", &anybody)?;
+    if digest(&authority) != token.authority {
+        return Err(SetupError::Stranger);
+    }
+    // `Trust` takes a file, and nothing is to be written before the admission.
+    let mut file =
+        File::from(memfd_create(AUTHORITY, MemfdFlags::CLOEXEC).map_err(io::Error::from)?);
+    file.write_all(authority.as_bytes())?;
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    ask(address, ASK_JOIN, &hex::encode(&token.secret), Path::new(&path))
+}
+
+/// Asks the node on this box. Knowing the authority's key shows that the caller is a member's owner.
+pub(super) fn own_node(setup: &Setup, path: &str) -> Result<Grant, SetupError> {
+    let proof = hex::encode(&digest(&setup.read(AUTHORITY_KEY)?));
+    ask(&setup.local_address().unwrap_or_default(), path, &proof, &setup.0.join(AUTHORITY))
+}
+
+fn ask(address: &str, path: &str, proof: &str, authority: &Path) -> Result<Grant, SetupError> {
+    let (authorities, server_name) = (Some(authority.to_owned()), Some(NODE_NAME.to_owned()));
+    match post(address, path, proof, &Trust { authorities, server_name, ..Trust::default() })? {
+        (200, text) => Ok(serde_json::from_str(&text).map_err(io::Error::other)?),
+        (_, text) => Err(SetupError::Refused(text.trim().to_owned())),
+    }
+}
+
+fn post(address: &str, path: &str, body: &str, trust: &Trust) -> Result<(u16, String), SetupError> {
+    let agent =
+        outbound::agent(outbound::config().timeout_global(Some(REQUEST_MAX)).build(), trust)?;
+    let exchange = || {
+        let (head, mut body) =
+            agent.post(format!("https://{address}{path}")).send(body)?.into_parts();
+        Ok((head.status.as_u16(), body.with_config().limit(ANSWER_BYTES_MAX).read_to_string()?))
+    };
+    exchange().map_err(|error| match error {
+        ureq::Error::Io(error) if crate::tls::is_bad_certificate(&error) => SetupError::Stranger,
+        error => SetupError::Silent(error),
+    })
+}

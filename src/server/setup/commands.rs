@@ -1,0 +1,314 @@
+//! `quorlited init` and `quorlited join`.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::Mode;
+use rustix::process::{Signal, geteuid, kill_process, umask};
+
+use super::contents::{Contents, holder};
+use super::desk::{ASK_NEW_TOKEN, ASK_TOKEN, Grant};
+use super::token::{self, Secret, Token, digest};
+use super::{
+    AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, MEMBERS, NODE_NAME, PASSWORD, SECRET,
+    SETUP, SHARED, Setup, SetupError, USERS, calls,
+};
+use crate::config::{Config, Parsed, remembered};
+use crate::server::lan;
+use crate::storage::durable;
+use crate::{os, tls};
+
+const USAGE: &str = "\
+Usage: quorlited init [-new-token] [flags] DIR
+       quorlited join [flags] TOKEN DIR
+TOKEN is what init prints, a file that holds it, or - for standard input.
+quorlited help three-boxes explains both.
+";
+
+/// Flags that would undo the set-up, or keep other boxes from joining.
+const RESERVED: &str = "-join -bootstrap-expect -disco-mode -auth -join-as -http-cert -http-key \
+                        -http-verify-client -node-cert -node-key -node-ca-cert -version";
+
+/// How long a running node may take to restart and, after `join`, to become a member.
+const TAKE_UP_MAX: Duration = Duration::from_secs(60);
+
+const ASK_EVERY: Duration = Duration::from_millis(200);
+
+/// Far more than the token of a hundred members. A longer file is another one.
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
+
+/// Runs `init` or `join`. Returns the exit code and the text for standard error. It is for
+/// `quorlited` alone.
+#[doc(hidden)]
+#[must_use]
+pub fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8, String) {
+    let is_init = command == "init";
+    let is_switch = |word: &OsString| is_init && (word == "-new-token" || word == "--new-token");
+    let (switches, arguments): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(is_switch);
+    let (flags, words) = match remembered::split(&arguments) {
+        Ok(Some(split)) => split,
+        Ok(None) => return (0, USAGE.to_owned()),
+        Err(failure) => return (failure.code, failure.text),
+    };
+    umask(Mode::RWXG | Mode::RWXO);
+    // A token in the place of the directory must not become a name that others can read.
+    let is_directory = |word: &OsString| {
+        let text = word.to_string_lossy();
+        !text.is_empty() && !text.starts_with('-') && Token::parse(&text).is_err()
+    };
+    let done = match words.as_slice() {
+        [directory] if is_init && is_directory(directory) => {
+            init(Path::new(directory), &flags, !switches.is_empty())
+        }
+        [token, directory] if !is_init && is_directory(directory) => {
+            join(token, Path::new(directory), &flags)
+        }
+        _ => return (2, USAGE.to_owned()),
+    };
+    done.map_or_else(|why| (1, format!("{why}\n")), |text| (0, text))
+}
+
+fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, SetupError> {
+    let job = Job::begin(directory, flags)?;
+    let is_new = Setup::of(&job.directory).is_none();
+    if renews && !is_new && holder(&job.directory).is_none() {
+        return Err(SetupError::NotRunning(job.directory));
+    }
+    if is_new && Contents::of(&job.directory)?.has_peers {
+        return Err(SetupError::HasPeers(job.directory));
+    }
+    let own = lan::settled_now(&job.config).ok_or(SetupError::NoAddress)?.http_advertised;
+    let setup = job.write(new_files, None)?;
+    let mut notes = String::new();
+    let mut grant = None;
+    if holder(&job.directory).is_some() {
+        // A refusal shows that the node serves with the set-up, as an answer does.
+        let answer = job.await_node(&setup, |answer| match answer {
+            Ok(_) | Err(SetupError::Refused(_)) => Ok(answer),
+            Err(why) => Err(why),
+        })?;
+        match if renews { calls::own_node(&setup, ASK_NEW_TOKEN) } else { answer } {
+            Ok(answer) => grant = Some(answer),
+            Err(why) if renews => return Err(SetupError::NotReplaced(Box::new(why))),
+            Err(why) => notes = format!("warning: this token may be out of date: {why}\n"),
+        }
+    }
+    let last_seen = || {
+        let members = setup.members();
+        let others = members.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned()));
+        [own.to_string()].into_iter().chain(others).collect()
+    };
+    let addresses =
+        grant.map_or_else(last_seen, |it| it.members.into_iter().map(|(_, http)| http).collect());
+    let secret = Secret::parse(&setup.read(SECRET)?);
+    let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?.bytes;
+    let token = Token { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
+    writeln!(io::stdout(), "{}", token.text())?;
+    if job.config.http_address.is_loopback() || job.config.raft_address.is_loopback() {
+        notes += "warning: this node listens on loopback, so no other box can join it\n";
+    }
+    Ok(format!(
+        "{notes}{}On each other box, run: quorlited join TOKEN DIR\n\
+         Whoever has the token can read and change all data.\n",
+        job.report(&setup)
+    ))
+}
+
+fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, SetupError> {
+    let token = read_token(token)?;
+    let job = Job::begin(directory, flags)?;
+    if job.config.auto_restore.is_some() && flags.iter().any(|it| it.starts_with("-auto-restore="))
+    {
+        return Err(SetupError::Reserved("-auto-restore".to_owned()));
+    }
+    let contents = Contents::of(&job.directory)?;
+    match Setup::of(&job.directory) {
+        Some(setup) if digest(&setup.read(AUTHORITY)?) != token.authority => {
+            return Err(SetupError::OtherCluster(job.directory));
+        }
+        None if contents.has_data || contents.has_peers => {
+            return Err(SetupError::HasData(job.directory));
+        }
+        Some(_) | None => {}
+    }
+    let Grant { members, files } = calls::admission(&token)?;
+    let members: String = members.iter().map(|(raft, http)| format!("{raft} {http}\n")).collect();
+    let setup = job.write(|| Ok(files), Some(&members))?;
+    if holder(&job.directory).is_some() {
+        let has_joined = |grant: Grant| (grant.members.len() > 1).then_some(());
+        job.await_node(&setup, |answer| has_joined(answer?).ok_or(SetupError::Alone))?;
+    }
+    Ok(job.report(&setup))
+}
+
+fn read_token(word: &OsStr) -> Result<Token, SetupError> {
+    let source: Box<dyn io::Read> = match File::open(word) {
+        _ if word == "-" => Box::new(io::stdin()),
+        Ok(file) => Box::new(file),
+        Err(error) => {
+            let text = word.to_string_lossy();
+            let is_path = text.contains('/') && !text.starts_with(token::NAME);
+            return if is_path { Err(SetupError::TokenFile(error)) } else { Token::parse(&text) };
+        }
+    };
+    Token::parse(&io::read_to_string(source.take(TOKEN_BYTES_MAX)).map_err(SetupError::TokenFile)?)
+}
+
+/// The shared files of a new cluster.
+fn new_files() -> Result<BTreeMap<String, String>, SetupError> {
+    let (certificate, key) = tls::new_authority()?;
+    let (admin, node) = (os::random_name(), os::random_name());
+    let users = format!(
+        "[\n  {{\"username\": \"admin\", \"password\": \"{admin}\", \"perms\": [\"all\"]}},\n  \
+         {{\"username\": \"node\", \"password\": \"{node}\", \"perms\": [\"join\"]}}\n]\n"
+    );
+    let files = [
+        (AUTHORITY, certificate),
+        (AUTHORITY_KEY, key),
+        (USERS, users),
+        (PASSWORD, admin + "\n"),
+        (SECRET, Secret::after(None).text()),
+    ];
+    Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
+}
+
+/// The flags of a new set-up. A box may come up long before the others, so it tries for an hour.
+fn first_flags() -> String {
+    format!(
+        "# The flags of this node, one -name=value a line. Those of the command line override them.\n\
+         -http-addr=:4001\n-raft-addr=:4002\n-auth={USERS}\n-join-as=node\n-join-attempts=1200\n\
+         -http-cert={CERTIFICATE}\n-http-key={CERTIFICATE}\n\
+         -node-cert={CERTIFICATE}\n-node-key={CERTIFICATE}\n-node-ca-cert={AUTHORITY}\n\
+         -node-verify-client=true\n-node-verify-server-name={NODE_NAME}\n"
+    )
+}
+
+/// A command whose flags are checked, and that has written nothing yet.
+struct Job {
+    directory: PathBuf,
+    /// The text of the file of flags.
+    flags: String,
+    /// What those flags give, without the files of the set-up.
+    config: Config,
+}
+
+impl Job {
+    fn begin(directory: &Path, given: &[String]) -> Result<Self, SetupError> {
+        let directory = std::path::absolute(directory)?;
+        // The node must be able to read the files, and root must not follow that user's links.
+        if let Ok(found) = fs::metadata(&directory)
+            && geteuid().is_root()
+            && found.uid() != 0
+        {
+            os::become_user(found.uid(), found.gid())?;
+        }
+        let name = |line: &str| line.split('=').next().unwrap_or_default().to_owned();
+        let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
+        let mut flags = Setup::of(&directory).map_or(Ok(first_flags()), |it| it.read(FLAGS))?;
+        for new in given {
+            if is_reserved(new) {
+                return Err(SetupError::Reserved(name(new)));
+            } else if new.contains(['\n', '\r']) {
+                return Err(SetupError::Lines(name(new)));
+            } else if !flags.lines().any(|line| line == new) {
+                let kept = flags.lines().filter(|line| name(line) != name(new));
+                flags = kept.chain([new.as_str()]).flat_map(|line| [line, "\n"]).collect();
+            }
+        }
+        let is_checked = |line: &&str| !is_reserved(line) && name(line) != "-node-verify-client";
+        let checked = remembered::lines(&flags).filter(is_checked);
+        let checked = checked.map(|line| remembered::anchored(line, &directory.join(SETUP)));
+        match Config::from_arguments(checked.chain([directory.clone().into()])) {
+            Ok(Parsed::Start(config)) => Ok(Self { directory, flags, config: *config }),
+            Ok(_) => Err(SetupError::Reserved("-help".to_owned())),
+            Err(failure) => Err(SetupError::Flags(failure)),
+        }
+    }
+
+    /// Creates the set-up from `shared`, or updates it.
+    fn write(
+        &self,
+        shared: impl FnOnce() -> Result<BTreeMap<String, String>, SetupError>,
+        members: Option<&str>,
+    ) -> Result<Setup, SetupError> {
+        durable::create_folder(&self.directory)?;
+        let old = Setup::of(&self.directory);
+        // Two commands at once each build their own folder, and only one rename succeeds.
+        let draft = Setup(self.directory.join(format!("{SETUP}.{}.new", std::process::id())));
+        if old.is_none() {
+            fs::set_permissions(&self.directory, fs::Permissions::from_mode(0o700))?;
+            durable::create_folder(&draft.0)?;
+            let files = shared()?;
+            for name in SHARED {
+                draft.write(name, files.get(name).ok_or(SetupError::Stranger)?)?;
+            }
+            draft.certify(&[])?;
+        }
+        let written = old.as_ref().unwrap_or(&draft);
+        members.map(|lines| written.write(MEMBERS, lines)).transpose()?;
+        written.write(FLAGS, &self.flags)?;
+        let setup = Setup(self.directory.join(SETUP));
+        if old.is_none() {
+            durable::rename(&draft.0, &setup.0)?;
+        }
+        // A killed command leaves its draft, with keys in it.
+        for entry in fs::read_dir(&self.directory)?.flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let number = name.strip_prefix("setup.").and_then(|rest| rest.strip_suffix(".new"));
+            if number.is_some_and(|number| number.parse::<u32>().is_ok()) {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
+        // A running node knows its address better: its command line may override the flags.
+        if setup.local_address().is_none() || holder(&self.directory).is_none() {
+            setup.point_client(&self.config.http_address)?;
+        }
+        Ok(setup)
+    }
+
+    /// Makes the running node take up the set-up, and waits until `judge` accepts its answer.
+    fn await_node<T>(
+        &self,
+        setup: &Setup,
+        judge: impl Fn(Result<Grant, SetupError>) -> Result<T, SetupError>,
+    ) -> Result<T, SetupError> {
+        if let Some(process) = holder(&self.directory) {
+            // If the signal is not allowed, the wait ends with the advice to restart.
+            kill_process(process, Signal::HUP).ok();
+        }
+        let began = Instant::now();
+        loop {
+            std::thread::sleep(ASK_EVERY);
+            match judge(calls::own_node(setup, ASK_TOKEN)) {
+                Ok(accepted) => return Ok(accepted),
+                Err(_) if began.elapsed() < TAKE_UP_MAX => {}
+                Err(why) => {
+                    return Err(SetupError::NotTakenUp(self.directory.clone(), Box::new(why)));
+                }
+            }
+        }
+    }
+
+    fn report(&self, setup: &Setup) -> String {
+        let (directory, folder) = (self.directory.display(), setup.0.display());
+        let state = match holder(&self.directory) {
+            Some(_) => "its node is running".to_owned(),
+            None => {
+                format!("start its node with systemctl start quorlite, or: quorlited {directory}")
+            }
+        };
+        format!(
+            "{directory} is set up; {state}\n  \
+             quorlite:    QUORLITE_CONFIG={directory}/{CLIENT} quorlite nodes\n  \
+             curl:        curl --cacert {folder}/{AUTHORITY} -u \"admin:$(cat {folder}/{PASSWORD})\" \
+             https://{}/nodes\n  \
+             application: give it {AUTHORITY}, and a user of its own in {folder}/{USERS}\n",
+            setup.local_address().unwrap_or_default()
+        )
+    }
+}

@@ -1,0 +1,83 @@
+//! Looks into a data directory without its lock, because a packaged node runs in it already.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rustix::process::Pid;
+use serde_json::Value;
+
+use crate::command::{Command, Pages, Work};
+use crate::raft::EntryKind;
+use crate::storage::{Kind, inspect};
+
+/// The size of a database file that holds no table: one page.
+const EMPTY_BYTES_MAX: u64 = 4096;
+
+/// rqlite's log, and a database that waits to be loaded.
+const OTHER_DATA: [&str; 2] = ["raft.db", "restore/copy"];
+
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) has_data: bool,
+    /// Whether the node's cluster has other members.
+    pub(super) has_peers: bool,
+}
+
+impl Contents {
+    pub(super) fn of(directory: &Path) -> io::Result<Self> {
+        let is_large = |file: fs::DirEntry| {
+            let name = file.file_name();
+            name.to_string_lossy().ends_with(".sqlite")
+                && file.metadata().is_ok_and(|found| found.len() > EMPTY_BYTES_MAX)
+        };
+        let mut files = fs::read_dir(directory.join("db")).into_iter().flatten().flatten();
+        let has_data =
+            files.any(is_large) || OTHER_DATA.iter().any(|name| directory.join(name).exists());
+        let mut found = Self { has_data, has_peers: false };
+        // The log may no longer hold the last change of members.
+        let mark = fs::read_to_string(directory.join("db/mark")).unwrap_or_default();
+        if let Ok(mark) = serde_json::from_str::<Value>(mark.lines().next().unwrap_or_default()) {
+            found.note_members(mark["membership"].as_str().unwrap_or_default().as_bytes());
+        }
+        if !directory.join("raft").is_dir() {
+            return Ok(found);
+        }
+        for piece in inspect::inspect(&directory.join("raft"))? {
+            let Some(record) = piece?.record else { continue };
+            let body = record.body.as_deref().unwrap_or_default();
+            if record.kind == Kind::Entry(EntryKind::Command) {
+                found.has_data = found.has_data || may_write(body);
+            } else if record.kind == Kind::Entry(EntryKind::Membership) {
+                found.note_members(body);
+            }
+        }
+        Ok(found)
+    }
+
+    fn note_members(&mut self, membership: &[u8]) {
+        let membership: Value = serde_json::from_slice(membership).unwrap_or_default();
+        self.has_peers = membership["members"].as_array().is_some_and(|all| all.len() > 1);
+    }
+}
+
+fn may_write(body: &[u8]) -> bool {
+    !matches!(
+        Command::decode(body).map(|command| command.work),
+        Ok(Work::Read | Work::Begin { .. } | Work::Pages(Pages { has_changes: false, .. }))
+    )
+}
+
+/// The process that holds the directory's lock. The kernel is asked, because the number in the file
+/// may be that of a process that has ended, or of one in a container.
+pub(super) fn holder(directory: &Path) -> Option<Pid> {
+    let path = directory.join("lock");
+    let (named, inode) = (fs::read_to_string(&path).ok()?, fs::metadata(&path).ok()?.ino());
+    let holds = |line: &str| {
+        matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, "FLOCK", _, "WRITE", pid, file, ..]
+            if pid == named.trim() && file.ends_with(&format!(":{inode}")))
+    };
+    let is_held = fs::read_to_string("/proc/locks").ok()?.lines().any(holds);
+    Pid::from_raw(named.trim().parse().ok().filter(|_| is_held)?)
+}

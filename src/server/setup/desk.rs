@@ -1,0 +1,173 @@
+//! What a running node does for its set-up: it admits boxes, and remembers the other members.
+//!
+//! The token's secret is a register on a majority of the voters. A member reads a majority before
+//! it admits a box, so a replaced token fails also on a member that was off at the time.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use subtle::ConstantTimeEq as _;
+
+use super::token::{Secret, digest};
+use super::{AUTHORITY, AUTHORITY_KEY, MEMBERS, SECRET, SHARED, Setup, SetupError};
+use crate::api::Api;
+use crate::config::Config;
+use crate::http::{Handler, Method, Reply, Request};
+use crate::node::{Handle, Member};
+use crate::server::files::Watched;
+use crate::server::nodes::text;
+use crate::{hex, os};
+
+pub(super) const ASK_AUTHORITY: &str = "/setup/ca";
+pub(super) const ASK_JOIN: &str = "/setup/join";
+pub(super) const ASK_TOKEN: &str = "/setup/token";
+pub(super) const ASK_NEW_TOKEN: &str = "/setup/new-token";
+
+/// A request holds one secret in hexadecimal digits.
+const PROOF_BYTES_MAX: u64 = 64;
+
+/// How long a member may take to store the secret. That includes a sync on a slow card.
+const ASK_MAX: Duration = Duration::from_secs(3);
+
+/// The answer to a box that has shown a secret.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Grant {
+    /// The Raft and HTTP address of each member, beginning with the one that answers.
+    pub(super) members: Vec<(String, String)>,
+    pub(super) files: BTreeMap<String, String>,
+}
+
+/// Stands before the API of a node that was set up.
+pub(in crate::server) struct Desk {
+    setup: Setup,
+    node: Handle,
+    api: Arc<Api>,
+    own: (String, String),
+    /// Held while the file of the secret is compared and replaced.
+    storing: Mutex<()>,
+}
+
+impl Handler for Desk {
+    fn answer(&self, request: &mut Request<'_>) -> Reply {
+        let paths = [ASK_AUTHORITY, ASK_JOIN, ASK_TOKEN, ASK_NEW_TOKEN];
+        let path = paths.into_iter().find(|path| *path == request.path);
+        let Some(path) = path.filter(|_| request.method == Method::Post) else {
+            return self.api.answer(request);
+        };
+        let mut proof = String::new();
+        // An unreadable body is a wrong secret.
+        request.body.by_ref().take(PROOF_BYTES_MAX).read_to_string(&mut proof).ok();
+        let answer = match path {
+            ASK_AUTHORITY => self.setup.read(AUTHORITY).map(|pem| pem.trim_end().to_owned()),
+            _ => self.grant(path, &hex::decode(&proof).unwrap_or_default()),
+        };
+        match answer {
+            Ok(answer) if path == ASK_JOIN => {
+                log::info!("{} has shown the token, and has got the keys", request.peer.ip());
+                text(200, &answer)
+            }
+            Ok(answer) => text(200, &answer),
+            Err(why @ SetupError::WrongSecret) => text(403, &why.to_string()),
+            Err(why) => text(503, &why.to_string()),
+        }
+    }
+}
+
+impl Desk {
+    pub(in crate::server) fn of(
+        config: &Config,
+        node: Handle,
+        api: &Arc<Api>,
+    ) -> Option<Arc<Self>> {
+        let own = (config.raft_advertised.to_string(), config.http_advertised.to_string());
+        let (setup, api) = (Setup::of(&config.folder)?, Arc::clone(api));
+        Some(Arc::new(Self { setup, node, api, own, storing: Mutex::default() }))
+    }
+
+    fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
+        let check = |right: &[u8]| {
+            bool::from(right.ct_eq(proof)).then_some(()).ok_or(SetupError::WrongSecret)
+        };
+        if path == ASK_JOIN {
+            check(&self.agree()?.bytes)?;
+        } else {
+            check(&digest(&self.setup.read(AUTHORITY_KEY)?))?;
+            let old = self.agree()?;
+            if path == ASK_NEW_TOKEN {
+                self.store(Some(Secret::after(Some(old))))?;
+                self.agree()?;
+            }
+        }
+        let others = self.others().into_iter().map(|it| (it.raft_address, it.http_address));
+        let files = SHARED.iter().map(|name| Ok(((*name).to_owned(), self.setup.read(name)?)));
+        let files = files.collect::<Result<_, SetupError>>()?;
+        let members = [self.own.clone()].into_iter().chain(others).collect();
+        Ok(json!(Grant { members, files }).to_string())
+    }
+
+    fn others(&self) -> Vec<Member> {
+        let cluster = self.node.cluster();
+        cluster.members.into_values().filter(|member| member.id != cluster.id).collect()
+    }
+
+    /// Gives this node's secret to all members, and takes a newer one. Needs a majority.
+    fn agree(&self) -> Result<Secret, SetupError> {
+        let (question, cluster) = (json!(self.store(None)?.text()), self.node.cluster());
+        let ask = |member: &Member| {
+            if member.id == cluster.id {
+                return Some(());
+            }
+            let answer = self.api.ask_within(&member.raft_address, "token", &question, ASK_MAX);
+            self.store(Some(Secret::parse(answer.ok()?.as_str()?)?)).ok().map(drop)
+        };
+        let answered = std::thread::scope(|scope| {
+            let start = |member| scope.spawn(move || ask(member).is_some() && member.is_voter);
+            let asked: Vec<_> = cluster.members.values().map(start).collect();
+            asked.into_iter().filter_map(|asked| asked.join().ok()).filter(|has| *has).count()
+        });
+        let voters = cluster.members.values().filter(|member| member.is_voter).count();
+        if answered <= voters / 2 {
+            return Err(SetupError::NoMajority(answered, voters));
+        }
+        self.store(None)
+    }
+
+    /// Stores `offered` if it is newer, and returns the secret that counts.
+    fn store(&self, offered: Option<Secret>) -> Result<Secret, SetupError> {
+        let _storing = os::lock(&self.storing);
+        let stored = self.setup.read(SECRET).ok().and_then(|text| Secret::parse(&text));
+        let newest = stored.max(offered);
+        let newest = newest.ok_or_else(|| SetupError::Damaged(self.setup.0.join(SECRET)))?;
+        self.setup.write(SECRET, &newest.text()).map(|()| newest)
+    }
+
+    /// Answers another member's [`Self::agree`].
+    pub(in crate::server) fn exchange(&self, question: &Value) -> Result<Value, SetupError> {
+        Ok(json!(self.store(question.as_str().and_then(Secret::parse))?.text()))
+    }
+
+    /// Follows the membership. The list stays when the node is alone, so that it never founds a
+    /// second cluster. A new member gets the secret, which may have changed since its `join`.
+    pub(in crate::server) fn watched(self: Arc<Self>) -> Watched {
+        let known = Mutex::new(String::new());
+        let look = move || {
+            let line =
+                |member: Member| format!("{} {}\n", member.raft_address, member.http_address);
+            let lines: String = self.others().into_iter().map(line).collect();
+            let mut known = os::lock(&known);
+            if !lines.is_empty()
+                && *known != lines
+                && self.setup.write(MEMBERS, &lines).is_ok()
+                && self.node.cluster().leader.is_some()
+                && self.agree().is_ok()
+            {
+                *known = lines;
+            }
+        };
+        Watched { look: Box::new(look), read_again: Box::new(|| {}) }
+    }
+}

@@ -1,0 +1,136 @@
+//! `quorlited init` and `quorlited join`, and what a node that they have set up does for them.
+//!
+//! Both write ordinary files for the flags that exist anyway. The folder `setup` appears by one
+//! rename, so a directory has either all of it or none. Every member holds the authority's key and
+//! can admit another box, so no box is special.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `commands` | the two commands |
+//! | `token` | the token and its secret |
+//! | `calls` | the commands' requests to a node |
+//! | `desk` | a running node's answers, and its list of members |
+//! | `contents` | what a directory holds already, and who runs in it |
+
+mod calls;
+mod commands;
+mod contents;
+mod desk;
+mod error;
+mod token;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use self::error::SetupError;
+use crate::config::remembered::{FLAGS, MEMBERS, SETUP};
+use crate::config::{Address, Config};
+use crate::storage::durable;
+use crate::tls;
+
+pub use commands::set_up;
+pub(super) use desk::Desk;
+
+const AUTHORITY: &str = "ca.pem";
+const AUTHORITY_KEY: &str = "ca.key";
+const CERTIFICATE: &str = "node.pem";
+const USERS: &str = "users.json";
+const PASSWORD: &str = "admin.password";
+const SECRET: &str = "token.secret";
+
+/// The files that a joining box gets from a member.
+const SHARED: [&str; 5] = [AUTHORITY, AUTHORITY_KEY, USERS, PASSWORD, SECRET];
+
+const CLIENT: &str = "client.conf";
+
+/// The name in every node's certificate. Nodes check it in place of an address, which may change.
+const NODE_NAME: &str = "node.quorlite.internal";
+
+/// The folder with the files of a set-up.
+#[derive(Clone)]
+pub(super) struct Setup(PathBuf);
+
+impl Setup {
+    /// Returns `None` unless `init` or `join` has run on this data directory.
+    pub(super) fn of(directory: &Path) -> Option<Self> {
+        Some(Self(directory.join(SETUP))).filter(|setup| setup.0.join(FLAGS).exists())
+    }
+
+    /// The remembered flags as they are stored now.
+    pub(super) fn flags_in(directory: &Path) -> Option<String> {
+        Self::of(directory)?.read(FLAGS).ok()
+    }
+
+    /// Makes the certificate and the client's file fit the addresses that the node has now.
+    pub(super) fn refresh(&self, config: &Config) -> Result<(), SetupError> {
+        self.certify(&[&config.http_address, &config.http_advertised])?;
+        self.point_client(&config.http_address)
+    }
+
+    fn certify(&self, addresses: &[&Address]) -> Result<(), SetupError> {
+        let host = host_name();
+        let fixed = [NODE_NAME, "localhost", "127.0.0.1", "::1", &host, &format!("{host}.local")];
+        let mut names: BTreeSet<String> = fixed.map(str::to_owned).into();
+        names.extend(addresses.iter().map(|address| address.host.clone()));
+        names.extend(if_addrs::get_if_addrs().into_iter().flatten().map(|it| it.ip().to_string()));
+        let is_name = |name: &String| name.is_ascii() && !name.is_empty() && !name.starts_with('.');
+        let names: Vec<String> = names.into_iter().filter(is_name).collect();
+        let head = format!("# For {}\n", names.join(" "));
+        if self.read(CERTIFICATE).is_ok_and(|text| text.starts_with(&head)) {
+            return Ok(());
+        }
+        self.write(CERTIFICATE, &(head + &tls::issue(&self.read(AUTHORITY_KEY)?, &names)?))
+    }
+
+    /// Writes the client's file, or corrects its host and keeps what the operator has added.
+    fn point_client(&self, listener: &Address) -> Result<(), SetupError> {
+        let mut address = listener.clone();
+        if address.host.is_empty() || address.is_unspecified() {
+            "localhost".clone_into(&mut address.host);
+        }
+        let path = self.0.with_file_name(CLIENT);
+        let old = fs::read_to_string(&path).unwrap_or_else(|_| {
+            format!(
+                "# Options of quorlite for the node on this box. Each start sets --host.\n\
+                 # curl:        curl --cacert {SETUP}/{AUTHORITY} -u \"admin:$(cat {SETUP}/{PASSWORD})\" URL\n\
+                 # application: trust {SETUP}/{AUTHORITY}, and log in as a user of {SETUP}/{USERS}\n\
+                 # More:        quorlite help three-boxes\n\
+                 --scheme=https\n--ca-cert={SETUP}/{AUTHORITY}\n\
+                 --user=admin\n--password-file={SETUP}/{PASSWORD}\n"
+            )
+        });
+        let kept = old.lines().filter(|line| !line.starts_with("--host="));
+        let new = kept.flat_map(|line| [line, "\n"]).collect::<String>();
+        let new = format!("{new}--host={address}\n");
+        Ok(if new == old { Ok(()) } else { durable::replace(&path, new.as_bytes()) }?)
+    }
+
+    /// The address at which this box reaches its own node.
+    fn local_address(&self) -> Option<String> {
+        let text = fs::read_to_string(self.0.with_file_name(CLIENT)).ok()?;
+        text.lines().find_map(|line| line.strip_prefix("--host=")).map(str::to_owned)
+    }
+
+    fn read(&self, name: &str) -> Result<String, SetupError> {
+        let path = self.0.join(name);
+        Ok(fs::read_to_string(&path).map_err(|error| durable::at(&path, &error))?)
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), SetupError> {
+        if self.read(name).is_ok_and(|old| old == text) {
+            return Ok(());
+        }
+        Ok(durable::replace(&self.0.join(name), text.as_bytes())?)
+    }
+
+    /// The lines of the other members, as last seen.
+    fn members(&self) -> String {
+        self.read(MEMBERS).unwrap_or_default()
+    }
+}
+
+pub(super) fn host_name() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-.".contains(letter), "")
+}
