@@ -1,0 +1,210 @@
+//! Runs the page "Three boxes" as printed, on three network namespaces with Debian's host files.
+//!
+//! Each box has its own `/etc`, `/var/lib` and `/mnt`. Scripts stand in for `sudo`, `dpkg` and
+//! `systemctl`, and run the server as the user `quorlite`. `--nocapture` shows the transcript.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::spaces::Spaces;
+use crate::support::eventually;
+
+const ENTER: &str = r#"set -e
+cd "$BOX"
+hostname "$NAME"
+mount --bind "$PROGRAMS" /usr/local/bin
+mount --bind lib /var/lib
+mount --bind mnt /mnt
+mount --bind ../nas /mnt/nas
+mount --bind etc /etc
+cd home
+sudo() { "$@"; }
+is_running() { ! flock -n /var/lib/quorlite/lock true; }
+start() {
+    setpriv --reuid 999 --regid 999 --clear-groups quorlited /var/lib/quorlite >> ../log 2>&1 &
+    echo $! > ../pid
+    until (: < /dev/tcp/127.0.0.1/4001) 2> /dev/null; do kill -0 $!; sleep 0.1; done
+}
+dpkg() { install -d /etc/quorlite; install -d -m 700 -o quorlite -g quorlite /var/lib/quorlite; start; }
+systemctl() {
+    [ "$1" = restart ] || return 0
+    kill "$(cat ../pid)"
+    while is_running; do sleep 0.1; done
+    start
+}
+set +e -o pipefail
+exec 2>&1
+"#;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+struct Boxes {
+    spaces: Spaces,
+    folder: tempfile::TempDir,
+    /// The last token and public key that a command has printed.
+    token: String,
+    key: String,
+}
+
+impl Boxes {
+    fn new() -> Option<Self> {
+        let (spaces, folder) = (Spaces::make(3)?, tempfile::tempdir().unwrap());
+        fs::create_dir(folder.path().join("nas")).unwrap();
+        let boxes = Self { spaces, folder, token: String::new(), key: String::new() };
+        (1..=3).for_each(|number| boxes.renew(number));
+        Some(boxes)
+    }
+
+    fn of(&self, number: usize) -> PathBuf {
+        self.folder.path().join(format!("box{number}"))
+    }
+
+    fn kill(&self, number: usize) {
+        if let Ok(pid) = fs::read_to_string(self.of(number).join("pid")) {
+            kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::KILL).ok();
+            fs::remove_file(self.of(number).join("pid")).unwrap();
+        }
+    }
+
+    /// Puts a new box in the place of the old one. The operator's own files stay.
+    fn renew(&self, number: usize) {
+        self.kill(number);
+        let root = self.of(number);
+        for name in ["etc", "lib", "mnt"] {
+            let gone = || fs::remove_dir_all(root.join(name)).ok();
+            eventually(name, PATIENCE, || (!root.join(name).exists()).then_some(()).or_else(gone));
+        }
+        for name in ["etc", "lib", "mnt/usb", "mnt/nas", "home"] {
+            fs::create_dir_all(root.join(name)).unwrap();
+        }
+        let line = |other| match other == number {
+            true => format!("127.0.1.1 box{other}\n"),
+            false => format!("{} box{other}\n", self.spaces.address(other)),
+        };
+        let hosts = format!("127.0.0.1 localhost\n{}", (1..=3).map(line).collect::<String>());
+        fs::write(root.join("etc/hosts"), hosts).unwrap();
+        fs::write(root.join("etc/passwd"), "root:x:0:0:::\nquorlite:x:999:999:::\n").unwrap();
+        fs::write(root.join("etc/group"), "root:x:0:\nquorlite:x:999:\n").unwrap();
+    }
+
+    fn attempt(&self, number: usize, typed: &str) -> (bool, String) {
+        let typed = typed.replace("TOKEN", &self.token).replace("KEY", &self.key);
+        let prefix = self.spaces.prefix(number);
+        let mut command = Command::new(&prefix[0]);
+        command.args(&prefix[1..]).args([
+            "unshare",
+            "-u",
+            "bash",
+            "-c",
+            &format!("{ENTER}{typed}"),
+        ]);
+        command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin");
+        command.env("BOX", self.of(number)).env("NAME", format!("box{number}"));
+        command.env("PROGRAMS", Path::new(env!("CARGO_BIN_EXE_quorlited")).parent().unwrap());
+        let ran = command.stdin(Stdio::null()).output().unwrap();
+        (ran.status.success(), String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap())
+    }
+
+    fn run(&mut self, number: usize, typed: &str) -> String {
+        let (is_done, printed) = self.attempt(number, typed);
+        write!(std::io::stdout(), "box{number}$ {typed}\n{printed}").unwrap();
+        let log = fs::read_to_string(self.of(number).join("log")).unwrap_or_default();
+        assert!(is_done, "box{number}$ {typed}\n{printed}\n{log}");
+        for (start, kept) in [("quorlite1.", &mut self.token), ("age1", &mut self.key)] {
+            if let Some(line) = printed.lines().find(|line| line.starts_with(start)) {
+                line.clone_into(kept);
+            }
+        }
+        printed
+    }
+
+    /// Runs the commands of a step of the page, and returns the output of the last one.
+    fn step(&mut self, step: usize) -> String {
+        let page = quorlite::manual::find("three-boxes").unwrap().text;
+        let text = page.split("\n## ").find(|part| part.starts_with(&format!("{step}. "))).unwrap();
+        let mut lines = text.split("```sh\n").nth(1).unwrap().lines().take_while(|it| *it != "```");
+        let mut printed = String::new();
+        while let Some(line) = lines.next() {
+            let (place, typed) = line.split_once("$ ").unwrap();
+            let mut typed = typed.to_owned();
+            while typed.contains("<< END") && !typed.ends_with("\nEND") {
+                typed = format!("{typed}\n{}", lines.next().unwrap());
+            }
+            for number in (1..=3).filter(|it| place == "all" || place == format!("box{it}")) {
+                printed = self.run(number, &typed);
+            }
+        }
+        printed
+    }
+
+    fn await_three(&self, number: usize, address: &str) {
+        eventually("three members that answer", PATIENCE, || {
+            let nodes = self.attempt(number, "quorlite nodes").1;
+            let is_whole = nodes.matches(" reachable").count() == 3 && nodes.lines().count() == 4;
+            (is_whole && nodes.contains(address)).then_some(())
+        });
+    }
+}
+
+impl Drop for Boxes {
+    fn drop(&mut self) {
+        (1..=3).for_each(|number| self.kill(number));
+    }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn the_walk_through_works_as_printed() {
+    let Some(mut boxes) = Boxes::new() else { return };
+    for step in 1..=4 {
+        boxes.step(step);
+    }
+    let strangers = "find /var/lib/quorlite ! -user quorlite -o -perm /077";
+    assert_eq!(boxes.attempt(2, strangers), (true, String::new()));
+    let crontab =
+        quorlite::manual::find("client").unwrap().text.split("0 3 * * * ").nth(1).unwrap();
+    let job = crontab.lines().next().unwrap().replace("nightly-job", "echo ran");
+    eventually("the job runs on one box", PATIENCE, || {
+        ((1..=3).map(|number| boxes.attempt(number, &job).1).collect::<String>() == "ran\n")
+            .then_some(())
+    });
+    boxes.renew(1);
+    boxes.step(5);
+    boxes.await_three(1, "box1-");
+    (1..=3).for_each(|number| boxes.renew(number));
+    let notes = boxes.step(6);
+    assert!(notes.contains("first") && notes.contains("second"), "{notes}");
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn a_running_box_follows_its_address() {
+    let Some(mut boxes) = Boxes::new() else { return };
+    boxes.step(1);
+    boxes.step(2);
+    let (old, new) = (boxes.spaces.address(1), format!("{}0", boxes.spaces.address(1)));
+    boxes.run(1, &format!("ip addr del {old}/24 dev eth0 && ip addr add {new}/24 dev eth0"));
+    boxes.await_three(2, &format!("{new}:4002"));
+    let curl =
+        "cd /var/lib/quorlite/setup; curl -fsS --cacert ca.pem -u admin:$(cat admin.password)";
+    boxes.run(2, &format!("{curl} https://{new}:4001/nodes"));
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn the_commands_of_the_page_cluster_make_one() {
+    let Some(mut boxes) = Boxes::new() else { return };
+    let page = quorlite::manual::find("cluster").unwrap().text.replace("machine", "box");
+    let block = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+    let (variables, commands) = block.split_once("box1$ ").unwrap();
+    for (number, line) in (1..=3).zip(commands.lines()) {
+        let typed = line.trim_start_matches(&format!("box{number}$ "));
+        boxes.run(number, &format!("{variables}{typed} > ../log 2>&1 & echo $! > ../pid"));
+    }
+    boxes.await_three(3, "http://box1:4001");
+}

@@ -1,0 +1,331 @@
+//! `quorlited init` and `join` on loopback: bad tokens, impostors, data, kills and clocks.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::support::eventually;
+use crate::support::faults::{Fault, Faults};
+use crate::support::ports::free_port;
+use crate::support::skipping::skip;
+
+const SERVER: &str = env!("CARGO_BIN_EXE_quorlited");
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// One box: a data directory, its ports, and its node if it runs.
+struct Place {
+    scratch: tempfile::TempDir,
+    http: String,
+    raft: String,
+    environment: Vec<(String, String)>,
+    node: Option<Child>,
+}
+
+/// The exit code, standard output and standard error.
+type Ran = (Option<i32>, String, String);
+
+fn ran(command: &mut Command) -> Ran {
+    let output = command.output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (output.status.code(), text(output.stdout), text(output.stderr))
+}
+
+fn done((code, out, err): Ran) -> String {
+    assert_eq!(code, Some(0), "{err}");
+    out.trim().to_owned()
+}
+
+impl Place {
+    fn new() -> Self {
+        let [http, raft] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+        Self {
+            scratch: tempfile::tempdir().unwrap(),
+            http,
+            raft,
+            environment: Vec::new(),
+            node: None,
+        }
+    }
+
+    fn data(&self) -> PathBuf {
+        self.scratch.path().join("data")
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.data().join(name)).unwrap_or_default()
+    }
+
+    fn server(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(SERVER);
+        command.args(words).arg(self.data()).envs(self.environment.clone()).stdin(Stdio::null());
+        command
+    }
+
+    fn set_up(&self, command: &str, more: &[&str]) -> Command {
+        self.server(
+            &[&[command, "-http-addr", &self.http, "-raft-addr", &self.raft], more].concat(),
+        )
+    }
+
+    fn init(&self) -> String {
+        done(ran(&mut self.set_up("init", &[])))
+    }
+
+    /// Expects a refusal that names `why`, shows no part of the token, and sets nothing up.
+    fn refuses(&self, token: &str, why: &str) {
+        let before = self.read("setup/ca.pem");
+        let (code, out, err) = ran(&mut self.set_up("join", &[token]));
+        assert!(code == Some(1) && out.is_empty() && err.contains(why), "{code:?} {out} {err}");
+        assert!(!err.contains(&token[40..60]), "{err}");
+        assert_eq!(self.read("setup/ca.pem"), before);
+    }
+
+    fn spawn(&mut self, flags: &[&str]) {
+        let log = File::create(self.scratch.path().join("log")).unwrap();
+        self.node = Some(self.server(flags).stderr(log).spawn().unwrap());
+    }
+
+    fn await_line(&self, line: &str) {
+        let log = || fs::read_to_string(self.scratch.path().join("log")).unwrap();
+        eventually(line, PATIENCE, || log().contains(line).then_some(()));
+    }
+
+    fn start(&mut self) {
+        self.spawn(&[]);
+        self.client(&["ready", "--wait", "2m"]);
+    }
+
+    fn start_plain(&mut self) {
+        let (http, raft) = (self.http.clone(), self.raft.clone());
+        self.spawn(&["-http-addr", &http, "-raft-addr", &raft]);
+        self.client(&["ready", "--wait", "2m"]);
+    }
+
+    fn joined(token: &str) -> Self {
+        let mut place = Self::new();
+        done(ran(&mut place.set_up("join", &[token])));
+        place.start();
+        place
+    }
+
+    fn kill(&mut self) {
+        if let Some(mut node) = self.node.take() {
+            node.kill().unwrap();
+            node.wait().unwrap();
+        }
+    }
+
+    fn client(&self, words: &[&str]) -> String {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorlite"));
+        command.env_clear().envs(self.environment.clone()).args(words);
+        match Some(self.data().join("client.conf")).filter(|file| file.exists()) {
+            Some(file) => command.env("QUORLITE_CONFIG", file),
+            None => command.env("QUORLITE_CONFIG", "").env("QUORLITE_HOST", &self.http),
+        };
+        done(ran(&mut command))
+    }
+
+    fn await_voters(&self, count: usize) {
+        eventually("the voters", PATIENCE, || {
+            let is_known = self.read("setup/members").lines().count() == count - 1;
+            (is_known && self.client(&["nodes"]).lines().count() == count + 1).then_some(())
+        });
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+fn founded() -> (Place, String) {
+    let mut first = Place::new();
+    let token = first.init();
+    first.start();
+    (first, token)
+}
+
+#[test]
+fn bad_tokens_and_boxes_that_are_off_get_a_sentence() {
+    let (mut first, token) = founded();
+    assert_eq!((token.lines().count(), first.init()), (1, token.clone()));
+    let second = Place::new();
+    second.refuses(&token[..token.len() - 5], "cut or mistyped");
+    second.refuses(&token[3..], "cut or mistyped");
+    let mut other = Place::new();
+    other.http.clone_from(&first.http);
+    second.refuses(&other.init(), "not a member of the token's cluster");
+    other.refuses(&token, "set up for another cluster");
+    first.kill();
+    second.refuses(&token, "does not answer");
+    assert!(!second.data().exists());
+    let (code, _, err) = ran(&mut second.set_up("init", &["-join", "a:1"]));
+    assert!(code == Some(1) && err.contains("-join is not for init"), "{err}");
+
+    first.start();
+    let file = second.scratch.path().join("token");
+    fs::write(&file, format!("{token}\n")).unwrap();
+    done(ran(second.set_up("join", &["-"]).stdin(File::open(&file).unwrap())));
+    done(ran(&mut second.set_up("join", &[file.to_str().unwrap()])));
+    let url = format!("https://{}/db/query?q=SELECT+1", first.http);
+    let mut curl = Command::new("curl");
+    curl.args(["--noproxy", "*", "-sw", "%{http_code}", "--cacert"]);
+    assert_eq!(done(ran(curl.arg(second.data().join("setup/ca.pem")).arg(url))), "401");
+}
+
+#[test]
+fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
+    let (first, impostor, second) = (Place::new(), Place::new(), Place::new());
+    let (token, _) = (first.init(), impostor.init());
+    let pem = impostor.read("setup/node.pem");
+    let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()];
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+    let (config, listener) = (Arc::new(config.unwrap()), TcpListener::bind(&first.http).unwrap());
+    let authority = first.read("setup/ca.pem");
+    let heard = std::thread::spawn(move || {
+        let mut heard = Vec::new();
+        for socket in listener.incoming().take(2) {
+            let session = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
+            let mut stream = rustls::StreamOwned::new(session, socket.unwrap());
+            let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", authority.len());
+            let mut first_byte = [0];
+            if stream.read_exact(&mut first_byte).is_ok() {
+                stream.write_all((head + &authority).as_bytes()).unwrap();
+                stream.read_to_end(&mut heard).ok();
+            }
+        }
+        String::from_utf8(heard).unwrap()
+    });
+    second.refuses(&token, "was told no secret");
+    let heard = heard.join().unwrap();
+    assert!(heard.contains("/setup/ca") && !heard.contains("/setup/join"), "{heard}");
+}
+
+#[test]
+fn a_replaced_token_fails_also_on_a_member_that_was_off() {
+    let (mut first, old) = founded();
+    let (mut second, mut third) = (Place::joined(&old), Place::joined(&old));
+    second.await_voters(3);
+    first.kill();
+    let new = done(ran(&mut second.server(&["init", "-new-token"])));
+    second.kill();
+    third.kill();
+    first.spawn(&[]);
+    first.await_line("HTTP API available");
+    let fourth = Place::new();
+    fourth.refuses(&old, "a majority must confirm");
+    third.start();
+    fourth.refuses(&old, "was replaced");
+    done(ran(&mut fourth.set_up("join", &[&new])));
+}
+
+#[test]
+fn init_secures_a_node_with_data_and_join_refuses_it() {
+    let (_other, token) = founded();
+    let mut lone = Place::new();
+    lone.start_plain();
+    lone.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
+    lone.refuses(&token, "holds data");
+    lone.kill();
+    lone.refuses(&token, "holds data");
+    lone.start_plain();
+    let second = Place::joined(&lone.init());
+    assert_eq!(second.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
+}
+
+#[test]
+fn init_refuses_a_member_of_a_cluster_that_it_has_not_made() {
+    let (mut first, mut second) = (Place::new(), Place::new());
+    first.start_plain();
+    let (http, raft) = (second.http.clone(), second.raft.clone());
+    second.spawn(&["-http-addr", &http, "-raft-addr", &raft, "-join", &first.raft]);
+    second.client(&["ready", "--wait", "2m"]);
+    let (code, _, err) = ran(&mut first.set_up("init", &[]));
+    assert!(code == Some(1) && err.contains("several nodes"), "{err}");
+}
+
+#[test]
+fn a_founder_without_its_data_waits_for_the_others() {
+    let (mut first, token) = founded();
+    let mut others = [Place::joined(&token), Place::joined(&token)];
+    first.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
+    first.await_voters(3);
+    others[0].await_voters(3);
+    others.iter_mut().for_each(Place::kill);
+    first.kill();
+    done(ran(&mut first.server(&["forget"])));
+    first.spawn(&[]);
+    first.await_line("waiting for a cluster to belong to");
+    for other in &mut others {
+        other.spawn(&[]);
+    }
+    first.client(&["ready", "--wait", "2m"]);
+    assert_eq!(first.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
+}
+
+#[test]
+fn a_flag_at_the_start_overrides_and_the_client_follows() {
+    let mut first = Place::new();
+    done(ran(&mut first.set_up("init", &["-node-id", "kept"])));
+    let moved = format!("127.0.0.1:{}", free_port());
+    first.spawn(&["-http-addr", &moved]);
+    first.await_line("HTTP API available");
+    first.client(&["ready", "--wait", "2m"]);
+    assert_eq!(first.client(&["leader"]), format!("kept https://{moved}"));
+}
+
+#[test]
+fn boxes_in_1970_and_today_join_each_other() {
+    let faults = Faults::prepare();
+    let today = i32::try_from(quorlite::os::wall_clock().as_secs()).unwrap_or(i32::MAX);
+    let (mut first, mut third) = (Place::new(), Place::new());
+    first.environment = faults.environment("old").into();
+    third.environment = faults.environment("old").into();
+    faults.begin("old", Fault::Clock(-today));
+    let token = first.init();
+    first.start();
+    first.await_line("1970");
+    let second = Place::joined(&token);
+    done(ran(&mut third.set_up("join", &[&second.init()])));
+    third.start();
+    third.await_voters(3);
+}
+
+/// Runs `command` until its `nth` rename. Returns whether it has ended before that.
+fn survives(command: &Command, nth: usize) -> bool {
+    let calls = "?rename,?renameat,?renameat2";
+    let inject = format!("inject={calls}:signal=KILL:when={nth}");
+    let mut strace = Command::new("strace");
+    strace.args(["-o", "/dev/null", "-e", &inject]).arg(SERVER).args(command.get_args());
+    ran(&mut strace).0 == Some(0)
+}
+
+#[test]
+fn repeating_mends_a_kill_at_each_step() {
+    if Command::new("strace").arg("-V").output().is_err() {
+        return skip("strace is missing");
+    }
+    let (_first, token) = founded();
+    for (command, words) in [("init", &[][..]), ("join", &[token.as_str()])] {
+        let is_last = |nth: &usize| {
+            let mut place = Place::new();
+            let has_survived = survives(&place.set_up(command, words), *nth);
+            done(ran(&mut place.set_up(command, words)));
+            let names = |path: &Path| fs::read_dir(path).unwrap().count();
+            assert_eq!(names(&place.data()), 2, "only setup and client.conf");
+            place.spawn(&["-join="]);
+            place.client(&["ready", "--wait", "2m"]);
+            has_survived
+        };
+        assert!((1..30).find(is_last).unwrap() > 8, "{command} was killed at each file");
+    }
+}
