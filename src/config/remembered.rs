@@ -46,7 +46,7 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     let restores = ["identity", "restore"].iter().all(|name| folder.with_file_name(name).exists());
     if !others.is_empty() && !is_told && !restores {
         // A member gets its data from the others, and must not begin a cluster with a backup.
-        let end = flags_end - usize::from(all[flags_end - 1] == "--");
+        let end = flags_end - usize::from(all[..flags_end].last().is_some_and(|word| word == "--"));
         all.splice(
             end..end,
             [format!("-join={}", others.join(",")).into(), "-auto-restore=".into()],

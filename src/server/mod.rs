@@ -44,7 +44,7 @@ use files::Files;
 use nodes::{Backups, Marked, Nodes, Others};
 use parts::Parts;
 use services::Services;
-use setup::Desk;
+use setup::{Desk, Setup};
 use supervisor::Supervisor;
 
 pub use adopt::adopt;
@@ -176,6 +176,7 @@ fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, Ser
     }
     adopt::check_start(config).map_err(sentence)?;
     keep_private(&config.folder);
+    Setup::make_way(&config.folder).map_err(sentence)?;
     lan::settle(config, signals)
 }
 

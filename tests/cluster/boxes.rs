@@ -1,7 +1,7 @@
 //! Runs the page "Three boxes" as printed, on three network namespaces with Debian's host files.
 //!
 //! Each box has its own `/etc`, `/var/lib` and `/mnt`. Scripts stand in for `sudo`, `dpkg` and
-//! `systemctl`, and run the server as the user `quorlite`. `--nocapture` shows the transcript.
+//! `systemctl`, and run the server as the user `quorlite`. `TRANSCRIPT=1` prints what happens.
 
 use std::fs;
 use std::io::Write as _;
@@ -112,7 +112,9 @@ impl Boxes {
 
     fn run(&mut self, number: usize, typed: &str) -> String {
         let (is_done, printed) = self.attempt(number, typed);
-        write!(std::io::stdout(), "box{number}$ {typed}\n{printed}").unwrap();
+        if std::env::var_os("TRANSCRIPT").is_some() {
+            write!(std::io::stdout(), "box{number}$ {typed}\n{printed}").unwrap();
+        }
         let log = fs::read_to_string(self.of(number).join("log")).unwrap_or_default();
         assert!(is_done, "box{number}$ {typed}\n{printed}\n{log}");
         for (start, kept) in [("quorlite1.", &mut self.token), ("age1", &mut self.key)] {

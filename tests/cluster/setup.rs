@@ -175,10 +175,6 @@ fn bad_tokens_and_boxes_that_are_off_get_a_sentence() {
     fs::write(&file, format!("{token}\n")).unwrap();
     done(ran(second.set_up("join", &["-"]).stdin(File::open(&file).unwrap())));
     done(ran(&mut second.set_up("join", &[file.to_str().unwrap()])));
-    let url = format!("https://{}/db/query?q=SELECT+1", first.http);
-    let mut curl = Command::new("curl");
-    curl.args(["--noproxy", "*", "-sw", "%{http_code}", "--cacert"]);
-    assert_eq!(done(ran(curl.arg(second.data().join("setup/ca.pem")).arg(url))), "401");
 }
 
 #[test]
@@ -270,6 +266,62 @@ fn a_founder_without_its_data_waits_for_the_others() {
     }
     first.client(&["ready", "--wait", "2m"]);
     assert_eq!(first.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
+}
+
+#[test]
+fn a_box_that_has_run_alone_serves_nothing_while_its_cluster_is_away() {
+    let (mut first, token) = founded();
+    let mut second = Place::new();
+    second.start_plain();
+    second.kill();
+    done(ran(&mut second.set_up("join", &[&token])));
+    first.kill();
+    second.spawn(&[]);
+    second.await_line("waiting for a cluster to belong to");
+}
+
+#[test]
+fn a_running_empty_node_restores_and_takes_an_id_from_init() {
+    let mut old = Place::new();
+    old.start_plain();
+    old.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
+    let (folder, file) = (old.scratch.path(), old.scratch.path().join("restore.json"));
+    old.client(&["backup", folder.join("db").to_str().unwrap()]);
+    let target = serde_json::json!({ "type": "file", "sub": { "dir": folder, "name": "db" } });
+    fs::write(&file, target.to_string()).unwrap();
+    let (code, _, err) = ran(&mut old.set_up("init", &["-node-id", "new"]));
+    assert!(code == Some(1) && err.contains("an id never changes"), "{err}");
+
+    let mut first = Place::new();
+    first.start_plain();
+    let flags = ["-node-id", "new", "-auto-restore", file.to_str().unwrap()];
+    let second = Place::joined(&done(ran(&mut first.set_up("init", &flags))));
+    assert_eq!(second.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
+    first.await_voters(2);
+    first.kill();
+    first.start();
+    assert!(first.client(&["nodes"]).contains("\nnew "));
+}
+
+#[test]
+fn without_a_secret_a_node_gives_only_its_authority() {
+    let (first, _) = founded();
+    let ask = |path: &str, body: &str| {
+        let mut curl = Command::new("curl");
+        curl.args(["--noproxy", "*", "-sw", "%{http_code}", "-d", body, "--cacert"]);
+        curl.arg(first.data().join("setup/ca.pem")).arg(format!("https://{}{path}", first.http));
+        done(ran(&mut curl))
+    };
+    assert_eq!(ask("/setup/ca", ""), first.read("setup/ca.pem") + "200");
+    let secret = first.read("setup/token.secret");
+    for path in ["/setup/join", "/setup/token", "/setup/new-token"] {
+        for body in ["", "no digits", &"0".repeat(32), &"0".repeat(64)] {
+            assert_eq!(ask(path, body), "the token is wrong, or was replaced\n403");
+        }
+    }
+    assert!(ask("/setup/new-token", secret.trim().split_once(' ').unwrap().1).ends_with("403"));
+    assert_eq!(ask("/db/query", "[]"), "401");
+    assert_eq!(first.read("setup/token.secret"), secret);
 }
 
 #[test]

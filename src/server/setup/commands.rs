@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, kill_process, umask};
 
-use super::contents::{Contents, holder};
+use super::contents::{self, Contents, holder};
 use super::desk::{ASK_NEW_TOKEN, ASK_TOKEN, Grant};
 use super::token::{self, Secret, Token, digest};
 use super::{
-    AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, MEMBERS, NODE_NAME, PASSWORD, SECRET,
-    SETUP, SHARED, Setup, SetupError, USERS, calls,
+    AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT, FLAGS, FRESH, MEMBERS, NODE_NAME, PASSWORD,
+    SECRET, SETUP, SHARED, Setup, SetupError, USERS, calls,
 };
 use crate::config::{Config, Parsed, remembered};
 use crate::server::lan;
@@ -224,7 +224,10 @@ impl Job {
         let checked = remembered::lines(&flags).filter(is_checked);
         let checked = checked.map(|line| remembered::anchored(line, &directory.join(SETUP)));
         match Config::from_arguments(checked.chain([directory.clone().into()])) {
-            Ok(Parsed::Start(config)) => Ok(Self { directory, flags, config: *config }),
+            Ok(Parsed::Start(config)) => {
+                contents::check_id(&directory, config.node_id.as_deref())?;
+                Ok(Self { directory, flags, config: *config })
+            }
             Ok(_) => Err(SetupError::Reserved("-help".to_owned())),
             Err(failure) => Err(SetupError::Flags(failure)),
         }
@@ -241,13 +244,13 @@ impl Job {
         // Two commands at once each build their own folder, and only one rename succeeds.
         let draft = Setup(self.directory.join(format!("{SETUP}.{}.new", std::process::id())));
         if old.is_none() {
-            fs::set_permissions(&self.directory, fs::Permissions::from_mode(0o700))?;
             durable::create_folder(&draft.0)?;
             let files = shared()?;
             for name in SHARED {
                 draft.write(name, files.get(name).ok_or(SetupError::Stranger)?)?;
             }
             draft.certify(&[])?;
+            draft.write(FRESH, "")?;
         }
         let written = old.as_ref().unwrap_or(&draft);
         members.map(|lines| written.write(MEMBERS, lines)).transpose()?;

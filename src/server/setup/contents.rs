@@ -8,6 +8,7 @@ use std::path::Path;
 use rustix::process::Pid;
 use serde_json::Value;
 
+use super::{FRESH, Setup, SetupError};
 use crate::command::{Command, Pages, Work};
 use crate::raft::EntryKind;
 use crate::storage::{Kind, inspect};
@@ -36,11 +37,10 @@ impl Contents {
         let has_data =
             files.any(is_large) || OTHER_DATA.iter().any(|name| directory.join(name).exists());
         let mut found = Self { has_data, has_peers: false };
-        // The log may no longer hold the last change of members.
-        let mark = fs::read_to_string(directory.join("db/mark")).unwrap_or_default();
-        if let Ok(mark) = serde_json::from_str::<Value>(mark.lines().next().unwrap_or_default()) {
-            found.note_members(mark["membership"].as_str().unwrap_or_default().as_bytes());
-        }
+        // The log may no longer hold the last write, or the last change of members.
+        let mark = first_line(&directory.join("db/mark"));
+        found.has_data |= mark["changed"]["index"].as_u64().is_some_and(|index| index > 0);
+        found.note_members(mark["membership"].as_str().unwrap_or_default().as_bytes());
         if !directory.join("raft").is_dir() {
             return Ok(found);
         }
@@ -60,6 +60,29 @@ impl Contents {
         let membership: Value = serde_json::from_slice(membership).unwrap_or_default();
         self.has_peers = membership["members"].as_array().is_some_and(|all| all.len() > 1);
     }
+}
+
+/// Whether a node has run here, but alone and without a write, as that of a package does.
+pub(super) fn is_unused(directory: &Path) -> io::Result<bool> {
+    let Contents { has_data, has_peers } = Contents::of(directory)?;
+    Ok(!has_data && !has_peers && directory.join("identity").exists())
+}
+
+/// Fails if the node would not start with the id `wanted`.
+pub(super) fn check_id(directory: &Path, wanted: Option<&str>) -> Result<(), SetupError> {
+    let begins_anew = Setup::of(directory).is_none_or(|setup| setup.0.join(FRESH).exists());
+    match (first_line(&directory.join("identity"))["id"].as_str(), wanted) {
+        (Some(id), Some(wanted)) if id != wanted && !(begins_anew && is_unused(directory)?) => {
+            Err(SetupError::OtherId(id.to_owned()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The JSON of a file whose second line is a checksum, or null.
+fn first_line(path: &Path) -> Value {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_default()
 }
 
 fn may_write(body: &[u8]) -> bool {

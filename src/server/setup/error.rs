@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::config::Failure;
-use crate::tls;
+use crate::{node, tls};
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum SetupError {
@@ -73,6 +73,10 @@ pub(in crate::server) enum SetupError {
     NotTakenUp(PathBuf, Box<SetupError>),
     #[error("it has not joined the others")]
     Alone,
+    #[error("this node has the id {0}, and an id never changes: leave -node-id out")]
+    OtherId(String),
+    #[error(transparent)]
+    Node(#[from] node::StartError),
     #[error("{0} is damaged: copy it from another member")]
     Damaged(PathBuf),
     #[error(transparent)]

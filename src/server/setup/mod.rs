@@ -27,7 +27,7 @@ use self::error::SetupError;
 use crate::config::remembered::{FLAGS, MEMBERS, SETUP};
 use crate::config::{Address, Config};
 use crate::storage::durable;
-use crate::tls;
+use crate::{node, tls};
 
 pub use commands::set_up;
 pub(super) use desk::Desk;
@@ -41,6 +41,9 @@ const SECRET: &str = "token.secret";
 
 /// The files that a joining box gets from a member.
 const SHARED: [&str; 5] = [AUTHORITY, AUTHORITY_KEY, USERS, PASSWORD, SECRET];
+
+/// Exists until the first start with the set-up.
+const FRESH: &str = "fresh";
 
 const CLIENT: &str = "client.conf";
 
@@ -60,6 +63,20 @@ impl Setup {
     /// The remembered flags as they are stored now.
     pub(super) fn flags_in(directory: &Path) -> Option<String> {
         Self::of(directory)?.read(FLAGS).ok()
+    }
+
+    /// At the first start, moves an unused cluster of one aside. A joining box would serve it while
+    /// the others are away, and a founder would skip `-auto-restore` for it.
+    pub(super) fn make_way(directory: &Path) -> Result<(), SetupError> {
+        let fresh = directory.join(SETUP).join(FRESH);
+        if Self::of(directory).is_none() || !fresh.exists() {
+            return Ok(());
+        }
+        if contents::is_unused(directory)? {
+            node::forget(directory)?;
+            log::info!("this node was never written to, so it begins anew with its set-up");
+        }
+        Ok(durable::remove(&fresh)?)
     }
 
     /// Makes the certificate and the client's file fit the addresses that the node has now.
