@@ -55,9 +55,11 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     Ok(all)
 }
 
-/// Splits a command line into lines to remember and the words after the flags. Paths become
-/// absolute. Returns `None` if it asks for help.
-pub(crate) fn split(given: &[OsString]) -> Result<Option<(Vec<String>, Vec<OsString>)>, Failure> {
+/// The lines to remember, and the words after the flags.
+type Split = (Vec<String>, Vec<OsString>);
+
+/// Splits a command line, and makes its paths absolute. Returns `None` if it asks for help.
+pub(crate) fn split(given: &[OsString]) -> Result<Option<Split>, Failure> {
     let Arguments { texts, named, rest, wants_help, .. } = Arguments::read(given.iter().cloned())?;
     let line = |(name, text): (&str, String)| {
         let absolute = |path: &str| match std::path::absolute(path) {

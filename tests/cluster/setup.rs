@@ -187,7 +187,7 @@ fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
     let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
     let (config, listener) = (Arc::new(config.unwrap()), TcpListener::bind(&first.http).unwrap());
     let authority = first.read("setup/ca.pem");
-    let heard = std::thread::spawn(move || {
+    let heard = quorlite::os::spawn("impostor", move || {
         let mut heard = Vec::new();
         for socket in listener.incoming().take(2) {
             let session = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
@@ -202,7 +202,7 @@ fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
         String::from_utf8(heard).unwrap()
     });
     second.refuses(&token, "was told no secret");
-    let heard = heard.join().unwrap();
+    let heard = heard.unwrap().join().unwrap();
     assert!(heard.contains("/setup/ca") && !heard.contains("/setup/join"), "{heard}");
 }
 
