@@ -7,6 +7,7 @@ mod eager;
 mod machine;
 mod worker;
 
+use std::ffi::{CString, OsString};
 use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
@@ -362,6 +363,24 @@ impl Activity {
         let number = call.split_whitespace().next()?.parse::<libc::c_long>();
         Some(Self { ran, waits_for_thread: number == Ok(libc::SYS_futex) })
     }
+}
+
+/// Replaces this process by `program`, and returns only if that fails. `Command::exec` would first
+/// make SIGPIPE fatal again, while other threads may still write to closed TLS connections.
+pub(crate) fn exec(program: &Path, arguments: impl Iterator<Item = OsString>) -> io::Error {
+    let words = [program.into()].into_iter().chain(arguments);
+    let words = words.map(|word| CString::new(word.into_encoded_bytes()));
+    let words = match words.collect::<Result<Vec<_>, _>>() {
+        Ok(words) => words,
+        Err(error) => return error.into(),
+    };
+    let list: Vec<_> = words.iter().map(|word| word.as_ptr()).chain([ptr::null()]).collect();
+    #[expect(unsafe_code, reason = "the only way that leaves the signals alone (execv(3))")]
+    // SAFETY: `words` outlives the call, and `list` ends with a null pointer after the program.
+    unsafe {
+        libc::execv(list[0], list[1..].as_ptr())
+    };
+    io::Error::last_os_error()
 }
 
 /// Gives up the rights of root for good, and goes on as this user and group.

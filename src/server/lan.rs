@@ -20,7 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const RESOLVE_MAX: Duration = Duration::from_secs(1);
 
 /// An address that no host has (RFC 5737), so the way to it is the default route.
-const FAR_AWAY: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
+const FAR_AWAY: (Ipv4Addr, u16) = (Ipv4Addr::new(203, 0, 113, 1), 9);
 
 /// Replaces advertised wildcards by this machine's address. Waits until it has one, and returns
 /// `None` if a signal ends the wait.

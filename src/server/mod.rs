@@ -94,7 +94,7 @@ fn extras(arguments: impl Iterator<Item = OsString>) -> Result<Extras, ServerErr
 fn serve(given: &Config, extras: &Extras, may_restart: bool) -> Result<End, ServerError> {
     let mut signals = catch_signals()?;
     let restart = restarter(&signals, may_restart);
-    let on_hangup = restart::on_new_flags(given, restart.clone());
+    let has_new_flags = restart::watch_flags(given);
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(End::Stop) };
     // Files and addresses first: they are the commonest reasons not to start.
     let mut parts = Parts::read(config)?;
@@ -147,7 +147,7 @@ fn serve(given: &Config, extras: &Extras, may_restart: bool) -> Result<End, Serv
     let files =
         Files::watch(parts.watched().into_iter().chain(more).collect()).map_err(sentence)?;
 
-    let mut end = wait_for_end(&mut signals, &files, on_hangup);
+    let mut end = wait_for_end(&mut signals, &files, &node, || may_restart && has_new_flags());
     // systemd would end a service that says that it stops.
     if end == End::Stop {
         supervisor.stopping();
@@ -238,12 +238,20 @@ fn settle(backups: Option<&mut backup::Thread>, signals: &mut Signals, end: &mut
 }
 
 /// Blocks until SIGINT or SIGTERM, or until the node closes `signals`. Reloads files on SIGHUP.
-fn wait_for_end(signals: &mut Signals, files: &Files, on_hangup: impl Fn()) -> End {
+fn wait_for_end(
+    signals: &mut Signals,
+    files: &Files,
+    node: &Node,
+    has_new_flags: impl Fn() -> bool,
+) -> End {
     for signal in signals {
         if signal == SIGHUP {
             log::info!("received signal \"hangup\", reading files again");
             files.read_again();
-            on_hangup();
+            if has_new_flags() {
+                node.hand_over();
+                return End::Restart;
+            }
             continue;
         }
         let name = if signal == SIGINT { "interrupt" } else { "terminated" };

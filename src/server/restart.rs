@@ -1,14 +1,13 @@
 //! Starts the program again in the same process, so that a supervisor sees no end.
 
 use std::ffi::OsString;
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 
 use super::ServerError;
 use super::parts::Parts;
 use super::setup::Setup;
 use crate::config::{Config, Failure, Parsed, remembered};
 use crate::node::{Process, StartError};
+use crate::os;
 
 /// The running program, even if an upgrade has removed its file. The process is then named `exe`.
 const RUNNING: &str = "/proc/self/exe";
@@ -19,19 +18,19 @@ pub fn arguments() -> Result<Vec<OsString>, Failure> {
     remembered::expand(std::env::args_os().skip(1).collect())
 }
 
-/// Returns what to do at SIGHUP: restart if the remembered flags are no longer those of this start.
-pub(super) fn on_new_flags(config: &Config, stop: impl Fn()) -> impl Fn() {
+/// Returns what to ask at SIGHUP: whether the remembered flags have changed, and allow a start.
+pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
     let (folder, started) = (config.folder.clone(), Setup::flags_in(&config.folder));
-    move || match Setup::flags_in(&folder)
-        .filter(|now| Some(now) != started.as_ref())
-        .map(|_| obstacle())
-    {
-        Some(Some(why)) => log::error!("the remembered flags are not taken up: {why}"),
-        Some(None) => {
-            log::info!("the remembered flags have changed: restarting");
-            stop();
+    move || {
+        if Setup::flags_in(&folder).is_none_or(|now| Some(&now) == started.as_ref()) {
+            return false;
         }
-        None => {}
+        let obstacle = obstacle();
+        match &obstacle {
+            Some(why) => log::error!("the remembered flags are not taken up: {why}"),
+            None => log::info!("the remembered flags have changed: restarting"),
+        }
+        obstacle.is_none()
     }
 }
 
@@ -59,11 +58,6 @@ fn obstacle() -> Option<String> {
 /// Returns only if it fails.
 pub(super) fn again() -> ServerError {
     let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let mut command = Command::new(program.unwrap_or_else(|| RUNNING.into()));
-    let mut arguments = std::env::args_os();
-    if let Some(name) = arguments.next() {
-        command.arg0(name);
-    }
-    let error = command.args(arguments).exec();
+    let error = os::exec(&program.unwrap_or_else(|| RUNNING.into()), std::env::args_os());
     ServerError(format!("cannot start again: {error}; start this node again"))
 }

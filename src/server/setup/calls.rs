@@ -57,6 +57,7 @@ fn ask(address: &str, path: &str, proof: &str, authority: &Path) -> Result<Grant
     let (authorities, server_name) = (Some(authority.to_owned()), Some(NODE_NAME.to_owned()));
     match post(address, path, proof, &Trust { authorities, server_name, ..Trust::default() })? {
         (200, text) => Ok(serde_json::from_str(&text).map_err(io::Error::other)?),
+        (409, _) => Err(SetupError::OldFlags),
         (_, text) => Err(SetupError::Refused(text.trim().to_owned())),
     }
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
 
 use super::token::{Secret, digest};
-use super::{AUTHORITY, AUTHORITY_KEY, MEMBERS, SECRET, SHARED, Setup, SetupError};
+use super::{AUTHORITY, AUTHORITY_KEY, FLAGS, MEMBERS, SECRET, SHARED, Setup, SetupError};
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Handler, Method, Reply, Request};
@@ -47,6 +47,8 @@ pub(in crate::server) struct Desk {
     node: Handle,
     api: Arc<Api>,
     own: (String, String),
+    /// The remembered flags of this start.
+    flags: String,
     /// Held while the file of the secret is compared and replaced.
     storing: Mutex<()>,
 }
@@ -72,6 +74,7 @@ impl Handler for Desk {
             }
             Ok(answer) => text(200, &answer),
             Err(why @ SetupError::WrongSecret) => text(403, &why.to_string()),
+            Err(why @ SetupError::OldFlags) => text(409, &why.to_string()),
             Err(why) => text(503, &why.to_string()),
         }
     }
@@ -85,7 +88,8 @@ impl Desk {
     ) -> Option<Arc<Self>> {
         let own = (config.raft_advertised.to_string(), config.http_advertised.to_string());
         let (setup, api) = (Setup::of(&config.folder)?, Arc::clone(api));
-        Some(Arc::new(Self { setup, node, api, own, storing: Mutex::default() }))
+        let flags = setup.read(FLAGS).unwrap_or_default();
+        Some(Arc::new(Self { setup, node, api, own, flags, storing: Mutex::default() }))
     }
 
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
@@ -96,6 +100,10 @@ impl Desk {
             check(&self.agree()?.bytes)?;
         } else {
             check(&digest(&self.setup.read(AUTHORITY_KEY)?))?;
+            // The command has just changed them, and waits for the restart.
+            if self.setup.read(FLAGS)? != self.flags {
+                return Err(SetupError::OldFlags);
+            }
             let old = self.agree()?;
             if path == ASK_NEW_TOKEN {
                 self.store(Some(Secret::after(Some(old))))?;

@@ -71,6 +71,8 @@ pub(in crate::server) enum SetupError {
          and restart it (systemctl restart quorlite)"
     )]
     NotTakenUp(PathBuf, Box<SetupError>),
+    #[error("it runs with other flags than the remembered ones")]
+    OldFlags,
     #[error("it has not joined the others")]
     Alone,
     #[error("this node has the id {0}, and an id never changes: leave -node-id out")]
