@@ -25,6 +25,18 @@ pub(crate) enum Flaw {
     SumsLostInCrash,
     /// A damaged page is replaced with the first bytes that arrive.
     HealsUnchecked,
+    /// A copy of a running member's disk starts.
+    CopyStarts,
+    /// A node that a takeover has left out goes on.
+    IgnoresTakeover,
+    /// A lone node with data gives way to the cluster of its flags.
+    DataGivesWay,
+    /// A node that has restored a backup by itself is not called back.
+    BackupStays,
+    /// An empty node hears only the claims in Raft's messages.
+    DeafToReplicas,
+    /// A node answers reads before it has its data.
+    ReadsWithoutData,
 }
 
 /// Always false outside unit tests.

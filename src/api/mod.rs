@@ -75,6 +75,7 @@ pub use guards::limits::Limits;
 pub(crate) use hrana::result::HranaResult;
 pub(crate) use monitoring::leading::LEADS;
 pub(crate) use offline::query_file;
+pub(crate) use queue::Waiting;
 pub use queue::{QueueSettings, QueueThread};
 
 /// Value of `X-RQLITE-VERSION`: the major rqlite version whose API is implemented.

@@ -39,7 +39,7 @@ pub(super) enum BackupError {
     VanishedCatalogue { target: String },
     #[error(
         "this database holds nothing, and there is a copy of another one at {target}: load it with \
-         quorlite restore, or start with -auto-restore and an empty data directory, or move it away"
+         quorlite restore, or start with -auto-restore and a new data directory, or move it away"
     )]
     EmptyDatabase { target: String },
     #[error(

@@ -376,7 +376,7 @@ fn remedy(fault: &Fault) -> &'static str {
     if fault.kind != FaultKind::Damaged {
         return "";
     }
-    "; restore a backup into an empty data directory, or, in a cluster, set this node's data \
+    "; restore a backup into a new data directory, or, in a cluster, set this node's data \
      aside with `quorlited forget DIR`, and let it join again with -join"
 }
 

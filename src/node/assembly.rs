@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
 
+use super::belonging::desk::Desk;
+use super::belonging::files;
 use super::board::Board;
 use super::bodies::Claims;
 use super::clocks;
@@ -17,14 +19,12 @@ use super::directory::{Directory, StartError, sentence};
 use super::handle::backups::Backups;
 use super::handle::report::Identity;
 use super::handle::{Handle, Inner};
-use super::joining::calls::Doorstep;
+use super::joining::calls::Caller;
 use super::loads::Loads;
 use super::messages::{Task, Wires};
 use super::peer_requests::{Copies, Gate};
 use super::scrub::{self, ScrubHandle};
 use super::settings::{ClusterSettings, Settings};
-use super::takeover::desk::Desk;
-use super::takeover::files;
 use super::writer::Writer;
 use crate::db::readers::Readers;
 use crate::db::work::Interrupter;
@@ -39,8 +39,6 @@ pub(super) struct Parts {
     pub(super) consensus: Turns,
     pub(super) writer: Writer,
     pub(super) handle: Handle,
-    pub(super) own: Arc<Own>,
-    pub(super) doorstep: Doorstep,
     pub(super) scrub_tasks: Receiver<Task>,
     pub(super) interrupter: Interrupter,
     pub(super) lock: DirectoryLock,
@@ -62,6 +60,7 @@ pub(super) struct Ends {
 pub(super) fn assemble<T>(
     mut directory: Directory,
     settings: &Settings,
+    caller: Arc<dyn Caller + Send>,
     connect: impl FnOnce(Ends) -> (Box<dyn Outbound>, T),
 ) -> Result<(Parts, T), StartError> {
     let (identity, claims) = (directory.identity.clone(), Arc::clone(&directory.claims));
@@ -104,8 +103,7 @@ pub(super) fn assemble<T>(
     consensus.fill(&mut directory, settings, &wires, event_queue, network);
     let (writer, lock) = Writer::new(directory, settings, &wires, order_queue, consensus.clone());
 
-    let doorstep = Doorstep::new(settings.own_member(&identity), identity.clone());
-    let desk = Desk::new(settings.clone(), settings.own_member(&identity));
+    let desk = Desk::new(settings.clone(), identity.clone(), caller);
     let Wires { events, orders, tasks, board, sessions } = wires;
     let identity = Identity { id: identity.id, directory: settings.directory.clone() };
     let scrub = ScrubHandle { tasks, state: Arc::default() };
@@ -125,11 +123,11 @@ pub(super) fn assemble<T>(
         identity,
         desk,
         writer_pragmas,
-        own: Arc::clone(&own),
+        own,
         tick: settings.tick(),
     };
     let handle = Handle { inner: Arc::new(inner) };
-    let parts = Parts { consensus, writer, handle, own, doorstep, scrub_tasks, interrupter, lock };
+    let parts = Parts { consensus, writer, handle, scrub_tasks, interrupter, lock };
     Ok((parts, inbound))
 }
 

@@ -28,9 +28,6 @@ const AGREEMENT_STANDS: Duration = Duration::from_mins(1);
 /// Interval until a peer first responds. A node with an unchecked clock delays campaigning.
 pub(super) const FIRST_COMPARE_EVERY: Duration = Duration::from_millis(500);
 
-/// Timeout when asking a peer for its time.
-pub(super) const ASK_MAX: Duration = Duration::from_secs(1);
-
 /// Whether a step back is too large to wait for.
 pub(super) fn is_set_back(from: i64, to: i64) -> bool {
     from.saturating_sub(to) > FAR

@@ -39,7 +39,7 @@
 //! | `sessions/` | transactions and other state that span requests |
 //! | `cluster/` | the membership, the rules for changing it, priorities, identity and `peers.json` |
 //! | `joining/` | joining or forming a cluster; JSON calls between nodes |
-//! | `takeover/` | a survivor goes on alone; the others stop and rejoin |
+//! | `belonging/` | which cluster this node is in; takeovers and rejoins |
 //! | `scrub/` | finding and repairing corruption |
 //! | `directory/`, `assembly`, `start` | opening the data directory; connecting the parts; starting and stopping threads |
 //! | `rescue/` | exporting a stopped node's data as one SQLite file |
@@ -74,6 +74,7 @@
 //! * A write that may have taken effect is never reported as not done.
 
 mod assembly;
+mod belonging;
 mod board;
 mod bodies;
 mod clocks;
@@ -100,7 +101,6 @@ mod sessions;
 mod settings;
 mod start;
 mod status;
-mod takeover;
 mod unarchived;
 mod writer;
 
@@ -108,6 +108,7 @@ mod writer;
 #[path = "../../tests/nodes/mod.rs"]
 mod simulation;
 
+pub(crate) use belonging::{Progress, Step, desk::Process};
 pub(crate) use cluster::membership::Fork;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
@@ -116,6 +117,7 @@ pub use directory::StartError;
 pub use directory::forget::forget;
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
+pub(crate) use directory::unused::{EMPTY_BYTES_MAX, may_write};
 pub use handle::Handle;
 pub(crate) use handle::backups::names_bytes;
 pub use handle::digest::Digest;
@@ -142,4 +144,3 @@ pub use start::Node;
 pub use status::{
     BackupsStatus, Cluster, DatabaseStatus, DiskStatus, PeerStatus, ReadFaults, Status,
 };
-pub(crate) use takeover::{Progress, Step, desk::Process};

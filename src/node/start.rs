@@ -1,4 +1,4 @@
-//! Starts and stops a node's threads, and decides how a node without a membership begins.
+//! Starts and stops a node's threads.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -7,15 +7,14 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::assembly::{Ends, Parts, assemble};
+use super::belonging::desk::Outcome;
+use super::belonging::{order, starting};
 use super::consensus::Turns;
 use super::directory::{Directory, StartError, sentence};
 use super::handle::Handle;
 use super::joining::neighbours::Neighbours;
-use super::joining::{loner, survivors, twins};
 use super::messages::{Event, Task};
-use super::settings::{Capture, ClusterSettings, Settings};
-use super::takeover::desk::Outcome;
-use super::takeover::{order, successor};
+use super::settings::{Capture, Settings};
 use super::writer::Writer;
 use super::{maintenance, page_source, scrub};
 use crate::db::work::Interrupter;
@@ -76,12 +75,12 @@ impl Node {
 
     /// Does in advance what a start does to a cluster of one that is to begin anew.
     pub(crate) fn make_way(settings: &Settings) -> Result<(), StartError> {
-        loner::make_way(settings)
+        starting::make_way(settings)
     }
 
     /// Carries out a takeover or a rejoin that an earlier run has accepted.
     pub(crate) fn carry_out(settings: &Settings) -> Result<Option<Outcome>, StartError> {
-        order::carry_out(settings)
+        order::carry_out(settings, &settings.cluster)
     }
 
     /// Like [`Self::start`]. With `capture`, the changed rows go to [`Handle::outbox`].
@@ -89,18 +88,13 @@ impl Node {
         settings: &Settings,
         capture: Option<&Capture>,
     ) -> Result<Self, StartError> {
-        let mut directory = loner::open(settings)?;
-        refuse_copy(&directory, settings)?;
+        let mut directory = starting::open(settings, &settings.cluster)?;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;
         }
-        begin(settings, &mut directory)?;
         let is_alone = directory.membership().is_some_and(|(_, members)| {
             members.configuration().is_only_voter(&directory.identity.node_id())
         });
-        if is_alone {
-            successor::look_at_start(&directory, settings);
-        }
         let mut node = run(directory, settings)?;
         if is_alone && node.handle.superseded().is_none() {
             await_lead(&node.handle);
@@ -189,82 +183,18 @@ impl Node {
     }
 }
 
-/// Stops a copy of a running member before it can campaign. A cluster of one may be copied.
-fn refuse_copy(directory: &Directory, settings: &Settings) -> Result<(), StartError> {
-    let Some((_, membership)) = directory.membership().filter(|(_, all)| all.members.len() > 1)
-    else {
-        return Ok(());
-    };
-    let (own, last) = (settings.own_member(&directory.identity), directory.log.last());
-    let info_at = |address: &str| survivors::ask(address, settings);
-    twins::check(&own, membership, || Some((last.term, last.index)), info_at).map_err(sentence)
-}
-
-/// Bootstraps a single-node cluster, unless the node has a membership or is going to join one.
-pub(super) fn begin(settings: &Settings, directory: &mut Directory) -> Result<(), StartError> {
-    let ClusterSettings { join, bootstrap_expect, is_voter, .. } = &settings.cluster;
-    let is_own = |address: &String| *address == settings.raft_address;
-    if let Some((_, membership)) = directory.membership() {
-        let own = membership.members.get(&directory.identity.id);
-        if own.is_some_and(|own| (own.is_voter || own.is_joining) != *is_voter) {
-            let (role, order) =
-                if *is_voter { ("a read replica", "promote") } else { ("a voter", "demote") };
-            log::info!(
-                "this node stays {role}: -raft-non-voter counts only for a new member, and \
-                 quorlite {order} changes the role"
-            );
-        }
-        let is_alone = membership.members.len() == 1
-            && membership.members.contains_key(&directory.identity.id);
-        if is_alone && !join.iter().all(is_own) && *bootstrap_expect == 0 {
-            log::warn!(
-                "this node is the only one of its cluster and goes on as that, because -join reaches \
-                 no other cluster; -join is for nodes without data, and this node keeps asking"
-            );
-        }
-        return Ok(());
-    }
-    if !join.is_empty() && join.iter().all(is_own) && *bootstrap_expect == 0 {
-        let text = "node cannot join with itself unless bootstrapping: name another node by -join, \
-                    or leave it out to begin a cluster of one";
-        return Err(StartError(text.to_owned()));
-    }
-    if let Some(address) = directory.identity.recalled() {
-        log::info!(
-            "this node rejoins the cluster at {address}, which has called it as its member; if \
-             that cluster is gone for good, run `quorlited forget DIR`"
-        );
-        return Ok(());
-    }
-    // A node that is bound to a cluster must not start another.
-    let waits = !join.is_empty() || *bootstrap_expect > 1 || directory.identity.cluster().is_some();
-    if waits || settings.cluster.discovery.is_some() {
-        log::info!("no members yet: waiting for a cluster to belong to");
-        return Ok(());
-    }
-    if !is_voter {
-        let text = "clustering failure: cannot create a new non-voting node without joining it to \
-                    an existing cluster";
-        return Err(StartError(text.to_owned()));
-    }
-    let own = settings.own_member(&directory.identity);
-    directory.bootstrap(own)?;
-    log::info!("bootstrapping single new node");
-    Ok(())
-}
-
 /// Starts the threads.
 fn run(directory: Directory, settings: &Settings) -> Result<Node, StartError> {
-    let (parts, inbound) = assemble(directory, settings, connect)?;
-    let Parts { consensus, writer, handle, own, doorstep, scrub_tasks, interrupter, lock } = parts;
+    let (parts, inbound) =
+        assemble(directory, settings, Arc::new(settings.cluster.clone()), connect)?;
+    let Parts { consensus, writer, handle, scrub_tasks, interrupter, lock } = parts;
     let board = Arc::downgrade(&handle.inner.board);
     let members =
         move || Some(board.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
     handle.inner.readers.healer().set_source(Some(peers));
     let (threads, writer_ended) = spawn(consensus, writer)?;
-    let neighbours = Neighbours::new(handle.clone(), own, doorstep, &settings.cluster);
-    let neighbours = Arc::new(neighbours);
+    let neighbours = Arc::new(Neighbours::new(handle.clone()));
     let folder = settings.directory.clone();
     let (door, others) = (handle.clone(), Arc::clone(&neighbours));
     let scrub =

@@ -253,7 +253,7 @@ impl Copies {
             log::warn!(
                 "the archive may have later writes than the copy that is restored. To get them, \
                  give the client --at latest. For -auto-restore, add \"at\": \"latest\", \
-                 \"timeline\": \"{timeline}\" to the file and begin with an empty data directory"
+                 \"timeline\": \"{timeline}\" to the file and begin with a new data directory"
             );
         }
     }

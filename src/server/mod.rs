@@ -61,7 +61,7 @@ pub struct ServerError(String);
 
 /// Runs a node until SIGTERM or SIGINT. Fails if the node cannot start.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    serve(config, &extras(std::iter::empty())?, false).map(drop)
+    serve(config, &extras(std::iter::empty())?, None).map(drop)
 }
 
 /// Like [`run`], and obeys the flags for which `Config` has no field. It is for `quorlited` alone.
@@ -70,9 +70,11 @@ pub fn run_with_flags(
     config: &Config,
     arguments: impl Iterator<Item = OsString>,
 ) -> Result<(), ServerError> {
-    match serve(config, &extras(arguments)?, true)? {
-        End::Stop => Ok(()),
-        End::Restart => Err(restart::again()),
+    let mut queued = restart::inherited().map_err(sentence)?;
+    match serve(config, &extras(arguments)?, Some(&mut queued))? {
+        End::Restart => Err(restart::again(&queued)),
+        End::Stop if queued.is_empty() => Ok(()),
+        End::Stop => Err(sentence("a signal has ended the restart: the queued writes are lost")),
     }
 }
 
@@ -91,7 +93,14 @@ fn extras(arguments: impl Iterator<Item = OsString>) -> Result<Extras, ServerErr
     Ok(extras)
 }
 
-fn serve(given: &Config, extras: &Extras, may_restart: bool) -> Result<End, ServerError> {
+/// A process that may restart has `queued`: the writes that it has got, and those that it hands on.
+fn serve(
+    given: &Config,
+    extras: &Extras,
+    queued: Option<&mut Vec<api::Waiting>>,
+) -> Result<End, ServerError> {
+    let (may_restart, mut none) = (queued.is_some(), Vec::new());
+    let queued = queued.unwrap_or(&mut none);
     let mut signals = catch_signals()?;
     let restart = restarter(&signals, may_restart);
     let has_new_flags = restart::watch_flags(given);
@@ -114,19 +123,15 @@ fn serve(given: &Config, extras: &Extras, may_restart: bool) -> Result<End, Serv
     let settings = settings::node(config, &parts, restore.is_some());
     let capture = parts.cdc.as_ref().map(|cdc| &cdc.capture);
     let mut node = Node::start_capturing(&settings, capture).map_err(sentence)?;
-    node.handle().set_priority(extras.priority);
-    let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
-    node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
+    obey_extras(&node, extras);
     if may_restart {
         node.handle().take_orders(restart::process(config, restart.clone(), ordered));
     }
     let api_settings = settings::api(config, &parts);
     let (api, queue) =
         api::start(node.handle(), listener.tally(), api_settings).map_err(sentence)?;
-    if !extras.names_connections {
-        api.spare_connections_of(connections_max);
-    }
-    api.limit_waiters_by(connections_max);
+    queue.inherit(std::mem::take(queued));
+    limit_connections(&api, extras, connections_max);
     let api = Arc::new(api);
     let desk = Desk::of(config, node.handle(), &api);
     let nodes_server = serve_nodes(nodes_listener, config, &parts, &node, &api, desk.clone())?;
@@ -161,12 +166,25 @@ fn serve(given: &Config, extras: &Extras, may_restart: bool) -> Result<End, Serv
     }
     node.handle().end_watches();
     server.shutdown(GRACE);
-    queue.stop();
+    *queued = restart::end_queue(queue, end == End::Restart);
     settle(backups.as_mut(), &mut signals, &mut end);
     drop((backups, services, healing));
     node.stop();
     nodes_server.shutdown(Duration::ZERO);
     restored.map(|()| last_word(end, &mut signals))
+}
+
+fn obey_extras(node: &Node, extras: &Extras) {
+    node.handle().set_priority(extras.priority);
+    let Extras { idle_max, blocking_idle_max, blocking_max, .. } = *extras;
+    node.handle().limit_sessions(SessionLimits { idle_max, blocking_idle_max, blocking_max });
+}
+
+fn limit_connections(api: &api::Api, extras: &Extras, connections_max: usize) {
+    if !extras.names_connections {
+        api.spare_connections_of(connections_max);
+    }
+    api.limit_waiters_by(connections_max);
 }
 
 /// Returns the configuration with its final addresses, or `None` if a signal ends the wait for them.
@@ -244,6 +262,10 @@ fn wait_for_end(
     node: &Node,
     has_new_flags: impl Fn() -> bool,
 ) -> End {
+    // `init` sends no signal to a node that does not hold the directory yet.
+    if has_new_flags() {
+        return End::Restart;
+    }
     for signal in signals {
         if signal == SIGHUP {
             log::info!("received signal \"hangup\", reading files again");

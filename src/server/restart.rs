@@ -1,10 +1,16 @@
 //! Starts the program again in the same process, so that a supervisor sees no end.
 
 use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::fd::AsFd as _;
 
-use super::ServerError;
+use rustix::fs::{MemfdFlags, memfd_create};
+
 use super::parts::Parts;
 use super::setup::Setup;
+use super::{ServerError, supervisor};
+use crate::api::{QueueThread, Waiting};
 use crate::config::{Config, Failure, Parsed, remembered};
 use crate::node::{Process, StartError};
 use crate::os;
@@ -12,13 +18,17 @@ use crate::os;
 /// The running program, even if an upgrade has removed its file. The process is then named `exe`.
 const RUNNING: &str = "/proc/self/exe";
 
+/// The file that takes queued writes to the next process, as its standard input. It lies in memory,
+/// because the writes come with their passwords.
+const QUEUE: &str = "quorlite-queue";
+
 /// The command line, with the flags that its data directory remembers. It is for `quorlited` alone.
 #[doc(hidden)]
 pub fn arguments() -> Result<Vec<OsString>, Failure> {
     remembered::expand(std::env::args_os().skip(1).collect())
 }
 
-/// Returns what to ask at SIGHUP: whether the remembered flags have changed, and allow a start.
+/// Returns a test of whether the remembered flags have changed, and allow a start.
 pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
     let (folder, started) = (config.folder.clone(), Setup::flags_in(&config.folder));
     move || {
@@ -43,7 +53,13 @@ pub(super) fn process(
     let flags =
         [("-auto-backup", config.auto_backup.is_some()), ("-cdc-config", config.cdc.is_some())];
     let lacking_flags = flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect();
-    Process { restart: Box::new(stop), obstacle, lacking_flags, outcome }
+    Process {
+        restart: Box::new(stop),
+        report: supervisor::tell_status,
+        obstacle,
+        lacking_flags,
+        outcome,
+    }
 }
 
 /// Reads the files that a start reads. The running node may have outlived a mistake in them.
@@ -55,8 +71,39 @@ fn obstacle() -> Option<String> {
     }
 }
 
+/// Stops the queue, and returns the writes that are left for the next process.
+pub(super) fn end_queue(queue: QueueThread, restarts: bool) -> Vec<Waiting> {
+    if restarts {
+        return queue.hand_on();
+    }
+    queue.stop();
+    Vec::new()
+}
+
+/// Returns the queued writes that the process before has handed on.
+pub(super) fn inherited() -> io::Result<Vec<Waiting>> {
+    let input = fs::read_link("/proc/self/fd/0").unwrap_or_default();
+    if input.as_os_str() != format!("/memfd:{QUEUE} (deleted)").as_str() {
+        return Ok(Vec::new());
+    }
+    let (mut file, mut json) = (File::from(io::stdin().as_fd().try_clone_to_owned()?), Vec::new());
+    file.read_to_end(&mut json)?;
+    rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
+    Ok(serde_json::from_slice(&json)?)
+}
+
+fn hand_on(queued: &[Waiting]) -> io::Result<()> {
+    let mut file = File::from(memfd_create(QUEUE, MemfdFlags::CLOEXEC)?);
+    file.write_all(&serde_json::to_vec(queued)?)?;
+    file.rewind()?;
+    Ok(rustix::stdio::dup2_stdin(file)?)
+}
+
 /// Returns only if it fails.
-pub(super) fn again() -> ServerError {
+pub(super) fn again(queued: &[Waiting]) -> ServerError {
+    if !queued.is_empty() {
+        hand_on(queued).unwrap_or_else(|error| log::error!("the queued writes are lost: {error}"));
+    }
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let error = os::exec(&program.unwrap_or_else(|| RUNNING.into()), std::env::args_os());
     ServerError(format!("cannot start again: {error}; start this node again"))

@@ -31,6 +31,7 @@ impl Supervisor {
         let address = &config.http_advertised;
         let status = format!("serving at {}://{address}", config.http_tls.scheme());
         tell(&[NotifyState::Ready, NotifyState::Status(&status)]);
+        node.superseded().inspect(|why| tell_status(why));
         let Some(deadline) = sd_notify::watchdog_enabled().filter(|time| !time.is_zero()) else {
             return Ok(Self { _watchdog: None });
         };
@@ -55,6 +56,11 @@ impl Supervisor {
     pub(super) fn stopping(self) {
         tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     }
+}
+
+/// Sets the line that `systemctl status` shows.
+pub(super) fn tell_status(line: &str) {
+    tell(&[NotifyState::Status(line)]);
 }
 
 /// Runs long work before the node starts. After a restart in place, the watchdog is armed already.

@@ -130,9 +130,6 @@ impl Connection {
                 } else {
                     "the server is not a Raft listener".into()
                 };
-                if text.starts_with(super::own::OTHER_CLUSTER) {
-                    self.shared.own.note_displaced(&self.peer.id);
-                }
                 Err(self.refused(status, &text))
             }
         };

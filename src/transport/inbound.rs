@@ -99,7 +99,7 @@ impl Inbound {
         let (envelope, contents) = frame::decode(&bytes).map_err(|bad| refusal(&bad))?;
         if contents.is_of_leaders() && !self.own.shares_recovery(request.header(RECOVERY_HEADER)) {
             let text = "the members were set by hand here (raft/peers.json), and the sender does \
-                        not know of it: give it the same file, or an empty data directory";
+                        not know of it: give it the same file, or run `quorlited forget DIR` on it";
             return Err(Refusal::new(409, text));
         }
         stats::add(Stat::TransportReceived, 1);

@@ -2,7 +2,6 @@
 //!
 //! The secret is never printed and is compared in constant time.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +24,7 @@ pub const SECRET_HEADER: &str = "x-quorlite-secret";
 /// A request without it is accepted, because early releases do not send it.
 pub(super) const RECOVERY_HEADER: &str = "x-quorlite-recovery";
 
-/// The refusal of a message from another cluster. The sender recognises it by these words.
+/// The refusal of a message from another cluster. A sender of release 0.3.0 recognises it by these words.
 pub(super) const OTHER_CLUSTER: &str = "this node belongs to another cluster";
 
 /// The minimum interval between two warnings of one kind, so that they cannot fill the disk.
@@ -46,8 +45,6 @@ pub struct Own {
     mistaken_at: Mutex<Option<Instant>>,
     /// The first node of another cluster that has called a member with this node's name here.
     missed_by: OnceLock<String>,
-    /// The members at whose addresses another cluster has answered lately.
-    displaced: Mutex<BTreeSet<NodeId>>,
     /// The term of the last known manual recovery; 0 if none.
     recovery: AtomicU64,
     /// Candidates and leaders that send a lower recovery term are refused.
@@ -70,7 +67,6 @@ impl Own {
             complained_at: Mutex::default(),
             mistaken_at: Mutex::default(),
             missed_by: OnceLock::new(),
-            displaced: Mutex::default(),
             recovery: AtomicU64::new(0),
             fence: AtomicU64::new(0),
             rest: Rest::new(),
@@ -164,18 +160,9 @@ impl Own {
         self.missed_by.get().map(String::as_str)
     }
 
-    pub(super) fn note_displaced(&self, member: &NodeId) {
-        os::lock(&self.displaced).insert(member.clone());
-    }
-
-    /// Returns the members at whose addresses another cluster has answered since the last call.
-    pub(crate) fn take_displaced(&self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut os::lock(&self.displaced))
-    }
-
     /// Records that another cluster takes this node for its member `to`. The warning is
     /// rate-limited.
-    pub(super) fn complain_of_cluster(&self, from: &str, to: &str) {
+    pub(crate) fn complain_of_cluster(&self, from: &str, to: &str) {
         if id_of(to) == id_of(&self.id) {
             self.missed_by.get_or_init(|| id_of(from).to_owned());
         }

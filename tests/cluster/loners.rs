@@ -177,3 +177,75 @@ fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
     node.spawn();
     await_row(&mut cluster, &[original]);
 }
+
+/// Writes a file for `-auto-restore`, whose copy has the table and no row.
+fn restore_file(cluster: &Cluster) -> String {
+    let folder = cluster.scratch();
+    let copy = rusqlite::Connection::open(folder.join("copy.db")).unwrap();
+    copy.execute_batch(WRITE[0]).unwrap();
+    let file = folder.join("restore.json");
+    let config = json!({ "type": "file", "sub": { "dir": folder, "name": "copy.db" } });
+    std::fs::write(&file, config.to_string()).unwrap();
+    file.display().to_string()
+}
+
+#[test]
+fn a_founder_that_has_restored_a_backup_gives_way_to_its_cluster() {
+    let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
+    cluster.node(1).execute(&WRITE);
+    cluster.converge(WAIT_MAX);
+    let file = restore_file(&cluster);
+    (1..=3).for_each(|number| _ = cluster.kill9(number));
+    cluster.node_mut(1).wipe();
+    cluster.node_mut(1).recipe.flags.extend(["-auto-restore".to_owned(), file]);
+    cluster.spawn(1);
+    await_line(&cluster, 1, "the database was restored");
+    // It must know after a restart too that its data is only a backup.
+    assert!(cluster.node_mut(1).terminate().success());
+    cluster.spawn(1);
+    cluster.spawn(2);
+    eventually("it serves nobody", WAIT_MAX, || {
+        let reply = cluster.node(1).try_request("GET", "/db/query?q=SELECT+1", b"").ok()?;
+        (reply.status() == 503 && reply.text().contains("only a restored backup")).then_some(())
+    });
+    cluster.spawn(3);
+    await_row(&mut cluster, &[1]);
+    assert!(cluster.node(1).directory().join("forgotten-1/db").exists());
+}
+
+#[test]
+fn a_replica_with_the_last_copy_stops_its_empty_voter_and_takes_over() {
+    let mut cluster = lone_nodes(1);
+    cluster.node(1).execute(&WRITE);
+    let replica = cluster.add_node();
+    cluster.node_mut(replica).join = vec![cluster.node(1).advertised];
+    cluster.node_mut(replica).recipe.flags.push("-raft-non-voter".to_owned());
+    cluster.spawn(replica);
+    await_row(&mut cluster, &[replica]);
+    cluster.kill9(1);
+    cluster.node_mut(1).wipe();
+    cluster.spawn(1);
+    eventually("it names the way out", WAIT_MAX, || {
+        let reply = cluster.node(1).try_request("GET", "/readyz", b"").ok()?;
+        (reply.status() == 503 && reply.text().contains("quorlite takeover")).then_some(())
+    });
+    await_line(&cluster, replica, "quorlite takeover");
+    assert!(!cluster.node(replica).said().contains("was removed"));
+    cluster.node(replica).request("POST", "/takeover", b"");
+    await_row(&mut cluster, &[1, replica]);
+}
+
+#[test]
+fn a_node_that_waits_for_its_cluster_answers_no_read() {
+    let mut cluster = Cluster::prepare(plan(2)).expect("it needs nothing");
+    let (away, number) = (cluster.add_node(), cluster.add_node());
+    cluster.node_mut(number).join = vec![cluster.node(away).advertised];
+    cluster.node_mut(number).recipe.flags.extend(["-bootstrap-expect", "2"].map(str::to_owned));
+    cluster.spawn(number);
+    await_line(&cluster, number, "node HTTP API available");
+    for target in ["/db/query?level=none&q=SELECT+n+FROM+t", "/db/backup?noleader"] {
+        let reply = cluster.node(number).request("GET", target, b"");
+        let (status, text) = (reply.status(), reply.text());
+        assert!(status >= 500 && text.contains("cluster's data yet"), "{target}: {status} {text}");
+    }
+}

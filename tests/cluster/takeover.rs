@@ -326,7 +326,7 @@ fn members_that_have_removed_the_survivor_still_stop() {
 }
 
 #[test]
-fn takeover_names_queued_writes_and_refuses_a_restart_that_would_fail() {
+fn takeover_keeps_queued_writes_and_refuses_a_restart_that_would_fail() {
     let mut cluster = voters(2);
     let users = cluster.scratch().join("users.json");
     let all = r#"[{"username": "*", "perms": ["all"]}]"#;
@@ -341,11 +341,18 @@ fn takeover_names_queued_writes_and_refuses_a_restart_that_would_fail() {
     });
     let asked = quorlite(&cluster, 2, &["takeover"]);
     assert!(asked.stderr.contains("without -auto-backup and -cdc-config"), "{asked:?}");
-    asked.fails(2, "in its queue are lost: 2");
+    asked.fails(2, "in its queue are written then: 2");
     fs::write(&users, "[{").unwrap();
     quorlite(&cluster, 2, &["takeover", "--yes"]).fails(1, "would not start again");
     fs::write(&users, all).unwrap();
+    let later = br#"["UPDATE t SET name = name || '!' WHERE name IN ('a', 'b')"]"#;
+    cluster.node(2).request("POST", "/db/execute?queue&noleader", later);
     take_over(&cluster, 2);
+    cluster.node(2).request("POST", "/db/execute?queue&wait", b"[]");
+    let rows = cluster
+        .node(2)
+        .rows("SELECT name FROM t WHERE name GLOB '[ab]' OR name GLOB '*!' ORDER BY 1");
+    assert_eq!(rows, json!([["a!"], ["b!"]]), "once each, and in order");
 }
 
 #[test]

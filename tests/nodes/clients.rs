@@ -211,7 +211,7 @@ impl Clients {
     }
 }
 
-fn propose(inner: &super::super::handle::Inner, payload: &str) -> Reply {
+pub(super) fn propose(inner: &super::super::handle::Inner, payload: &str) -> Reply {
     let (statements, _) = crate::command::parse_statements(payload.as_bytes()).expect("it is SQL");
     let batch = crate::command::Batch { statements, ..crate::command::Batch::default() };
     let command = Command { stamp: Stamp::default(), work: Work::Batch(batch) };

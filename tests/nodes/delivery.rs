@@ -74,7 +74,9 @@ impl World {
         let target = self.nodes.iter().position(at);
         let is_cut = target.is_some_and(|target| self.cut.contains(&(flight.from.place, target)));
         let speaker = target.and_then(|target| self.nodes[target].speaker());
-        if speaker.is_some_and(|speaker| speaker.id == flight.to) && !is_cut {
+        let is_shut =
+            is_cut || (self.finds_peers && target.is_some_and(|at| self.refuses(at, flight)));
+        if speaker.is_some_and(|speaker| speaker.id == flight.to) && !is_shut {
             return target;
         }
         let is_refused = !is_cut && target.is_some_and(|at| self.nodes[at].running.is_none());

@@ -6,14 +6,19 @@
 //! restore one file repeatedly. `laws` checks the invariants after each writer turn, and `history`
 //! checks each answer of a transaction. At the end all faults stop. The nodes must then converge,
 //! and every client must get its answer.
+//!
+//! The runs of `mishaps` have other faults and laws: they are about which cluster a node is in.
 
 mod backups;
 mod clients;
 mod delivery;
+mod duties;
 mod history;
 mod laws;
+mod mishaps;
 mod network;
 mod node;
+mod phone;
 mod plan;
 mod rot;
 mod runs;

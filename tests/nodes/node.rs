@@ -12,19 +12,20 @@ use crossbeam_channel::Receiver;
 use tempfile::TempDir;
 
 use super::backups::{Backup, open, read_all};
+use super::duties::Duties;
 use super::network::{Copy, Flight, Said, Speaker, Wire, Wish, Wishes};
+use super::phone::{Exchange, Phone};
 use super::rot::Spares;
 use crate::db::fault::Fault;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::snapshot::Limits;
 use crate::node::assembly::{Ends, Parts, assemble};
+use crate::node::belonging::{order, starting};
 use crate::node::bodies::Claims;
-use crate::node::directory::Directory;
 use crate::node::messages::Pinned;
 use crate::node::peer_requests::Gate;
 use crate::node::settings::{ClusterSettings, Settings};
-use crate::node::start::begin;
-use crate::node::{DiskLimits, ScrubSettings};
+use crate::node::{DiskLimits, ScrubSettings, StartError};
 use crate::os::lock;
 use crate::raft::{Message, NodeId, Term};
 use crate::storage::Reader;
@@ -32,6 +33,9 @@ use crate::transport::{APPEND_BYTES_MAX, BodySource, gather};
 
 /// Milliseconds without a leader after which a node campaigns.
 pub(super) const ELECTION: u64 = 1_000;
+
+/// An address for `-join` in runs that admit the nodes themselves.
+const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
 pub(super) type Pinning = Receiver<Result<Pinned, Fault>>;
@@ -51,6 +55,7 @@ pub(super) struct Running {
     pub(super) log: Reader,
     pub(super) claims: Arc<Claims>,
     pub(super) wishes: Arc<Mutex<Wishes>>,
+    pub(super) duties: Duties,
     pub(super) askers: Vec<Asker>,
     /// Snapshots requested from the writer, with their recipients.
     copies: Vec<(NodeId, Term, Pinning)>,
@@ -79,12 +84,18 @@ pub(super) struct Node {
     pub(super) deaf_until: u64,
     /// Maximum duration of a sync in milliseconds.
     pub(super) sync_time: u64,
-    /// The first node bootstraps the cluster, but only with its first disk.
-    is_founder: bool,
+    pub(super) id: String,
+    pub(super) flags: ClusterSettings,
+    pub(super) priority: Option<u32>,
+    /// It has `-auto-restore`.
+    pub(super) has_backup: bool,
+    pub(super) is_restoring: bool,
+    exchange: Arc<Exchange>,
 }
 
 impl Node {
-    pub(super) fn new(place: usize, clock_offset: u64) -> Self {
+    pub(super) fn new(place: usize, clock_offset: u64, exchange: &Arc<Exchange>) -> Self {
+        let join = if place == 0 { Vec::new() } else { vec![ANY_NODE.to_owned()] };
         let memory = Path::new("/dev/shm");
         let home = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let home = home.expect("a temporary directory can be made");
@@ -100,16 +111,20 @@ impl Node {
             paused_until: 0,
             deaf_until: 0,
             sync_time: 0,
-            is_founder: place == 0,
+            id: place.to_string(),
+            flags: ClusterSettings { is_voter: true, join, ..ClusterSettings::default() },
+            priority: None,
+            has_backup: false,
+            is_restoring: false,
+            exchange: Arc::clone(exchange),
         }
     }
 
     fn settings(&self) -> Settings {
         let never = Duration::MAX;
-        let join = if self.is_founder { Vec::new() } else { vec!["any-node:2".to_owned()] };
         Settings {
             directory: self.folder.clone(),
-            id: Some(self.place.to_string()),
+            id: Some(self.id.clone()),
             raft_address: self.address.clone(),
             http_address: self.address.clone(),
             foreign_keys: false,
@@ -122,29 +137,26 @@ impl Node {
             optimize_interval: Duration::ZERO,
             backups_max: 16,
             scrub: ScrubSettings::default(),
-            restores: false,
+            restores: self.is_restoring,
             backup_limits: Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 },
             disk: DiskLimits { free_bytes_min: 1 << 20, reserve_bytes: 0 },
-            cluster: ClusterSettings { is_voter: true, join, ..ClusterSettings::default() },
+            cluster: self.flags.clone(),
         }
     }
 
     /// Starts the node from its files.
-    pub(super) fn start(&mut self, now: u64, spares: &Arc<Spares>) {
+    pub(super) fn start(&mut self, now: u64, spares: &Arc<Spares>) -> Result<(), StartError> {
         let settings = self.settings();
-        let mut directory = Directory::open(&settings)
-            .unwrap_or_else(|error| panic!("node {} does not start: {error}", self.place));
-        let has_members = directory.membership().is_some();
-        if self.is_founder || !has_members {
-            begin(&settings, &mut directory).expect("it begins");
-        }
+        let phone = Arc::new(Phone(Arc::clone(&self.exchange), self.place));
+        order::carry_out(&settings, &*phone)?;
+        let directory = starting::open(&settings, &*phone)?;
         let wishes = Arc::new(Mutex::new(Wishes::default()));
         let wire = Wire(Arc::clone(&wishes));
         let connect = |ends: Ends| -> (Box<dyn crate::transport::Outbound>, _) {
             (Box::new(wire), (ends.gate, ends.log, ends.claims))
         };
         let (parts, (gate, log, claims)) =
-            assemble(directory, &settings, connect).expect("its parts fit");
+            assemble(directory, &settings, phone, connect).expect("its parts fit");
         let damage = parts.handle.inner.board.damage();
         assert!(damage.is_none(), "node {} starts, and {damage:?}", self.place);
         spares.connect(self.place, &parts.handle.inner.readers);
@@ -155,6 +167,7 @@ impl Node {
             log,
             claims,
             wishes,
+            duties: Duties::default(),
             askers: Vec::new(),
             copies: Vec::new(),
             backup: None,
@@ -165,12 +178,17 @@ impl Node {
         };
         running.parts.consensus.begin();
         running.parts.writer.begin();
+        let handle = &running.parts.handle;
+        handle.take_orders(running.duties.process());
+        self.priority.inspect(|priority| handle.set_priority(*priority));
+        lock(&self.exchange.nodes).insert(self.address.clone(), (self.place, handle.clone()));
         self.running = Some(running);
+        Ok(())
     }
 
     /// Returns the node's identity as a sender, if it is running.
     pub(super) fn speaker(&self) -> Option<Speaker> {
-        let id = self.running.as_ref()?.parts.own.id().clone();
+        let id = self.running.as_ref()?.parts.handle.inner.own.id().clone();
         Some(Speaker { id, place: self.place, life: self.life })
     }
 
@@ -181,6 +199,7 @@ impl Node {
     /// Simulates SIGKILL. The next start sees the files as they are now.
     pub(super) fn kill(&mut self) {
         let Some(running) = self.running.take() else { return };
+        lock(&self.exchange.nodes).remove(&self.address);
         let next = self.next_folder();
         if !next.exists() {
             copy_folder(&self.folder, &next);
@@ -190,10 +209,15 @@ impl Node {
         self.folder = next;
     }
 
-    /// Gives a node that is down an empty disk.
+    /// Gives a node that is down an empty disk, and `-join`.
     pub(super) fn wipe(&mut self) {
+        self.empty_disk();
+        self.flags.join = vec![ANY_NODE.to_owned()];
+    }
+
+    pub(super) fn empty_disk(&mut self) {
         fs::remove_dir_all(&self.folder).expect("its files can be removed");
-        self.is_founder = false;
+        self.is_restoring = self.has_backup;
     }
 
     /// Runs one turn of the writer. Returns true if the node was killed during a write.
@@ -292,7 +316,7 @@ impl Running {
     }
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+pub(super) fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a folder can be made");
     for entry in fs::read_dir(from).expect("the folder is there") {
         let path = entry.expect("it can be read").path();

@@ -19,6 +19,12 @@ const ROTTEN_FROM: u64 = 1_000;
 /// Faults of the disks in a million steps.
 const ROT: u64 = 8_000;
 
+/// The runs of as many seeds from this one on are those of `mishaps`, and every fourth later one.
+const MISHAPS_FROM: u64 = 100_000;
+
+/// Mishaps in such a run.
+const MISHAPS: usize = 5;
+
 /// Runs a seed. Returns the simulated milliseconds and event counts, or the failure.
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -26,7 +32,12 @@ fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
         if seed >= ROTTEN_FROM && seed.is_multiple_of(2) {
             (world.plan.rot, world.plan.removals) = (ROT, 0);
         }
-        world.run();
+        if (MISHAPS_FROM..2 * MISHAPS_FROM).contains(&seed) || seed % 4 == 3 && seed >= MISHAPS_FROM
+        {
+            world.run_mishaps(MISHAPS);
+        } else {
+            world.run();
+        }
         (world.now, std::mem::take(&mut world.counts))
     }));
     outcome.map_err(|panic| {
@@ -76,13 +87,38 @@ fn every_planted_mistake_is_found() {
         (Flaw::SumsLostInCrash, ROTTEN_FROM + 4, "does not tell"),
         (Flaw::HealsUnchecked, ROTTEN_FROM + 2, "rotten page"),
     ] {
-        plant(Some(flaw));
-        let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(words))?));
-        let found = (first..first + SEEDS_MAX).find_map(finds);
-        plant(None);
-        let (seed, text) = found.unwrap_or_else(|| panic!("{flaw:?} is not found"));
-        println!("{flaw:?}: by seed {seed}: {}", text.lines().next().unwrap_or_default());
+        find(flaw, first, words);
     }
+}
+
+#[test]
+#[ignore = "long: scripts/check --all runs it"]
+fn every_planted_mistake_about_belonging_is_found() {
+    for (flaw, first, words) in [
+        (Flaw::CopyStarts, 0, "a copy of a running member starts"),
+        (Flaw::IgnoresTakeover, 0, "two clusters serve"),
+        (Flaw::DataGivesWay, 0, "has given up what a client has written"),
+        (Flaw::BackupStays, 0, "not one cluster"),
+        (Flaw::DeafToReplicas, 0, "serves without its data"),
+        (Flaw::ReadsWithoutData, 0, "answers reads without its data"),
+    ] {
+        find(flaw, MISHAPS_FROM + first, words);
+    }
+}
+
+/// `SIMULATE_MISHAPS` asks for more seeds.
+#[test]
+fn whole_nodes_end_up_in_one_cluster() {
+    run_many(MISHAPS_FROM, setting("SIMULATE_MISHAPS").unwrap_or(SEEDS / 2), Duration::ZERO);
+}
+
+fn find(flaw: Flaw, first: u64, words: &str) {
+    plant(Some(flaw));
+    let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(words))?));
+    let found = (first..first + SEEDS_MAX).find_map(finds);
+    plant(None);
+    let (seed, text) = found.unwrap_or_else(|| panic!("{flaw:?} is not found"));
+    println!("{flaw:?}: by seed {seed}: {}", text.lines().next().unwrap_or_default());
 }
 
 fn setting(name: &str) -> Option<u64> {

@@ -12,7 +12,7 @@ use crate::node::messages::{Event, Order};
 const AMID_COMMIT: u64 = 20;
 
 impl World {
-    fn happens(&mut self, in_a_million: u64) -> bool {
+    pub(super) fn happens(&mut self, in_a_million: u64) -> bool {
         self.random.below(1_000_000) < in_a_million
     }
 

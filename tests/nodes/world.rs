@@ -10,12 +10,14 @@ use super::clients::Clients;
 use super::laws::Laws;
 use super::network::{Flight, Said};
 use super::node::{Asker, ELECTION, Node};
+use super::phone::Exchange;
 use super::plan::Plan;
 use super::random::{Random, place};
 use super::rot::{LogLoss, Spares};
 use super::transactions::Transactions;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::Event;
+use crate::os::lock;
 use crate::os::simulated::{self, Machine};
 use crate::raft::Index;
 
@@ -36,10 +38,13 @@ pub(super) struct World {
     begin: Instant,
     pub(super) nodes: Vec<Node>,
     /// When each node that is down starts again.
-    starts: BTreeMap<usize, u64>,
+    pub(super) starts: BTreeMap<usize, u64>,
     pub(super) flights: Vec<Flight>,
     /// Pairs of nodes whose link is cut.
     pub(super) cut: BTreeSet<(usize, usize)>,
+    pub(super) exchange: Arc<Exchange>,
+    /// The nodes join by themselves, and there may be several clusters.
+    pub(super) finds_peers: bool,
     pub(super) heals_at: u64,
     pub(super) clients: Clients,
     pub(super) transactions: Transactions,
@@ -57,6 +62,7 @@ impl Drop for World {
     fn drop(&mut self) {
         // Close the nodes' files while the simulated machine is still installed.
         (0..self.nodes.len()).for_each(|at| self.transactions.cut_off(at));
+        lock(&self.exchange.nodes).clear();
         self.nodes.clear();
         simulated::set(None);
     }
@@ -70,7 +76,9 @@ impl World {
         // The clocks agree, or they differ by seconds, by hours or by a year.
         let spread = [1, 30, 7_200, 365 * 86_400][place(seed % 4)];
         let mut clocks = Random::new(!seed);
-        let nodes = (0..plan.nodes).map(|at| Node::new(at, clocks.below(spread))).collect();
+        let exchange = Arc::default();
+        let nodes = (0..plan.nodes).map(|at| Node::new(at, clocks.below(spread), &exchange));
+        let nodes = nodes.collect();
         let clients = Clients::new(plan.large);
         Self {
             random,
@@ -82,6 +90,8 @@ impl World {
             plan,
             flights: Vec::new(),
             cut: BTreeSet::new(),
+            exchange,
+            finds_peers: false,
             heals_at: 0,
             clients,
             transactions: Transactions::new(seed),
@@ -154,7 +164,7 @@ impl World {
         leads && ends.len() == 1 && self.clients.has_table() && is_quiet
     }
 
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let describe = |node: &Node| {
             let Some(running) = &node.running else { return "down".to_owned() };
             let board = &running.parts.handle.inner.board;
@@ -168,7 +178,7 @@ impl World {
                 board.writer.disk().applied.index,
                 raft.membership.voters(),
                 raft.membership.members.len(),
-                board.writer.fault()
+                running.parts.handle.fault().or_else(|| running.parts.handle.superseded())
             )
         };
         let nodes: Vec<String> = self.nodes.iter().map(describe).collect();
@@ -176,20 +186,25 @@ impl World {
         format!("{}\n{clients}, and {open} transactions\n{:?}", nodes.join("\n"), self.plan)
     }
 
-    fn step(&mut self) {
+    pub(super) fn step_nodes(&mut self) {
         self.now += self.random.between(1, 8);
         let due: Vec<usize> =
             self.starts.iter().filter(|(_, at)| **at <= self.now).map(|(at, _)| *at).collect();
         for at in due {
             self.starts.remove(&at);
             self.enter(at);
-            self.nodes[at].start(self.now, &self.spares);
+            let started = self.nodes[at].start(self.now, &self.spares);
+            started.unwrap_or_else(|error| panic!("node {at} does not start: {error}"));
         }
         let first = place(self.random.below(self.nodes.len() as u64));
         for step in 0..self.nodes.len() {
             self.turn((first + step) % self.nodes.len());
         }
         self.deliver();
+    }
+
+    fn step(&mut self) {
+        self.step_nodes();
         let asked = place(self.random.below(self.nodes.len() as u64));
         self.enter(asked);
         let is_over = self.now >= self.plan.length && self.clients.has_table();
@@ -246,7 +261,9 @@ impl World {
             self.reply(&speaker, &who, Said::Answer { message, is_append });
         }
         self.writer_turn(at);
-        self.back_up(at);
+        if !self.finds_peers {
+            self.back_up(at);
+        }
     }
 
     fn writer_turn(&mut self, at: usize) {
@@ -279,7 +296,9 @@ impl World {
         let kill_after = is_killed.then(|| self.random.between(1, 12));
         let file = running.parts.handle.inner.readers.path();
         let is_killed = self.nodes[at].writer_turn(kill_after);
-        self.laws.check(&self.nodes[at], &file);
+        if !self.finds_peers {
+            self.laws.check(&self.nodes[at], &file);
+        }
         if is_killed {
             self.count("kills amid a write");
             self.kill(at);

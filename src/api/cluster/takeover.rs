@@ -23,7 +23,7 @@ fn answer(step: Step, api: &Api, request: &Request<'_>, params: &Params) -> Repl
     let orders = request.method == Method::Post;
     let mut plan = api.node.plan(step);
     if let (Ok(plan), queued @ 1..) = (&mut plan, api.queue.unwritten()) {
-        plan.warning += &format!(" Statements that wait in its queue are lost: {queued}.");
+        plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
     }
     if orders {
         plan = plan.and_then(|plan| api.node.order(&plan).map(|()| plan));

@@ -7,7 +7,7 @@
 //!
 //! A batch that cannot be proposed is retried until the leader rejects it permanently or the node
 //! stops. A batch with an unknown outcome is never retried. A crash loses writes not yet in the
-//! log.
+//! log. A restart in place, as for a takeover, hands them on to the new process.
 //!
 //! A follower forwards each batch with its requests' credentials, so different credentials start a
 //! new batch. A request that would affect others, as with `BEGIN` or `PRAGMA`, gets its own batch.
@@ -20,8 +20,8 @@ mod enqueue;
 mod pending;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
@@ -79,11 +79,22 @@ struct Signs {
     /// Time of the last written batch in milliseconds since `started`; 0 if none.
     last_written: AtomicU64,
     is_stopping: AtomicBool,
+    /// The batches for the next process, once it is known that there is one.
+    handed_on: OnceLock<Mutex<Vec<Waiting>>>,
     /// Statements that were accepted, and are neither written nor given up.
     unwritten: AtomicU64,
 }
 
+/// A batch that is not written yet.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Waiting {
+    credentials: Option<String>,
+    payload: String,
+}
+
 enum Message {
+    /// The batches of the process before. They come first.
+    Inherited(Vec<Waiting>),
     Write(Item),
     /// Ends the thread after all earlier messages are written.
     Stop,
@@ -100,6 +111,7 @@ pub(super) fn start(
         started: Instant::now(),
         last_written: AtomicU64::new(0),
         is_stopping: AtomicBool::new(false),
+        handed_on: OnceLock::new(),
         unwritten: AtomicU64::new(0),
     });
     let instructions_max = limits.write_time_max.map_or(0, instructions);
@@ -120,6 +132,19 @@ pub(super) fn start(
 }
 
 impl QueueThread {
+    /// Queues the batches that [`Self::hand_on`] has returned. No client may be served before.
+    pub(crate) fn inherit(&self, batches: Vec<Waiting>) {
+        self.messages.send(Message::Inherited(batches)).ok();
+    }
+
+    /// Like [`Self::stop`], but returns the batches that cannot be written now.
+    pub(crate) fn hand_on(self) -> Vec<Waiting> {
+        let signs = Arc::clone(&self.signs);
+        let batches = signs.handed_on.get_or_init(Mutex::default);
+        self.stop();
+        std::mem::take(&mut os::lock(batches))
+    }
+
     /// Flushes the queue and stops the thread. Later requests are rejected.
     pub fn stop(self) {
         self.signs.is_stopping.store(true, Ordering::Relaxed);
@@ -189,8 +214,26 @@ impl Writer {
 
     fn receive(&self) -> Option<Item> {
         match self.messages.recv() {
+            Ok(Message::Inherited(batches)) => {
+                self.write_inherited(batches);
+                self.receive()
+            }
             Ok(Message::Write(item)) => Some(item),
             Ok(Message::Stop) | Err(_) => None,
+        }
+    }
+
+    fn write_inherited(&self, batches: Vec<Waiting>) {
+        let read = |batch: &Waiting| parse_statements(batch.payload.as_bytes()).map(|(all, _)| all);
+        let all = batches.iter().filter_map(|batch| read(batch).ok()).map(|all| count(&all));
+        self.signs.unwritten.fetch_add(all.sum(), Ordering::Relaxed);
+        for batch in batches {
+            let Ok(statements) = read(&batch) else { continue };
+            let (number, credentials) = (count(&statements), batch.credentials.as_deref());
+            if let Err(unwritten) = self.write(statements, batch.payload.as_bytes(), credentials) {
+                log::error!("{number} queued statements: {}", unwritten.why());
+            }
+            self.signs.unwritten.fetch_sub(number, Ordering::Relaxed);
         }
     }
 
@@ -203,6 +246,7 @@ impl Writer {
                     return End::Other(item);
                 }
                 Ok(Message::Write(item)) => pending.add(item),
+                Ok(Message::Inherited(batches)) => self.write_inherited(batches),
                 Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => return End::Last,
                 Err(RecvTimeoutError::Timeout) => {
                     stats::add(Stat::QueueTimeouts, 1);
@@ -249,6 +293,14 @@ impl Writer {
     ) -> Result<Vec<Failure>, Unwritten> {
         let mut attempts_left = ATTEMPTS_WHEN_STOPPING;
         loop {
+            // No batch may overtake one that is handed on.
+            if let Some(mut batches) = self.signs.handed_on.get().map(os::lock)
+                && (attempts_left < ATTEMPTS_WHEN_STOPPING || !batches.is_empty())
+            {
+                let payload = String::from_utf8_lossy(payload).into_owned();
+                batches.push(Waiting { credentials: credentials.map(str::to_owned), payload });
+                return Err(Unwritten::Unknown("they wait until the node has restarted".into()));
+            }
             let why = match self.delivery.write(statements, payload, credentials) {
                 Ok(failures) => {
                     let age = u64::try_from(self.signs.started.elapsed().as_millis());

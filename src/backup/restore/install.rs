@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::SIGTERM;
 
-use super::{Restore, remove};
+use super::{ADOPTED, Restore, remove};
 use crate::memory::Short;
 use crate::node::{Handle, LoadError, ProposeError, Restored};
 use crate::os::{Sleeper, Worker};
@@ -150,6 +150,10 @@ fn attempt(restore: &Restore, node: &Handle) -> Attempt {
 }
 
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
+    // An adopted database may be the only one.
+    if !restore.folder.join(ADOPTED).exists() {
+        node.note_restored();
+    }
     // Not fatal: the next start finds that the copy is not needed.
     if let Err(error) = remove(&restore.folder) {
         log::warn!("auto-restore: cannot remove the fetched copy: {error}");

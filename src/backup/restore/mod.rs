@@ -2,7 +2,7 @@
 //!
 //! Only a node with an empty data directory begins a restore. It first fetches the copy into the
 //! subfolder `restore`, which exists until the restore is done. After a crash, the node reuses a
-//! complete copy or fetches it again. Meanwhile the node accepts no writes and is not ready.
+//! complete copy or fetches it again. Meanwhile the node serves nobody and is not ready.
 //!
 //! The first leader loads its copy through a log entry that can replace only an empty database. The
 //! other nodes then see data and discard their copies.

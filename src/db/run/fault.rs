@@ -136,7 +136,7 @@ impl Fault {
         let message = format!(
             "the detached body {name} is missing or damaged; the other nodes are asked for it. If \
              none has it, use POST /repair on a cluster node; on a single node, \
-             restore a backup into an empty data directory"
+             restore a backup into a new data directory"
         );
         Self::new(FaultKind::Unavailable, message)
     }

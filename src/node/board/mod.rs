@@ -18,12 +18,12 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use self::consensus::ConsensusBoard;
 use self::turnstile::Turnstile;
 use self::writer::WriterBoard;
+use super::belonging::files::Successor;
 use super::clocks::{self, Reading, SEED_STEP, SqlTime};
 use super::cluster::ranking::PRIORITY_DEFAULT;
 use super::copying::Copying;
 use super::requests::ReadError;
 use super::status::ReadFaults;
-use super::takeover::files::Successor;
 use super::unarchived::Unarchived;
 use crate::command::Stamp;
 use crate::db::fault::FaultKind;
@@ -99,7 +99,9 @@ pub(super) struct Board {
 
 impl Board {
     pub(super) fn supersede(&self, successor: Successor) {
-        log::error!("{}", self.successor.get_or_init(|| successor));
+        // A macro of `log` skips its arguments if the level is off.
+        let successor = self.successor.get_or_init(|| successor);
+        log::error!("{successor}");
     }
 
     pub(super) fn set_priority(&self, priority: u32) {

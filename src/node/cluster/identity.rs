@@ -10,7 +10,8 @@
 //! * `cluster` is set when the node joins one. It never changes, so a node cannot vote in two
 //!   clusters. It is cleared only if the cluster was never founded (see `founding`).
 //! * `seen` is the address at which a new node has found a cluster. It then founds no other.
-//! * `recalled` is the address of a cluster that this node is to rejoin (see `recall`).
+//! * `recalled` is the address of a cluster that this node is to rejoin (see `belonging`).
+//! * `restored` is the entry that has loaded the copy of `-auto-restore`.
 //! * `forced` is the membership from a manual recovery (see `peers_file`).
 //!
 //! The file is written before the node votes or acknowledges an entry, and is replaced atomically.
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 
 use super::membership::{Membership, read_incarnation};
 use crate::os;
-use crate::raft::NodeId;
+use crate::raft::{Index, NodeId};
 use crate::storage::durable;
 
 const NAME: &str = "identity";
@@ -56,6 +57,8 @@ pub(in crate::node) struct IdentityFile {
     seen: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     recalled: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored: Option<Index>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -72,8 +75,8 @@ pub(in crate::node) enum IdentityError {
     Damaged(PathBuf, &'static str),
     /// The directory belongs to another cluster.
     #[error(
-        "this node belongs to cluster {own}, and cannot join cluster {other}: start it with an \
-         empty data directory"
+        "this node belongs to cluster {own}, and cannot join cluster {other}: `quorlited forget \
+         DIR` moves its data aside and frees it"
     )]
     OtherCluster { own: String, other: String },
 }
@@ -136,8 +139,8 @@ impl IdentityFile {
     ) -> Result<Self, IdentityError> {
         let incarnation = incarnation.unwrap_or_else(os::random_name);
         let path = directory.join(NAME);
-        let (cluster, forced, seen, recalled) = (None, None, None, None);
-        let identity = Self { path, id, incarnation, cluster, forced, seen, recalled };
+        let (cluster, forced, seen, recalled, restored) = Default::default();
+        let identity = Self { path, id, incarnation, cluster, forced, seen, recalled, restored };
         identity.write()?;
         Ok(identity)
     }
@@ -161,19 +164,13 @@ impl IdentityFile {
             }
             None => {}
         }
-        let adopted = Self { cluster: Some(cluster.to_owned()), recalled: None, ..self.clone() };
-        adopted.write()?;
-        *self = adopted;
-        Ok(())
+        self.store(Self { cluster: Some(cluster.to_owned()), recalled: None, ..self.clone() })
     }
 
     /// Durably clears the cluster. Allowed only if the log is empty and the founder has given
     /// up.
     pub(in crate::node) fn take_back(&mut self) -> Result<(), IdentityError> {
-        let free = Self { cluster: None, ..self.clone() };
-        free.write()?;
-        *self = free;
-        Ok(())
+        self.store(Self { cluster: None, ..self.clone() })
     }
 
     /// Returns the address at which this node first found a cluster.
@@ -184,9 +181,7 @@ impl IdentityFile {
     /// Durably records that a cluster exists.
     pub(in crate::node) fn see(&mut self, address: &str) -> Result<(), IdentityError> {
         if self.seen.is_none() {
-            let seen = Self { seen: Some(address.to_owned()), ..self.clone() };
-            seen.write()?;
-            *self = seen;
+            self.store(Self { seen: Some(address.to_owned()), ..self.clone() })?;
         }
         Ok(())
     }
@@ -198,10 +193,7 @@ impl IdentityFile {
 
     /// Durably records that this node is to rejoin the cluster at `address`.
     pub(in crate::node) fn recall(&mut self, address: &str) -> Result<(), IdentityError> {
-        let recalled = Self { recalled: Some(address.to_owned()), ..self.clone() };
-        recalled.write()?;
-        *self = recalled;
-        Ok(())
+        self.store(Self { recalled: Some(address.to_owned()), ..self.clone() })
     }
 
     /// Returns the membership from a manual recovery, if there was one.
@@ -211,9 +203,21 @@ impl IdentityFile {
 
     /// Durably records the membership from a manual recovery.
     pub(in crate::node) fn force(&mut self, membership: Membership) -> Result<(), IdentityError> {
-        let forced = Self { forced: Some(membership), ..self.clone() };
-        forced.write()?;
-        *self = forced;
+        self.store(Self { forced: Some(membership), ..self.clone() })
+    }
+
+    pub(in crate::node) fn restored(&self) -> Option<Index> {
+        self.restored
+    }
+
+    pub(in crate::node) fn note_restored(&mut self, index: Index) -> Result<(), IdentityError> {
+        self.store(Self { restored: Some(index), ..self.clone() })
+    }
+
+    /// Takes the `new` state once it is durable.
+    fn store(&mut self, new: Self) -> Result<(), IdentityError> {
+        new.write()?;
+        *self = new;
         Ok(())
     }
 

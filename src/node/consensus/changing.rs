@@ -376,8 +376,8 @@ impl Consensus {
             return;
         }
         log::warn!(
-            "this node has been removed from its cluster (by entry {index}); to join again, give it \
-             an empty data directory"
+            "this node has been removed from its cluster (by entry {index}); to join again, run \
+             `quorlited forget DIR`, which moves its data aside, and start it with -join"
         );
         if self.changes.stops_when_removed {
             os::ask_to_stop();

@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{StartError, sentence};
+use crate::node::belonging::files::{SUPERSEDED, remove_order};
 use crate::node::cluster::identity;
-use crate::node::takeover::files::{SUPERSEDED, remove_order};
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 

@@ -16,13 +16,13 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::belonging::files::SUPERSEDED;
 use super::bodies::Claims;
 use super::cluster::identity::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::joining::survivors;
 use super::settings::Settings;
-use super::takeover::files::SUPERSEDED;
 use crate::command::Command;
 use crate::db::mark;
 use crate::db::state_machine::{self, OpenError, StateMachine};
@@ -271,7 +271,7 @@ impl Directory {
                 return Ok(());
             }
             let text = "the log has entries but names no members: files of the data directory are \
-                        missing; restore a backup into an empty one";
+                        missing; restore a backup into a new one";
             return Err(StartError(text.to_owned()));
         };
         let own = membership.members.get(&self.identity.id);
@@ -337,7 +337,7 @@ fn join_log_and_database(log: &mut Log, machine: &mut StateMachine) -> Result<()
         if !machine.standing().begins_log || applied.index < log.start().index {
             return Err(StartError(format!(
                 "the database stands at entry {} of term {}, the log holds entries {} to {}: they \
-                 do not belong together; restore a backup into an empty data directory",
+                 do not belong together; restore a backup into a new data directory",
                 applied.index,
                 applied.term,
                 log.start().index + 1,
@@ -436,7 +436,7 @@ fn new_identity(
             }
             Some(_) | None => {
                 let text = "the data directory has lost its file identity: bring it back, or \
-                            remove the directory and let the node join again";
+                            run `quorlited forget DIR` and let the node join again";
                 return Err(StartError(text.to_owned()));
             }
         },

@@ -6,13 +6,13 @@ use std::path::Path;
 use super::{Directory, SCAN_BYTES, StartError, forget, sentence};
 use crate::command::{Command, Pages, Work};
 use crate::memory;
+use crate::node::belonging::record::Stake;
 use crate::node::settings::Settings;
 use crate::raft::EntryKind;
-use crate::storage::Entry;
 use crate::storage::lock::DirectoryLock;
 
 /// The size of a database file that holds no table: one page of the default size.
-pub(in crate::node) const EMPTY_BYTES_MAX: u64 = 4096;
+pub(crate) const EMPTY_BYTES_MAX: u64 = 4096;
 
 impl Directory {
     /// Whether a node has run in `directory`, and has left no database file with a table.
@@ -24,22 +24,29 @@ impl Directory {
         fs::read_dir(directory.join("db")).is_ok_and(|files| !files.flatten().any(is_large))
     }
 
-    /// Whether the database or an entry that is not applied yet holds a write. In doubt, it does.
-    pub(in crate::node) fn was_written_to(&self) -> Result<bool, StartError> {
+    /// What the database and the entries that are not applied yet hold.
+    pub(in crate::node) fn stake(&self) -> Result<Stake, StartError> {
         let file = fs::metadata(self.machine.readers().path()).map_err(sentence)?;
-        if self.machine.standing().changed.index > 0 || file.len() > EMPTY_BYTES_MAX {
-            return Ok(true);
-        }
+        let (changed, restored) = (self.machine.standing().changed.index, self.identity.restored());
+        let is_alone = self.membership().is_some_and(|(_, all)| all.members.len() == 1);
+        let mut stake = match (changed, file.len()) {
+            _ if !is_alone => return Ok(Stake::Data),
+            (0, ..=EMPTY_BYTES_MAX) => Stake::Nothing,
+            _ if Some(changed) == restored => Stake::Backup,
+            _ => return Ok(Stake::Data),
+        };
         let mut next = self.machine.applied().index + 1;
         while next <= self.log.last().index {
             for entry in self.log.entries(next, memory::scaled(SCAN_BYTES)).map_err(sentence)? {
-                if may_write(&entry) {
-                    return Ok(true);
+                if Some(entry.id.index) == restored {
+                    stake = Stake::Backup;
+                } else if entry.kind == EntryKind::Command && may_write(&entry.body) {
+                    return Ok(Stake::Data);
                 }
                 next = entry.id.index + 1;
             }
         }
-        Ok(false)
+        Ok(stake)
     }
 
     /// Whether the log proves that the cluster never had a second member.
@@ -71,10 +78,10 @@ impl Directory {
     }
 }
 
-fn may_write(entry: &Entry) -> bool {
-    entry.kind == EntryKind::Command
-        && !matches!(
-            Command::decode(&entry.body).map(|command| command.work),
-            Ok(Work::Read | Work::Begin { .. } | Work::Pages(Pages { has_changes: false, .. }))
-        )
+/// Whether the command with this encoded `body` may change the database.
+pub(crate) fn may_write(body: &[u8]) -> bool {
+    !matches!(
+        Command::decode(body).map(|command| command.work),
+        Ok(Work::Read | Work::Begin { .. } | Work::Pages(Pages { has_changes: false, .. }))
+    )
 }

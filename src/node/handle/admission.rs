@@ -1,35 +1,42 @@
-//! Admits a write only if the node is ready, and there is enough memory and disk space.
+//! Admits a read only if the node has its data, and a write only if there is room for it too.
 
 use std::time::Instant;
 
 use super::{Handle, Inner};
 use crate::command::{Batch, Work, parse_statements};
 use crate::db::fault::{Fault, FaultKind};
+use crate::flaw::{Flaw, planted};
 use crate::memory::{self, Short};
-use crate::node::directory::unused::EMPTY_BYTES_MAX;
 use crate::node::messages::{Event, Order};
 use crate::node::proposals::{Proposal, Request};
 use crate::node::requests::{Answer, ProposeError};
 
+const RESTORING: &str =
+    "this node restores its first database; try again when /readyz says that it is ready";
+
+const NOT_RECEIVED: &str =
+    "this node does not have its cluster's data yet; try again when /readyz says that it is ready";
+
 impl Handle {
-    /// Whether this node is a cluster of its own that was never written to. In doubt, it is not.
-    pub(in crate::node) fn is_unused(&self) -> bool {
-        let Inner { board, own, readers, .. } = &*self.inner;
-        board.consensus.with_raft(|view| view.membership.is_only(own.id()))
-            && board.has_applied_all()
-            && !board.is_restoring()
-            && board.writer.disk().changed.index == 0
-            && std::fs::metadata(readers.path()).is_ok_and(|file| file.len() <= EMPTY_BYTES_MAX)
+    /// Says why this node answers no read, if it does not hold the data of its cluster.
+    pub(in crate::node) fn absent_data(&self) -> Option<String> {
+        let board = &self.inner.board;
+        self.astray().or_else(|| {
+            let text = match (board.is_restoring(), board.is_caught_up()) {
+                _ if planted(Flaw::ReadsWithoutData) => return None,
+                (true, _) => RESTORING,
+                (_, false) if self.holds_nothing() && !self.is_whole_cluster() => NOT_RECEIVED,
+                _ => return None,
+            };
+            Some(text.to_owned())
+        })
     }
 
-    /// Says why this node serves nobody, if it has lost its disk and founded a cluster by mistake.
-    pub(crate) fn astray(&self) -> Option<String> {
-        let caller = self.inner.own.missed_by().filter(|_| self.is_unused())?;
-        Some(format!(
-            "this node is empty, and node {caller:?} of another cluster calls it as its member. \
-             Unless it rejoins by itself in a few seconds, restart it with -join and the Raft \
-             address of that node. To keep it apart, remove it from that cluster and restart it"
-        ))
+    /// Whether no other node can have data, and the log here has none that waits.
+    fn is_whole_cluster(&self) -> bool {
+        let Inner { board, own, .. } = &*self.inner;
+        board.consensus.with_raft(|view| view.membership.is_only(own.id()))
+            && board.unapplied_since_start() == 0
     }
 
     /// Refuses writes until the initial restore is done, and on a node that is astray.
@@ -43,9 +50,7 @@ impl Handle {
         if !self.inner.board.consensus.is_leading() {
             return Err(ProposeError::NotLeader);
         }
-        let text = "this node restores its first database; try again when /readyz says that it is \
-                     ready";
-        Err(ProposeError::NotReady(text.to_owned()))
+        Err(ProposeError::NotReady(RESTORING.to_owned()))
     }
 
     /// Refuses a write while entries cannot be applied. One that `replaces` the file mends damage.

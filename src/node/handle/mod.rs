@@ -95,7 +95,7 @@ pub(super) struct Inner {
     pub(super) outbox: Option<Arc<Outbox>>,
     pub(super) scrub: ScrubHandle,
     pub(super) identity: Identity,
-    pub(super) desk: super::takeover::desk::Desk,
+    pub(super) desk: super::belonging::desk::Desk,
     /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
     pub(super) own: Arc<crate::transport::Own>,
@@ -268,9 +268,9 @@ impl Handle {
         self.inner.backups.head(&self.inner.orders, format, compress)
     }
 
-    /// Fails if the node is damaged or astray, because its backup could be mistaken for a good one.
+    /// Fails if the data is damaged or absent, because its backup could be mistaken for a good one.
     fn refuse_damaged(&self) -> Result<(), BackupError> {
-        self.astray().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
+        self.absent_data().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
         self.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
     }
 

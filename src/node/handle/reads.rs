@@ -50,7 +50,7 @@ impl Handle {
     /// Waits until the query's level is met. Returns the index of a strong read's entry, or 0.
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let board = &self.inner.board;
-        self.refuse_astray()?;
+        self.refuse_without_data(query.level)?;
         if (query.level != Level::None || query.freshness.is_some())
             && let Some(why) = self.superseded()
         {
@@ -85,14 +85,17 @@ impl Handle {
         }
     }
 
-    fn refuse_astray(&self) -> Result<(), ReadError> {
-        self.astray().map_or(Ok(()), |why| Err(ReadError::Unavailable(why)))
+    /// A read that a follower passes on to its leader needs no data here.
+    fn refuse_without_data(&self, level: Level) -> Result<(), ReadError> {
+        let is_local = level == Level::None || self.inner.board.consensus.is_leading();
+        let why = is_local.then(|| self.absent_data()).flatten();
+        why.map_or(Ok(()), |why| Err(ReadError::Unavailable(why)))
     }
 
     /// Waits until this leader may read at level weak, or else at level linearizable.
     pub(super) fn await_leader(&self, level: Level, wait_max: Duration) -> Result<(), ReadError> {
         let board = &self.inner.board;
-        self.refuse_astray()?;
+        self.refuse_without_data(level)?;
         if level != Level::Weak {
             return board.wait_applied(self.read_index(wait_max)?, wait_max).map_err(not_applied);
         }

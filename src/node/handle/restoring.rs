@@ -6,7 +6,7 @@
 use std::io::Read;
 use std::time::Duration;
 
-use super::Handle;
+use super::{Handle, Inner};
 use crate::command::{Statement, Value};
 use crate::db::lineage::Lineage;
 use crate::db::outcome::StatementResult;
@@ -71,12 +71,24 @@ impl Handle {
         Ok(matches!(first, Some(Value::Integer(1))))
     }
 
-    /// Allows writes again.
+    /// Records that the database is a backup, so that it may give way to a cluster with later writes.
+    pub(crate) fn note_restored(&self) {
+        let Inner { board, desk, own, .. } = &*self.inner;
+        // No client has written yet, but another leader may have.
+        if board.consensus.with_raft(|view| view.membership.is_only(own.id()))
+            && desk.doorstep.restored().is_none()
+            && let Err(error) = desk.doorstep.note_restored(board.writer.disk().changed.index)
+        {
+            log::warn!("the restored database counts as written to: {error}");
+        }
+    }
+
+    /// Allows reads and writes again.
     pub fn end_restoring(&self) {
         self.inner.board.set_restoring(false);
     }
 
-    /// Whether writes are refused because a restore is pending.
+    /// Whether requests are refused because a restore is pending.
     pub fn is_restoring(&self) -> bool {
         self.inner.board.is_restoring()
     }

@@ -24,7 +24,7 @@ pub(in crate::node) fn path(directory: &Path) -> PathBuf {
     directory.join("left")
 }
 
-pub(super) struct Absence {
+pub(in crate::node) struct Absence {
     path: PathBuf,
     /// An earlier run wrote the file, and this run has neither joined nor begun to leave.
     is_returning: Mutex<bool>,
@@ -33,7 +33,7 @@ pub(super) struct Absence {
 }
 
 impl Absence {
-    pub(super) fn read(directory: &Path) -> Self {
+    pub(in crate::node) fn read(directory: &Path) -> Self {
         let path = path(directory);
         let role = match std::fs::read(&path).as_deref() {
             Ok(VOTER) => Some(true),

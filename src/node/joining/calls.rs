@@ -5,9 +5,9 @@
 //! | `join` | `{"member":{..},"cluster":"...","known":false,"left":false}` | `{"cluster":"..."}`, or `{"leader":"host:port"}` |
 //! | `notify` | as `join`; announces the caller | as `info` |
 //! | `claim` | as `join`, plus `"to":"<incarnation>"`; invites the node into a new cluster | `{}` |
-//! | `recall` | as `claim`; takes back a member that has lost its disk (see `recall`) | `{}` |
+//! | `recall` | as `claim`; takes back a member that has lost its disk (see `belonging`) | `{}` |
 //! | `leave` | `{"member":{..}}` | `{"absent":false}`, or `{"leader":"host:port"}` |
-//! | `info` | empty, or news of a takeover (see `takeover::successor`) | an [`Info`] |
+//! | `info` | empty, or what the caller knows (see `belonging`) | an [`Info`] |
 //!
 //! Six more calls are handled elsewhere. `compare` handles `digest`. `repair` handles `state` and
 //! `body`, which request the whole database or a detached body. A higher layer handles `backups`,
@@ -25,7 +25,7 @@
 //! the permission for voters. The leader's check is the decisive one, because other nodes only
 //! return the leader's address.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -36,13 +36,14 @@ use serde_json::{Value, json};
 use super::error::{Refusal, Seen, Setback, Twin};
 use super::info::{Info, Last};
 use super::twins;
+use crate::node::belonging::record::Stake;
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::identity::{IdentityError, IdentityFile};
-use crate::node::cluster::membership::{Member, Membership, is_address};
+use crate::node::cluster::membership::{Member, Membership};
 use crate::node::requests::MemberError;
 use crate::os::lock;
-use crate::raft::{Index, NodeId};
+use crate::raft::Index;
 
 /// How long an address from a `notify` call is remembered.
 const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
@@ -85,9 +86,8 @@ pub(in crate::node) trait Door {
         0
     }
 
-    /// Whether this node is a cluster of its own that was never written to.
-    fn is_unused(&self) -> bool {
-        false
+    fn stake(&self) -> Stake {
+        Stake::Data
     }
 
     /// Says why this node serves nobody, if it is unused and another cluster calls it as a member.
@@ -95,37 +95,26 @@ pub(in crate::node) trait Door {
         None
     }
 
-    /// Returns the members at whose addresses another cluster has answered since the last call.
-    fn take_displaced(&self) -> BTreeSet<NodeId> {
-        BTreeSet::new()
-    }
-
-    /// Has this unused node stopped and started again, so that `loner` lets it join a cluster.
-    fn restart(&self, _why: &str) {}
-
     /// Whether nodes are found by discovery. An address then says nothing about who has it.
     fn is_discovered(&self) -> bool {
         false
     }
 
-    /// Notes what the question of an `info` call says of a takeover.
-    fn hear_of_takeover(&self, _question: &Value) {}
-
     /// Whether another node has taken over without this one.
     fn is_superseded(&self) -> bool {
-        false
-    }
-
-    /// Like `is_superseded`, but it may ask the other nodes first.
-    fn look_for_successor(&self) -> bool {
         false
     }
 }
 
 /// Sends calls to other nodes.
-pub(super) trait Caller {
+pub(in crate::node) trait Caller: Sync {
     /// Calls the node at `address`. An error is that node's message or a transport failure.
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback>;
+
+    /// Calls `info`, and waits only briefly.
+    fn ask(&self, address: &str, question: &Value) -> Option<Info> {
+        Info::from_json(&self.call(address, "info", question).ok()?)
+    }
 
     /// Whether the host of `address` has an IP address now.
     fn resolves(&self, _address: &str) -> bool {
@@ -196,11 +185,11 @@ impl Doorstep {
     }
 
     /// Returns this node as configured at startup.
-    pub(super) fn own(&self) -> &Member {
+    pub(in crate::node) fn own(&self) -> &Member {
         &self.own
     }
 
-    pub(super) fn cluster(&self) -> Option<String> {
+    pub(in crate::node) fn cluster(&self) -> Option<String> {
         lock(&self.identity).cluster().map(str::to_owned)
     }
 
@@ -241,11 +230,20 @@ impl Doorstep {
     }
 
     /// Remembers across the restart that this node is to rejoin the cluster at `address`.
-    pub(super) fn recall(&self, address: &str) -> Result<(), IdentityError> {
+    pub(in crate::node) fn recall(&self, address: &str) -> Result<(), IdentityError> {
         lock(&self.identity).recall(address)
     }
 
-    pub(super) fn recalled(&self) -> Option<String> {
+    /// Records the entry that has loaded the copy of `-auto-restore`.
+    pub(in crate::node) fn note_restored(&self, index: Index) -> Result<(), IdentityError> {
+        lock(&self.identity).note_restored(index)
+    }
+
+    pub(in crate::node) fn restored(&self) -> Option<Index> {
+        lock(&self.identity).restored()
+    }
+
+    pub(in crate::node) fn recalled(&self) -> Option<String> {
         lock(&self.identity).recalled().map(str::to_owned)
     }
 
@@ -276,7 +274,7 @@ impl Doorstep {
     }
 
     /// Returns the JSON that identifies this node in a call.
-    pub(super) fn introduction(&self) -> Value {
+    pub(in crate::node) fn introduction(&self) -> Value {
         let mut value = json!({ "member": self.own });
         if let Some(cluster) = self.cluster() {
             value["cluster"] = json!(cluster);
@@ -287,22 +285,22 @@ impl Doorstep {
 
 /// The request of every call that [`needs_rights`].
 #[derive(Deserialize)]
-struct Request {
-    member: Member,
+pub(in crate::node) struct Request {
+    pub(in crate::node) member: Member,
     cluster: Option<String>,
     #[serde(default)]
     known: bool,
     #[serde(default)]
     left: bool,
-    to: Option<String>,
+    pub(in crate::node) to: Option<String>,
     /// The id of a node that a takeover has left out.
-    former: Option<String>,
+    pub(in crate::node) former: Option<String>,
     /// The history in the log of a caller that has one.
     history: Option<String>,
 }
 
 impl Request {
-    fn from_json(value: &Value) -> Result<Self, Refusal> {
+    pub(in crate::node) fn from_json(value: &Value) -> Result<Self, Refusal> {
         let is_named = |member: &Member| !member.incarnation.is_empty() && !member.id.is_empty();
         let request = Self::deserialize(value).ok().filter(|request| is_named(&request.member));
         request.ok_or(Refusal::NoMember)
@@ -326,11 +324,7 @@ pub(in crate::node) fn answer(
             Ok(info(doorstep, door))
         }
         "claim" => claim(question, doorstep, door),
-        "recall" => recall(question, doorstep, door),
-        "info" => {
-            door.hear_of_takeover(question);
-            Ok(info(doorstep, door))
-        }
+        "info" => Ok(info(doorstep, door)),
         _ => Err(Refusal::UnknownCall(name.to_owned())),
     }
 }
@@ -363,6 +357,11 @@ fn join(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value,
         return Err(Refusal::Twin(twin));
     }
     let membership = door.membership();
+    // A member of another cluster was not removed from this one, and may hold the last copy.
+    let is_foreign = cluster.as_ref().is_some_and(|it| *it != membership.cluster);
+    if was_listed && is_foreign && !membership.members.is_empty() {
+        return Err(Refusal::OtherCluster);
+    }
     let holder = membership.members.get(&member.id);
     let is_known = holder.is_some_and(|holder| holder.incarnation == member.incarnation);
     let is_of_other_history = history.is_some_and(|history| history != membership.history());
@@ -445,24 +444,10 @@ fn claim(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value
     Ok(json!({}))
 }
 
-/// Handles a leader's call to rejoin its cluster; see `recall`.
-fn recall(question: &Value, doorstep: &Doorstep, door: &dyn Door) -> Result<Value, Refusal> {
-    let Request { member: leader, to, former, .. } = Request::from_json(question)?;
-    let is_former = former.as_ref() == Some(&doorstep.own().id) && door.is_unused();
-    let is_missed = is_former || door.astray().is_some();
-    let is_meant = to.as_ref() == Some(&doorstep.own().incarnation) && is_missed;
-    // With discovery, the service decides which cluster a new node joins.
-    if !is_meant || door.is_discovered() || !is_address(&leader.raft_address) {
-        return Err(Refusal::NotAstray);
-    }
-    doorstep.recall(&leader.raft_address)?;
-    door.restart(&format!("the cluster at {} calls it as its member", leader.raft_address));
-    Ok(json!({}))
-}
-
 fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
     let membership = door.membership();
     let leader = door.leader().and_then(|leader| membership.members.get(&leader));
+    let stake = door.stake();
     json!(Info {
         member: doorstep.own().clone(),
         cluster: doorstep.cluster(),
@@ -472,7 +457,8 @@ fn info(doorstep: &Doorstep, door: &dyn Door) -> Value {
         since: Some(membership.since),
         time: Some(clocks::own()),
         last: door.last(),
-        unused: door.is_unused(),
+        unused: stake == Stake::Nothing,
+        restored: stake == Stake::Backup,
         takeover: membership.takeover.clone(),
         superseded: door.is_superseded(),
     })

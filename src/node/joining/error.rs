@@ -66,8 +66,8 @@ pub(in crate::node) enum Setback {
     #[error("node {0} has yet to give up founding a cluster")]
     Rival(String),
     #[error(
-        "node {0} is bound to another cluster: start the founder of that cluster, or give node {0} \
-         an empty data directory if the founder is gone for good"
+        "node {0} is bound to another cluster: start the founder of that cluster, or run \
+         `quorlited forget DIR` on node {0} if the founder is gone for good"
     )]
     BoundElsewhere(String),
     #[error(transparent)]
@@ -122,7 +122,7 @@ pub(in crate::node) enum Twin {
 
 /// The node gives up, and the process ends.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fatal {
+pub(in crate::node) enum Fatal {
     #[error("clustering failure: failed to join cluster: failed to join cluster")]
     AttemptsUsedUp,
     #[error("clustering failure: bootstrap: no cluster within {waited:?}: {why}")]
@@ -145,9 +145,15 @@ pub(in crate::node) enum Refusal {
     #[error("leader not found")]
     NoLeader,
     #[error(
-        "node {0} was removed from the cluster; to join again, give it an empty data directory"
+        "node {0} was removed from the cluster; to join again, run `quorlited forget DIR` on it, \
+         which moves its data aside, and start it with -join"
     )]
     Removed(String),
+    #[error(
+        "it belongs to another cluster. If it has lost its disk, the data of the calling node may \
+         be the last copy: `quorlite takeover` goes on with it"
+    )]
+    OtherCluster,
     #[error("the claim has no cluster id")]
     NamelessClaim,
     #[error("node {0} has another data directory by now")]

@@ -24,7 +24,7 @@
 //! # Unused clusters of one
 //!
 //! A node that is alone and was never written to gives up its cluster when it restarts with these
-//! flags (see `loner`), so it does not count as seen. It is joined only if no other cluster answers
+//! flags (see `belonging`), so it does not count as seen. It is joined only if no other cluster answers
 //! and no node is missing, because the missing one may have the data.
 //!
 //! # Attempts that fail
@@ -38,7 +38,7 @@
 //! its binding if it has accepted a claim since its poll began.
 //!
 //! If a founder is lost permanently between steps 2 and 3, the other nodes stay bound to a cluster
-//! that never existed. They hold no data, and report that they need an empty directory.
+//! that never existed. They hold no data, and name the way out.
 //!
 //! # Discovered nodes
 //!

@@ -32,6 +32,9 @@ pub(in crate::node) struct Info {
     /// It is a cluster of its own that was never written to. Older versions omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) unused: bool,
+    /// It is a cluster of its own with nothing but a backup. Older versions omit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) restored: bool,
     /// The takeover that began its history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::node) takeover: Option<Takeover>,

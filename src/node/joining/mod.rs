@@ -10,12 +10,11 @@
 //! | not listed at startup | asks to join through `-join`, or else only announces its addresses |
 //! | left at its last stop | joins again (see `absence`) |
 //! | a copy of a member that runs | stops (see `twins`) |
-//! | alone, with `-join` | keeps asking for another cluster there (see `loner`) |
-//! | leads, and a member has lost its disk | calls it back (see `recall`) |
-//! | left out by a takeover | none (see `takeover`) |
+//! | left out by a takeover | none |
 //! | listed correctly | none |
 //!
-//! A member no longer needs `-join`, but can keep the same command line. `loner` has the exception.
+//! A member no longer needs `-join`, but can keep the same command line. `belonging` has the
+//! exceptions, and runs on this thread too.
 //!
 //! All calls go through [`Caller`]. Joining is idempotent: an existing member gets a success
 //! response.
@@ -28,18 +27,16 @@ mod founding;
 mod greeting;
 pub(super) mod info;
 mod inquiry;
-pub(super) mod loner;
 pub(super) mod neighbours;
-mod recall;
 mod register;
 pub(super) mod survivors;
 #[cfg(test)]
 mod tests;
 pub(super) mod twins;
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
@@ -53,6 +50,7 @@ use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
 use super::settings::ClusterSettings;
+use crate::os;
 
 /// Limit on redirects for one join, since the leader may change meanwhile.
 const HOPS_MAX: usize = 5;
@@ -73,14 +71,14 @@ const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Limit on distinct failures logged while there is no leader, so that they cannot fill the disk.
 const COMPLAINTS_MAX: usize = 16;
 
-struct Joining<'a> {
-    absence: &'a Absence,
-    settings: &'a ClusterSettings,
-    doorstep: &'a Doorstep,
-    door: &'a dyn Door,
-    caller: &'a dyn Caller,
+pub(super) struct Joining<'a> {
+    pub(super) absence: &'a Absence,
+    pub(super) settings: &'a ClusterSettings,
+    pub(super) doorstep: &'a Doorstep,
+    pub(super) door: &'a dyn Door,
+    pub(super) caller: &'a dyn Caller,
     /// Closed when the node is to stop.
-    stop: &'a Receiver<()>,
+    pub(super) stop: &'a Receiver<()>,
 }
 
 /// How the membership lists this node.
@@ -128,10 +126,10 @@ pub(super) struct Watch {
 
 /// Logs each failure once, because retries may go on for days.
 #[derive(Debug, Default)]
-struct Complaints(BTreeSet<String>);
+pub(super) struct Complaints(BTreeSet<String>);
 
 impl Complaints {
-    fn log(&mut self, text: String) {
+    pub(super) fn log(&mut self, text: String) {
         if self.0.len() < COMPLAINTS_MAX && !self.0.contains(&text) {
             log::warn!("{text}");
             self.0.insert(text);
@@ -140,12 +138,12 @@ impl Complaints {
 }
 
 /// Logs why calls fail. A wrong secret or certificate would otherwise look like a missing node.
-struct Logged<'a>(&'a dyn Caller, RefCell<Complaints>);
+struct Logged<'a>(&'a dyn Caller, Mutex<Complaints>);
 
 impl Caller for Logged<'_> {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         self.0.call(address, name, question).inspect_err(|why| {
-            self.1.borrow_mut().log(format!("still waiting for the node at {address}: {why}"));
+            os::lock(&self.1).log(format!("still waiting for the node at {address}: {why}"));
         })
     }
 }
@@ -157,7 +155,7 @@ impl Watch {
             self.complaints = Complaints::default();
             return false;
         }
-        let is_lost = self.lost_since.get_or_insert_with(Instant::now).elapsed() >= LOST_AFTER;
+        let is_lost = os::since(*self.lost_since.get_or_insert_with(os::now)) >= LOST_AFTER;
         if is_lost {
             self.lost_since = None;
         }
@@ -172,13 +170,13 @@ impl Watch {
 
 impl Joining<'_> {
     /// Runs until the node stops. Fails if [`Joining::arrive`] does, or if this node is a copy.
-    pub(super) fn run(&self) -> Result<(), Fatal> {
+    pub(super) fn run(&self, look: &mut dyn FnMut()) -> Result<(), Fatal> {
         let is_new = !self.has_members();
         self.arrive()?;
         let mut watch = Watch { has_belonged: is_new, ..Watch::default() };
-        let (mut lookout, mut recalls) = (loner::Lookout::default(), Complaints::default());
         loop {
-            if !self.door.look_for_successor() {
+            look();
+            if !self.door.is_superseded() {
                 self.check_record(&mut watch);
             }
             if let Some(why) = watch.twin.take() {
@@ -186,11 +184,6 @@ impl Joining<'_> {
             }
             if self.is_stopped(POLL_EVERY) {
                 return Ok(());
-            }
-            let is_due = lookout.is_due();
-            self.recall_members(&mut recalls, is_due);
-            if is_due {
-                self.look_for_cluster(&mut lookout);
             }
         }
     }
@@ -261,7 +254,7 @@ impl Joining<'_> {
         let is_late =
             || settings.bootstrap_expect_timeout.is_some_and(|max| begun.elapsed() >= max);
         let mut rounds = 0;
-        let caller = Logged(self.caller, RefCell::default());
+        let caller = Logged(self.caller, Mutex::default());
         while !self.has_members() {
             let waits_for = match round(&caller) {
                 Round::Done => return Ok(()),

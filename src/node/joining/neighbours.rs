@@ -1,9 +1,7 @@
 //! Connects the logic in `calls`, `joining` and `founding` to the network and the running node.
 
-use std::collections::BTreeSet;
 use std::net::ToSocketAddrs as _;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
@@ -15,6 +13,9 @@ use super::error::{LeaveError, Setback};
 use super::finding::Discovery;
 use super::info::{Info, Last};
 use super::{Caller, Joining, inquiry, register};
+use crate::node::belonging::files;
+use crate::node::belonging::record::{Answers, Stake, ask_all};
+use crate::node::belonging::running::Lookout;
 use crate::node::clocks::{self, Reading};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
@@ -22,54 +23,47 @@ use crate::node::handle::Handle;
 use crate::node::messages::Event;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{self, Digests};
-use crate::node::settings::{ClusterSettings, JoinAs};
-use crate::node::takeover::files;
+use crate::node::settings::ClusterSettings;
 use crate::os;
-use crate::raft::{Index, NodeId};
-use crate::transport::{self, Own};
+use crate::raft::Index;
+use crate::transport::{self, Way};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a member's old address may take to answer before the member counts as moved. Each
-/// announcement waits for it if that machine is off, so it is well below `POLL_SILENCE_MAX`.
-const OLD_ADDRESS_MAX: Duration = Duration::from_secs(2);
+/// How long a node may take to say where it belongs. A start waits for it if that machine is off.
+const ASK_MAX: Duration = Duration::from_secs(1);
+
+/// How often a member's old address is asked before the member counts as moved. Each announcement
+/// waits for that if the machine is off, so it takes well below `POLL_SILENCE_MAX`.
+const OLD_ADDRESS_TRIES: usize = 2;
 
 /// Makes and handles the JSON calls between nodes.
 pub struct Neighbours {
     handle: Handle,
-    own: Arc<Own>,
-    doorstep: Doorstep,
     absence: Absence,
-    /// Idle timeout of a call. A join gets its response only after the commit.
-    silence_max: Duration,
-    join_as: Option<JoinAs>,
-    is_discovered: bool,
     digests: Arc<Digests>,
 }
 
 impl Neighbours {
-    pub(in crate::node) fn new(
-        handle: Handle,
-        own: Arc<Own>,
-        doorstep: Doorstep,
-        settings: &ClusterSettings,
-    ) -> Self {
-        let ClusterSettings { connect_timeout: silence_max, join_as, .. } = settings.clone();
+    pub(in crate::node) fn new(handle: Handle) -> Self {
         let absence = Absence::read(&handle.inner.identity.directory);
-        let (is_discovered, digests) = (settings.discovery.is_some(), Arc::default());
-        Self { handle, own, doorstep, absence, silence_max, join_as, is_discovered, digests }
+        Self { handle, absence, digests: Arc::default() }
+    }
+
+    fn doorstep(&self) -> &Doorstep {
+        &self.handle.inner.desk.doorstep
     }
 
     /// Leaves the cluster until the next start. After an error this node may still be a member.
     pub(in crate::node) fn leave(&self) -> Result<(), LeaveError> {
-        self.absence.leave(&self.doorstep, self, self)
+        self.absence.leave(self.doorstep(), self, self)
     }
 
     /// Handles the call `name`. An error is a message for the calling node.
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
         let answer = match name {
-            "greet" => Ok(super::greeting::answer(question, &self.doorstep, self)),
+            "greet" => Ok(super::greeting::answer(question, self.doorstep(), self)),
             "rank" => {
                 return inquiry::answer(question, &self.handle, self)
                     .map_err(|why| why.to_string());
@@ -79,8 +73,12 @@ impl Neighbours {
             "sound" => Ok(scrub::pages::answer_sound(&self.handle)),
             "body" => scrub::answer_body(&self.handle, question),
             "state" => scrub::answer_repair(&self.handle, question),
+            "recall" => return self.handle.answer_recall(question).map_err(|why| why.to_string()),
             _ => {
-                return calls::answer(name, question, &self.doorstep, self)
+                if name == "info" {
+                    self.handle.hear(question);
+                }
+                return calls::answer(name, question, self.doorstep(), self)
                     .map_err(|why| why.to_string());
             }
         };
@@ -98,7 +96,7 @@ impl Neighbours {
 
     /// Returns the JSON that identifies this node in a call.
     pub(in crate::node) fn introduction(&self) -> Value {
-        self.doorstep.introduction()
+        self.doorstep().introduction()
     }
 
     /// Returns the kind of member that a call affects, for the permission check.
@@ -108,7 +106,7 @@ impl Neighbours {
 
     /// Checks the header that carries the cluster secret.
     pub fn admits(&self, header: Option<&str>) -> bool {
-        self.own.admits(header)
+        self.handle.inner.own.admits(header)
     }
 
     /// Starts `joining`, `clocks`, `ranking` and `discovery`. Dropping the sender stops them.
@@ -117,22 +115,22 @@ impl Neighbours {
         mut settings: ClusterSettings,
     ) -> std::io::Result<Sender<()>> {
         if self.membership().members.is_empty() {
-            settings.join.extend(self.doorstep.recalled());
+            settings.join.extend(self.doorstep().recalled());
         }
         // All nodes may share one `-join` list, so skip this node's address.
-        settings.join.retain(|address| *address != self.doorstep.own().raft_address);
+        settings.join.retain(|address| *address != self.doorstep().own().raft_address);
         let (running, stop): (Sender<()>, Receiver<()>) = bounded(0);
-        super::greeting::start(self, &self.doorstep, &settings.join)?;
+        super::greeting::start(self, self.doorstep(), &settings.join)?;
         let (neighbours, stops) = (Arc::clone(self), stop.clone());
         os::spawn("clocks", move || neighbours.compare_clocks(&stops))?;
         let node = Arc::clone(self);
-        os::spawn("started", move || inquiry::announce(node.doorstep.own(), &*node))?;
+        os::spawn("started", move || inquiry::announce(node.doorstep().own(), &*node))?;
         let (node, stops) = (Arc::clone(self), stop.clone());
         os::spawn("ranking", move || inquiry::keep_asking(&node.handle, &*node, &stops))?;
         if let Some(Discovery::Register(key)) = settings.discovery.clone() {
             let (node, stop) = (Arc::clone(self), stop.clone());
             os::spawn("discovery", move || {
-                register::keep(&*key, node.doorstep.own(), &*node, &stop);
+                register::keep(&*key, node.doorstep().own(), &*node, &stop);
             })?;
         }
         if let Some(address) = files::rejoins_at(self.handle.folder())? {
@@ -146,12 +144,13 @@ impl Neighbours {
             let joining = Joining {
                 absence: &neighbours.absence,
                 settings: &settings,
-                doorstep: &neighbours.doorstep,
+                doorstep: neighbours.doorstep(),
                 door: neighbours.as_ref(),
                 caller: neighbours.as_ref(),
                 stop: &stop,
             };
-            if let Err(why) = joining.run() {
+            let mut lookout = Lookout::default();
+            if let Err(why) = joining.run(&mut || neighbours.handle.look(&mut lookout)) {
                 os::die(&why.to_string());
             }
         })?;
@@ -177,13 +176,15 @@ impl Neighbours {
         let mut wait = Duration::ZERO;
         while stop.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
             let mut peers = self.membership().members;
-            peers.remove(&self.doorstep.own().id);
+            peers.remove(&self.doorstep().own().id);
             if last.as_ref().is_some_and(|(reading, ids)| reading.stands() && peers.keys().eq(ids))
             {
                 continue;
             }
             last = None;
-            let answers = self.ask_for_info(peers.values());
+            // The round trip is negligible compared with the allowed skew.
+            let questions = peers.values().map(|one| (one.raft_address.as_str(), Value::Null));
+            let answers = ask_all(questions.collect(), &*self.handle.inner.desk.caller);
             let is_compared = !answers.is_empty();
             // The only voter keeps leading without its peers, so it accepts its own clock unless
             // they found it wrong.
@@ -205,22 +206,9 @@ impl Neighbours {
         }
     }
 
-    /// Calls all `peers` at once, and returns the answers that arrive in time.
-    fn ask_for_info<'a>(&self, peers: impl Iterator<Item = &'a Member>) -> Vec<Value> {
-        let way = transport::Way { secret: self.own.secret(), tls: self.own.tls(), user: None };
-        // The round trip is negligible compared with the allowed skew.
-        let ask = |one: &Member| {
-            transport::call(&one.raft_address, "info", &Value::Null, way, clocks::ASK_MAX).ok()
-        };
-        thread::scope(|scope| {
-            let asked: Vec<_> = peers.map(|one| scope.spawn(move || ask(one))).collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
-        })
-    }
-
-    fn read_clocks(&self, answers: &[Value]) -> Reading {
+    fn read_clocks(&self, answers: &Answers) -> Reading {
         // Older versions omit the time.
-        let times: Vec<i64> = answers.iter().filter_map(|info| info["time"].as_i64()).collect();
+        let times: Vec<i64> = answers.iter().filter_map(|(_, info)| info.time).collect();
         let stamped = self.handle.inner.board.writer.disk().applied_unix_milliseconds;
         Reading::of(clocks::own(), &times, stamped)
     }
@@ -259,13 +247,12 @@ impl Door for Neighbours {
     }
 
     fn adopted(&self, cluster: &str) {
-        self.own.set_cluster(cluster);
+        self.handle.inner.own.set_cluster(cluster);
     }
 
     fn info_at(&self, address: &str) -> Option<Info> {
-        let way = transport::Way { secret: self.own.secret(), tls: self.own.tls(), user: None };
-        let answer = transport::call(address, "info", &Value::Null, way, OLD_ADDRESS_MAX).ok()?;
-        Info::from_json(&answer)
+        let caller = &self.handle.inner.desk.caller;
+        (0..OLD_ADDRESS_TRIES).find_map(|_| caller.ask(address, &Value::Null))
     }
 
     fn last(&self) -> Option<Last> {
@@ -280,40 +267,20 @@ impl Door for Neighbours {
         peer.and_then(|peer| peer.matched).map_or(0, |matched| matched.min(commit))
     }
 
-    fn is_unused(&self) -> bool {
-        self.handle.is_unused()
+    fn stake(&self) -> Stake {
+        self.handle.stake()
     }
 
     fn astray(&self) -> Option<String> {
         self.handle.astray()
     }
 
-    fn take_displaced(&self) -> BTreeSet<NodeId> {
-        self.own.take_displaced()
-    }
-
-    fn restart(&self, why: &str) {
-        let Some(process) = self.handle.inner.desk.process.get() else {
-            return log::error!("this node was never written to, and {why}: restart it to join");
-        };
-        log::warn!("this node was never written to, and {why}: it restarts to join");
-        (process.restart)();
-    }
-
     fn is_discovered(&self) -> bool {
-        self.is_discovered
-    }
-
-    fn hear_of_takeover(&self, question: &Value) {
-        self.handle.hear_of_takeover(question);
+        self.handle.inner.desk.settings.cluster.discovery.is_some()
     }
 
     fn is_superseded(&self) -> bool {
         self.handle.superseded().is_some()
-    }
-
-    fn look_for_successor(&self) -> bool {
-        self.handle.look_for_successor()
     }
 }
 
@@ -323,20 +290,27 @@ impl Caller for Neighbours {
     }
 
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
+        self.handle.inner.desk.caller.call(address, name, question)
+    }
+}
+
+/// The flags hold all that a call needs.
+impl Caller for ClusterSettings {
+    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         // Send credentials only with calls that need them.
         let join_as = self.join_as.as_ref().filter(|_| calls::needs_rights(name));
         let user =
             join_as.map(|join_as| (join_as.0)()).transpose().map_err(Setback::Credentials)?;
-        let way = transport::Way {
-            secret: self.own.secret(),
-            tls: self.own.tls(),
-            user: user.as_deref(),
-        };
-        let limit = if matches!(name, "info" | "notify" | "rank" | "sound") {
-            POLL_SILENCE_MAX
-        } else {
-            Duration::MAX
-        };
-        Ok(transport::call(address, name, question, way, self.silence_max.min(limit))?)
+        let way =
+            Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: user.as_deref() };
+        // A join gets its response only after the commit.
+        let is_poll = matches!(name, "info" | "notify" | "rank" | "sound");
+        let limit = if is_poll { POLL_SILENCE_MAX } else { Duration::MAX };
+        Ok(transport::call(address, name, question, way, self.connect_timeout.min(limit))?)
+    }
+
+    fn ask(&self, address: &str, question: &Value) -> Option<Info> {
+        let way = Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: None };
+        Info::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
     }
 }

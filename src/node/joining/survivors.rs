@@ -3,19 +3,12 @@
 //! If the old majority still runs, recovering with `peers.json` would cause a split brain. So a
 //! node that finds the file asks the others first, and changes nothing if they have a leader.
 
-use std::collections::BTreeSet;
-use std::thread;
-use std::time::Duration;
-
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::info::Info;
+use crate::node::belonging::record::ask_all;
 use crate::node::cluster::membership::Membership;
 use crate::node::settings::Settings;
-use crate::transport::{self, Way};
-
-/// Timeout per node. It is short because most nodes are gone and startup waits for it.
-const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// Describes a responding node whose leader is unaware of the recovery `forced`, if there is one.
 /// `known` is the membership before the recovery.
@@ -25,43 +18,12 @@ pub(in crate::node) fn living(
     settings: &Settings,
 ) -> Option<String> {
     let members = known.members.values().chain(forced.members.values());
-    let found = ask_all(members.map(|one| one.raft_address.as_str()), settings);
+    let others = members.filter(|one| one.raft_address != settings.raft_address);
+    let questions = others.map(|one| (one.raft_address.as_str(), json!({}))).collect();
+    let found = ask_all(questions, &settings.cluster);
     found.into_iter().find_map(|(address, info)| {
         let leader = leader_beside(info, forced)?;
         Some(format!("the node at {address} follows a leader, at {leader}"))
-    })
-}
-
-/// Calls `info` before this node runs.
-pub(in crate::node) fn ask(address: &str, settings: &Settings) -> Option<Info> {
-    ask_with(address, &json!({}), settings)
-}
-
-fn ask_with(address: &str, question: &Value, settings: &Settings) -> Option<Info> {
-    let cluster = &settings.cluster;
-    let way = Way { secret: cluster.secret.as_ref(), tls: cluster.tls.as_ref(), user: None };
-    Info::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
-}
-
-/// Asks all other nodes at once, and returns those that answer.
-pub(in crate::node) fn ask_all<'a>(
-    addresses: impl Iterator<Item = &'a str>,
-    settings: &Settings,
-) -> Vec<(String, Info)> {
-    ask_all_with(addresses, &json!({}), settings)
-}
-
-pub(in crate::node) fn ask_all_with<'a>(
-    addresses: impl Iterator<Item = &'a str>,
-    question: &Value,
-    settings: &Settings,
-) -> Vec<(String, Info)> {
-    let addresses: BTreeSet<&str> = addresses.filter(|one| *one != settings.raft_address).collect();
-    let ask = |address: &str| Some((address.to_owned(), ask_with(address, question, settings)?));
-    thread::scope(|scope| {
-        let asked: Vec<_> =
-            addresses.into_iter().map(|address| scope.spawn(move || ask(address))).collect();
-        asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
     })
 }
 

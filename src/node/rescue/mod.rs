@@ -187,7 +187,7 @@ fn report(
     }
     lines.extend(warnings.iter().map(|warning| format!("The database is sound, but: {warning}.")));
     lines.push(format!(
-        "{directory} is as it was. To go on from {file}, start a node with an empty data directory and \
+        "{directory} is as it was. To go on from {file}, start a node with a new data directory and \
          run: quorlite restore {file}"
     ));
     lines.join("\n") + "\n"

@@ -9,15 +9,15 @@ use rustix::process::Pid;
 use serde_json::Value;
 
 use super::{FRESH, Setup, SetupError};
-use crate::command::{Command, Pages, Work};
+use crate::node::{EMPTY_BYTES_MAX, may_write};
 use crate::raft::EntryKind;
 use crate::storage::{Kind, inspect};
 
-/// The size of a database file that holds no table: one page.
-const EMPTY_BYTES_MAX: u64 = 4096;
-
 /// rqlite's log, and a database that waits to be loaded.
 const OTHER_DATA: [&str; 2] = ["raft.db", "restore/copy"];
+
+/// How often the kernel's list of locks is read. It may skip a line while other locks change.
+const LOCK_READS: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Contents {
@@ -85,13 +85,6 @@ fn first_line(path: &Path) -> Value {
     serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_default()
 }
 
-fn may_write(body: &[u8]) -> bool {
-    !matches!(
-        Command::decode(body).map(|command| command.work),
-        Ok(Work::Read | Work::Begin { .. } | Work::Pages(Pages { has_changes: false, .. }))
-    )
-}
-
 /// The process that holds the directory's lock. The kernel is asked, because the number in the file
 /// may be that of a process that has ended, or of one in a container.
 pub(super) fn holder(directory: &Path) -> Option<Pid> {
@@ -101,6 +94,7 @@ pub(super) fn holder(directory: &Path) -> Option<Pid> {
         matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, "FLOCK", _, "WRITE", pid, file, ..]
             if pid == named.trim() && file.ends_with(&format!(":{inode}")))
     };
-    let is_held = fs::read_to_string("/proc/locks").ok()?.lines().any(holds);
+    let is_listed = |_| fs::read_to_string("/proc/locks").is_ok_and(|all| all.lines().any(holds));
+    let is_held = (0..LOCK_READS).any(is_listed);
     Pid::from_raw(named.trim().parse().ok().filter(|_| is_held)?)
 }

@@ -76,9 +76,10 @@ impl Door for At<'_> {
         lock(&self.0.confirmed).get(id).copied().unwrap_or(0)
     }
 
-    fn is_unused(&self) -> bool {
+    fn stake(&self) -> Stake {
         let membership = self.membership();
-        membership.members.len() == 1 && lock(&self.0.unwritten).contains(&membership.cluster)
+        let is_unwritten = lock(&self.0.unwritten).contains(&membership.cluster);
+        if membership.members.len() == 1 && is_unwritten { Stake::Nothing } else { Stake::Data }
     }
 
     /// Every other cluster that lists this node's id and address calls it.
@@ -89,15 +90,8 @@ impl Door for At<'_> {
                 listed.raft_address == own.raft_address && listed.incarnation != own.incarnation
             })
         };
-        (self.is_unused() && lock(&self.0.clusters).iter().any(lists)).then(|| "astray".to_owned())
-    }
-
-    fn take_displaced(&self) -> BTreeSet<NodeId> {
-        self.membership().members.values().map(Member::node_id).collect()
-    }
-
-    fn restart(&self, _: &str) {
-        lock(&self.0.restarts).push(self.1.doorstep.own().raft_address.clone());
+        (self.stake() == Stake::Nothing && lock(&self.0.clusters).iter().any(lists))
+            .then(|| "astray".to_owned())
     }
 
     fn is_discovered(&self) -> bool {

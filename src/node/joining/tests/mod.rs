@@ -20,13 +20,14 @@ use super::error::{Fatal, LeaveError, Setback};
 use super::founding::{self, Round};
 use super::info::{Info, Last};
 use super::{Caller, Joining, Watch};
+use crate::node::belonging::record::Stake;
 use crate::node::cluster::changes::{self, Change, ChangeRequest, Refused};
 use crate::node::cluster::identity::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::requests::MemberError;
 use crate::node::settings::ClusterSettings;
 use crate::os::lock;
-use crate::raft::{Index, NodeId};
+use crate::raft::Index;
 use crate::transport::CallError;
 
 /// A node, running or not.
@@ -52,8 +53,6 @@ struct World {
     confirmed: Mutex<BTreeMap<String, Index>>,
     /// The clusters that were never written to.
     unwritten: Mutex<BTreeSet<String>>,
-    /// The addresses of the nodes that have asked for a restart.
-    restarts: Mutex<Vec<String>>,
 }
 
 /// One node's view of the world.

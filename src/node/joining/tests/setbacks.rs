@@ -6,7 +6,7 @@ use crate::node::joining::finding::{Discovery, List};
 /// A network in which a test decides what becomes of each call.
 struct Through<F>(F);
 
-impl<F: Fn(&str, &str, &Value) -> Result<Value, Setback>> Caller for Through<F> {
+impl<F: Sync + Fn(&str, &str, &Value) -> Result<Value, Setback>> Caller for Through<F> {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, Setback> {
         self.0(address, name, question)
     }
@@ -25,7 +25,7 @@ impl World {
         &self,
         id: &str,
         listed: &'static str,
-        call: impl Fn(&str, &str, &Value) -> Result<Value, Setback>,
+        call: impl Sync + Fn(&str, &str, &Value) -> Result<Value, Setback>,
     ) -> Round {
         let (at, listed) = (self.at(id), Listed(listed).addresses().unwrap());
         founding::open_round(3, &listed, &at.1.doorstep, &at, &Through(call))

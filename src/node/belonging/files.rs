@@ -18,7 +18,7 @@ pub(in crate::node) const SUPERSEDED: &str = "superseded";
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Order {
+pub(in crate::node) enum Order {
     Takeover {
         history: String,
     },
@@ -45,7 +45,18 @@ pub(in crate::node) struct Successor {
     pub(super) since: Term,
     /// Its history, and those that this has replaced.
     pub(super) histories: Vec<String>,
+    /// Both have taken over without knowing of each other. Only the operator knows whose data counts.
     pub(super) is_rival: bool,
+}
+
+impl Successor {
+    /// The node then stays aside after a restart while its successor is off.
+    pub(super) fn write(&self, directory: &Path) {
+        let text = json!(self).to_string();
+        if let Err(error) = durable::replace(&directory.join(SUPERSEDED), text.as_bytes()) {
+            log::warn!("the next start must learn of the takeover again: {error}");
+        }
+    }
 }
 
 impl fmt::Display for Successor {
@@ -76,7 +87,7 @@ pub(super) fn order(directory: &Path) -> io::Result<Option<Order>> {
 }
 
 impl Order {
-    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
+    pub(in crate::node) fn write(&self, directory: &Path) -> io::Result<()> {
         durable::replace(&directory.join(ORDER), json!(self).to_string().as_bytes())
     }
 }

@@ -1,10 +1,10 @@
-//! The state of a running node's takeover or rejoin.
+//! What a running node keeps in memory about where it belongs.
 
-use std::sync::{Mutex, OnceLock};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, OnceLock};
 
-use crate::node::cluster::membership::Member;
+use crate::node::cluster::identity::IdentityFile;
 use crate::node::directory::StartError;
+use crate::node::joining::calls::{Caller, Doorstep};
 use crate::node::settings::Settings;
 
 /// An error says why an order was dropped. The node then starts as it was.
@@ -14,6 +14,8 @@ pub(crate) type Outcome = Result<(), StartError>;
 pub(crate) struct Process {
     /// Makes it stop the node and start again.
     pub(crate) restart: Box<dyn Fn() + Send + Sync>,
+    /// Tells its supervisor why the node no longer serves.
+    pub(crate) report: fn(&str),
     /// Says why such a start would fail.
     pub(crate) obstacle: fn() -> Option<String>,
     /// Those flags for a leader's duties that it was started without.
@@ -22,22 +24,26 @@ pub(crate) struct Process {
     pub(crate) outcome: Option<Outcome>,
 }
 
-/// What a running node keeps for `takeover`.
+/// What a running node keeps for this module.
 pub(in crate::node) struct Desk {
-    pub(super) settings: Settings,
-    pub(super) own: Member,
+    pub(in crate::node) settings: Settings,
+    pub(in crate::node) doorstep: Doorstep,
+    pub(in crate::node) caller: Arc<dyn Caller + Send>,
     /// A node inside another program has none.
-    pub(in crate::node) process: OnceLock<Process>,
+    pub(super) process: OnceLock<Process>,
     pub(super) is_ordered: Mutex<bool>,
-    /// When the members that a takeover left out were last asked.
-    pub(super) asked_former_at: Mutex<Option<Instant>>,
     /// The Raft address of a node that has said that it has taken over.
     pub(super) told: Mutex<Option<String>>,
 }
 
 impl Desk {
-    pub(in crate::node) fn new(settings: Settings, own: Member) -> Self {
-        let (is_ordered, asked_former_at, told) = Default::default();
-        Self { settings, own, process: OnceLock::new(), is_ordered, asked_former_at, told }
+    pub(in crate::node) fn new(
+        settings: Settings,
+        identity: IdentityFile,
+        caller: Arc<dyn Caller + Send>,
+    ) -> Self {
+        let doorstep = Doorstep::new(settings.own_member(&identity), identity);
+        let (process, is_ordered, told) = Default::default();
+        Self { settings, doorstep, caller, process, is_ordered, told }
     }
 }

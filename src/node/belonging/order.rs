@@ -8,24 +8,29 @@ use std::path::Path;
 
 use super::desk::Outcome;
 use super::files::{self, Order};
-use super::rules::{self, View};
+use super::record::Record;
+use super::rules;
 use crate::node::cluster::identity::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;
 use crate::node::directory::{Directory, StartError, forget, sentence};
+use crate::node::joining::calls::Caller;
 use crate::node::rescue;
 use crate::node::settings::Settings;
 use crate::os;
 use crate::storage::lock::DirectoryLock;
 
 /// Carries out the order, if there is one. After an error the node must not start.
-pub(in crate::node) fn carry_out(settings: &Settings) -> Result<Option<Outcome>, StartError> {
+pub(in crate::node) fn carry_out(
+    settings: &Settings,
+    caller: &dyn Caller,
+) -> Result<Option<Outcome>, StartError> {
     let folder = &settings.directory;
     let outcome = match files::order(folder).map_err(sentence)? {
         None => return Ok(None),
         Some(Order::Takeover { history }) => {
             let mut directory = Directory::open(settings)?;
-            let outcome = match alone(&directory, history, settings)? {
+            let outcome = match alone(&directory, history, settings, caller)? {
                 Ok(forced) => Ok(directory.force(&forced, folder, "a takeover")?),
                 Err(why) => Err(sentence(why)),
             };
@@ -53,28 +58,22 @@ fn alone(
     directory: &Directory,
     history: String,
     settings: &Settings,
+    caller: &dyn Caller,
 ) -> Result<Result<Membership, rules::Refusal>, StartError> {
     if let Some(forced) = directory.identity.forced().filter(|it| it.history() == history) {
         return Ok(Ok(forced.clone()));
     }
-    let last = directory.log.last();
-    let view = View {
-        own: settings.own_member(&directory.identity),
-        membership: directory.membership().map(|(_, known)| known.clone()).unwrap_or_default(),
-        last: (last.term, last.index),
-        successor: files::successor(&settings.directory).map_err(sentence)?,
-        told: None,
-    };
-    let answers = view.ask(settings);
-    if let Err(why) = rules::check_takeover(&view, &answers) {
+    let record = Record::of_directory(directory, settings)?;
+    let answers = record.ask(&settings.cluster.join, caller);
+    if let Err(why) = rules::check_takeover(&record, &answers) {
         return Ok(Err(why));
     }
-    let rival = view.successor_in(&answers).map(|(rival, _)| rival);
-    let View { own, membership: known, successor, .. } = view;
+    let rival = record.successor_in(&answers).map(|(rival, _)| rival);
+    let Record { own, membership: known, successor, last, .. } = record;
     // A takeover that knows of another one outranks it.
     let outranked = || successor.iter().chain(&rival);
     let term =
-        outranked().fold(directory.hard_state.term.max(last.term), |term, it| term.max(it.since));
+        outranked().fold(directory.hard_state.term.max(last.0), |term, it| term.max(it.since));
     let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced());
     let histories: BTreeSet<&str> =
         histories.map(String::as_str).chain([known.history()]).collect();
@@ -83,7 +82,6 @@ fn alone(
     let others = known.members.values().filter(|one| one.id != own.id);
     let former = others.chain(known.left_out()).cloned().collect();
     let unix_ms = i64::try_from(os::wall_clock().as_millis()).unwrap_or(i64::MAX);
-    let last = (last.term, last.index);
     let fork = Box::new(Fork { history: known.history().to_owned(), last, unix_ms });
     let takeover = Some(Takeover { node: own.id.clone(), since, history, replaces, former, fork });
     let alone = Membership::alone(known.cluster, Member { is_voter: true, ..own });

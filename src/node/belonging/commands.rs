@@ -6,35 +6,17 @@
 //!
 //! Both commands work on a closed data directory. The running node only checks the request and
 //! records it. The process then starts again, and that start carries it out.
-//!
-//! | file | purpose |
-//! |---|---|
-//! | `rules` | when each command is allowed, and what it costs |
-//! | `desk`, `files` | the state in memory, and on disk |
-//! | `order` | carrying out a command |
-//! | `successor` | how a node that was left out learns of it, and remembers it |
-
-pub(super) mod desk;
-pub(super) mod files;
-pub(super) mod order;
-mod rules;
-pub(super) mod successor;
 
 use std::path::PathBuf;
 
 use serde_json::json;
 
-use self::desk::{Desk, Process};
-use self::files::Order;
-use self::rules::View;
-use super::handle::Handle;
-use super::joining::info::Info;
-use super::joining::survivors;
-use super::settings::{Settings, TICKS_PER_ELECTION};
+use super::desk::{Desk, Process};
+use super::files::{self, Order};
+use super::rules::{self, Refusal};
+use crate::node::handle::Handle;
+use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
-use crate::transport::{self, Way};
-
-pub(crate) use rules::Refusal;
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,15 +67,15 @@ impl Handle {
         }
         let is_led = self.is_led();
         let consensus = &self.inner.board.consensus;
-        let view = self.view();
-        let answers = view.ask(&self.inner.desk.settings);
-        rules::check_takeover(&view, &answers)?;
+        let (record, desk) = (self.record(), &self.inner.desk);
+        let answers = record.ask(&desk.settings.cluster.join, &*desk.caller);
+        rules::check_takeover(&record, &answers)?;
         // A busy leader may miss a question, and still send its heartbeats.
         if is_led {
             return Err(Refusal::Majority);
         }
-        let lacking = consensus.known_commit().saturating_sub(view.last.1);
-        let mut warning = rules::cost(&view, &answers, lacking);
+        let lacking = consensus.known_commit().saturating_sub(record.last.1);
+        let mut warning = rules::cost(&record, &answers, lacking);
         if !lacking_flags.is_empty() {
             let flags = lacking_flags.join(" and ");
             warning += &format!(" It runs without {flags}: add what the others had.");
@@ -113,10 +95,13 @@ impl Handle {
     }
 
     fn plan_rejoin(&self) -> Result<Plan, Refusal> {
-        let Desk { settings, own, .. } = &self.inner.desk;
-        let view = self.view();
-        let (node, address) = rules::check_rejoin(&view, &view.ask(settings))?;
-        self.check_admission(&address)?;
+        let Desk { settings, caller, .. } = &self.inner.desk;
+        let record = self.record();
+        let answers = record.ask(&settings.cluster.join, &**caller);
+        let (own, (node, address)) = (&record.own, rules::check_rejoin(&record, &answers)?);
+        // This call needs the permissions of a join, and the node still has its data.
+        let admitted = caller.call(&address, "notify", &json!({ "member": own }));
+        admitted.map_err(|why| Refusal::NotAdmitted(why.to_string()))?;
         let file = files::free_file(&settings.directory)?;
         let warning = format!(
             "Node {} joins the cluster of node {node} and gets its data. The data here is kept as \
@@ -127,24 +112,11 @@ impl Handle {
         let order = Order::Rejoin {
             id: own.id.clone(),
             incarnation: own.incarnation.clone(),
-            cluster: view.membership.cluster,
+            cluster: record.membership.cluster.clone(),
             address,
             file: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         };
         Ok(Plan { warning, file: Some(file), order })
-    }
-
-    /// Makes a call that needs the permissions of a join, while this node still has its data.
-    fn check_admission(&self, address: &str) -> Result<(), Refusal> {
-        let Desk { settings, own, .. } = &self.inner.desk;
-        let flags = &settings.cluster;
-        let user = flags.join_as.as_ref().map(|join_as| (join_as.0)()).transpose();
-        let user = user.map_err(Refusal::NotAdmitted)?;
-        let way =
-            Way { secret: flags.secret.as_ref(), tls: flags.tls.as_ref(), user: user.as_deref() };
-        transport::call(address, "notify", &json!({ "member": own }), way, flags.connect_timeout)
-            .map(drop)
-            .map_err(|why| Refusal::NotAdmitted(why.to_string()))
     }
 
     /// Durably records the plan, and makes the process start again.
@@ -171,7 +143,7 @@ impl Handle {
         if let Err(why) = desk.process.get()?.outcome.as_ref()? {
             return Some(Progress::Failed(why.to_string()));
         }
-        let is_member = self.view().listed().is_some_and(|own| !own.is_joining);
+        let is_member = self.record().listed().is_some_and(|own| !own.is_joining);
         let is_done = is_member && self.has_leader() && self.is_caught_up();
         Some(if is_done { Progress::Done } else { Progress::Running })
     }
@@ -180,39 +152,5 @@ impl Handle {
     pub(crate) fn history_since_takeover(&self) -> Option<String> {
         let consensus = &self.inner.board.consensus;
         consensus.with_raft(|view| Some(view.membership.takeover.as_ref()?.history.clone()))
-    }
-
-    /// Says what happened and what to do, if another node has taken over without this one. Cheap.
-    pub(crate) fn superseded(&self) -> Option<String> {
-        self.inner.board.successor.get().map(ToString::to_string)
-    }
-
-    fn view(&self) -> View {
-        let board = &self.inner.board;
-        let raft = board.consensus.raft();
-        View {
-            own: self.inner.desk.own.clone(),
-            membership: raft.membership,
-            last: (raft.last.term, raft.last.index),
-            successor: board.successor.get().cloned(),
-            told: lock(&self.inner.desk.told).clone(),
-        }
-    }
-}
-
-impl View {
-    /// Asks every node that this one knows of, and returns the answers from its cluster.
-    fn ask(&self, settings: &Settings) -> Vec<Info> {
-        let nodes = self.membership.members.values().chain(self.membership.left_out());
-        let addresses = nodes.map(|one| one.raft_address.as_str());
-        let successor = self.successor.iter().map(|one| one.address.as_str());
-        let named = self.told.iter().chain(&settings.cluster.join).map(String::as_str);
-        let addresses = addresses.chain(successor).chain(named);
-        let answers = survivors::ask_all_with(addresses, &self.news(), settings).into_iter();
-        let is_other = |info: &Info| {
-            info.cluster.as_ref() == Some(&self.membership.cluster)
-                && info.member.node_id() != self.own.node_id()
-        };
-        answers.map(|(_, info)| info).filter(is_other).collect()
     }
 }

@@ -1,0 +1,170 @@
+//! Pure functions that decide from the other nodes' answers whether a step is allowed.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::files::Successor;
+use super::record::{Answers, Record};
+use crate::node::cluster::membership::{Member, Takeover};
+use crate::node::joining::info::Info;
+
+/// Why a step is not taken. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("this node is no member of a cluster, so it has nothing to take over")]
+    NoMember,
+    #[error("this node is a cluster of its own already")]
+    Alone,
+    #[error(
+        "a majority of the voters answers, so the cluster needs no takeover; `quorlite remove ID` \
+         removes a lost node"
+    )]
+    Majority,
+    #[error("node {0} answers and has later entries than this one: run the takeover there")]
+    Behind(String),
+    #[error(
+        "node {0} has taken over already: run `quorlite rejoin` here. To go on with the data here \
+         instead, stop node {0} first"
+    )]
+    TakenOver(String),
+    #[error(
+        "this node's database is not sound: {0}. Take over on another node, or stop this one and \
+         run `quorlited rescue`"
+    )]
+    Unsound(String),
+    #[error("no node that answers has taken over from this one, so there is nothing to rejoin")]
+    NoSuccessor,
+    #[error(
+        "node {node} has taken over, but no leader answers at {address}: start it. If it is lost, \
+         `quorlite takeover` goes on with the older data here"
+    )]
+    SuccessorAway { node: String, address: String },
+    #[error(
+        "node {0} and this node have both taken over: first run `quorlite takeover` again on the \
+         one whose data is to stay"
+    )]
+    Rival(String),
+    #[error("the other node would not let this one join: {0}")]
+    NotAdmitted(String),
+    #[error("a takeover or a rejoin is under way on this node")]
+    UnderWay,
+    #[error("this node runs inside another program, which it cannot restart: use raft/peers.json")]
+    Embedded,
+    #[error("this node would not start again, so nothing was done: {0}")]
+    NoRestart(String),
+    #[error("{0}")]
+    Files(#[from] io::Error),
+}
+
+impl Record {
+    /// The takeover that an answer tells of, if it has left this node out.
+    fn foreign<'a>(&self, info: &'a Info) -> Option<&'a Takeover> {
+        let own = &self.membership;
+        let takeover = info.takeover.as_ref().filter(|it| own.is_foreign(&it.history))?;
+        // A later recovery by `peers.json` goes on with its history, and outranks the takeover.
+        (takeover.since >= own.since || !self.is_replaced_by(takeover)).then_some(takeover)
+    }
+
+    fn is_replaced_by(&self, takeover: &Takeover) -> bool {
+        takeover.replaces.iter().any(|history| history == self.membership.history())
+    }
+
+    /// The answer that tells of the latest takeover without this node.
+    pub(super) fn successor_in<'a>(&self, answers: &'a Answers) -> Option<(Successor, &'a Info)> {
+        // A new member reads old memberships while it catches up. None of them lists it.
+        self.listed()?;
+        let found = self.kin(answers).filter_map(|info| Some((self.foreign(info)?, info)));
+        let (takeover, info) = found.max_by_key(|(it, info)| (it.since, info.leader.is_some()))?;
+        let successor = Successor {
+            node: takeover.node.clone(),
+            address: info.member.raft_address.clone(),
+            since: takeover.since,
+            histories: takeover.replaces.iter().chain([&takeover.history]).cloned().collect(),
+            is_rival: takeover.since == self.membership.since || !self.is_replaced_by(takeover),
+        };
+        Some((successor, info))
+    }
+
+    /// The answers of members that share this node's history.
+    fn fellows<'a>(&self, answers: &'a Answers) -> impl Iterator<Item = &'a Info> {
+        self.kin(answers)
+            .filter(|it| self.entry_of(&it.member).is_some() && self.foreign(it).is_none())
+    }
+
+    /// The voters whose logs this node cannot compare with its own.
+    fn silent_voters(&self, answers: &Answers) -> usize {
+        let answering = self.fellows(answers).map(|info| &info.member).chain([&self.own]);
+        self.membership.voters() - self.count_voters(answering)
+    }
+
+    fn count_voters<'a>(&self, nodes: impl Iterator<Item = &'a Member>) -> usize {
+        let voters = nodes.filter_map(|node| self.entry_of(node)).filter(|one| one.is_voter);
+        voters.map(|one| &one.id).collect::<BTreeSet<_>>().len()
+    }
+}
+
+pub(super) fn check_takeover(record: &Record, answers: &Answers) -> Result<(), Refusal> {
+    record.listed().ok_or(Refusal::NoMember)?;
+    let found = record.successor_in(answers).map(|(successor, _)| successor);
+    if let Some(successor) = found.as_ref().filter(|successor| !successor.is_rival) {
+        return Err(Refusal::TakenOver(successor.node.clone()));
+    }
+    let is_out = found.is_some() || record.successor.is_some();
+    if record.membership.members.len() == 1 && !is_out {
+        return Err(Refusal::Alone);
+    }
+    // A superseded node does not vote.
+    let voting = record.fellows(answers).filter(|info| !info.superseded).map(|info| &info.member);
+    let voting = record.count_voters(voting.chain((!is_out).then_some(&record.own)));
+    // The members may have changed since this node last heard of them.
+    let leads = |info: &Info| info.leader.as_ref() == Some(&info.member.raft_address);
+    if voting * 2 > record.membership.voters() || record.fellows(answers).any(leads) {
+        return Err(Refusal::Majority);
+    }
+    match record.fellows(answers).max_by_key(|info| info.last) {
+        Some(best) if best.last > Some(record.last) => Err(Refusal::Behind(best.member.id.clone())),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Says what a takeover does and what it may lose. The log is known to lack `lacking` entries.
+pub(super) fn cost(record: &Record, answers: &Answers, lacking: u64) -> String {
+    let id = &record.own.id;
+    let others = record.membership.members.keys().chain(record.successor.iter().map(|it| &it.node));
+    let others: BTreeSet<&str> = others.filter(|one| *one != id).map(String::as_str).collect();
+    let others = Vec::from_iter(others).join(", ");
+    let may_split = record.silent_voters(answers) * 2 > record.membership.voters();
+    let loss = if let Some(Successor { node, .. }) = &record.successor {
+        format!("It lacks all writes that node {node} has accepted since its own takeover.")
+    } else if lacking > 0 {
+        format!("It lacks at least {lacking} committed entries, and their writes are lost.")
+    } else if may_split {
+        "Acknowledged writes that have not reached it are lost.".to_owned()
+    } else {
+        "It has every committed write, unless the members were changed without it.".to_owned()
+    };
+    let split = if may_split {
+        " If only the link is cut, the other side accepts writes until the link is back, and \
+         those are lost too: switch it off first."
+    } else {
+        ""
+    };
+    format!("Node {id} becomes a cluster of its own, without {others}. {loss}{split}")
+}
+
+/// Returns the node that has taken over, and the Raft address of its cluster's leader.
+pub(super) fn check_rejoin(
+    record: &Record,
+    answers: &Answers,
+) -> Result<(String, String), Refusal> {
+    let (successor, leader) = match record.successor_in(answers) {
+        Some((found, _)) if found.is_rival => return Err(Refusal::Rival(found.node)),
+        Some((found, info)) => (found, info.leader.clone().filter(|_| !info.superseded)),
+        None => (record.successor.clone().ok_or(Refusal::NoSuccessor)?, None),
+    };
+    let Successor { node, address, .. } = successor;
+    match leader {
+        Some(leader) => Ok((node, leader)),
+        None => Err(Refusal::SuccessorAway { node, address }),
+    }
+}
